@@ -10,7 +10,7 @@ use crate::weald::ids::workspace_name;
 use crate::weald::realm::bootstrap::{FIRST_WORKSPACE, realm_key};
 use crate::weald::realm::directory::Directory;
 use crate::weald::realm::names::{DELETING, is_placeholder};
-use crate::weald::realm::records::{FIRST_SEQ, UNFINISHED};
+use crate::weald::realm::records::{FIRST_SEQ, UNFINISHED, key_after};
 use bytes::Bytes;
 use drover_storage::archive::Item;
 use drover_storage::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Write};
@@ -21,13 +21,14 @@ use drover_wire::hex;
 use std::collections::{BTreeMap, HashSet};
 use std::io;
 
-/// Has the owner of a placeholder realm call [`give_up`] with these frames. A placeholder owns the groups of a deleted workspace.
+/// Has the owner of a placeholder realm call [`give_up`] with these frames. A placeholder owns the groups of a deleted
+/// workspace.
 pub type Reclaim<'a> = &'a dyn Fn(&RealmId, Vec<u8>) -> Result<(), Problem>;
 
 /// What a first reading of a workspace's items finds.
 #[derive(Default)]
 struct Outline {
-    /// Its directory entries, its own among them.
+    /// The workspace's directory entries, including the one that lists the workspace itself.
     names: Vec<DirectoryEntry>,
     salt: Option<Bytes>,
     heads: Heads,
@@ -36,7 +37,7 @@ struct Outline {
 }
 
 impl Outline {
-    /// Fails if an item is not the workspace's.
+    /// Reads the outline from the frames. Fails if an item does not belong to the workspace.
     fn of(realm: &RealmId, frames: &Frames) -> io::Result<Self> {
         let mut outline = Self::default();
         let foreign = || invalid("an item belongs to something else");
@@ -66,9 +67,8 @@ impl Outline {
                     value,
                     ..
                 } => {
-                    outline.first_seq = outline
-                        .first_seq
-                        .max(value.try_into().map_or(0, u64::from_be_bytes));
+                    let stored = value.try_into().map_or(0, u64::from_be_bytes);
+                    outline.first_seq = outline.first_seq.max(stored);
                 }
                 Item::Control {
                     partition,
@@ -80,6 +80,7 @@ impl Outline {
             }
             outline.heads.note(item)
         })?;
+
         let is_well_formed = |entry: &DirectoryEntry| match entry.key.kind {
             DirectoryKind::Realm => entry.key == realm_key(realm),
             DirectoryKind::Group => entry.key.name.len() == 32 && entry.realm == *realm,
@@ -89,7 +90,7 @@ impl Outline {
         let streams: HashSet<_> = groups(&outline.names).flat_map(streams_of).collect();
         let is_valid =
             outline.names.iter().all(is_well_formed) && outline.heads.0.keys().all(|it| streams.contains(it));
-        is_valid.then_some(outline).ok_or_else(foreign)
+        if is_valid { Ok(outline) } else { Err(foreign()) }
     }
 }
 
@@ -105,7 +106,7 @@ pub fn mark(target: &Target<'_>) -> Result<Option<Bytes>, Problem> {
     target.read(|store, done| store.get(target.main(), UNFINISHED.into(), done))
 }
 
-/// Whether the workspace may be written. If it exists or is unfinished, returns the value of its directory entry.
+/// Fails unless the workspace may be written. If it exists or is unfinished, returns the value of its directory entry.
 fn existing(target: &Target<'_>, replaces: bool) -> Result<Option<Bytes>, Problem> {
     if let Some(value) = mark(target)? {
         return Ok(Some(value));
@@ -118,7 +119,7 @@ fn existing(target: &Target<'_>, replaces: bool) -> Result<Option<Bytes>, Proble
     }
 }
 
-/// Refuses a workspace that exists, or whose names another has.
+/// Refuses a workspace that exists, or one of whose names belongs to another workspace.
 pub fn check(target: &Target<'_>, frames: &Frames, replaces: bool) -> Result<(), Problem> {
     check_outline(target, &Outline::of(&target.realm, frames)?, replaces).map(drop)
 }
@@ -138,14 +139,12 @@ fn check_outline(
         return Err(Problem::Added);
     }
     existing?;
+
     let mut retired = Vec::new();
     for some in outline.names.chunks(COMMIT_ITEMS) {
         let keys = some.iter().map(|entry| entry.key.clone()).collect();
-        for entry in target
-            .read(|store, done| store.lookup(keys, done))?
-            .into_iter()
-            .flatten()
-        {
+        let found = target.read(|store, done| store.lookup(keys, done))?;
+        for entry in found.into_iter().flatten() {
             let owner = partition_named(&entry.realm.0).map_or_else(|| entry.realm.clone(), |it| it.realm);
             if is_placeholder(&owner) {
                 retired.push(entry);
@@ -177,37 +176,40 @@ pub fn add(
     reclaim: Reclaim<'_>,
 ) -> Result<(), Problem> {
     let mut outline = Outline::of(&target.realm, frames)?;
-    let own = outline
+    let own_at = outline
         .names
         .iter()
         .position(|entry| entry.key.kind == DirectoryKind::Realm);
-    let mut own = outline
-        .names
-        .remove(own.ok_or_else(|| invalid("it is not in the list of workspaces"))?);
+    let own_at = own_at.ok_or_else(|| invalid("it is not in the list of workspaces"))?;
+    let mut own = outline.names.remove(own_at);
     let retired = check_outline(&target, &outline, replaces)?;
+
     target.hold()?;
     let written = existing(&target, replaces).and_then(|before| {
         // Which workspace is the relay's first does not move with the data.
-        if own.value == FIRST_WORKSPACE {
+        if let Some(value) = &before
+            && value == FIRST_WORKSPACE
+        {
+            own.value = value.clone();
+        } else if own.value == FIRST_WORKSPACE {
             own.value = Bytes::new();
         }
-        own.value = before
-            .clone()
-            .filter(|value| value == FIRST_WORKSPACE)
-            .unwrap_or(own.value.clone());
+
         commit_mark(&target, Some(own.value.clone()), None, Vec::new())?;
+        let has_data = before.is_some();
         let written =
-            write(&mut target, frames, &outline, before.is_some(), &retired, reclaim).and_then(|first_seq| {
+            write(&mut target, frames, &outline, has_data, &retired, reclaim).and_then(|first_seq| {
                 let first_seq = put(FIRST_SEQ, Some(&first_seq.to_be_bytes()));
                 commit_mark(&target, None, Some(own.value.clone()), vec![first_seq])
             });
+
         // Retired groups must never become free, and a commit that failed may have been applied.
-        if written.is_err() && before.is_none() && retired.is_empty() && matches!(mark(&target), Ok(Some(_)))
-        {
+        if written.is_err() && !has_data && retired.is_empty() && matches!(mark(&target), Ok(Some(_))) {
             let _ = undo(&mut target, &outline.names);
         }
         written
     });
+
     let mut names = outline.names;
     names.push(own);
     if let Some(directory) = directory {
@@ -226,6 +228,7 @@ pub fn abandon(mut target: Target<'_>, directory: Option<&Directory>) -> Result<
     let Some(directory) = mark(&target)?.and(directory) else {
         return Ok(());
     };
+
     target.hold()?;
     target.commit(target.main(), abandonment(&target.realm))?;
     select(target.store, &target.realm)
@@ -238,13 +241,11 @@ pub fn give_up(target: &Target<'_>, names: &Frames) -> Result<(), Problem> {
     let mut batch = ControlBatch::default();
     names.items(|item, _| {
         if let Item::Name { kind, name, .. } = item {
-            batch.directory.push((
-                DirectoryKey {
-                    kind,
-                    name: name.into(),
-                },
-                None,
-            ));
+            let key = DirectoryKey {
+                kind,
+                name: name.into(),
+            };
+            batch.directory.push((key, None));
         }
         Ok::<_, io::Error>(())
     })?;
@@ -305,6 +306,7 @@ fn write(
 ) -> Result<u64, Problem> {
     // A restored live export can hold records of a workspace that it does not list.
     let mut highest = clear(target, has_data)?;
+
     // What was used stays used, so a restore does not turn the totals back.
     let totals = Partition::new(target.realm.clone(), TOTALS_PART);
     let has_totals = has_data
@@ -312,13 +314,12 @@ fn write(
             .read(|store, done| store.load(totals.clone(), done))?
             .is_empty();
     let kept = has_totals.then(|| totals.name());
+
     for stream in groups(retired).flat_map(streams_of) {
         highest = highest.max(target.reset(stream)?.unwrap_or(0));
     }
-    for some in retired
-        .chunk_by(|a, b| a.realm == b.realm)
-        .flat_map(|owned| owned.chunks(COMMIT_ITEMS))
-    {
+    let by_placeholder = retired.chunk_by(|a, b| a.realm == b.realm);
+    for some in by_placeholder.flat_map(|owned| owned.chunks(COMMIT_ITEMS)) {
         let names = some.iter().map(|DirectoryEntry { key, .. }| Item::Name {
             kind: key.kind,
             name: &key.name,
@@ -327,45 +328,23 @@ fn write(
         });
         reclaim(&some[0].realm, frames::of(names))?;
     }
-    // `clear` finds streams and anchors through the groups, and the other names through the records.
+
+    // The groups are claimed before the items are written, and the other names afterwards, because `clear` finds
+    // streams and anchors through the groups, and the other names through the records.
     let (groups, others): (Vec<_>, Vec<_>) = outline
         .names
         .iter()
         .partition(|entry| entry.key.kind == DirectoryKind::Group);
-    set_names(target, groups, true)?;
+    set_names(target, groups, NameChange::Claim)?;
     // A free id can have a used stream: after an interrupted removal, or the restore of a live export.
     for stream in self::groups(&outline.names).flat_map(streams_of) {
         highest = highest.max(target.reset(stream)?.unwrap_or(0));
     }
-    let mut open: Option<(String, ControlBatch, usize)> = None;
-    let commit = |target: &Target<'_>, open: Option<(String, ControlBatch, usize)>| match open {
-        Some((name, batch, _)) => target.commit(partition(&name)?, batch),
-        None => Ok(()),
-    };
-    frames.items(|item, chunk| {
-        let Item::Control {
-            partition,
-            key,
-            value,
-        } = item
-        else {
-            return target.push(item, chunk);
-        };
-        if kept.as_ref().is_some_and(|kept| *kept.0 == *partition) {
-            return Ok(());
-        }
-        let is_full = |(name, batch, bytes): &mut (String, ControlBatch, usize)| {
-            name != partition || batch.writes.len() == COMMIT_ITEMS || *bytes + value.len() > WRITE_BYTES
-        };
-        commit(target, open.take_if(is_full))?;
-        let (_, batch, bytes) = open.get_or_insert_with(|| (partition.into(), ControlBatch::default(), 0));
-        batch.writes.push(put(key, Some(value)));
-        *bytes += value.len();
-        Ok(())
-    })?;
-    commit(target, open)?;
+
+    write_items(target, frames, kept.as_ref())?;
     target.flush(Some(outline.usage))?;
-    set_names(target, others, true)?;
+    set_names(target, others, NameChange::Claim)?;
+
     let heads = outline
         .heads
         .0
@@ -377,21 +356,92 @@ fn write(
     Ok(first_seq_of_copy(used.max().unwrap_or(0), target.host.now()))
 }
 
+/// Control records of one partition that are gathered for one commit.
+struct OpenBatch {
+    partition: String,
+    batch: ControlBatch,
+    /// The bytes of the records' values.
+    bytes: usize,
+}
+
+impl OpenBatch {
+    /// Whether the batch can take another record.
+    fn takes(&self, partition: &str, value: &[u8]) -> bool {
+        self.partition == partition
+            && self.batch.writes.len() < COMMIT_ITEMS
+            && self.bytes + value.len() <= WRITE_BYTES
+    }
+
+    fn commit(self, target: &Target<'_>) -> Result<(), Problem> {
+        target.commit(partition(&self.partition)?, self.batch)
+    }
+}
+
+/// Commits the control records in batches, except those of the partition named `kept`, and pushes the other items to
+/// `target`.
+fn write_items(target: &mut Target<'_>, frames: &Frames, kept: Option<&RealmId>) -> Result<(), Problem> {
+    let mut open: Option<OpenBatch> = None;
+    frames.items(|item, chunk| {
+        let Item::Control {
+            partition,
+            key,
+            value,
+        } = item
+        else {
+            return target.push(item, chunk);
+        };
+        if kept.is_some_and(|kept| *kept.0 == *partition) {
+            return Ok(());
+        }
+
+        if let Some(full) = open.take_if(|open| !open.takes(partition, value)) {
+            full.commit(target)?;
+        }
+        let open = open.get_or_insert_with(|| OpenBatch {
+            partition: partition.into(),
+            batch: ControlBatch::default(),
+            bytes: 0,
+        });
+        open.batch.writes.push(put(key, Some(value)));
+        open.bytes += value.len();
+        Ok(())
+    })?;
+
+    match open {
+        Some(last) => last.commit(target),
+        None => Ok(()),
+    }
+}
+
 fn partition(name: &str) -> io::Result<Partition> {
     partition_named(name).ok_or_else(|| invalid("a partition is not a workspace's"))
 }
 
-/// Claims or releases names.
+/// What [`set_names`] does with each name.
+#[derive(Clone, Copy)]
+enum NameChange {
+    Claim,
+    Release,
+}
+
+/// Claims or releases names, each in a commit to the partition that owns it.
 fn set_names<'a>(
     target: &Target<'_>,
     names: impl IntoIterator<Item = &'a DirectoryEntry>,
-    claims: bool,
+    change: NameChange,
 ) -> Result<(), Problem> {
     let mut by_owner: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for entry in names {
-        let change = (entry.key.clone(), claims.then(|| entry.value.clone()));
-        by_owner.entry(&entry.realm).or_default().push(change);
+        let value = match change {
+            NameChange::Claim => Some(entry.value.clone()),
+            NameChange::Release => None,
+        };
+        by_owner
+            .entry(&entry.realm)
+            .or_default()
+            .push((entry.key.clone(), value));
     }
+
     for (owner, changes) in by_owner {
         for some in changes.chunks(COMMIT_ITEMS) {
             let batch = ControlBatch {
@@ -407,43 +457,49 @@ fn set_names<'a>(
 /// Removes everything but the mark and the groups' ids, which other nodes have cached. Returns the highest head.
 fn clear(target: &Target<'_>, keeps_totals: bool) -> Result<u64, Problem> {
     let old = select(target.store, &target.realm).map_err(|error| target.failed(error))?;
-    set_names(
-        target,
-        old.names
-            .iter()
-            .filter(|entry| entry.key.kind != DirectoryKind::Group),
-        false,
-    )?;
-    for partition in old
-        .partitions
-        .into_iter()
-        .filter(|it| !(keeps_totals && it.part == TOTALS_PART))
-    {
+    let names = old
+        .names
+        .iter()
+        .filter(|entry| entry.key.kind != DirectoryKind::Group);
+    set_names(target, names, NameChange::Release)?;
+
+    for partition in old.partitions {
+        if keeps_totals && partition.part == TOTALS_PART {
+            continue;
+        }
         // Earlier releases allowed a workspace to have the name of another's partition.
         let key = realm_key(&partition.name());
         let owner = target.read(|store, done| store.lookup(vec![key], done))?;
         if partition != target.main() && owner.iter().any(Option::is_some) {
             continue;
         }
-        let mut from = Some(Vec::new());
-        while let Some(start) = from {
-            let page = target.read(|store, done| store.scan(partition.clone(), start, WRITE_BYTES, done))?;
-            from = page.last().map(|(key, _)| [&key[..], &[0]].concat());
-            for some in page.chunks(COMMIT_ITEMS) {
-                let keys = some.iter().map(|(key, _)| key).filter(|key| *key != UNFINISHED);
-                let writes = keys.map(|key| put(key, None)).collect();
-                target.commit(
-                    partition.clone(),
-                    ControlBatch {
-                        writes,
-                        ..ControlBatch::default()
-                    },
-                )?;
-            }
+        clear_partition(target, &partition)?;
+    }
+
+    let mut highest = 0;
+    for stream in old.streams {
+        highest = target.reset(stream)?.unwrap_or(0).max(highest);
+    }
+    Ok(highest)
+}
+
+/// Deletes all records of a partition, except the mark of an unfinished workspace.
+fn clear_partition(target: &Target<'_>, partition: &Partition) -> Result<(), Problem> {
+    let mut from = Some(Vec::new());
+    while let Some(start) = from {
+        let page = target.read(|store, done| store.scan(partition.clone(), start, WRITE_BYTES, done))?;
+        from = page.last().map(|(key, _)| key_after(key));
+
+        for some in page.chunks(COMMIT_ITEMS) {
+            let keys = some.iter().map(|(key, _)| key).filter(|key| *key != UNFINISHED);
+            let batch = ControlBatch {
+                writes: keys.map(|key| put(key, None)).collect(),
+                ..ControlBatch::default()
+            };
+            target.commit(partition.clone(), batch)?;
         }
     }
-    let mut heads = old.streams.into_iter().map(|stream| target.reset(stream));
-    heads.try_fold(0, |highest, head| Ok(head?.unwrap_or(0).max(highest)))
+    Ok(())
 }
 
 /// Removes a new workspace that is unfinished.
@@ -451,14 +507,13 @@ fn undo(target: &mut Target<'_>, names: &[DirectoryEntry]) -> Result<(), Problem
     target.discard();
     clear(target, false)?;
     target.flush(Some(0))?;
+
     for some in names.chunks(COMMIT_ITEMS) {
         let keys = some.iter().map(|entry| entry.key.clone()).collect();
         let found = target.read(|store, done| store.lookup(keys, done))?;
-        set_names(
-            target,
-            found.iter().flatten().filter(|entry| entry.realm == target.realm),
-            false,
-        )?;
+        let ours = found.iter().flatten().filter(|entry| entry.realm == target.realm);
+        set_names(target, ours, NameChange::Release)?;
     }
+
     commit_mark(target, None, None, Vec::new())
 }

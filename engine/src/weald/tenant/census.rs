@@ -5,6 +5,7 @@ use crate::weald::log::drops::anchors_partition;
 use crate::weald::realm::Realm;
 use crate::weald::realm::footprint::{Census, Footprint};
 use crate::weald::realm::loads::PAGE_BYTES;
+use crate::weald::realm::records::key_after;
 use drover_storage::{Partition, Records, Store, StoreError, wait};
 
 /// The records that a page should hold. Only their number costs the shard time, so pages of large records are longer.
@@ -42,7 +43,7 @@ impl Cursor {
         Some((self.partitions.last()?.clone(), self.from.clone(), self.bytes_max))
     }
 
-    /// Takes the answer to that scan.
+    /// Takes the store's answer to [`Self::next_scan`], and moves on to the next page or partition.
     pub(crate) fn advance(
         &mut self,
         page: Result<Records, StoreError>,
@@ -58,15 +59,17 @@ impl Cursor {
         if let Some(partition) = self.partitions.last() {
             footprint.found(partition, &page);
         }
+
         let bytes: usize = page.iter().map(|(key, value)| key.len() + value.len()).sum();
-        match page.last().filter(|_| bytes >= self.bytes_max) {
-            Some((last, _)) => {
-                self.from = [&last[..], &[0]].concat();
+        match page.last() {
+            Some((last, _)) if bytes >= self.bytes_max => {
+                self.from = key_after(last);
                 self.bytes_max = (bytes / page.len() * PAGE_RECORDS).clamp(PAGE_BYTES, PAGE_BYTES_MAX);
             }
-            None => {
+            _ => {
                 self.partitions.pop();
-                (self.from, self.bytes_max) = (Vec::new(), PAGE_BYTES);
+                self.from = Vec::new();
+                self.bytes_max = PAGE_BYTES;
             }
         }
         Ok(())

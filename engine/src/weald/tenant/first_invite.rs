@@ -20,12 +20,12 @@ pub(super) fn created_ms(realm: &Realm) -> Option<u64> {
 }
 
 /// A new invite in the realm's queue, so that it comes either before the founding or after it.
-pub(super) struct Replacing {
+pub(super) struct ReplaceInvite {
     pub(super) minted: Box<Minted>,
     pub(super) reply: Answered<Option<Banner>>,
 }
 
-impl Operation for Replacing {
+impl Operation for ReplaceInvite {
     type Part = Tenants;
 
     fn requester(&self) -> Requester {
@@ -35,9 +35,14 @@ impl Operation for Replacing {
     fn decide(self: Box<Self>, _: &mut Tenants, realm: &mut Realm, cx: &mut Context<'_, Tenants>) {
         let Self { minted, reply } = *self;
         let is_unclaimed = realm.chain.head.is_none() && realm.is_unspent();
-        let Some(old) = realm.genesis.as_ref().filter(|_| is_unclaimed) else {
-            return cx.reply(reply, Ok(None));
+        let old = match &realm.genesis {
+            Some(genesis) if is_unclaimed => genesis,
+            _ => {
+                cx.reply(reply, Ok(None));
+                return;
+            }
         };
+
         let Minted {
             batch,
             handoff,
@@ -46,6 +51,7 @@ impl Operation for Replacing {
         } = *minted;
         let is_first = cx.directory.first().as_ref() == Some(&realm.id);
         let batch = replacement(batch, realm, Token(old.token), is_first);
+
         cx.commit(
             realm.index,
             Commit::new(Requester::Background, batch),
@@ -66,45 +72,37 @@ impl Operation for Replacing {
 fn replacement(mut batch: ControlBatch, realm: &Realm, old: Token, is_first: bool) -> ControlBatch {
     batch.checks.clear();
     batch.writes.retain(|write| write.key != records::SALT);
-    for write in batch
-        .writes
-        .iter_mut()
-        .filter(|write| write.key == records::GENESIS)
-    {
-        if let Some(Ok(mut genesis)) = write.value.as_deref().map(records::get::<Genesis>) {
+
+    // The new genesis record keeps the time at which the workspace was created.
+    for write in &mut batch.writes {
+        if write.key == records::GENESIS
+            && let Some(Ok(mut genesis)) = write.value.as_deref().map(records::get::<Genesis>)
+        {
             genesis.created_ms = created_ms(realm).or(genesis.created_ms);
             *write = records::put(records::GENESIS.to_vec(), &genesis);
         }
     }
+
     let mut gone = vec![records::invite_key(&old)];
     gone.extend(realm.grants.keys().map(records::grant_key));
-    gone.extend(
-        realm
-            .seats
-            .keys()
-            .map(|(token, nonce)| records::seat_key(token, nonce)),
-    );
-    gone.extend(
-        realm
-            .commits
-            .iter()
-            .map(|(token, nonce, group)| records::commit_key(token, nonce, group)),
-    );
-    gone.extend(
-        realm
-            .attempts
-            .keys()
-            .map(|(token, source)| records::attempt_key(token, source)),
-    );
+    let seats = realm.seats.keys();
+    gone.extend(seats.map(|(token, nonce)| records::seat_key(token, nonce)));
+    let commits = realm.commits.iter();
+    gone.extend(commits.map(|(token, nonce, group)| records::commit_key(token, nonce, group)));
+    let attempts = realm.attempts.keys();
+    gone.extend(attempts.map(|(token, source)| records::attempt_key(token, source)));
     if batch.writes.iter().all(|write| write.key != records::HANDOFF) {
         gone.push(records::HANDOFF.to_vec());
     }
     gone.sort_unstable();
     batch.writes.extend(gone.into_iter().map(records::remove));
-    // The first workspace's entry is what marks it as such.
-    batch
-        .directory
-        .retain(|(key, _)| key.kind != DirectoryKind::Realm || !is_first);
+
+    // The first workspace's directory entry is what marks it as the first, so it is not overwritten.
+    if is_first {
+        batch
+            .directory
+            .retain(|(key, _)| key.kind != DirectoryKind::Realm);
+    }
     if realm.invites.contains_key(&old) {
         batch.directory.push((token_key(&old), None));
     }

@@ -21,7 +21,8 @@ pub struct Handoffs(Mutex<Index>);
 
 #[derive(Default)]
 struct Index {
-    /// With the value of its directory entry, which differs for a later workspace of the same name.
+    /// The workspaces that have been examined, each with the value of its directory entry, which differs for a later
+    /// workspace of the same name.
     examined: HashMap<RealmId, Bytes>,
     by_fingerprint: HashMap<String, RealmId>,
 }
@@ -44,11 +45,13 @@ impl Handoffs {
             Some(fingerprint) => self.search(store, fingerprint)?,
             None => directory.first(),
         };
+
         let found = read(store, realm.as_slice()).pop();
         let handoff = found.map_or(Ok(None), |(_, handoff)| handoff)?;
         Ok(handoff.filter(|handoff| fingerprint.is_none_or(|wanted| wanted == handoff.fingerprint)))
     }
 
+    /// The workspace whose handoff has this fingerprint. If none is known, the workspaces not yet examined are read first.
     fn search(&self, store: &dyn Store, fingerprint: &str) -> Result<Option<RealmId>, StoreError> {
         let mut index = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut unexamined = Vec::new();
@@ -58,12 +61,13 @@ impl Handoffs {
                 entry.value == FIRST_WORKSPACE || index.examined.get(&entry.realm) != Some(&entry.value)
             });
         }
+
         for some in unexamined.chunks(READS_MAX) {
             let realms = Vec::from_iter(some.iter().map(|entry| entry.realm.clone()));
             for ((realm, handoff), entry) in read(store, &realms).into_iter().zip(some) {
                 match handoff {
                     Ok(Some(handoff)) => {
-                        drop(index.by_fingerprint.insert(handoff.fingerprint, realm.clone()))
+                        index.by_fingerprint.insert(handoff.fingerprint, realm.clone());
                     }
                     // One damaged workspace must not hide the others.
                     Ok(None) | Err(StoreError::Damaged) => {}

@@ -71,9 +71,15 @@ impl Tenants {
     fn attempt_handover(&mut self, id: RealmId, used: Totals, attempt: u32, cx: &mut Context<'_, Self>) {
         let slot = Slot::of(&id);
         match cx.placement.owner_of(|| slot) {
-            Owner::Nobody => return self.handovers.unsent.push((id, used)),
+            Owner::Nobody => {
+                self.handovers.unsent.push((id, used));
+                return;
+            }
             // The slot has returned, and a node without links could not call itself.
-            Owner::Here(_) => return cx.tell(super::Notice::Used(id, used)),
+            Owner::Here(_) => {
+                cx.tell(super::Notice::Used(id, used));
+                return;
+            }
             Owner::There(_) => {}
         }
 

@@ -68,17 +68,18 @@ impl Invite {
         }
     }
 
-    /// Ends it, which discards its record. Call it before [`Workspace::bundle`].
+    /// Ends the invite, which discards its record. Call it before [`Workspace::bundle`].
     pub fn end(&mut self, how: Ended) {
         self.stored.record = Vec::new();
         self.stored.state = InviteState::Spent;
         if how == Ended::Revoked {
-            (self.stored.state, self.stored.remaining, self.stored.code_hash) =
-                (InviteState::Revoked, 0, [0; 32]);
+            self.stored.state = InviteState::Revoked;
+            self.stored.remaining = 0;
+            self.stored.code_hash = [0; 32];
         }
     }
 
-    /// Whether it may get another refreshed bundle for this group.
+    /// Whether the invite may get another refreshed bundle for this group.
     pub fn takes_bundle(&self, group: &GroupId) -> bool {
         let held = self
             .stored
@@ -94,11 +95,11 @@ impl Invite {
 /// The state of a seat.
 #[derive(Clone, Copy, Debug)]
 pub struct SeatState {
-    /// Its device has committed every scope.
+    /// The seat's device has committed every scope.
     pub consumed: bool,
-    /// It was returned to the invite.
+    /// The seat was returned to the invite.
     pub released: bool,
-    /// It was parked.
+    /// The seat was parked, which extended its reservation.
     pub extended: bool,
 }
 
@@ -332,21 +333,20 @@ impl<'a> Workspace<'a> {
         self.main(&imported_object(key, bytes, expires_ms, claimed_ms));
     }
 
-    /// The bytes of all its ciphertexts and handshake messages.
+    /// The bytes of all the workspace's ciphertexts and handshake messages.
     pub fn log_bytes(&mut self, bytes: u64) {
         self.sink.item(Item::Usage(&self.realm.0, bytes));
     }
 
     /// A bundle that was uploaded after the invite, if [`Invite::takes_bundle`]. Pass the newest first.
     pub fn bundle(&mut self, invite: &mut Invite, group: GroupId, epoch: u64, ct: Vec<u8>, uploaded_ms: u64) {
-        invite.stored.refreshed.insert(
-            0,
-            records::Refreshed {
-                group: group.0,
-                epoch,
-                uploaded_ms,
-            },
-        );
+        let refreshed = records::Refreshed {
+            group: group.0,
+            epoch,
+            uploaded_ms,
+        };
+        invite.stored.refreshed.insert(0, refreshed);
+
         let write = put_raw(bundle_key(&invite.token, &group.0, epoch), ct);
         control(self.sink, &invites_partition(self.realm), &write);
     }
@@ -365,7 +365,10 @@ impl<'a> Workspace<'a> {
             released,
             extended,
         } = state;
-        invite.taken = invite.taken.saturating_add((!released).into());
+        if !released {
+            invite.taken = invite.taken.saturating_add(1);
+        }
+
         let seat = records::Seat {
             device_hash: device.0,
             expires_ms,
@@ -409,10 +412,12 @@ impl<'a> Workspace<'a> {
             taken,
         } = invite;
         stored.remaining = stored.remaining.min(stored.uses.saturating_sub(taken));
+
         if stored.record.len() > limits::RECORD_INLINE_BYTES {
             let write = put_raw(record_key(&token), std::mem::take(&mut stored.record));
             control(self.sink, &invites_partition(self.realm), &write);
         }
+
         self.name(DirectoryKind::Token, &token.0, &[]);
         self.main(&put(records::invite_key(&token), &stored));
     }
@@ -435,13 +440,11 @@ impl<'a> Workspace<'a> {
 
     /// A handshake message. A group's are numbered from 0 without gaps. Returns its hash.
     pub fn handshake(&mut self, group: &GroupId, seq: u64, message: &[u8]) -> Hash {
-        let (stream, id) = (
-            Stream {
-                kind: Kind::HANDSHAKES,
-                key: group.0,
-            },
-            Hash::of(&[&group.0, message]),
-        );
+        let stream = Stream {
+            kind: Kind::HANDSHAKES,
+            key: group.0,
+        };
+        let id = Hash::of(&[&group.0, message]);
         self.sink.item(Item::Record {
             stream,
             seq,
@@ -462,6 +465,7 @@ impl<'a> Workspace<'a> {
         prior: Option<(u64, Vec<u8>, u64)>,
     ) {
         self.name(DirectoryKind::WrapTag, &tag.0, &[]);
+
         let prior = prior.map(|(epoch, ct, expires_ms)| records::PriorWrap {
             epoch,
             ct,
@@ -487,10 +491,12 @@ impl<'a> Workspace<'a> {
         chain.state.control = Some(next);
     }
 
-    /// A group's chain, after its controls. Its conflicts freeze the group only if `is_frozen`; a group can be frozen only
-    /// by one.
+    /// A group's chain, after its controls. The group is frozen only if `is_frozen` and the chain has a conflict.
     pub fn chain(&mut self, group: &GroupId, mut chain: Chain, is_frozen: bool) {
-        chain.state.frozen = chain.state.frozen.filter(|_| is_frozen);
+        if !is_frozen {
+            chain.state.frozen = None;
+        }
+
         if let Some(manifest) = chain.manifest {
             let write = put_raw(manifest_key(group, manifest.sequence), manifest.encode());
             control(self.sink, &chains_partition(self.realm), &write);

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 /// What only the creation, import or deletion of a workspace changes.
 #[derive(PartialEq, Serialize, Deserialize)]
 struct Incarnation {
-    /// A hash of its salt.
+    /// A hash of the workspace's salt.
     created: String,
     /// A hash of the number that each import raises.
     imported: Option<String>,
@@ -26,7 +26,8 @@ struct Incarnation {
 pub struct Incarnations(BTreeMap<String, Incarnation>);
 
 impl Incarnations {
-    /// Those of all workspaces, or of one. That one is found even while an import has taken it off the list. Blocks.
+    /// Reads the incarnations of all workspaces, or of one. A single workspace is found even while an import has taken it
+    /// off the list. Blocks.
     pub fn read(store: &dyn Store, workspace: Option<&RealmId>) -> Result<Self, StoreError> {
         if let Some(realm) = workspace
             && wait(|done| store.get(Partition::main(realm.clone()), UNFINISHED.into(), done))?.is_some()
@@ -38,14 +39,15 @@ impl Incarnations {
             };
             return Ok(Self([(realm.0.to_string(), unfinished)].into()));
         }
+
         let entries = match workspace {
-            Some(realm) => Vec::from_iter(
-                wait(|done| store.lookup(vec![realm_key(realm)], done))?
-                    .pop()
-                    .flatten(),
-            ),
+            Some(realm) => {
+                let mut found = wait(|done| store.lookup(vec![realm_key(realm)], done))?;
+                Vec::from_iter(found.pop().flatten())
+            }
             None => wait(|done| store.names(Names::Realms, done))?,
         };
+
         let mut all = BTreeMap::new();
         for entry in entries {
             let hash = |key: &[u8]| {
@@ -62,11 +64,13 @@ impl Incarnations {
         Ok(Self(all))
     }
 
-    /// Those in a snapshot that have objects. Their records are from one moment, but a deletion can still take the objects.
+    /// The incarnations of a snapshot's workspaces that have objects. Their records are from one moment, but a deletion
+    /// can still take the objects.
     pub fn with_objects(snapshot: &dyn Store) -> Result<Self, StoreError> {
         let mut kept = BTreeMap::new();
         for (name, incarnation) in Self::read(snapshot, None)?.0 {
-            let (main, mut has_objects) = (Partition::main(RealmId(name.as_str().into())), false);
+            let main = Partition::main(RealmId(name.as_str().into()));
+            let mut has_objects = false;
             for prefix in ledger_prefixes(&main) {
                 let page = wait(|done| snapshot.scan(main.clone(), prefix.to_vec(), 1, done))?;
                 has_objects |= page.first().is_some_and(|(key, _)| key.starts_with(prefix));
@@ -83,10 +87,11 @@ impl Incarnations {
         self.0.is_empty()
     }
 
-    /// Those of these that are gone, or were made anew, by the time of `later`.
+    /// The workspaces among these that are gone, or were made anew, by the time of `later`.
     pub fn gone<'a>(&'a self, later: &Self) -> Vec<&'a str> {
         let is_gone = |(name, was): &(&String, &Incarnation)| {
-            (later.0.get(*name)).is_none_or(|is| is.deleting || is.created != was.created)
+            let now = later.0.get(*name);
+            now.is_none_or(|now| now.deleting || now.created != was.created)
         };
         self.0.iter().filter(is_gone).map(|(name, _)| &**name).collect()
     }
@@ -105,7 +110,10 @@ impl Incarnations {
 
     /// Whether a workspace has changed by a deletion, and not by an import. `later` must have been read for it alone.
     pub fn was_deleted(&self, name: &str, later: &Self) -> bool {
-        let is_another = |is: &Incarnation| self.0.get(name).is_some_and(|was| was.created != is.created);
-        (later.0.get(name)).is_none_or(|is| is.deleting || (is.imported.is_none() && is_another(is)))
+        let Some(now) = later.0.get(name) else {
+            return true;
+        };
+        let is_recreated = self.0.get(name).is_some_and(|was| was.created != now.created);
+        now.deleting || (now.imported.is_none() && is_recreated)
     }
 }

@@ -33,8 +33,9 @@ pub(crate) struct Saves {
     pub(super) is_wanted: bool,
     waiting: Vec<RealmIdx>,
     in_flight: usize,
-    /// Who waits for the end of the running round, and who has asked since it began.
+    /// Who waits for the end of the running round.
     replies: Vec<Reply<bool>>,
+    /// Who has asked since the running round began, and so waits for the next one.
     next_replies: Vec<Reply<bool>>,
     /// A save of the running round has failed.
     has_failed: bool,
@@ -57,8 +58,10 @@ impl Tenants {
         then: impl FnOnce(&mut Self, &mut Context<'_, Self>) + Send + 'static,
     ) {
         if self.meter(realm_idx).totals(generation).is_some() {
-            return then(self, cx);
+            then(self, cx);
+            return;
         }
+
         let request = Request::Get(totals_partition(&self.accounts[realm_idx].id), TOTALS.to_vec());
         cx.ask(request, move |tenants, answer, cx| {
             // If another read was first, this one may already include a save.
@@ -79,6 +82,7 @@ impl Tenants {
         if self.saves.in_flight > 0 {
             return;
         }
+
         self.saves.replies.append(&mut self.saves.next_replies);
         self.saves.has_failed = false;
         let meters = self.accounts.iter();
@@ -115,6 +119,7 @@ impl Tenants {
                 });
             }
         }
+
         if self.saves.in_flight == 0 {
             for reply in std::mem::take(&mut self.saves.replies) {
                 cx.reply(reply, !self.saves.has_failed);
@@ -127,11 +132,17 @@ impl Tenants {
 
     fn save(&mut self, realm_idx: RealmIdx, generation: Generation, cx: &mut Context<'_, Self>) {
         let meter = self.meter(realm_idx);
-        let Some(totals) = meter.totals(generation).filter(|_| meter.is_unsaved()) else {
-            return self.save_ended(realm_idx, false, cx);
+        let totals = match meter.totals(generation) {
+            Some(totals) if meter.is_unsaved() => totals,
+            _ => {
+                self.save_ended(realm_idx, false, cx);
+                return;
+            }
         };
+
         let added = meter.unsubmitted();
-        (meter.submitted, meter.has_failed) = (meter.counted, false);
+        meter.submitted = meter.counted;
+        meter.has_failed = false;
 
         let batch = ControlBatch {
             writes: vec![records::put(TOTALS.to_vec(), &totals)],
@@ -142,11 +153,8 @@ impl Tenants {
             if matches!(answer, Answer::Commit(Err(StoreError::NotCommitted))) {
                 tenants.take_back(realm_idx, generation, added, cx);
             }
-            tenants.save_ended(
-                realm_idx,
-                matches!(answer, Answer::Commit(Ok(Outcome::Applied))),
-                cx,
-            );
+            let is_saved = matches!(answer, Answer::Commit(Ok(Outcome::Applied)));
+            tenants.save_ended(realm_idx, is_saved, cx);
         });
     }
 
@@ -170,15 +178,21 @@ impl Tenants {
 
     fn save_ended(&mut self, realm_idx: RealmIdx, is_saved: bool, cx: &mut Context<'_, Self>) {
         self.saves.in_flight -= 1;
-        let is_draining = cx.draining;
-        let meter = self.meter(realm_idx);
-        match is_saved {
-            true => {}
-            // A failing store must not keep the shard from ending.
-            false if is_draining => (meter.submitted, meter.has_failed) = (meter.counted, false),
-            false => meter.has_failed = meter.counted != Totals::default(),
+
+        if !is_saved {
+            let meter = self.meter(realm_idx);
+            if cx.draining {
+                // A failing store must not keep the shard from ending.
+                meter.submitted = meter.counted;
+                meter.has_failed = false;
+            } else {
+                meter.has_failed = meter.counted != Totals::default();
+            }
+            if meter.is_unsaved() {
+                self.saves.has_failed = true;
+            }
         }
-        self.saves.has_failed |= !is_saved && self.meter(realm_idx).is_unsaved();
+
         self.continue_saves(cx);
     }
 }

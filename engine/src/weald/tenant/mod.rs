@@ -58,43 +58,46 @@ use request::Request;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Tenant {
-    /// Its counts.
+    /// The workspace's counts.
     pub report: RealmReport,
-    /// Bytes of its stored and reserved media objects.
+    /// Bytes of the workspace's stored and reserved media objects.
     pub media_bytes: u64,
-    /// Bytes of its control records. `None` while it is being deleted, or if they could not be read.
+    /// Bytes of the workspace's control records. `None` while it is being deleted, or if they could not be read.
     pub control_bytes: Option<u64>,
-    /// Entries of its access set that are not recovery keys.
+    /// The entries of the workspace's access set that are not recovery keys.
     pub devices: usize,
-    /// Its authenticated connections.
+    /// The number of the workspace's authenticated connections.
     pub connections: usize,
-    /// What it has used.
+    /// What the workspace has used.
     pub totals: Totals,
-    /// The generation under which this node serves it.
+    /// The generation under which this node serves the workspace.
     pub generation: Generation,
-    /// Differs from that of any other workspace, also of the same name. It moves with the totals.
+    /// An id that differs from that of any other workspace, even one of the same name. It moves with the totals.
     pub id: [u8; 16],
-    /// When it was created, Unix milliseconds. If that was not recorded, when it was founded or its first invite was made.
+    /// When the workspace was created, Unix milliseconds. If that was not recorded, when it was founded or its first
+    /// invite was made.
     pub created_ms: Option<u64>,
-    /// When its first invite expires, Unix milliseconds. `None` once that has been used or collected.
+    /// When the workspace's first invite expires, Unix milliseconds. `None` once that has been used or collected.
     pub invite_expires_ms: Option<u64>,
     terms: Terms,
     media_limit: Option<Option<u64>>,
 }
 
 impl Tenant {
-    /// Its totals are left at zero.
+    /// What the operator sees of a loaded realm. The totals are left at zero.
     pub(crate) fn of(realm: &Realm, groups: usize, generation: Generation) -> Self {
         let set = realm.chain.head.as_ref().map(|head| &head.set);
         let genesis = realm.genesis.as_ref();
-        let invite = genesis.and_then(|genesis| realm.invites.get(&Token(genesis.token)));
+        let unspent_invite = match genesis {
+            Some(genesis) if realm.is_unspent() => realm.invites.get(&Token(genesis.token)),
+            _ => None,
+        };
         let id = Hash::of(&[b"drover workspace id", &realm.salt.0]);
+
         Self {
             id: std::array::from_fn(|at| id.0[at]),
             created_ms: first_invite::created_ms(realm),
-            invite_expires_ms: invite
-                .filter(|_| realm.is_unspent())
-                .map(|invite| invite.expires_ms),
+            invite_expires_ms: unspent_invite.map(|invite| invite.expires_ms),
             report: RealmReport::of(realm, groups),
             media_bytes: realm.ledger.bytes(),
             control_bytes: realm.footprint.bytes(groups),
@@ -124,12 +127,12 @@ impl Tenant {
         })
     }
 
-    /// Its state.
+    /// The workspace's state.
     pub fn state(&self) -> State {
         self.terms.state
     }
 
-    /// Its own value of a limit; `None` if the relay's applies. A media quota of "no limit" is [`LIMIT_MAX`].
+    /// The workspace's own value of a limit; `None` if the relay's applies. A media quota of "no limit" is [`LIMIT_MAX`].
     pub fn limit(&self, limit: Limit) -> Option<u64> {
         match limit {
             Limit::LogBytes => self.terms.log_bytes,
@@ -175,12 +178,14 @@ pub fn allows_transfer(store: &dyn Store, name: &ObjectName, is_upload: bool) ->
     let Some(realm) = References(store).realm_of(name)? else {
         return Ok(name.split().is_none());
     };
+
     // A deleted workspace's group ids belong to a placeholder.
     let group = Vec::from_iter(name.split().map(|(_, group, _)| group_key(&GroupId(group))));
     let owners = wait(|done| store.lookup(group, done))?;
     if owners.iter().flatten().any(|owner| owner.realm != realm) {
         return Ok(false);
     }
+
     let get = |key: &[u8]| wait(|done| store.get(Partition::main(realm.clone()), key.to_vec(), done));
     match get(records::TERMS)? {
         Some(terms) => Ok(records::get::<Terms>(&terms)?.state.refusal(is_upload).is_none()),
@@ -200,7 +205,7 @@ struct Account {
     id: RealmId,
     meter: Meter,
     rates: Rates,
-    /// What it showed when it was unloaded unused. That holds until the next load, under the same generation.
+    /// What the workspace showed when it was unloaded unused. That holds until the next load, under the same generation.
     unloaded: Option<Box<Tenant>>,
 }
 

@@ -23,8 +23,10 @@ pub(crate) fn create(
 ) {
     // A shared store's cache may list a workspace that another node has removed, so there the commit decides.
     if !cx.placement.is_shared() && cx.directory.has_realm(&id) {
-        return cx.reply(reply, Ok(None));
+        cx.reply(reply, Ok(None));
+        return;
     }
+
     let Minted {
         batch,
         first,
@@ -49,7 +51,7 @@ pub(crate) fn create(
     });
 }
 
-/// The log is not kept in memory.
+/// Reads the workspace's transparency log from the store, since it is not kept in memory.
 pub(crate) fn read_log(id: RealmId, reply: Answered<TransparencyLog>, cx: &mut Context<'_, Tenants>) {
     // The access sets sort before the log, and are not needed.
     let request = core::Request::Scan {
@@ -59,7 +61,8 @@ pub(crate) fn read_log(id: RealmId, reply: Answered<TransparencyLog>, cx: &mut C
     };
     cx.ask(request, |_, answer, cx| {
         let Answer::Load(stored) = answer else {
-            return invariant::violated("an answer of another shape than its request");
+            invariant::violated("an answer of another shape than its request");
+            return;
         };
         let log = stored.and_then(|stored| TransparencyLog::of(&stored));
         cx.reply(reply, log.or(Err(Refused::Unavailable)));
@@ -70,7 +73,8 @@ pub(super) fn quota_record(limit: Option<u64>) -> Write {
     records::put(QUOTA.to_vec(), &limit)
 }
 
-/// Has a workspace loaded for its new quota. Otherwise the quota is stored, and applies once the workspace is created.
+/// Sets a workspace's media quota. One that exists is loaded for that. Otherwise the quota is stored, and applies once
+/// the workspace is created.
 pub(crate) fn set_quota(
     id: RealmId,
     limit: Option<u64>,
@@ -79,18 +83,24 @@ pub(crate) fn set_quota(
 ) {
     let is_known = !cx.placement.is_shared() || cx.directory.has_realm(&id);
     let lookup = core::Request::Lookup(vec![realm_key(&id)]);
-    let set = move |cx: &mut Context<'_, Tenants>| match cx.directory.has_realm(&id) {
-        true => cx.tell(Notice::LoadFor(id, Request::SetQuota(limit, reply))),
-        false => commit_unloaded(
-            id,
-            quota_record(limit),
-            Box::new(|()| reply(Ok(Usage::default()))),
-            cx,
-        ),
+    let set = move |cx: &mut Context<'_, Tenants>| {
+        if cx.directory.has_realm(&id) {
+            cx.tell(Notice::LoadFor(id, Request::SetQuota(limit, reply)));
+        } else {
+            commit_unloaded(
+                id,
+                quota_record(limit),
+                Box::new(|()| reply(Ok(Usage::default()))),
+                cx,
+            );
+        }
     };
     if is_known {
-        return set(cx);
+        set(cx);
+        return;
     }
+
+    // On a shared store the directory is a cache, so its miss does not show that there is no such workspace.
     cx.ask(lookup, move |_, answer, cx| {
         if let Answer::Lookup(Ok(entries)) = answer {
             cx.directory.learn(entries.iter().flatten());

@@ -1,7 +1,7 @@
 //! Carries out the operator's requests that need the workspace in memory. One that is loaded only for a request is unloaded
 //! again, and what it showed is kept for the next one.
 
-use super::first_invite::Replacing;
+use super::first_invite::ReplaceInvite;
 use super::operator::quota_record;
 use super::request::{Answered, Request};
 use super::{Change, Notice, Refused, Tenant, Tenants, removal};
@@ -29,17 +29,22 @@ impl Tenants {
         self.read_totals(realm_idx, generation, cx, move |tenants, cx| {
             let account = &tenants.accounts[realm_idx];
             let is_served = cx.serving(&account.id) == Some(generation);
-            let Some(totals) = account.meter.totals(generation).filter(|_| is_served) else {
-                return cx.effect(|_| request.refuse(Refused::Unavailable));
+            let totals = match account.meter.totals(generation) {
+                Some(totals) if is_served => totals,
+                _ => {
+                    cx.effect(|_| request.refuse(Refused::Unavailable));
+                    return;
+                }
             };
+
             match (request, tenants.unloaded(realm_idx, generation)) {
-                (Request::Show(reply), Some(tenant)) if tenant.control_bytes.is_some() => cx.reply(
-                    reply,
-                    Ok(Tenant {
+                (Request::Show(reply), Some(tenant)) if tenant.control_bytes.is_some() => {
+                    let tenant = Tenant {
                         totals,
                         ..tenant.clone()
-                    }),
-                ),
+                    };
+                    cx.reply(reply, Ok(tenant));
+                }
                 (request, _) => cx.tell(Notice::LoadFor(account.id.clone(), request)),
             }
         });
@@ -50,16 +55,16 @@ impl Tenants {
         let is_deleting = realm.terms.state == State::Deleting;
         match request {
             Request::Change(_, reply) if is_deleting => cx.reply(reply, Err(Refused::Deleting)),
-            Request::Change(change, reply) => cx.enqueue(realm.index, Changing { change, reply }),
+            Request::Change(change, reply) => cx.enqueue(realm.index, ChangeTerms { change, reply }),
             Request::ReplaceInvite(_, reply) if is_deleting => cx.reply(reply, Err(Refused::Deleting)),
-            Request::ReplaceInvite(minted, reply) => cx.enqueue(realm.index, Replacing { minted, reply }),
-            Request::SetQuota(limit, reply) => cx.enqueue(realm.index, SettingQuota { limit, reply }),
+            Request::ReplaceInvite(minted, reply) => cx.enqueue(realm.index, ReplaceInvite { minted, reply }),
+            Request::SetQuota(limit, reply) => cx.enqueue(realm.index, SetQuota { limit, reply }),
             Request::Delete(reply) if !is_deleting => {
                 let change = Change {
                     state: Some(State::Deleting),
                     limits: Vec::new(),
                 };
-                cx.enqueue(realm.index, Changing { change, reply });
+                cx.enqueue(realm.index, ChangeTerms { change, reply });
             }
             Request::Free(reply) if is_deleting => self.free(realm, reply, cx),
             Request::Free(reply) => cx.reply(reply, Err(Refused::Unavailable)),
@@ -83,31 +88,30 @@ impl Tenants {
 
     /// Makes a removal's last commit. Doing that here keeps it in order with a new workspace of the same name.
     fn free(&mut self, realm: &Realm, reply: Answered<Tenant>, cx: &mut Context<'_, Self>) {
-        let (last_seen, batch) = (self.tenant(realm, cx), removal::last_batch(&realm.id));
+        let last_seen = self.tenant(realm, cx);
+        let batch = removal::last_batch(&realm.id);
         let request = core::Request::Commit(Partition::main(realm.id.clone()), realm.generation, batch);
+
         let realm = realm.index;
         cx.ask(request, move |_, answer, cx| {
             let is_applied = matches!(answer, Answer::Commit(Ok(Outcome::Applied)));
             cx.tell(Notice::Freed { realm, is_applied });
-            cx.reply(
-                reply,
-                if is_applied {
-                    last_seen
-                } else {
-                    Err(Refused::Unavailable)
-                },
-            );
+            if is_applied {
+                cx.reply(reply, last_seen);
+            } else {
+                cx.reply(reply, Err(Refused::Unavailable));
+            }
         });
     }
 }
 
 /// A [`Change`] in the realm's queue.
-struct Changing {
+struct ChangeTerms {
     change: Change,
     reply: Answered<Tenant>,
 }
 
-impl Operation for Changing {
+impl Operation for ChangeTerms {
     type Part = Tenants;
 
     fn requester(&self) -> Requester {
@@ -119,13 +123,16 @@ impl Operation for Changing {
         let mut terms = realm.terms;
         terms.state = change.state.unwrap_or(terms.state);
         let quota = terms.set_limits(&change.limits);
+
         let is_deleting = terms.state == State::Deleting;
-        let mut batch = match is_deleting {
-            true => removal::mark(&realm.id),
-            false => ControlBatch::default(),
+        let mut batch = if is_deleting {
+            removal::mark(&realm.id)
+        } else {
+            ControlBatch::default()
         };
         batch.writes.push(terms.record());
         batch.writes.extend(quota.clone());
+
         cx.commit(
             realm.index,
             Commit::new(Requester::Background, batch),
@@ -137,7 +144,7 @@ impl Operation for Changing {
                     let tenant = tenants.tenant(realm, cx);
                     if is_deleting {
                         tenants.meter(realm.index).is_closed = true;
-                        // It is loaded again, without its contents, once its last write has ended.
+                        // The realm is loaded again, without its contents, once its last write has ended.
                         cx.tell(Notice::Drop(realm.index));
                     } else {
                         cx.tell(Notice::UnloadIfVisited(realm.index));
@@ -150,12 +157,12 @@ impl Operation for Changing {
 }
 
 /// A new media quota in the realm's queue.
-struct SettingQuota {
+struct SetQuota {
     limit: Option<u64>,
     reply: Answered<Usage>,
 }
 
-impl Operation for SettingQuota {
+impl Operation for SetQuota {
     type Part = Tenants;
 
     fn requester(&self) -> Requester {
@@ -163,7 +170,8 @@ impl Operation for SettingQuota {
     }
 
     fn decide(self: Box<Self>, _: &mut Tenants, realm: &mut Realm, cx: &mut Context<'_, Tenants>) {
-        let (record, reply) = (quota_record(self.limit), self.reply);
+        let record = quota_record(self.limit);
+        let reply = self.reply;
         cx.commit(
             realm.index,
             Commit::writes(Requester::Background, vec![record.clone()]),

@@ -10,7 +10,7 @@ use crate::weald::realm::inspect::{RealmReport, TransparencyLog};
 pub enum Operator {
     /// Creates the workspace.
     Mint {
-        /// Its initial records, built off the shard because hashing the invite code is slow.
+        /// The workspace's initial records, built off the shard because hashing the invite code is slow.
         minted: Box<Minted>,
         /// Receives the outcome.
         reply: Reply<MintOutcome>,
@@ -60,10 +60,10 @@ impl Operator {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Order {
-    /// Changes nothing. If the answer says [`State::Deleting`](super::State::Deleting), the shard has no write of the workspace in flight and
-    /// begins none, so its [`Removal`](crate::weald::tenant::removal::Removal) may run.
+    /// Changes nothing. If the answer says [`State::Deleting`](super::State::Deleting), the shard has no write of the
+    /// workspace in flight and begins none, so its [`Removal`](crate::weald::tenant::removal::Removal) may run.
     Show,
-    /// Is answered once the change is durable and in force.
+    /// Changes the state or the limits. It is answered once the change is durable and in force.
     Change(Change),
     /// Changes the state to [`State::Deleting`](super::State::Deleting), unless it is that already.
     Delete,

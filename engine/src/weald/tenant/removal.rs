@@ -36,7 +36,7 @@ const NAMES_PER_COMMIT: usize = 32;
 /// Bytes of records read at once.
 const PAGE_BYTES: usize = 256 << 10;
 
-/// The directory's half of the mark.
+/// The commit that marks the workspace's directory entry as being deleted. The caller adds the write of its state.
 pub(crate) fn mark(realm: &RealmId) -> ControlBatch {
     ControlBatch {
         directory: vec![(realm_key(realm), Some(Bytes::from_static(DELETING)))],
@@ -72,6 +72,7 @@ pub fn remove(store: &dyn Store, realm: &RealmId) -> Result<(), StoreError> {
         pause: &|| Ok(()),
         deletes_ranges: false,
     };
+
     let terms = Terms {
         state: State::Deleting,
         ..Terms::default()
@@ -79,6 +80,7 @@ pub fn remove(store: &dyn Store, realm: &RealmId) -> Result<(), StoreError> {
     let mut marked = mark(realm);
     marked.writes.push(terms.record());
     removal.commit(removal.main(), marked)?;
+
     removal.clear()?;
     removal.release_strays()?;
     removal.commit(removal.main(), last_batch(realm))
@@ -106,7 +108,7 @@ pub struct Removal<'a> {
     pub store: &'a dyn Store,
     /// The workspace.
     pub realm: &'a RealmId,
-    /// The generation under which this node serves it.
+    /// The generation under which this node serves the workspace.
     pub generation: Generation,
     /// Called before each write. It may wait, or end the removal with an error.
     pub pause: &'a dyn Fn() -> Result<(), StoreError>,
@@ -124,6 +126,7 @@ impl Removal<'_> {
         let realm = self.realm;
         // A realm's commits and claims are applied in order, so the reads below see all that its shard has handed over.
         self.commit(self.main(), mark(realm))?;
+
         // An earlier attempt may have ended between a release and its claim.
         if let Some(ids) = wait(|done| self.store.get(self.main(), RETIRING.to_vec(), done))? {
             self.claim_for_placeholder(&ids)?;
@@ -133,6 +136,7 @@ impl Removal<'_> {
             self.retire_groups(groups.iter().map(|group| group.key.clone()).collect())?;
         }
         self.append(Vec::new(), Some(0))?;
+
         let partitions: [fn(&RealmId) -> Partition; 5] = [
             wraps_partition,
             packages_partition,
@@ -181,8 +185,11 @@ impl Removal<'_> {
             }
             self.clear_partition(&anchors_partition(self.realm, &group))?;
         }
+
         let salt = records::put_raw(records::SALT.to_vec(), vec![0; 32]);
         self.commit(Partition::main(placeholder(self.realm)), writes([salt]))?;
+
+        // The ids are noted before their release, so that a removal that is interrupted there can still claim them.
         let ids = Vec::from_iter(groups.iter().flat_map(|group| &group.name).copied());
         self.commit(
             self.main(),
@@ -192,7 +199,7 @@ impl Removal<'_> {
         self.claim_for_placeholder(&ids)
     }
 
-    /// Claims those of these concatenated group ids that are free.
+    /// Claims for the placeholder each of these concatenated group ids that is free.
     fn claim_for_placeholder(&self, ids: &[u8]) -> Result<(), StoreError> {
         let keys = ids.chunks_exact(size_of::<GroupId>()).map(|id| DirectoryKey {
             kind: DirectoryKind::Group,
@@ -202,14 +209,17 @@ impl Removal<'_> {
         wait(|done| self.store.claim(placeholder, keys.collect(), done)).map(drop)
     }
 
+    /// Deletes a stream's records: page by page unless [`Self::deletes_ranges`] is set, and what is left as one range.
     fn empty(&self, stream: Stream) -> Result<(), StoreError> {
         let take = |done| self.store.take(self.realm.clone(), stream, self.generation, done);
         let Some(head) = wait(take)? else { return Ok(()) };
+
         let mut from = 0;
         loop {
-            let page = match self.deletes_ranges {
-                true => Ok(Vec::new()),
-                false => wait(|done| self.store.index(stream, from, DELETES_PER_COMMIT, done)),
+            let page = if self.deletes_ranges {
+                Ok(Vec::new())
+            } else {
+                wait(|done| self.store.index(stream, from, DELETES_PER_COMMIT, done))
             };
             match page {
                 Ok(page) if page.len() == DELETES_PER_COMMIT => {
@@ -225,6 +235,8 @@ impl Removal<'_> {
         }
     }
 
+    /// Deletes a partition's records, after releasing the names that they hold. The salt and the terms are left for
+    /// [`last_batch`].
     fn clear_partition(&self, partition: &Partition) -> Result<(), StoreError> {
         each_page(self.store, partition, &[], |page| {
             for stored in page.chunks(RECORDS_PER_COMMIT) {
@@ -234,6 +246,7 @@ impl Removal<'_> {
                     let ours = entries.flatten().filter(|entry| entry.realm == *self.realm);
                     self.release(&Vec::from_iter(ours.map(|entry| entry.key)))?;
                 }
+
                 let keys = stored.iter().map(|(key, _)| key.clone());
                 let keys = keys.filter(|key| key != records::SALT && key != records::TERMS);
                 self.commit(partition.clone(), writes(keys.map(records::remove)))?;
@@ -243,13 +256,14 @@ impl Removal<'_> {
     }
 
     fn release(&self, names: &[DirectoryKey]) -> Result<(), StoreError> {
-        names.chunks(NAMES_PER_COMMIT).try_for_each(|names| {
+        for names in names.chunks(NAMES_PER_COMMIT) {
             let batch = ControlBatch {
                 directory: names.iter().map(|name| (name.clone(), None)).collect(),
                 ..ControlBatch::default()
             };
-            self.commit(self.main(), batch)
-        })
+            self.commit(self.main(), batch)?;
+        }
+        Ok(())
     }
 
     fn append(&self, deletes: Vec<Delete>, usage: Option<u64>) -> Result<(), StoreError> {
@@ -289,7 +303,7 @@ fn each_page(
         let Some((last, _)) = page.last() else {
             return Ok(());
         };
-        from = [&last[..], &[0]].concat();
+        from = records::key_after(last);
         visit(&page)?;
     }
 }
@@ -297,10 +311,10 @@ fn each_page(
 /// The directory name that a record stands for.
 fn name_in(key: &[u8], value: &[u8]) -> Option<DirectoryKey> {
     if key.starts_with(records::WAKE) {
-        return Some(handle_key(&WakeHandle(
-            records::get::<WakeRow>(value).ok()?.handle,
-        )));
+        let row: WakeRow = records::get(value).ok()?;
+        return Some(handle_key(&WakeHandle(row.handle)));
     }
+
     let kinds = [
         (records::INVITE, DirectoryKind::Token),
         (WRAP, DirectoryKind::WrapTag),

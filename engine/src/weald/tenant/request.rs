@@ -14,27 +14,27 @@ pub type Answered<T> = Reply<Result<T, Refused>>;
 pub enum Request {
     /// Creates the workspace from these records. The answer is `None`, and nothing is written, if it exists.
     Create(Box<Minted>, Answered<Option<Banner>>),
-    /// Replaces its first invite with the one in these records. The answer is `None` if it has been founded.
+    /// Replaces the workspace's first invite with the one in these records. The answer is `None` if it has been founded.
     ReplaceInvite(Box<Minted>, Answered<Option<Banner>>),
-    /// Reports its counts.
+    /// Reports the workspace's counts.
     Report(Answered<RealmReport>),
-    /// Reads its transparency log from the store.
+    /// Reads the workspace's transparency log from the store.
     Log(Answered<TransparencyLog>),
-    /// Changes nothing. If the answer says that it is being deleted, the shard has no write of the workspace in flight and
-    /// begins none, so its removal may run.
+    /// Changes nothing. If the answer says that the workspace is being deleted, the shard has no write of it in flight
+    /// and begins none, so its removal may run.
     Show(Answered<Tenant>),
-    /// Is answered once the change is durable and in force.
+    /// Changes the workspace's state or limits. It is answered once the change is durable and in force.
     Change(Change, Answered<Tenant>),
-    /// Sets its media quota, even before it is created. `None` is no limit.
+    /// Sets the workspace's media quota, even before it is created. `None` is no limit.
     SetQuota(Option<u64>, Answered<Usage>),
-    /// Marks it as being deleted, unless it is already.
+    /// Marks the workspace as being deleted, unless it is already.
     Delete(Answered<Tenant>),
-    /// Frees its name, after the removal has cleared everything else.
+    /// Frees the workspace's name, after the removal has cleared everything else.
     Free(Answered<Tenant>),
 }
 
 impl Request {
-    /// Whether its answer is the [`Tenant`], which has the size of the control records.
+    /// Whether the request's answer is the [`Tenant`], which has the size of the control records.
     pub(crate) fn shows_tenant(&self) -> bool {
         matches!(
             self,

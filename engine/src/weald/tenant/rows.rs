@@ -27,9 +27,9 @@ const READS_MAX: usize = 16;
 pub enum Unlisted {
     /// The workspace has been removed, or an import has not finished it.
     Absent,
-    /// This node does not serve it.
+    /// This node does not serve the workspace.
     Elsewhere,
-    /// One of its records cannot be read.
+    /// One of the workspace's records cannot be read.
     Damaged,
 }
 
@@ -37,16 +37,17 @@ pub enum Unlisted {
 pub struct Row {
     /// The workspace.
     pub realm: RealmId,
-    /// Set if it cannot be listed.
+    /// Why the workspace cannot be listed, if it cannot.
     pub unlisted: Option<Unlisted>,
-    /// Its bytes in and out a second. `None` if its shard must be asked again, after a while.
+    /// The workspace's bytes in and out a second. `None` if its shard must be asked again, after a while.
     pub rates: Option<[u64; 2]>,
     cached: Option<Cached>,
-    /// `None` if no shard was asked.
+    /// The workspace's version according to its shard. `None` if no shard was asked.
     version: Option<Version>,
     pub(crate) contents: Option<Contents>,
-    /// The totals in the store, and what its shard has counted on top of them.
+    /// The workspace's totals in the store.
     saved: Option<Sums>,
+    /// What the workspace's shard has counted on top of `saved`.
     counted: Sums,
 }
 
@@ -75,7 +76,7 @@ impl Row {
         Self::new(realm, cached)
     }
 
-    /// Whether it is waiting for [`Self::read`].
+    /// Whether the row is waiting for [`Self::read`].
     pub fn is_unread(&self) -> bool {
         self.unlisted.is_none() && self.figures().is_none()
     }
@@ -109,24 +110,24 @@ impl Row {
     pub fn read(rows: &mut [Self], store: &dyn Store, directory: &Directory) -> Result<(), StoreError> {
         let mut unread = Vec::from_iter(rows.iter_mut().filter(|row| row.is_unread()));
         for rows in unread.chunks_mut(READS_MAX) {
+            // All reads of a chunk are begun before the first is waited for.
             let reads = Vec::from_iter(
                 rows.iter()
                     .map(|row| begin_read(store, directory, row.realm.clone())),
             );
+
             for (row, end_read) in rows.iter_mut().zip(reads) {
                 match end_read() {
                     Ok(Some((contents, saved))) => {
                         row.contents.get_or_insert(contents);
                         row.saved.get_or_insert(saved);
                         if let Some(version) = row.version {
-                            directory.cache(
-                                &row.realm,
-                                Cached {
-                                    version,
-                                    contents,
-                                    saved,
-                                },
-                            );
+                            let cached = Cached {
+                                version,
+                                contents,
+                                saved,
+                            };
+                            directory.cache(&row.realm, cached);
                         }
                     }
                     Ok(None) => row.unlisted = Some(Unlisted::Absent),
@@ -151,6 +152,7 @@ impl Tenants {
                 media_bytes: tenant.media_bytes,
             });
         }
+
         let account = &mut self.accounts[realm_idx];
         let counted = &account.meter.counted;
         row.rates = account
@@ -163,22 +165,24 @@ impl Tenants {
     }
 }
 
-/// Makes a request of the store. The result waits for its answer.
-fn begin<T: Send + 'static>(ask: impl FnOnce(Done<T>)) -> Answer<T> {
+/// Makes a request of the store, without waiting for its answer.
+fn begin<T: Send + 'static>(ask: impl FnOnce(Done<T>)) -> PendingAnswer<T> {
     let (sender, receiver) = mpsc::sync_channel(1);
     ask(Box::new(move |result| drop(sender.send(result))));
-    Answer(receiver)
+    PendingAnswer(receiver)
 }
 
-struct Answer<T>(mpsc::Receiver<Result<T, StoreError>>);
+/// The store's answer to a request that has been made.
+struct PendingAnswer<T>(mpsc::Receiver<Result<T, StoreError>>);
 
-impl<T> Answer<T> {
+impl<T> PendingAnswer<T> {
     fn wait(self) -> Result<T, StoreError> {
         self.0.recv().unwrap_or(Err(StoreError::Unknown))
     }
 }
 
-/// Asks the store about a workspace. The result waits for its figures, which are `None` if it is [`Unlisted::Absent`].
+/// Asks the store about a workspace. Returns a function that waits for its figures, which are `None` if it is
+/// [`Unlisted::Absent`].
 fn begin_read(
     store: &dyn Store,
     directory: &Directory,
@@ -190,6 +194,7 @@ fn begin_read(
     let totals = begin(|done| store.get(totals_partition(&realm), TOTALS.to_vec(), done));
     let groups =
         (directory.is_shared()).then(|| begin(|done| store.names(Names::GroupsOf(realm.clone()), done)));
+
     move || {
         let mut page = first.wait()?;
         if page.is_empty() {
@@ -201,7 +206,10 @@ fn begin_read(
                 Ok(None)
             };
         }
-        let (mut pages, mut terms, mut newest_set) = (Pages::default(), Terms::default(), None);
+
+        let mut pages = Pages::default();
+        let mut terms = Terms::default();
+        let mut newest_set = None;
         loop {
             let has_more = pages.add(page)?;
             for (key, value) in pages.others.drain(..) {
@@ -217,11 +225,18 @@ fn begin_read(
             }
             page = wait(|done| store.scan(main.clone(), pages.from.clone(), PAGE_BYTES, done))?;
         }
-        let set = newest_set.filter(|_| terms.state != State::Deleting);
-        let entries = set.map(|set| AccessSet::decode(&set).map(|set| set.entries.len() as u32));
+
+        // What a removal has left need not be consistent.
+        let entries = match newest_set {
+            Some(set) if terms.state != State::Deleting => {
+                let set = AccessSet::decode(&set).map_err(|_| StoreError::Damaged)?;
+                Some(set.entries.len() as u32)
+            }
+            _ => None,
+        };
         let contents = Contents {
             state: terms.state,
-            entries: entries.transpose().map_err(|_| StoreError::Damaged)?,
+            entries,
             groups: match groups {
                 Some(groups) => groups.wait()?.len() as u32,
                 None => directory.group_count(&realm) as u32,
@@ -229,6 +244,7 @@ fn begin_read(
             log_bytes: log_bytes.wait()?,
             media_bytes: pages.ledger.bytes(),
         };
-        Ok(Some((contents, Sums::of(&Totals::stored(totals.wait()?)?))))
+        let saved = Totals::stored(totals.wait()?)?;
+        Ok(Some((contents, Sums::of(&saved))))
     }
 }

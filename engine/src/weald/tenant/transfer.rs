@@ -16,10 +16,10 @@ use drover_storage::{Partition, RealmId, Store, StoreError, wait};
 use drover_wire::id::{GroupId, Token};
 use std::sync::Arc;
 
-/// A record of the main partition, whose value is random and never changes.
+/// The key of a workspace's salt in its main partition. The value is random and never changes.
 pub const SALT: &[u8] = records::SALT;
 
-/// The partition with the totals of its usage.
+/// The part of a workspace's partition that holds the totals of its usage.
 pub const TOTALS_PART: &str = "\ttotals";
 /// A workspace's partitions, besides the main one and those of its groups.
 pub(super) const PARTS: [&str; 5] = ["invites", "packages", "retention", "wraps", TOTALS_PART];
@@ -43,15 +43,19 @@ pub fn partition_named(name: &str) -> Option<Partition> {
 /// # Errors
 /// Those of the store.
 pub fn select(store: &dyn Store, realm: &RealmId) -> Result<Selection, StoreError> {
-    let (main, mut all) = (Partition::main(realm.clone()), Selection::default());
+    let mut all = Selection::default();
+    let main = Partition::main(realm.clone());
     all.partitions = PARTS.map(|part| Partition::new(realm.clone(), part)).into();
     all.partitions.push(main.clone());
+
     all.names = wait(|done| store.names(Names::GroupsOf(realm.clone()), done))?;
     for entry in &all.names {
         let group = GroupId::from_slice(&entry.key.name).ok_or(StoreError::Damaged)?;
         all.partitions.push(anchors_partition(realm, &group));
         all.streams.extend(streams_of(group.0));
     }
+
+    // The directory lists only the groups of a workspace. Its other names are found through the records that hold them.
     let mut keys = vec![realm_key(realm)];
     let wraps = Partition::new(realm.clone(), "wraps");
     for (kind, partition, prefix) in [
@@ -59,21 +63,9 @@ pub fn select(store: &dyn Store, realm: &RealmId) -> Result<Selection, StoreErro
         (DirectoryKind::WakeHandle, &main, records::WAKE),
         (DirectoryKind::WrapTag, &wraps, &b"wrap/"[..]),
     ] {
-        let mut from = Some(prefix.to_vec());
-        while let Some(start) = from.take() {
-            for (key, value) in wait(|done| store.scan(partition.clone(), start, PAGE_BYTES, done))? {
-                from = key.starts_with(prefix).then(|| [&key[..], &[0]].concat());
-                let name = match key.strip_prefix(prefix) {
-                    None => break,
-                    Some(_) if kind == DirectoryKind::WakeHandle => {
-                        records::get::<WakeRow>(&value)?.handle.to_vec()
-                    }
-                    Some(name) => name.to_vec(),
-                };
-                keys.push(DirectoryKey { kind, name });
-            }
-        }
+        keys.extend(names_in_records(store, kind, partition, prefix)?);
     }
+
     let is_ours =
         |entry: &DirectoryEntry| partition_named(&entry.realm.0).is_some_and(|it| it.realm == *realm);
     for some in keys.chunks(LOOKUP_NAMES) {
@@ -81,6 +73,32 @@ pub fn select(store: &dyn Store, realm: &RealmId) -> Result<Selection, StoreErro
         all.names.extend(found.into_iter().flatten().filter(is_ours));
     }
     Ok(all)
+}
+
+/// The directory names of one kind that a partition's records under `prefix` stand for.
+fn names_in_records(
+    store: &dyn Store,
+    kind: DirectoryKind,
+    partition: &Partition,
+    prefix: &[u8],
+) -> Result<Vec<DirectoryKey>, StoreError> {
+    let mut names = Vec::new();
+    let mut from = Some(prefix.to_vec());
+    while let Some(start) = from.take() {
+        for (key, value) in wait(|done| store.scan(partition.clone(), start, PAGE_BYTES, done))? {
+            let Some(tail) = key.strip_prefix(prefix) else {
+                return Ok(names);
+            };
+            let name = if kind == DirectoryKind::WakeHandle {
+                records::get::<WakeRow>(&value)?.handle.to_vec()
+            } else {
+                tail.to_vec()
+            };
+            names.push(DirectoryKey { kind, name });
+            from = Some(records::key_after(&key));
+        }
+    }
+    Ok(names)
 }
 
 /// The streams of a group.
@@ -95,7 +113,7 @@ pub fn abandonment(realm: &RealmId) -> ControlBatch {
         ..Terms::default()
     };
     let mut batch = removal::mark(realm);
-    // Without a salt, which it may not have yet, it would not be loaded.
+    // An unfinished workspace may have no salt yet, and would not be loaded without one.
     batch.writes = vec![terms.record(), records::put_raw(SALT.to_vec(), vec![0; 32])];
     batch
         .writes
@@ -120,6 +138,7 @@ pub fn announce(
         directory.claimed_token(token, realm);
     }
     directory.learn(names);
+
     let handoff = wait(|done| store.get(Partition::main(realm.clone()), records::HANDOFF.to_vec(), done))?;
     let handoff = handoff.map(|bytes| records::get(&bytes)).transpose()?;
     directory.set_handoff(realm, handoff.map(Arc::new));
