@@ -10,8 +10,17 @@ use crate::core::{Cause, Effects, Now, Request, invariant};
 use drover_storage::StoreError;
 use drover_wire::federation::{Code, Frame, close};
 
+/// What is known about batches that did not become durable.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum BatchFate {
+    /// The store holds nothing of them.
+    NotCommitted,
+    /// The store may hold them, so the hub's memory cannot be trusted.
+    Unknown,
+}
+
 impl Hub {
-    /// Has the outbox's numbering written with the open batch.
+    /// Schedules the numbering of an edge's outbox to be written with the open batch.
     pub(super) fn save_numbering(&mut self, id: EdgeId) {
         let batch = self.journal.commits.open_number();
         if std::mem::replace(&mut self.edges[id].numbered_in, batch) != batch {
@@ -26,10 +35,15 @@ impl Hub {
             && self.journal.commits.in_flight().is_none()
     }
 
+    /// Completes the open batch with directory copies and outbox numberings, and submits it if the hub may commit.
     pub(super) fn commit(&mut self, now: Now, fx: &mut dyn Effects) {
-        let Some(generation) = self.generation.filter(|_| self.can_commit()) else {
+        let Some(generation) = self.generation else {
             return;
         };
+        if !self.can_commit() {
+            return;
+        }
+
         self.publish_directory(now);
         for id in self.journal.commits.open.renumbered.clone() {
             let edge = &mut self.edges[id];
@@ -38,39 +52,54 @@ impl Hub {
                 numbering: edge.outbox.numbering,
             };
             edge.outbox.releasing = edge.outbox.released.len();
-            edge.outbox.released.push(self.journal.push(None, Some(change)).0);
+            // The next numbering makes this record obsolete in turn.
+            let (position, _) = self.journal.push(None, Some(change));
+            edge.outbox.released.push(position);
         }
+
         if let Some(part) = self.journal.submit(generation) {
             self.tickets.ask(Purpose::Commit, Request::Append(vec![part]), fx);
         }
     }
 
+    /// Takes the store's answer to the batch in flight.
     pub(super) fn committed(&mut self, now: Now, outcome: Result<(), StoreError>) {
         let Some(mut batch) = self.journal.commits.finish() else {
-            return self.broken(now, "an outcome without a batch");
+            self.broken(now, "an outcome without a batch");
+            return;
         };
+
         self.writable.append(&mut self.awaiting_commit);
         self.metrics.ready.set(outcome.is_ok().into());
         if let Err(error) = outcome {
-            return self.commit_failed(now, batch, error);
+            self.commit_failed(now, batch, error);
+            return;
         }
-        for rows in batch.rows.chunk_by(|a, b| a.1.origin_edge == b.1.origin_edge) {
-            let origin = self.edges.intern(&rows[0].1.origin_edge, &self.metrics);
+
+        for rows in batch
+            .rows
+            .chunk_by(|(_, a), (_, b)| a.origin_edge == b.origin_edge)
+        {
+            let (_, route) = &rows[0];
+            let origin = self.edges.intern(&route.origin_edge, &self.metrics);
             self.edges[origin].metrics.accepted.add(rows.len() as u64);
         }
+
         for id in &batch.renumbered {
             let outbox = &mut self.edges[*id].outbox;
             if outbox.releasing > outbox.released.len() {
-                return self.broken(now, "a batch released more records than its outbox holds");
+                self.broken(now, "a batch released more records than its outbox holds");
+                return;
             }
             batch.obsolete.extend(outbox.released.drain(..outbox.releasing));
         }
+
         if let Err(what) = self.journal.committed(batch) {
             self.broken(now, what);
         }
     }
 
-    /// An invariant does not hold.
+    /// Drops the realm and reports that the invariant `what` does not hold.
     pub(super) fn broken(&mut self, now: Now, what: &'static str) {
         self.drop_realm(now);
         invariant::violated(what);
@@ -82,16 +111,18 @@ impl Hub {
         self.journal.commits.finish();
         self.journal.commits.skip();
         self.metrics.ready.set(0);
-        self.fail_replies(now, last_durable, true);
+        self.fail_replies(now, last_durable, BatchFate::Unknown);
     }
 
-    /// The open batch was built on the failed one, so both are undone. After an unknown outcome the hub is loaded again.
+    /// Undoes a failed batch, and the open batch that was built on it. After an unknown outcome the hub is loaded again.
     fn commit_failed(&mut self, now: Now, batch: Batch, error: StoreError) {
         self.metrics.commit_failures.add(1);
-        (self.failed_ms, self.backing_off) = (Some(now.mono_ms), true);
+        self.failed_ms = Some(now.mono_ms);
+        self.backing_off = true;
         if let Some(suppressed) = self.warnings.due(now.mono_ms) {
             tracing::error!(%error, suppressed, "the federation hub could not commit");
         }
+
         let last_durable = self.journal.commits.done() - 1;
         for batch in [self.journal.commits.skip(), batch] {
             self.undo(batch);
@@ -99,19 +130,29 @@ impl Hub {
         for id in self.edges.ids() {
             self.edges[id].outbox.roll_back(self.journal.durable);
         }
+
         // An empty record probes the store, so that readiness returns without traffic.
         self.journal.push(None, None);
-        self.fail_replies(now, last_durable, error != StoreError::NotCommitted);
+
+        let fate = if error == StoreError::NotCommitted {
+            BatchFate::NotCommitted
+        } else {
+            BatchFate::Unknown
+        };
+        self.fail_replies(now, last_durable, fate);
     }
 
-    /// Refuses what waits for a batch after `last_durable`. If its outcome is `unknown`, the realm is dropped too.
-    pub(super) fn fail_replies(&mut self, now: Now, last_durable: u64, unknown: bool) {
+    /// Refuses the replies that wait for a batch after `last_durable`. If the fate of those batches is unknown, it also
+    /// closes every connection and drops the realm.
+    pub(super) fn fail_replies(&mut self, now: Now, last_durable: u64, fate: BatchFate) {
+        let unknown = fate == BatchFate::Unknown;
         self.writable.append(&mut self.awaiting_commit);
         let code = if unknown {
             Code::Internal
         } else {
             Code::Unavailable
         };
+
         for conn in self.sessions.ids() {
             let Some(session) = self.sessions.get_mut(conn) else {
                 continue;
@@ -129,11 +170,13 @@ impl Hub {
                 self.close(now, conn, close::INTERNAL, Cause::StoreUnavailable);
             }
         }
+
         if unknown {
             self.phase = Phase::Unloaded;
         }
     }
 
+    /// Reverts what a batch that was not committed has changed in memory, except for its outbox entries.
     fn undo(&mut self, batch: Batch) {
         for (_, route) in batch.rows.iter().rev() {
             let origin = self.edges.intern(&route.origin_edge, &self.metrics);

@@ -22,19 +22,19 @@ pub struct Config {
     pub routing_log_retention_ms: u64,
     /// How long an envelope waits for its edge.
     pub outbox_retention_ms: u64,
-    /// Entries per outbox.
+    /// The most entries that one outbox holds.
     pub outbox_count_max: u64,
-    /// Envelope bytes per outbox.
+    /// The most envelope bytes that one outbox holds.
     pub outbox_bytes_max: u64,
     /// Submits per second and edge.
     pub submit_rate: u64,
     /// Submits that an idle edge may send at once.
     pub submit_burst: u64,
-    /// From connecting to a valid `edge_hello`.
+    /// How long a new connection may take to send a valid `edge_hello`.
     pub hello_timeout_ms: u64,
-    /// Between the hub's pings.
+    /// The time between the hub's pings.
     pub ping_interval_ms: u64,
-    /// Without a frame from the edge.
+    /// How long an edge may send no frame before its connection is closed.
     pub idle_timeout_ms: u64,
     /// Whether the hub verifies envelopes. Edges always do.
     pub verify_signatures: bool,

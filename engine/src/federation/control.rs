@@ -15,21 +15,29 @@ const HEALTH_MS: u64 = 60_000;
 impl Hub {
     /// Journals an envelope for the hub and acts on it. An unknown type or unusable body has no effect.
     pub(super) fn control(&mut self, now: Now, origin: EdgeId, route: Route, envelope: &Envelope) {
-        let (name, request) = (&*envelope.sender_agent, envelope.body());
+        let name = &*envelope.sender_agent;
+        let request = envelope.body();
         let usable =
             request.as_object().is_some() && body::matches(&envelope.event_type, request) != Some(false);
         let event_type = if usable { &*envelope.event_type } else { "" };
+
+        // `set_agent` journals the route together with the change to the directory.
         match event_type {
             "agent_registered" => {
                 let fields = ["role", "capabilities"]
                     .into_iter()
                     .filter_map(|key| Some((key, request.get(key)?.clone())));
                 let listing = Value::object(fields.chain([("name", name.into())])).to_string();
-                return self.set_agent(origin, route, name, Some(listing));
+                self.set_agent(origin, route, name, Some(listing));
+                return;
             }
-            "agent_unregistered" => return self.set_agent(origin, route, name, None),
+            "agent_unregistered" => {
+                self.set_agent(origin, route, name, None);
+                return;
+            }
             _ => {}
         }
+
         self.journal.push(Some(route), None);
         match (event_type, request.string("nonce")) {
             ("hub_ping", Some(nonce)) => {
@@ -47,15 +55,18 @@ impl Hub {
         }
     }
 
-    /// The answer is delivered only if the pending submits commit, so it counts them.
+    /// The body of an edge's `hub_telemetry`. It counts pending submits as accepted, because it is delivered only if they
+    /// commit.
     fn telemetry(&self, id: EdgeId) -> Value<'static> {
-        let (edge, commits) = (&self.edges[id], &self.journal.commits);
+        let edge = &self.edges[id];
+        let commits = &self.journal.commits;
         let rows = commits
             .in_flight()
             .into_iter()
             .chain([&commits.open])
             .flat_map(|batch| &batch.rows);
         let pending = rows.filter(|(_, route)| *route.origin_edge == *edge.name).count() as u64;
+
         Value::object([
             ("outbox_count", (edge.outbox.entries.len() as u64).into()),
             ("outbox_bytes", edge.outbox.bytes.into()),
@@ -72,8 +83,11 @@ impl Hub {
             .is_some_and(|failed_ms| now.mono_ms < failed_ms + HEALTH_MS);
         let edge = &mut self.edges[id];
         let due = edge.reported_degraded != degraded && now.mono_ms >= edge.health_due_ms;
+
         if due && edge.conn.is_some() && self.metrics.ready.get() == 1 {
-            (edge.reported_degraded, edge.health_due_ms) = (degraded, now.mono_ms + HEALTH_MS);
+            edge.reported_degraded = degraded;
+            edge.health_due_ms = now.mono_ms + HEALTH_MS;
+
             let status = if degraded { "degraded" } else { "ok" };
             let health = [
                 ("status", status.into()),

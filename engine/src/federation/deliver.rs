@@ -12,7 +12,7 @@ use drover_storage::{StoreError, log};
 use drover_wire::federation::{Code, Cursor, Frame, Uuid};
 use drover_wire::ws;
 
-/// Entries read ahead from the journal.
+/// The most outbox entries that are read ahead from the journal.
 const FETCH_ENTRIES_MAX: usize = 256;
 /// The first byte of a final WebSocket text frame.
 const TEXT_FRAME: u8 = 0x81;
@@ -23,25 +23,31 @@ struct Run {
     bytes: Vec<u8>,
     messages: usize,
     cost: usize,
+    /// Set once a frame has not fitted. No later frame is added, even a smaller one.
     full: bool,
+    /// The buffer in which a frame is written before its length is known.
     scratch: String,
 }
 
 impl Run {
-    /// Returns whether the frame fitted.
+    /// Adds the text frame that `write` produces. Returns whether it fitted into the connection's room.
     fn push(&mut self, write: impl FnOnce(&mut String)) -> bool {
         self.scratch.clear();
         write(&mut self.scratch);
+
         let cost = self.cost + outbox::cost(self.scratch.len());
         self.full |= self.messages == self.room.messages || cost > self.room.cost;
-        if !self.full {
-            let start = self.bytes.len();
-            ws::binary_head(self.scratch.len(), &mut self.bytes);
-            self.bytes[start] = TEXT_FRAME;
-            self.bytes.extend_from_slice(self.scratch.as_bytes());
-            (self.messages, self.cost) = (self.messages + 1, cost);
+        if self.full {
+            return false;
         }
-        !self.full
+
+        let start = self.bytes.len();
+        ws::binary_head(self.scratch.len(), &mut self.bytes);
+        self.bytes[start] = TEXT_FRAME;
+        self.bytes.extend_from_slice(self.scratch.as_bytes());
+        self.messages += 1;
+        self.cost = cost;
+        true
     }
 }
 
@@ -79,8 +85,15 @@ impl Hub {
             full: false,
             scratch: String::new(),
         };
-        let due = session.replies.due(self.journal.commits.done());
-        for _ in 0..due.take_while(|reply| run.push(|out| reply.write(out))).count() {
+
+        let mut replies_sent = 0;
+        for reply in session.replies.due(self.journal.commits.done()) {
+            if !run.push(|out| reply.write(out)) {
+                break;
+            }
+            replies_sent += 1;
+        }
+        for _ in 0..replies_sent {
             match session.replies.pop() {
                 Some(Reply::Welcome(_)) => session.welcomed = true,
                 Some(Reply::Refused(_, code)) => {
@@ -89,7 +102,9 @@ impl Hub {
                 _ => {}
             }
         }
-        let (state, owed) = (session.state, session.replies.len());
+
+        let state = session.state;
+        let owed = session.replies.len();
         if owed > 0 {
             self.awaiting_commit.insert(conn);
         }
@@ -97,7 +112,11 @@ impl Hub {
             session.paused = false;
             fx.resume(conn);
         }
-        if let (State::Open(id), true) = (state, session.welcomed && !self.placement.is_lapsed()) {
+
+        if let State::Open(id) = state
+            && session.welcomed
+            && !self.placement.is_lapsed()
+        {
             self.deliver(now, conn, id, &mut run, fx);
         }
         if run.messages > 0 {
@@ -110,6 +129,7 @@ impl Hub {
                 },
             );
         }
+
         match state {
             State::Closing(code, cause) if owed == 0 => self.close_now(conn, code, cause, fx),
             State::Closing(..) if run.full && self.stopping => {
@@ -121,9 +141,11 @@ impl Hub {
         }
     }
 
+    /// Adds an edge's unsent outbox entries to `run`, as far as they are durable and fit into the delivery window.
     fn deliver(&mut self, now: Now, conn: ConnId, id: EdgeId, run: &mut Run, fx: &mut dyn Effects) {
         let sent = self.sessions.get(conn).map_or(0, |session| session.sent);
         let epoch = self.edges[id].outbox.epoch().to_string();
+
         // The entries before `index` are in flight.
         let mut index = self.edges[id]
             .outbox
@@ -138,13 +160,19 @@ impl Hub {
                 self.awaiting_commit.insert(conn);
                 return;
             }
-            let revoked = matches!(entry.source, Source::Edge(origin) if self.trust.active(&self.edges[origin].name).is_none());
+
+            let revoked = match entry.source {
+                Source::Edge(origin) => self.trust.active(&self.edges[origin].name).is_none(),
+                Source::Hub(_) => false,
+            };
             if revoked || self.has_expired(now, entry.at_ms) {
                 self.drop_entry(id, index);
                 continue;
             }
+
             let Some(record) = &entry.record else {
-                return self.fetch(id, index, fx);
+                self.fetch(id, index, fx);
+                return;
             };
             let Ok(Record {
                 change: Some(Change::Enqueue { envelope, seq, .. }),
@@ -154,6 +182,7 @@ impl Hub {
                 self.drop_damaged(id, index);
                 continue;
             };
+
             let frame = Frame::Deliver {
                 epoch: (&epoch).into(),
                 seq: seq - outbox.numbering.base,
@@ -162,6 +191,7 @@ impl Hub {
             if !run.push(|out| frame.write(out)) {
                 return;
             }
+
             let edge = &mut self.edges[id];
             edge.outbox.entries[index].record = None;
             edge.outbox.ever_sent = edge.outbox.ever_sent.max(seq);
@@ -173,48 +203,51 @@ impl Hub {
         }
     }
 
+    /// Reads the records of the outbox entries from `index` on from the journal, unless a read is under way.
     fn fetch(&mut self, id: EdgeId, index: usize, fx: &mut dyn Effects) {
         let edge = &mut self.edges[id];
-        if !std::mem::replace(&mut edge.reading, true) {
-            let ahead = edge.outbox.entries.range(index..).take(FETCH_ENTRIES_MAX);
-            let stored =
-                ahead.filter(|entry| entry.record.is_none() && entry.position <= self.journal.durable);
-            let seqs: Vec<u64> = stored.map(|entry| entry.position).collect();
-            let purpose = Purpose::Fetch(id, edge.outbox.entries[index].position);
-            self.tickets.ask(
-                purpose,
-                Request::ReadSeqs {
-                    stream: JOURNAL,
-                    seqs,
-                    bytes_max: READ_BYTES_MAX,
-                },
-                fx,
-            );
+        if edge.reading {
+            return;
         }
+        edge.reading = true;
+
+        let ahead = edge.outbox.entries.range(index..).take(FETCH_ENTRIES_MAX);
+        let stored = ahead.filter(|entry| entry.record.is_none() && entry.position <= self.journal.durable);
+        let seqs: Vec<u64> = stored.map(|entry| entry.position).collect();
+
+        let purpose = Purpose::Fetch(id, edge.outbox.entries[index].position);
+        let request = Request::ReadSeqs {
+            stream: JOURNAL,
+            seqs,
+            bytes_max: READ_BYTES_MAX,
+        };
+        self.tickets.ask(purpose, request, fx);
     }
 
+    /// Takes the answer to [`Self::fetch`]. `first` is the position of the entry that delivery waits for, which is dropped
+    /// as damaged if the answer lacks it.
     pub(super) fn fetched(&mut self, id: EdgeId, first: u64, records: Result<Vec<log::Record>, StoreError>) {
         let edge = &mut self.edges[id];
         edge.reading = false;
-        // After any other error, the next sweep retries.
+        // After an error other than damage, the next sweep retries.
         let (Some(conn), Ok(_) | Err(StoreError::Damaged)) = (edge.conn, &records) else {
             return;
         };
+
         for record in records.unwrap_or_default() {
             if let Some(index) = edge.outbox.find(record.seq) {
                 edge.outbox.entries[index].record = Some(record.bytes);
             }
         }
-        if let Some(index) = edge
-            .outbox
-            .find(first)
-            .filter(|index| edge.outbox.entries[*index].record.is_none())
+        if let Some(index) = edge.outbox.find(first)
+            && edge.outbox.entries[index].record.is_none()
         {
             self.drop_damaged(id, index);
         }
         self.writable.insert(conn);
     }
 
+    /// Removes the entries that an edge has acknowledged. An acknowledgement that is repeated or of another epoch is ignored.
     pub(super) fn acknowledge(
         &mut self,
         now: Now,
@@ -225,13 +258,17 @@ impl Hub {
         rejected: usize,
     ) {
         let edge = &mut self.edges[id];
-        let (up_to, acked) = (up_to + edge.outbox.numbering.base, edge.outbox.numbering.acked);
+        // An edge sees the stored sequence numbers minus `base`.
+        let up_to = up_to + edge.outbox.numbering.base;
+        let acked = edge.outbox.numbering.acked;
         if Uuid::parse(epoch) != Some(edge.outbox.epoch()) || up_to <= acked {
             return;
         }
         if self.sessions.get(conn).is_none_or(|session| up_to > session.sent) {
-            return self.fail(now, conn, Code::BadAck, Cause::AckInvalid);
+            self.fail(now, conn, Code::BadAck, Cause::AckInvalid);
+            return;
         }
+
         edge.metrics.rejected.add((rejected as u64).min(up_to - acked));
         edge.outbox.acknowledge(up_to);
         self.save_numbering(id);
@@ -240,15 +277,19 @@ impl Hub {
 
     /// Applies the cursor of a connecting edge, or starts a new epoch if the outbox is new, restored or behind the cursor.
     pub(super) fn resume_from(&mut self, now: Now, id: EdgeId, cursor: Option<Cursor>) {
-        let (epoch, first_seq) = (self.new_id(now), self.config.first_seq);
+        let epoch = self.new_id(now);
+        let first_seq = self.config.first_seq;
         let edge = &mut self.edges[id];
         let numbering = edge.outbox.numbering;
         let cursor = cursor.filter(|cursor| Uuid::parse(&cursor.epoch) == Some(edge.outbox.epoch()));
         let seq = cursor.map_or(0, |cursor| cursor.seq + numbering.base);
+
         if numbering.first_seq == 0 {
             // Entries may have been queued and dropped before the first connection; they keep their numbers.
-            (edge.outbox.numbering.epoch, edge.outbox.numbering.first_seq) = (epoch.0, first_seq);
+            edge.outbox.numbering.epoch = epoch.0;
+            edge.outbox.numbering.first_seq = first_seq;
         } else if numbering.first_seq != first_seq {
+            // The store was copied, repaired or imported since the epoch began.
             edge.outbox.renew(epoch, first_seq);
         } else if seq > edge.outbox.last_durable(self.journal.durable) {
             edge.outbox.renew(epoch, first_seq);

@@ -12,13 +12,13 @@ use crate::core::budget::TokenBucket;
 use drover_wire::federation::json::Value;
 use std::time::Duration;
 
-/// The size of one edge's listings. A registration beyond it has no effect.
+/// The largest total size of one edge's listings. A registration beyond it has no effect.
 const LISTINGS_BYTES_MAX: usize = 256 << 10;
 /// An upper bound for the fields of a hub event other than its body.
 const ENVELOPE_OVERHEAD_BYTES: usize = 640;
 /// The rate at which copies are signed and journalled: about 2 MB a second. A copy counts as at least one millisecond.
 const BYTES_PER_MS: usize = 2000;
-/// How much of that rate one turn may use: 128 KB or 64 signatures, and at least one copy.
+/// How many milliseconds' worth of [`BYTES_PER_MS`] one turn may use: 128 KB or 64 signatures, and at least one copy.
 const SLICE_MS: u64 = 64;
 
 /// Which copies are due, and when they may be sent.
@@ -45,12 +45,12 @@ impl Directory {
 /// What an edge knows of the directory.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum DirectoryState {
-    /// It is offline and owed nothing.
+    /// The edge is offline and owed nothing.
     #[default]
     Offline,
-    /// It needs a copy once the revision is another one.
+    /// The edge knows this revision, and needs a copy once the directory has another.
     Revision(u64),
-    /// It needs a copy now or, if it is offline, when it returns.
+    /// The edge needs a copy now or, if it is offline, when it returns.
     Outdated,
 }
 
@@ -60,6 +60,7 @@ impl DirectoryState {
     }
 }
 
+/// An edge's row in the directory, as JSON.
 fn row(edge: &Edge) -> String {
     let agents = edge.agents.values().map(|agent| Value::Raw(&agent.listing));
     let fields = [
@@ -82,34 +83,38 @@ impl Hub {
     /// Journals a registration, or with `None` a removal. One that changes nothing or does not fit is only logged.
     pub(super) fn set_agent(&mut self, origin: EdgeId, route: Route, name: &str, listing: Option<String>) {
         let edge = &mut self.edges[origin];
-        let (old, new) = (
-            edge.agents.get(name).map(|agent| &*agent.listing),
-            listing.as_deref(),
-        );
-        if old == new
-            || edge.listings_bytes + new.map_or(0, str::len) > LISTINGS_BYTES_MAX + old.map_or(0, str::len)
-        {
+        let old = edge.agents.get(name).map(|agent| &*agent.listing);
+        let new = listing.as_deref();
+        let old_bytes = old.map_or(0, str::len);
+        let new_bytes = new.map_or(0, str::len);
+        if old == new || edge.listings_bytes + new_bytes > LISTINGS_BYTES_MAX + old_bytes {
             self.journal.push(Some(route), None);
             return;
         }
+
         let change = Change::Agent {
             edge: &edge.name,
             name,
             listing: new,
         };
         let (position, _) = self.journal.push(Some(route), Some(change));
+
         let batch = &mut self.journal.commits.open;
-        batch.tombstones.extend(listing.is_none().then_some(position));
+        if listing.is_none() {
+            batch.tombstones.push(position);
+        }
         let previous = edge.set_agent(name, listing.map(|listing| Agent { position, listing }));
-        batch
-            .obsolete
-            .extend(previous.as_ref().map(|agent| agent.position));
+        if let Some(previous) = &previous {
+            batch.obsolete.push(previous.position);
+        }
         batch.agents.push((origin, name.into(), previous));
+
         // An edge is not told of its own change.
         if edge.directory_state == DirectoryState::Revision(self.directory.revision) {
             edge.directory_state = DirectoryState::Revision(position);
         }
-        (self.directory.revision, self.directory.due) = (position, true);
+        self.directory.revision = position;
+        self.directory.due = true;
     }
 
     /// Answers a request at once if the rate allows it, and otherwise when it is the edge's turn.
@@ -122,18 +127,21 @@ impl Hub {
     }
 
     pub(super) fn mark_directory_outdated(&mut self, id: EdgeId) {
-        (self.edges[id].directory_state, self.directory.due) = (DirectoryState::Outdated, true);
+        self.edges[id].directory_state = DirectoryState::Outdated;
+        self.directory.due = true;
     }
 
-    /// The edge has connected or disconnected. It is told of the changes that were made while it was connected.
+    /// Updates the directory state of an edge that has connected or disconnected. An edge is told of the changes that were
+    /// made while it was connected.
     pub(super) fn reset_directory_state(&mut self, id: EdgeId) {
-        let (edge, revision) = (&mut self.edges[id], self.directory.revision);
+        let edge = &mut self.edges[id];
+        let revision = self.directory.revision;
         if edge.directory_state.is_outdated(revision) {
             self.mark_directory_outdated(id);
+        } else if edge.conn.is_some() {
+            edge.directory_state = DirectoryState::Revision(revision);
         } else {
-            edge.directory_state = edge
-                .conn
-                .map_or(DirectoryState::Offline, |_| DirectoryState::Revision(revision));
+            edge.directory_state = DirectoryState::Offline;
         }
     }
 
@@ -145,9 +153,10 @@ impl Hub {
     /// Adds one slice of copies to the open batch, if it is due.
     pub(super) fn publish_directory(&mut self, now: Now) {
         let directory = &self.directory;
-        if !directory.due || directory.backlog && now.mono_ms < directory.bucket.full_ms() {
+        if !directory.due || (directory.backlog && now.mono_ms < directory.bucket.full_ms()) {
             return;
         }
+
         let mut body = None;
         for id in self.edges.ids_after(self.directory.last) {
             let edge = &self.edges[id];
@@ -162,13 +171,16 @@ impl Hub {
             self.send_directory(now, id, body);
             self.directory.last = Some(id);
         }
-        (self.directory.due, self.directory.backlog) = (false, false);
+
+        self.directory.due = false;
+        self.directory.backlog = false;
     }
 
     fn send_directory(&mut self, now: Now, id: EdgeId, body: &str) {
         let cost_ms = (body.len() + ENVELOPE_OVERHEAD_BYTES).div_ceil(BYTES_PER_MS) as u64;
-        let [at, cost] = [now.mono_ms, cost_ms].map(Duration::from_millis);
-        self.directory.bucket.spend(at, cost);
+        let at = Duration::from_millis(now.mono_ms);
+        self.directory.bucket.spend(at, Duration::from_millis(cost_ms));
+
         self.edges[id].directory_state = DirectoryState::Revision(self.directory.revision);
         self.journal.commits.open.directories.push(id);
         self.originate(now, id, Hint::Directory, Value::Raw(body));
@@ -182,12 +194,15 @@ impl Hub {
                 (edge.conn.is_some() || !edge.agents.is_empty()) && self.trust.active(&edge.name).is_some()
             })
             .collect();
+
         edges.sort_by_key(|edge| row_bytes(edge));
-        let (total, mut bytes) = (edges.len(), ENVELOPE_OVERHEAD_BYTES);
+        let total = edges.len();
+        let mut bytes = ENVELOPE_OVERHEAD_BYTES;
         edges.retain(|edge| {
             bytes += row_bytes(edge);
             bytes as u64 <= self.config.limits.max_envelope_bytes
         });
+
         edges.sort_by_key(|edge| &edge.name);
         let rows: Vec<_> = edges.into_iter().map(row).collect();
         let fields = [

@@ -10,6 +10,9 @@ use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
+/// An edge counts as flooding the hub once its rate-limited submits since the last sweep exceed this size.
+const EXCESS_BYTES_MAX: usize = 2 << 20;
+
 /// An index into [`Edges`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct EdgeId(u32);
@@ -25,23 +28,23 @@ pub(super) struct Agent {
 pub(super) struct Edge {
     pub(super) name: Arc<str>,
     pub(super) outbox: Outbox,
-    /// The ids of the envelopes accepted from it.
+    /// The ids of the envelopes accepted from this edge.
     pub(super) seen: SeenSet,
     pub(super) agents: BTreeMap<String, Agent>,
-    /// The total length of their listings.
+    /// The total length of the listings in `agents`.
     pub(super) listings_bytes: usize,
     pub(super) directory_state: DirectoryState,
     pub(super) bucket: crate::core::budget::TokenBucket,
     /// Rate-limited submits since the last sweep, each counted as at least 1 KiB.
     pub(super) excess_bytes: usize,
     pub(super) conn: Option<ConnId>,
-    /// The batch that holds its latest accepted envelope.
+    /// The batch that holds the edge's latest accepted envelope.
     pub(super) accepted_in: u64,
-    /// The batch that holds the latest numbering of its outbox.
+    /// The batch that holds the latest numbering of the edge's outbox.
     pub(super) numbered_in: u64,
     /// Whether entries are being read from the journal.
     pub(super) reading: bool,
-    /// Whether the last `hub_health` it was sent said `degraded`.
+    /// Whether the last `hub_health` sent to the edge said `degraded`.
     pub(super) reported_degraded: bool,
     /// The earliest time for the next `hub_health`.
     pub(super) health_due_ms: u64,
@@ -49,9 +52,9 @@ pub(super) struct Edge {
 }
 
 impl Edge {
-    /// Whether it ignores the rate limit so much that it is not read until the next sweep. Even a refusal costs CPU.
+    /// Whether the edge ignores the rate limit so much that it is not read until the next sweep. Even a refusal costs CPU.
     pub(super) fn is_flooding(&self) -> bool {
-        self.excess_bytes > 2 << 20
+        self.excess_bytes > EXCESS_BYTES_MAX
     }
 
     /// Sets or removes an agent, and returns the previous entry.
@@ -67,7 +70,7 @@ impl Edge {
     }
 }
 
-/// Only ids from a trust file get here, which bounds the table.
+/// The table of edges. It is bounded because only names from a trust file are added.
 #[derive(Default)]
 pub(super) struct Edges {
     edges: Vec<Edge>,
@@ -80,7 +83,9 @@ impl Edges {
         if let Some(id) = self.ids.get(name) {
             return *id;
         }
-        let (id, name) = (EdgeId(self.edges.len() as u32), Arc::from(name));
+
+        let id = EdgeId(self.edges.len() as u32);
+        let name: Arc<str> = Arc::from(name);
         let metrics = metrics.edge(&name);
         self.ids.insert(name.clone(), id);
         self.edges.push(Edge {
@@ -98,7 +103,8 @@ impl Edges {
 
     /// Every id once, starting after `last` and wrapping around.
     pub(super) fn ids_after(&self, last: Option<EdgeId>) -> impl Iterator<Item = EdgeId> + use<> {
-        let (first, count) = (last.map_or(0, |last| last.0 + 1), self.edges.len() as u32);
+        let first = last.map_or(0, |last| last.0 + 1);
+        let count = self.edges.len() as u32;
         (first..first + count).map(move |index| EdgeId(index % count))
     }
 }

@@ -12,7 +12,9 @@ use drover_storage::stream::{Append, Delete, Part};
 use std::collections::VecDeque;
 use std::mem;
 
+/// Once this many routes wait for the routing log, the next batch copies them without waiting for the sweep.
 const PAGE_ROWS_MAX: usize = 1024;
+/// The most records, and the most pages, that one batch deletes.
 const DELETES_MAX: usize = 4096;
 
 /// One commit, with what is needed to finish or undo it.
@@ -51,22 +53,32 @@ pub(super) struct Journal {
     pub(super) durable: u64,
     /// Durable routes that are not in the routing log yet.
     pub(super) unlogged: Vec<Row>,
-    /// The number and newest time of each page of the routing log.
-    pub(super) pages: VecDeque<(u64, u64)>,
+    /// The pages of the routing log, oldest first.
+    pub(super) pages: VecDeque<PageSummary>,
     /// Obsolete records.
     pub(super) garbage: Vec<u64>,
-    /// A tombstone becomes garbage only when all older garbage is gone; otherwise a crash could bring its agent back.
+    /// Durable records that remove an agent. Such a tombstone becomes garbage only when all older garbage is gone;
+    /// otherwise a crash could bring its agent back.
     pub(super) tombstones: Vec<u64>,
     /// Set periodically: the next batch compacts, and prunes pages older than this time.
     pub(super) compact_before_ms: Option<u64>,
 }
 
-/// What [`Journal::pages`] keeps of a page.
-pub(super) fn page_summary(rows: &[Row]) -> Option<(u64, u64)> {
-    Some((
-        rows.last()?.0,
-        rows.iter().map(|(_, route)| route.logged_ms).max()?,
-    ))
+/// What the hub keeps in memory about a page of the routing log.
+pub(super) struct PageSummary {
+    /// The page's number in its stream, which is the position of its last row.
+    number: u64,
+    /// When its newest row was logged.
+    newest_ms: u64,
+}
+
+/// Summarizes the page that holds `rows`. Returns `None` if there are no rows.
+pub(super) fn page_summary(rows: &[Row]) -> Option<PageSummary> {
+    let (last_position, _) = rows.last()?;
+    Some(PageSummary {
+        number: *last_position,
+        newest_ms: rows.iter().map(|(_, route)| route.logged_ms).max()?,
+    })
 }
 
 impl Journal {
@@ -82,13 +94,16 @@ impl Journal {
             restored: false,
         };
         let bytes = records::encode(&record, envelope_bytes + 192);
+
         self.last += 1;
         let batch = &mut self.commits.open;
         batch.appends.push(append(JOURNAL, self.last, bytes.clone()));
-        batch.rows.extend(record.route.map(|route| (self.last, route)));
-        batch
-            .obsolete
-            .extend(record.change.is_none().then_some(self.last));
+        if let Some(route) = record.route {
+            batch.rows.push((self.last, route));
+        }
+        if record.change.is_none() {
+            batch.obsolete.push(self.last);
+        }
         (self.last, bytes)
     }
 
@@ -103,22 +118,29 @@ impl Journal {
         if self.commits.in_flight().is_some() {
             return None;
         }
+
+        // A full page starts a compaction too. With a time of 0, that prunes no page.
         let full_page = self.unlogged.len() >= PAGE_ROWS_MAX;
         let before_ms = self.compact_before_ms.take().or(full_page.then_some(0));
         if before_ms.is_none() && self.is_idle() {
             return None;
         }
+
         let mut part = Part::new(records::realm(), generation);
         part.appends = mem::take(&mut self.commits.open.appends);
         let compaction = before_ms.map(|before_ms| self.compact(before_ms, &mut part));
         if part.is_empty() {
             return None;
         }
+
         let batch = self.commits.submit()?;
-        (batch.last_position, batch.compaction) = (self.last, compaction);
+        batch.last_position = self.last;
+        batch.compaction = compaction;
         Some(part)
     }
 
+    /// Adds a compaction to `part`: it copies routes to a new page of the routing log, deletes obsolete records, and prunes
+    /// the pages older than `before_ms`. The journal's queues shrink only in [`Self::committed`].
     fn compact(&mut self, before_ms: u64, part: &mut Part) -> Compaction {
         let rows = &self.unlogged[..self.unlogged.len().min(4 * PAGE_ROWS_MAX)];
         if let Some((position, _)) = rows.last() {
@@ -133,7 +155,9 @@ impl Journal {
         self.garbage
             .extend(self.tombstones.extract_if(.., |position| *position < oldest));
         self.garbage.sort_unstable();
-        let first_unlogged = rows.first().map_or(u64::MAX, |row| row.0);
+
+        // A record must stay until its route is durable in the routing log.
+        let first_unlogged = rows.first().map_or(u64::MAX, |(position, _)| *position);
         let garbage = self
             .garbage
             .partition_point(|position| *position < first_unlogged)
@@ -146,12 +170,13 @@ impl Journal {
             .pages
             .iter()
             .take(DELETES_MAX)
-            .take_while(|page| page.1 < before_ms)
+            .take_while(|page| page.newest_ms < before_ms)
             .count();
         if pages > 0 {
             part.deletes
-                .push(Delete::Range(ROUTING_LOG, 0..=self.pages[pages - 1].0));
+                .push(Delete::Range(ROUTING_LOG, 0..=self.pages[pages - 1].number));
         }
+
         Compaction {
             rows: rows.len(),
             garbage,
@@ -162,6 +187,7 @@ impl Journal {
     /// Accounts for a batch that is now durable. Fails if it compacted more than the journal holds.
     pub(super) fn committed(&mut self, batch: Batch) -> Result<(), &'static str> {
         self.durable = batch.last_position;
+
         if let Some(done) = batch.compaction {
             if done.pages > self.pages.len()
                 || done.rows > self.unlogged.len()
@@ -169,14 +195,18 @@ impl Journal {
             {
                 return Err("a batch compacted more than the journal holds");
             }
+
             self.pages.drain(..done.pages);
             self.pages.extend(page_summary(&self.unlogged[..done.rows]));
             self.unlogged.drain(..done.rows);
             self.garbage.drain(..done.garbage);
+
+            // More garbage may be left, so the next batch compacts too.
             if done.garbage == DELETES_MAX {
                 self.compact_before_ms.get_or_insert(0);
             }
         }
+
         self.unlogged.extend(batch.rows);
         self.garbage.extend(batch.obsolete);
         self.tombstones.extend(batch.tombstones);

@@ -13,7 +13,7 @@ use crate::core::{Answer, Effects, Now, Request, invariant};
 use drover_storage::StoreError;
 use std::mem;
 
-/// The steps in order. `logged` is the position up to which routes were copied to the routing log.
+/// The steps of a load, in order. `logged` is the position up to which routes were copied to the routing log.
 #[derive(Clone, Copy)]
 pub(super) enum Step {
     TakeLog,
@@ -38,7 +38,8 @@ impl Hub {
             commits,
             ..Journal::default()
         };
-        (self.phase, self.edges) = (Phase::Unloaded, Edges::default());
+        self.phase = Phase::Unloaded;
+        self.edges = Edges::default();
         self.directory = Directory::default();
     }
 
@@ -82,66 +83,85 @@ impl Hub {
         }
     }
 
+    /// Applies the store's answer to `step`. Returns the next step, or `None` once the hub is loaded.
     fn advance(&mut self, now: Now, step: Step, answer: Answer) -> Result<Option<Step>, StoreError> {
-        Ok(Some(match (step, answer) {
+        match (step, answer) {
             (Step::TakeLog, Answer::Head(head)) => {
                 self.journal.last = head?.unwrap_or(0);
-                Step::TakeJournal
+                Ok(Some(Step::TakeJournal))
             }
             (Step::TakeJournal, Answer::Head(head)) => {
+                // The previous step has left the head of the routing log here.
                 let logged = self.journal.last;
                 let last = head?.unwrap_or(0).max(logged).max(self.config.first_seq - 1);
-                (self.journal.last, self.journal.durable, self.directory.revision) = (last, last, last);
-                Step::Log { from: 0, logged }
+                self.journal.last = last;
+                self.journal.durable = last;
+                self.directory.revision = last;
+                Ok(Some(Step::Log { from: 0, logged }))
             }
             (Step::Log { logged, .. }, Answer::Read(pages)) => {
+                // An empty answer marks the end of the routing log.
                 let mut next = Step::Journal { from: 0, logged };
                 for page in pages? {
                     let rows: Vec<Row> = records::decode(&page.bytes)?;
                     self.journal.pages.extend(page_summary(&rows));
-                    rows.iter().for_each(|(_, route)| self.remember(now, route));
+                    for (_, route) in &rows {
+                        self.remember(now, route);
+                    }
                     next = Step::Log {
                         from: page.seq + 1,
                         logged,
                     };
                 }
-                next
+                Ok(Some(next))
             }
             (Step::Journal { logged, .. }, Answer::Read(page)) => {
+                // An empty answer marks the end of the journal, and of the load.
                 let mut next = None;
                 for stored in page? {
-                    let Record {
-                        route,
-                        change,
-                        restored,
-                    } = records::decode(&stored.bytes)?;
-                    let origin = route
-                        .as_ref()
-                        .map(|route| self.edges.intern(&route.origin_edge, &self.metrics));
-                    if restored {
-                        self.void_epochs(stored.seq);
-                    } else {
-                        self.replay(stored.seq, origin, change)?;
-                    }
-                    if let Some(route) = route.filter(|_| stored.seq > logged) {
-                        self.remember(now, &route);
-                        self.journal.unlogged.push((stored.seq, route));
-                    }
+                    self.load_record(now, stored.seq, &stored.bytes, logged)?;
                     next = Some(Step::Journal {
                         from: stored.seq + 1,
                         logged,
                     });
                 }
-                return Ok(next);
+                Ok(next)
             }
             _ => {
                 self.phase = Phase::Unloaded;
                 invariant::violated("the answer to a load has the wrong type");
-                return Err(StoreError::Unknown);
+                Err(StoreError::Unknown)
             }
-        }))
+        }
     }
 
+    /// Applies the journal record at `position`. The routes up to position `logged` are known from the routing log already.
+    fn load_record(&mut self, now: Now, position: u64, bytes: &[u8], logged: u64) -> Result<(), StoreError> {
+        let Record {
+            route,
+            change,
+            restored,
+        } = records::decode(bytes)?;
+        let origin = route
+            .as_ref()
+            .map(|route| self.edges.intern(&route.origin_edge, &self.metrics));
+
+        if restored {
+            self.void_epochs(position);
+        } else {
+            self.replay(position, origin, change)?;
+        }
+
+        if let Some(route) = route
+            && position > logged
+        {
+            self.remember(now, &route);
+            self.journal.unlogged.push((position, route));
+        }
+        Ok(())
+    }
+
+    /// Applies the mark of an import at `position`: each edge gets a new epoch when it next connects.
     fn void_epochs(&mut self, position: u64) {
         for id in self.edges.ids() {
             self.edges[id].outbox.numbering.first_seq = u64::MAX;
@@ -150,6 +170,7 @@ impl Hub {
         self.journal.commits.open.obsolete.push(position);
     }
 
+    /// Adds a route's envelope to the seen-set of its origin, unless it has expired.
     fn remember(&mut self, now: Now, route: &Route) {
         if route.logged_ms > self.seen_since_ms(now) {
             let origin = self.edges.intern(&route.origin_edge, &self.metrics);
@@ -157,6 +178,7 @@ impl Hub {
         }
     }
 
+    /// Applies the change of the journal record at `position` to its edge. A record without a change is garbage.
     fn replay(
         &mut self,
         position: u64,
@@ -167,10 +189,12 @@ impl Hub {
             self.journal.garbage.push(position);
             return Ok(());
         };
+
         let (Change::Enqueue { edge, .. } | Change::Number { edge, .. } | Change::Agent { edge, .. }) =
             change;
         let id = self.edges.intern(edge, &self.metrics);
         let edge = &mut self.edges[id];
+
         match change {
             Change::Enqueue {
                 seq,
@@ -210,10 +234,12 @@ impl Hub {
                         listing: listing.into(),
                     }),
                 );
-                self.journal.garbage.extend(previous.map(|agent| agent.position));
-                self.journal
-                    .tombstones
-                    .extend(listing.is_none().then_some(position));
+                if let Some(previous) = previous {
+                    self.journal.garbage.push(previous.position);
+                }
+                if listing.is_none() {
+                    self.journal.tombstones.push(position);
+                }
             }
         }
         Ok(())

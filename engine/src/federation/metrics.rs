@@ -4,7 +4,7 @@ use crate::core::Counter;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Written by the hub's shard and readable from any thread.
+/// The hub's figures. Its shard writes them, and any thread may read them.
 #[derive(Debug, Default)]
 pub struct Metrics {
     /// 1 while the state is loaded and the latest commit has not failed.
@@ -24,7 +24,7 @@ pub struct Metrics {
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct EdgeMetrics {
-    /// 1 while it is connected.
+    /// 1 while the edge is connected.
     pub connected: Counter,
     /// Submits made durable.
     pub accepted: Counter,
@@ -40,9 +40,9 @@ pub struct EdgeMetrics {
     pub rejected: Counter,
     /// Entries dropped: expired, replaced, unreadable or from a revoked origin.
     pub dropped: Counter,
-    /// Entries in its outbox.
+    /// Entries in the edge's outbox.
     pub outbox_count: Counter,
-    /// Envelope bytes in its outbox.
+    /// Envelope bytes in the edge's outbox.
     pub outbox_bytes: Counter,
 }
 

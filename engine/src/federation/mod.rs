@@ -85,7 +85,7 @@ enum Phase {
 enum Purpose {
     Load(load::Step),
     Commit,
-    /// Outbox entries, starting at this position.
+    /// A read of an edge's outbox entries, starting at this journal position.
     Fetch(EdgeId, u64),
 }
 
@@ -98,9 +98,9 @@ pub struct Hub {
     phase: Phase,
     draining: bool,
     placement: Placement,
-    /// Under which this node serves the hub, if it does.
+    /// The generation under which this node serves the hub, if it does.
     generation: Option<Generation>,
-    /// The hub's slot has gone, and its connections or a store request have yet to end.
+    /// Set while the hub's slot has left this node, and its connections or a store request have yet to end.
     stopping: bool,
     edges: Edges,
     journal: Journal,
@@ -112,7 +112,7 @@ pub struct Hub {
     directory: Directory,
     /// When a commit last failed.
     failed_ms: Option<u64>,
-    /// After a failure, the next commit waits for the next sweep.
+    /// Set after a failed commit, so that the next commit waits for the next sweep.
     backing_off: bool,
     sweep_ms: u64,
     timers: Timers<ConnId>,
@@ -122,7 +122,8 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// Nonces and ids are derived from `seed`, which must be secret and different at every start.
+    /// Creates the hub's state for one shard. Nonces and ids are derived from `seed`, which must be secret and different at
+    /// every start.
     pub fn new(
         config: Arc<Config>,
         trust: Arc<Trust>,
@@ -175,17 +176,24 @@ impl Hub {
         now.wall_ms.saturating_sub(self.config.seen_retention_ms)
     }
 
+    /// The periodic work: expiry, health reports, another try for stalled connections, and scheduling a compaction.
     fn sweep(&mut self, now: Now) {
         let since_ms = self.seen_since_ms(now);
         for id in self.edges.ids() {
             self.edges[id].seen.expire(since_ms);
             self.expire(now, id);
             self.report_health(now, id);
+
+            // A flush retries a failed read of the outbox, and resumes an edge that was paused for flooding.
             let edge = &mut self.edges[id];
-            self.writable
-                .extend(edge.conn.filter(|_| edge.outbox.bytes > 0 || edge.is_flooding()));
+            if let Some(conn) = edge.conn
+                && (edge.outbox.bytes > 0 || edge.is_flooding())
+            {
+                self.writable.insert(conn);
+            }
             edge.excess_bytes = 0;
         }
+
         // The seen-set is rebuilt from the routing log, so a row stays as long as either needs it.
         let log_since_ms = now.wall_ms.saturating_sub(self.config.routing_log_retention_ms);
         self.journal.compact_before_ms = Some(since_ms.min(log_since_ms));
@@ -228,7 +236,8 @@ impl Rules for Hub {
     }
 
     fn busy_slots(&self, slots: &mut SlotSet) {
-        slots.extend(self.sessions.iter().next().map(|_| Slot::FIRST));
+        let has_sessions = self.sessions.iter().next().is_some();
+        slots.extend(has_sessions.then_some(Slot::FIRST));
     }
 
     fn message(&mut self, now: Now, conn: ConnId, message: Inbound, fx: &mut dyn Effects) -> Flow {
@@ -285,10 +294,13 @@ impl Rules for Hub {
                 return;
             }
         };
+
         for id in self.edges.ids() {
             let edge = &self.edges[id];
             let key = |trust: &Trust| trust.active(&edge.name).map(|peer| peer.key);
-            if let Some(conn) = edge.conn.filter(|_| key(&old) != key(&self.trust)) {
+            if let Some(conn) = edge.conn
+                && key(&old) != key(&self.trust)
+            {
                 self.close(now, conn, close::REVOKED, Cause::EdgeKeyChanged);
             }
         }
@@ -305,8 +317,10 @@ impl Rules for Hub {
         while let Some((at_ms, conn)) = self.timers.pop_due(now.mono_ms) {
             self.timer(now, conn, at_ms, fx);
         }
+
         if now.mono_ms >= self.sweep_ms {
-            (self.sweep_ms, self.backing_off) = (now.mono_ms + SWEEP_MS, false);
+            self.sweep_ms = now.mono_ms + SWEEP_MS;
+            self.backing_off = false;
             match self.phase {
                 _ if self.draining || !self.is_open() => {}
                 Phase::Unloaded if self.tickets.is_empty() => self.load(fx),

@@ -8,6 +8,7 @@ use drover_wire::federation::Uuid;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+/// Who has sent an outbox entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
     Edge(EdgeId),
@@ -16,6 +17,7 @@ pub(super) enum Source {
 
 pub(super) struct Entry {
     pub(super) seq: u64,
+    /// The number of the entry's record in the journal.
     pub(super) position: u64,
     pub(super) source: Source,
     pub(super) at_ms: u64,
@@ -49,6 +51,7 @@ impl Outbox {
         outbox
     }
 
+    /// Records the outbox's new size, and updates its gauges.
     fn resize(&mut self, bytes: u64) {
         self.bytes = bytes;
         self.metrics.outbox_bytes.set(bytes);

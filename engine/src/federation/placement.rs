@@ -1,12 +1,13 @@
 //! The hub in a cluster. It is in the first slot, and every other node forwards its connections before their first frame.
 
+use super::commit::BatchFate;
 use super::{Hub, PROTOCOL, Phase, records};
 use crate::core::{Cause, ConnId, Destination, Effects, Migration, Now, codec};
 use drover_storage::cluster::{Owner, Slot};
 use drover_wire::federation::close;
 use minicbor::{Decode, Encode};
 
-/// Leaves room for fields of later releases.
+/// The largest encoded [`Forwarded`] that is accepted. It leaves room for fields of later releases.
 pub(super) const SESSION_BYTES_MAX: usize = 4 << 10;
 
 /// A forwarded connection. It has no state yet.
@@ -47,7 +48,7 @@ impl Hub {
         }
     }
 
-    /// On the hub's shard, after the placement has changed.
+    /// Stops the hub if its owner or generation has changed. Runs on the hub's shard after each change of the placement.
     pub(super) fn follow_placement(&mut self, now: Now) {
         let owner = self.owner();
         self.metrics
@@ -56,6 +57,7 @@ impl Hub {
         self.metrics
             .has_peers
             .set(self.placement.peers().next().is_some().into());
+
         if self.generation.map(Owner::Here) != Some(owner) {
             self.stopping = true;
             self.metrics.ready.set(0);
@@ -68,6 +70,7 @@ impl Hub {
             self.refuse_open_batch(now);
             self.finish_stopping();
         }
+
         // Deliveries and the load have waited if the node was lapsed.
         self.writable.extend(self.sessions.ids());
         if self.phase == Phase::Unloaded {
@@ -75,28 +78,32 @@ impl Hub {
         }
     }
 
-    /// While stopping: once the commit in flight has ended, refuses what waits for the next one.
+    /// Refuses what waits for the open batch of a stopping hub, once the commit in flight has ended.
     pub(super) fn refuse_open_batch(&mut self, now: Now) {
         if self.phase == Phase::Serving && self.journal.commits.in_flight().is_none() {
             let last_durable = self.journal.commits.done();
             self.journal.commits.skip();
-            self.fail_replies(now, last_durable, false);
+            self.fail_replies(now, last_durable, BatchFate::NotCommitted);
             self.phase = Phase::Unloaded;
         }
     }
 
-    /// While stopping: once nothing of the old generation is left, frees the memory and adopts the new one, if any.
+    /// Frees the memory of a stopping hub and adopts the new generation, if any, once nothing of the old one is left.
     pub(super) fn finish_stopping(&mut self) {
         if self.phase != Phase::Unloaded || !self.tickets.is_empty() || self.sessions.iter().next().is_some()
         {
             return;
         }
+
         self.clear();
-        (self.stopping, self.failed_ms, self.sweep_ms) = (false, None, 0);
+        self.stopping = false;
+        self.failed_ms = None;
+        self.sweep_ms = 0;
         self.generation = match self.owner() {
             Owner::Here(generation) => Some(generation),
             _ => None,
         };
+
         self.metrics.ready.set(0);
         for edge in self.metrics.edges().values() {
             edge.outbox_count.set(0);

@@ -10,19 +10,19 @@ use drover_wire::id::Hash;
 use minicbor::{Decode, Encode};
 use std::sync::Arc;
 
-/// Holds [`Record`]s.
+/// The journal's stream, which holds [`Record`]s.
 pub(super) const JOURNAL: Stream = Stream {
     kind: Kind::JOURNAL,
     key: *b"federation/hub/journal..........",
 };
-/// Holds pages of [`Row`]s. A page is numbered by the position of its last row.
+/// The routing log's stream, which holds pages of [`Row`]s. A page is numbered by the position of its last row.
 pub(super) const ROUTING_LOG: Stream = Stream {
     kind: Kind::JOURNAL,
     key: *b"federation/hub/routing-log......",
 };
-/// Records per read.
+/// The most records that one read returns.
 pub(super) const READ_RECORDS_MAX: usize = 1024;
-/// Bytes per read.
+/// The byte limit of one read.
 pub(super) const READ_BYTES_MAX: usize = 1 << 20;
 
 pub(super) fn realm() -> RealmId {
@@ -36,16 +36,16 @@ pub struct Route {
     /// The envelope's id.
     #[cbor(n(0), with = "minicbor::bytes")]
     pub event_id: [u8; 16],
-    /// The edge that submitted it.
+    /// The edge that submitted the envelope.
     #[n(1)]
     pub origin_edge: String,
-    /// The edge it was queued for, or `hub`.
+    /// The edge that the envelope was queued for, or `hub`.
     #[n(2)]
     pub target_edge: String,
     /// The envelope's own timestamp.
     #[n(3)]
     pub created_at: String,
-    /// When the hub accepted it, in Unix milliseconds.
+    /// When the hub accepted the envelope, in Unix milliseconds.
     #[n(4)]
     pub logged_ms: u64,
 }
@@ -164,6 +164,7 @@ pub fn mark_restored(store: &dyn Store) -> Result<(), StoreError> {
     let Some(head) = wait(|done| store.head(JOURNAL, done))? else {
         return Ok(());
     };
+
     let record = Record {
         route: None,
         change: None,
@@ -175,6 +176,7 @@ pub fn mark_restored(store: &dyn Store) -> Result<(), StoreError> {
         store.first_seq().max(head + 1),
         encode(record, 0),
     ));
+
     wait(|done| {
         store.append(
             vec![part],
@@ -200,6 +202,8 @@ pub fn routing_log(store: &dyn Store, after: u64) -> Result<Vec<Row>, StoreError
             )
         })
     };
+
+    // The newest routes are only in the journal, which is searched if the log has nothing after `after`.
     let mut pages = read(ROUTING_LOG, after)?;
     let mut rows = Vec::new();
     let mut position = after;
@@ -207,11 +211,9 @@ pub fn routing_log(store: &dyn Store, after: u64) -> Result<Vec<Row>, StoreError
         let records = read(JOURNAL, position)?;
         for record in &records {
             position = record.seq;
-            rows.extend(
-                decode::<Record>(&record.bytes)?
-                    .route
-                    .map(|route| (position, route)),
-            );
+            if let Some(route) = decode::<Record>(&record.bytes)?.route {
+                rows.push((position, route));
+            }
         }
         // Rows may have moved from the journal to the log meanwhile.
         pages = read(ROUTING_LOG, after)?;
@@ -219,15 +221,13 @@ pub fn routing_log(store: &dyn Store, after: u64) -> Result<Vec<Row>, StoreError
             break;
         }
     }
+
     if !pages.is_empty() {
         rows.clear();
     }
     for page in pages {
-        rows.extend(
-            decode::<Vec<Row>>(&page.bytes)?
-                .into_iter()
-                .filter(|row| row.0 > after),
-        );
+        let page_rows: Vec<Row> = decode(&page.bytes)?;
+        rows.extend(page_rows.into_iter().filter(|(position, _)| *position > after));
     }
     Ok(rows)
 }

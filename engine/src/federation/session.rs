@@ -8,7 +8,8 @@ use drover_wire::federation::{Code, Cursor, Frame, FrameError, Handshake, Role, 
 
 /// How long a closing connection may wait for its outstanding replies.
 const CLOSE_TIMEOUT_MS: u64 = 5000;
-/// How long a hub that moves to another node waits for an edge to make room for them. All other edges wait too.
+/// How long a hub that moves to another node waits for an edge to make room for its last replies. All other edges
+/// wait too.
 const HANDOVER_TIMEOUT_MS: u64 = 250;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -16,10 +17,10 @@ pub(super) enum State {
     /// The hub is loading and has not sent its challenge.
     #[default]
     Waiting,
-    /// `hub_hello` carried this nonce.
+    /// The hub has sent `hub_hello` with this nonce, and waits for `edge_hello`.
     Challenged([u8; 32]),
     Open(EdgeId),
-    /// Closes with this code after the last reply.
+    /// The connection closes with this code after the last reply.
     Closing(u16, Cause),
 }
 
@@ -30,7 +31,7 @@ pub(super) enum Reply {
         event_id: Uuid,
         duplicate: bool,
     },
-    /// Deliveries start after it.
+    /// The `welcome` frame. Deliveries start once it has been sent.
     Welcome(String),
     /// An error that leaves the connection open. The operator is told when it is sent.
     Refused(String, Code),
@@ -54,7 +55,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// An edge that exceeds its window, leaves its replies unread or floods the hub is not read.
+    /// Whether to stop reading the connection: its edge exceeds its window, leaves its replies unread or floods the hub.
     pub(super) fn must_pause(&self, window: u64, edges: &Edges) -> bool {
         self.replies.len() as u64 > window || matches!(self.state, State::Open(id) if edges[id].is_flooding())
     }
@@ -84,7 +85,8 @@ impl Hub {
     }
 
     pub(super) fn challenge(&mut self, conn: ConnId) {
-        let (hub_nonce, config) = (self.random(), self.config.clone());
+        let hub_nonce = self.random();
+        let config = self.config.clone();
         if let Some(session) = self
             .sessions
             .get_mut(conn)
@@ -102,10 +104,12 @@ impl Hub {
         }
     }
 
+    /// Handles one message: any frame once the connection is open, and only `edge_hello` before that.
     pub(super) fn receive(&mut self, now: Now, conn: ConnId, message: &[u8], fx: &mut dyn Effects) -> Flow {
         let Some(session) = self.sessions.get_mut(conn).filter(|s| !s.is_closing()) else {
             return Flow::Refused;
         };
+
         match (session.state, Frame::parse(message)) {
             (State::Open(edge), Ok(frame)) => {
                 session.deadline_ms = now.mono_ms + self.config.idle_timeout_ms;
@@ -146,6 +150,7 @@ impl Hub {
             }
             _ => self.fail(now, conn, Code::AuthFailed, Cause::HelloExpected),
         }
+
         match self.sessions.get_mut(conn) {
             Some(session) if session.must_pause(self.config.limits.submit_window, &self.edges) => {
                 session.paused = true;
@@ -187,12 +192,14 @@ impl Hub {
         }
     }
 
+    /// Makes an authenticated connection its edge's only one, and queues the `welcome` that says where deliveries resume.
     fn welcome(&mut self, now: Now, conn: ConnId, handshake: Handshake, cursor: Option<Cursor>) {
         let id = self.edges.intern(handshake.edge_id, &self.metrics);
         if let Some(old) = self.edges[id].conn {
             self.close(now, old, close::SUPERSEDED, Cause::ReplacedByNewerLogin);
         }
         self.resume_from(now, id, cursor);
+
         let session_id = self.new_id(now).to_string().into();
         let Some(session) = self.sessions.get_mut(conn) else {
             return;
@@ -205,7 +212,10 @@ impl Hub {
         edge.conn = Some(conn);
         edge.metrics.connected.set(1);
         tracing::debug!(edge = %edge.name, "federation edge connected");
-        let (numbering, batch) = (edge.outbox.numbering, edge.numbered_in);
+
+        // The welcome states the outbox's numbering, so it waits until that is durable.
+        let numbering = edge.outbox.numbering;
+        let batch = edge.numbered_in;
         let welcome = Frame::Welcome {
             session_id,
             signature: self.config.identity.sign(&handshake.transcript(Role::Hub)),
@@ -240,11 +250,13 @@ impl Hub {
         }
     }
 
+    /// Closes a connection whose deadline has passed, or pings it. A timer that has been replaced is ignored.
     pub(super) fn timer(&mut self, now: Now, conn: ConnId, at_ms: u64, fx: &mut dyn Effects) {
         let Some(session) = self.sessions.get_mut(conn).filter(|s| s.armed_ms == Some(at_ms)) else {
             return;
         };
         session.armed_ms = None;
+
         if now.mono_ms >= session.deadline_ms {
             let (code, cause) = match session.state {
                 State::Waiting => (close::INTERNAL, Cause::StoreUnavailable),
@@ -252,8 +264,10 @@ impl Hub {
                 State::Open(_) => (close::TIMEOUT, Cause::PeerSilent),
                 State::Closing(code, cause) => (code, cause),
             };
-            return self.close_now(conn, code, cause, fx);
+            self.close_now(conn, code, cause, fx);
+            return;
         }
+
         if now.mono_ms >= session.ping_ms {
             session.ping_ms = now.mono_ms + self.config.ping_interval_ms;
             self.reply(
@@ -281,19 +295,14 @@ impl Hub {
 
     /// Sends a fatal error and closes.
     pub(super) fn fail(&mut self, now: Now, conn: ConnId, code: Code, cause: Cause) {
-        let unauthenticated = code == Code::AuthFailed;
-        self.metrics.auth_failures.add(unauthenticated.into());
+        let close_code = if code == Code::AuthFailed {
+            self.metrics.auth_failures.add(1);
+            close::AUTHENTICATION
+        } else {
+            close::PROTOCOL
+        };
         self.reply(conn, &Frame::error(code));
-        self.close(
-            now,
-            conn,
-            if unauthenticated {
-                close::AUTHENTICATION
-            } else {
-                close::PROTOCOL
-            },
-            cause,
-        );
+        self.close(now, conn, close_code, cause);
     }
 
     /// Stops reading and delivering, and closes after the outstanding replies.
@@ -301,7 +310,8 @@ impl Hub {
         self.detach(conn);
         if let Some(session) = self.sessions.get_mut(conn).filter(|s| !s.is_closing()) {
             session.state = State::Closing(code, cause);
-            (session.deadline_ms, session.ping_ms) = (now.mono_ms + CLOSE_TIMEOUT_MS, u64::MAX);
+            session.deadline_ms = now.mono_ms + CLOSE_TIMEOUT_MS;
+            session.ping_ms = u64::MAX;
             self.writable.insert(conn);
             self.arm(conn);
         }
@@ -335,10 +345,9 @@ impl Hub {
             let edge = &mut self.edges[id];
             edge.conn = None;
             edge.metrics.connected.set(0);
-            edge.outbox
-                .entries
-                .iter_mut()
-                .for_each(|entry| entry.record = None);
+            for entry in &mut edge.outbox.entries {
+                entry.record = None;
+            }
             tracing::debug!(edge = %edge.name, "federation edge disconnected");
             self.reset_directory_state(id);
         }

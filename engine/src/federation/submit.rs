@@ -14,6 +14,15 @@ const REFUSALS_MAX: u32 = 100;
 const CACHE_BYTES_MAX: u64 = 1 << 20;
 /// A longer `event_id` is not echoed in a refusal.
 const ECHO_BYTES_MAX: usize = 128;
+/// A rate-limited submit counts as at least this large towards flooding.
+const EXCESS_BYTES_MIN: usize = 1024;
+
+/// An envelope that the hub acknowledges.
+struct Acceptance {
+    event_id: Uuid,
+    /// Whether the envelope had been accepted before, and was not queued again.
+    duplicate: bool,
+}
 
 pub(super) fn refusal(id: &str, event_id: Option<&str>, code: Code, retry_after_ms: Option<u64>) -> Reply {
     let frame = Frame::SubmitErr {
@@ -26,7 +35,7 @@ pub(super) fn refusal(id: &str, event_id: Option<&str>, code: Code, retry_after_
     Reply::Refused(frame.to_string(), code)
 }
 
-/// The cause of a refusal that leaves the connection open. This protocol's codes are specific enough to tell it.
+/// The cause of a refusal that leaves the connection open. In this protocol the error code determines it.
 pub(super) fn cause_of(code: Code) -> Cause {
     match code {
         Code::RateLimited => Cause::SubmitRate,
@@ -45,6 +54,8 @@ pub(super) fn cause_of(code: Code) -> Cause {
 }
 
 impl Hub {
+    /// Handles a `submit` frame, and queues its acknowledgement or refusal. `id` is the request's id, and `after` names an
+    /// envelope that must have been accepted before this one.
     pub(super) fn submit(
         &mut self,
         now: Now,
@@ -54,23 +65,26 @@ impl Hub {
         after: Option<Uuid>,
         text: &str,
     ) {
-        let token = self.edges[origin].bucket.take(
-            now.mono_ms,
-            1_000_000_000 / self.config.submit_rate.max(1),
-            self.config.submit_burst,
-        );
-        let verdict = token
-            .map_err(|_| Code::RateLimited)
-            .and_then(|()| self.accept(now, origin, after, text));
-        if token.is_err() {
+        let interval_ns = 1_000_000_000 / self.config.submit_rate.max(1);
+        let token = self.edges[origin]
+            .bucket
+            .take(now.mono_ms, interval_ns, self.config.submit_burst);
+        let retry_after_ms = token.err();
+        let verdict = if token.is_ok() {
+            self.accept(now, origin, after, text)
+        } else {
             self.refusals
                 .refused(now.mono_ms, "submit_rate", "DROVER_FEDERATION_SUBMIT_RATE");
-            self.edges[origin].excess_bytes += text.len().max(1024);
-        }
+            self.edges[origin].excess_bytes += text.len().max(EXCESS_BYTES_MIN);
+            Err(Code::RateLimited)
+        };
+
         let edge = &self.edges[origin];
         match verdict {
-            Ok((event_id, duplicate)) => {
-                edge.metrics.duplicate.add(duplicate.into());
+            Ok(Acceptance { event_id, duplicate }) => {
+                if duplicate {
+                    edge.metrics.duplicate.add(1);
+                }
                 // A duplicate waits too: its original may not be durable yet.
                 self.reply_after(
                     conn,
@@ -85,23 +99,26 @@ impl Hub {
             Err(code) => {
                 edge.metrics.refused.add(1);
                 let event_id = json::peek(text, "event_id").filter(|id| id.len() <= ECHO_BYTES_MAX);
-                self.reply_after(conn, 0, refusal(&id, event_id.as_deref(), code, token.err()));
-                let session = self.sessions.get_mut(conn).filter(|_| !code.is_retryable());
-                if session.is_some_and(|session| !session.refusals.charge(now.wall_ms, REFUSALS_MAX)) {
+                self.reply_after(conn, 0, refusal(&id, event_id.as_deref(), code, retry_after_ms));
+
+                if !code.is_retryable()
+                    && let Some(session) = self.sessions.get_mut(conn)
+                    && !session.refusals.charge(now.wall_ms, REFUSALS_MAX)
+                {
                     self.close(now, conn, close::FLOODING, Cause::TooManyRefusals);
                 }
             }
         }
     }
 
-    /// Returns the event's id and whether it is a duplicate.
+    /// Checks an envelope and, unless it is a duplicate, adds it to the open batch.
     fn accept(
         &mut self,
         now: Now,
         origin: EdgeId,
         after: Option<Uuid>,
         text: &str,
-    ) -> Result<(Uuid, bool), Code> {
+    ) -> Result<Acceptance, Code> {
         if self.placement.is_lapsed() {
             return Err(Code::Unavailable);
         }
@@ -113,6 +130,7 @@ impl Hub {
             );
             return Err(Code::TooLarge);
         }
+
         let envelope = Envelope::parse(text)?;
         let edge = &self.edges[origin];
         if *envelope.origin_edge != *edge.name {
@@ -123,9 +141,13 @@ impl Hub {
             edge.metrics.verifications.add(1);
             envelope.verify(key)?;
         }
+
         let seen = |id: Uuid| edge.seen.contains(&id.0, self.seen_since_ms(now));
         if seen(envelope.event_id) {
-            return Ok((envelope.event_id, true));
+            return Ok(Acceptance {
+                event_id: envelope.event_id,
+                duplicate: true,
+            });
         }
         let in_order = after.is_none_or(seen);
         let target = self.target(now, &envelope, text.len() as u64)?;
@@ -147,7 +169,10 @@ impl Hub {
             Some(target) => self.enqueue(now, target, Source::Edge(origin), Some(route), text),
             None => self.control(now, origin, route, &envelope),
         }
-        Ok((envelope.event_id, false))
+        Ok(Acceptance {
+            event_id: envelope.event_id,
+            duplicate: false,
+        })
     }
 
     /// The edge whose outbox has room for the envelope, or `None` for the control plane.
@@ -160,6 +185,7 @@ impl Hub {
         if !receives || name == envelope.origin_edge || name == self.config.identity.edge_id() {
             return Err(Code::UnknownTarget);
         }
+
         let id = self.edges.intern(name, &self.metrics);
         self.expire(now, id);
         let outbox = &self.edges[id].outbox;
@@ -187,7 +213,8 @@ impl Hub {
         route: Option<Route>,
         envelope: &str,
     ) {
-        let (mut hint, mut replaces) = (None, None);
+        let mut hint = None;
+        let mut replaces = None;
         if let Source::Hub(kind) = source {
             hint = Some(kind);
             let outbox = &self.edges[target].outbox;
@@ -200,8 +227,10 @@ impl Hub {
                 self.drop_entry(target, index);
             }
         }
+
         let edge = &mut self.edges[target];
-        let (seq, at_ms) = (edge.outbox.numbering.last + 1, now.wall_ms);
+        let seq = edge.outbox.numbering.last + 1;
+        let at_ms = now.wall_ms;
         let change = Change::Enqueue {
             edge: &edge.name,
             seq,
@@ -211,6 +240,8 @@ impl Hub {
             replaces,
         };
         let (position, record) = self.journal.push(route, Some(change));
+
+        // An entry that does not keep its record is read from the journal when its turn comes.
         let record = (edge.conn.is_some() && edge.outbox.bytes < CACHE_BYTES_MAX).then_some(record);
         edge.outbox.push(Entry {
             seq,
