@@ -11,6 +11,7 @@ use drover_storage::control::{Check, ControlBatch, Write};
 use drover_storage::stream::{Kind, Stream};
 use std::collections::HashSet;
 
+/// The stream of a member's queue, if this control record is a member's.
 fn queue(key: &[u8], value: &[u8]) -> Option<Stream> {
     queue_of(key, value).map(|key| Stream {
         kind: Kind::QUEUE,
@@ -25,21 +26,25 @@ fn vacancy(target: &Target<'_>, queues: &HashSet<Stream>) -> Result<Option<Bytes
     let Some((_, header)) = records.iter().find(|(key, _)| key == HEADER_KEY) else {
         return Ok(None);
     };
+
     let stored = Vec::from_iter(records.iter().filter_map(|(key, value)| queue(key, value)));
-    match stored[..] {
-        _ if stored.iter().any(|it| queues.contains(it)) => Err(Problem::Added),
-        [agent]
-            if target
-                .read(|store, done| store.index(agent, 0, 1, done))?
-                .is_empty() =>
-        {
-            Ok(Some(header.clone()))
-        }
-        _ => Err(Problem::Exists),
+    if stored.iter().any(|it| queues.contains(it)) {
+        return Err(Problem::Added);
     }
+
+    // An empty namespace has only the agent's queue, and no message in it.
+    let [agent] = stored[..] else {
+        return Err(Problem::Exists);
+    };
+    let messages = target.read(|store, done| store.index(agent, 0, 1, done))?;
+    if !messages.is_empty() {
+        return Err(Problem::Exists);
+    }
+    Ok(Some(header.clone()))
 }
 
-/// A repeated command names the queues. For any other, an empty namespace exists too.
+/// Checks whether the namespace can be added. A repeated command names its queues in `frames`. If none is named, even an
+/// empty namespace counts as existing.
 pub fn check(target: &Target<'_>, frames: &Frames) -> Result<(), Problem> {
     let mut named = Heads::default();
     frames.items(|item, _| named.note(item))?;
@@ -51,7 +56,9 @@ pub fn check(target: &Target<'_>, frames: &Frames) -> Result<(), Problem> {
 
 /// Writes the namespace.
 pub fn add(mut target: Target<'_>, frames: &Frames) -> Result<(), Problem> {
-    let (mut records, mut queues, mut heads) = (Vec::new(), HashSet::new(), Heads::default());
+    let mut records = Vec::new();
+    let mut queues = HashSet::new();
+    let mut heads = Heads::default();
     frames.items(|item, _| match item {
         Item::Control {
             partition,
@@ -67,11 +74,13 @@ pub fn add(mut target: Target<'_>, frames: &Frames) -> Result<(), Problem> {
         }
         _ => heads.note(item),
     })?;
-    if !records.iter().any(|record| record.key == HEADER_KEY) || !heads.0.keys().all(|it| queues.contains(it))
-    {
+
+    let has_header = records.iter().any(|record| record.key == HEADER_KEY);
+    if !has_header || !heads.0.keys().all(|it| queues.contains(it)) {
         return Err(invalid("it has no header, or a queue without a member").into());
     }
-    // Also before the hold, which closes the namespace's connections.
+
+    // The vacancy is checked before the hold too, because the hold closes the namespace's connections.
     vacancy(&target, &queues)?;
     target.hold()?;
     let unchanged = match vacancy(&target, &queues)? {
@@ -82,6 +91,8 @@ pub fn add(mut target: Target<'_>, frames: &Frames) -> Result<(), Problem> {
             Check::Equals(HEADER_KEY.into(), header)
         }
     };
+
+    // The queues are marked for purging while they are written, so that the relay deletes what a crash leaves behind.
     let batch = |mut writes: Vec<Write>, is_marked| {
         writes.extend(heads.0.keys().map(|queue| purge_mark(queue.key, is_marked)));
         ControlBatch {
@@ -96,5 +107,6 @@ pub fn add(mut target: Target<'_>, frames: &Frames) -> Result<(), Problem> {
     }
     frames.items(|item, chunk| target.push(item, chunk))?;
     target.flush(None)?;
+
     target.commit(target.main(), batch(records, false))
 }

@@ -19,7 +19,7 @@ pub struct Config {
     pub challenge_timeout_ms: u64,
     /// Time between pings.
     pub ping_interval_ms: u64,
-    /// A member is disconnected after sending nothing, or reading nothing, for this long.
+    /// How long a member may send nothing, or read nothing, before it is disconnected.
     pub idle_timeout_ms: u64,
     /// Messages and presence requests per connection and minute.
     pub messages_per_minute: u64,

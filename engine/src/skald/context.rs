@@ -36,15 +36,15 @@ pub(super) struct Common {
     pub(super) dirty: Vec<(NamespaceIdx, PublicKey)>,
     /// Pipe ends that wait for their peer, by connection id.
     pub(super) rendezvous: HashMap<[u8; 32], ConnId>,
-    /// The sum of its members' `backed_up_bytes`.
+    /// The sum of `backed_up_bytes` over all members on this shard.
     pub(super) backed_up_bytes: usize,
     pub(super) sweep: Sweep,
     pub(super) placement: Placement,
     /// The namespaces that have a connection.
     pub(super) busy: SlotCounts,
-    /// Namespaces that are stopped and still in memory.
+    /// The number of namespaces that are stopped and still in memory.
     pub(super) stopping: usize,
-    /// See [`crate::core::Rules::hold`].
+    /// The realms that must not be loaded until they are released. See [`crate::core::Rules::hold`].
     pub(super) held: Vec<drover_storage::RealmId>,
     pub(super) failure_log: LogThrottle,
     pub(super) refusals: RefusalLog,
@@ -55,12 +55,13 @@ pub(super) struct Common {
 #[derive(Default)]
 pub(super) struct Batch {
     pub(super) parts: BTreeMap<NamespaceIdx, Part>,
-    /// When it is to be submitted.
+    /// When the batch is to be submitted.
     pub(super) due_ms: Option<u64>,
-    /// Ciphertext accepted for it.
+    /// The size of the messages accepted for the batch.
     pub(super) bytes: usize,
+    /// The members whose queues the batch appends to.
     pub(super) recipients: Vec<(NamespaceIdx, PublicKey)>,
-    /// Connections whose replies or reading wait for it.
+    /// Connections whose replies or reading wait for the batch.
     pub(super) waiters: Vec<ConnId>,
 }
 
@@ -72,7 +73,8 @@ pub(super) enum Pending {
     Read(NamespaceIdx, PublicKey, QueueKey, Vec<u64>),
     List,
     RemoteSweep,
-    /// Not repeated if it fails: the next push to that token fails again.
+    /// A call that has another node forget a push token. It is not repeated if it fails, because the next push to that token
+    /// fails again.
     RemoteForgetToken,
 }
 

@@ -4,7 +4,7 @@
 //! Messages keep flowing meanwhile, under the state before the commit.
 
 use super::context::{Context, Pending};
-use super::namespace::{CACHE_MS, Member, Namespace};
+use super::namespace::{CACHE_MS, Member, Namespace, Purge};
 use super::records::{Change, Header, MemberKind, Membership, PairingWindow, QueueKey};
 use super::session::{End, encoded};
 use super::sweep;
@@ -42,6 +42,7 @@ pub(super) enum Command {
     StopPairing,
 }
 
+/// A control operation that waits for its turn in a namespace.
 pub(super) enum Job {
     Command(ConnId, Command),
     /// The push service no longer knows this token of this device.
@@ -53,7 +54,9 @@ pub(super) enum Job {
 impl Job {
     pub(super) fn refuse(self, end: End, cx: &mut Context) {
         match self {
-            Self::Command(conn, _) => drop(cx.close(conn, end, CloseHow::Flush)),
+            Self::Command(conn, _) => {
+                cx.close(conn, end, CloseHow::Flush);
+            }
             Self::ForgetToken(..) => {}
             Self::Sweep(caller) => sweep::visited(caller, cx),
         }
@@ -70,26 +73,31 @@ pub(super) enum Outcome {
     Swept(Option<Caller>),
 }
 
+/// The records that a job changes, and what follows once they are committed.
 type Plan = (Vec<Change>, Outcome);
 
 impl Namespace {
     /// Runs expiry and the waiting jobs until one needs a commit.
     pub(super) fn run_jobs(&mut self, cx: &mut Context) {
         while !self.committing && !self.failed {
-            let (mut changes, mut outcome) = (self.housekeeping(cx), Outcome::Nothing);
+            let mut changes = self.housekeeping(cx);
+            let mut outcome = Outcome::Nothing;
             if changes.is_empty() {
                 let Some(job) = self.jobs.pop_front() else {
-                    return self.jobs.shrink_to_fit();
+                    self.jobs.shrink_to_fit();
+                    return;
                 };
                 match self.plan(&job, cx) {
                     Ok(plan) => (changes, outcome) = plan,
                     Err(end) => job.refuse(end, cx),
                 }
             }
+
             if changes.is_empty() {
                 self.apply_outcome(outcome, cx);
                 continue;
             }
+
             self.committing = true;
             let batch = ControlBatch {
                 writes: changes.iter().map(Change::encode).collect(),
@@ -123,6 +131,7 @@ impl Namespace {
             }
             return;
         }
+
         for change in changes {
             self.apply(change, cx);
         }
@@ -130,31 +139,43 @@ impl Namespace {
         self.run_jobs(cx);
     }
 
-    /// What time and ended connections have made due. It precedes every job, so no job sees expired state.
+    /// The changes that have become due through time or ended connections. They precede every job, so that no job sees
+    /// expired state.
     fn housekeeping(&self, cx: &Context) -> Vec<Change> {
-        let (config, now_ms) = (&cx.shard.config, cx.now.wall_ms);
-        let purged = self
+        let config = &cx.shard.config;
+        let now_ms = cx.now.wall_ms;
+
+        let finished = self
             .purges
             .iter()
-            .filter(|(_, batch)| *batch <= cx.shard.commits.done());
-        let mut changes: Vec<_> = purged.map(|(queue, _)| Change::Purge(*queue, false)).collect();
+            .filter(|purge| purge.batch <= cx.shard.commits.done());
+        let mut changes: Vec<_> = finished.map(|purge| Change::Purge(purge.queue, false)).collect();
         let Some(header) = self.header else { return changes };
+
         let idle_since_ms = (!self.has_connections()).then(|| header.idle_since_ms.unwrap_or(now_ms));
         let is_abandoned = idle_since_ms.is_some_and(|since_ms| since_ms + config.namespace_ttl_ms <= now_ms);
-        changes.extend(self.set_header((!is_abandoned).then_some(Header {
-            idle_since_ms,
-            ..header
-        })));
+        let new_header = if is_abandoned {
+            None
+        } else {
+            Some(Header {
+                idle_since_ms,
+                ..header
+            })
+        };
+        changes.extend(self.set_header(new_header));
+
+        let has_waited_too_long = |member: &Member| {
+            member.is(MemberKind::Pending) && member.record.seen_ms + config.pending_ttl_ms <= now_ms
+        };
         for member in &self.members {
-            if is_abandoned
-                || member.is(MemberKind::Pending) && member.record.seen_ms + config.pending_ttl_ms <= now_ms
-            {
+            if is_abandoned || has_waited_too_long(member) {
                 changes.extend(replace(member, None));
             }
         }
         changes
     }
 
+    /// The change that stores `header`, unless it is stored already.
     fn set_header(&self, header: Option<Header>) -> Option<Change> {
         (header != self.header).then_some(Change::Header(header))
     }
@@ -163,9 +184,11 @@ impl Namespace {
         Vec::from_iter(self.set_header(self.header.map(|header| Header { window, ..header })))
     }
 
+    /// Decides what a job changes, without changing any record. An error says how the job's connection ends.
     fn plan(&mut self, job: &Job, cx: &mut Context) -> Result<Plan, End> {
         let (conn, command) = match job {
             Job::Command(conn, command) if cx.shard.sessions.get(*conn).is_some() => (*conn, command),
+            // The connection has ended while its command waited.
             Job::Command(..) => return Ok((Vec::new(), Outcome::Nothing)),
             Job::Sweep(caller) => return Ok((Vec::new(), Outcome::Swept(*caller))),
             Job::ForgetToken(key, token) => {
@@ -176,6 +199,7 @@ impl Namespace {
                 return Ok((Vec::from_iter(change), Outcome::Nothing));
             }
         };
+
         self.cached_until_ms = cx.now.mono_ms + CACHE_MS;
         Ok(match command {
             Command::Login {
@@ -197,8 +221,9 @@ impl Namespace {
                 ),
             },
             Command::OpenPipe(hello) => {
-                self.routable(&hello.key)
-                    .ok_or_else(|| self.not_authorized(&hello.key))?;
+                if self.routable(&hello.key).is_none() {
+                    return Err(self.not_authorized(&hello.key));
+                }
                 (Vec::new(), Outcome::OpenPipe(conn, *hello))
             }
             Command::Authorize { list, is_first } => self.authorize(conn, list, *is_first),
@@ -226,7 +251,7 @@ impl Namespace {
         })
     }
 
-    /// How the login or pipe of a device ends that the agent has not authorized.
+    /// The refusal for a login or a pipe of a device that the agent has not authorized.
     fn not_authorized(&self, key: &PublicKey) -> End {
         let cause = match self.member(key) {
             _ if self.header.is_none() => Cause::NamespaceUnknown,
@@ -236,16 +261,22 @@ impl Namespace {
         End::Error(Code::Unauthorized, cause)
     }
 
+    /// Plans the agent's login, which ends the namespace's idle time, or creates the namespace if there is none.
     fn agent_login(&self, key: PublicKey, may_create: bool, cx: &mut Context) -> Result<Vec<Change>, End> {
         if let Some(header) = self.header {
-            self.member(&key)
-                .filter(|member| member.is(MemberKind::Agent))
-                .ok_or(End::Error(Code::NotFound, Cause::PhoneNotPaired))?;
-            return Ok(Vec::from_iter(self.set_header(Some(Header {
+            let is_agent = self
+                .member(&key)
+                .is_some_and(|member| member.is(MemberKind::Agent));
+            if !is_agent {
+                return Err(End::Error(Code::NotFound, Cause::PhoneNotPaired));
+            }
+            let header = Header {
                 idle_since_ms: None,
                 ..header
-            }))));
+            };
+            return Ok(Vec::from_iter(self.set_header(Some(header))));
         }
+
         if !may_create {
             return Err(End::Error(Code::Unauthorized, Cause::NamespaceTokenWrong));
         }
@@ -265,6 +296,7 @@ impl Namespace {
         ])
     }
 
+    /// Plans an authorized device's login, which ends the namespace's idle time and updates the device's record.
     fn client_login(&self, key: &PublicKey, device: &Device, cx: &Context) -> Result<Vec<Change>, End> {
         let header = Header {
             idle_since_ms: None,
@@ -272,8 +304,10 @@ impl Namespace {
         };
         let member = self
             .member(key)
-            .filter(|member| member.is(MemberKind::Authorized));
-        let change = update(member.ok_or_else(|| self.not_authorized(key))?, |record| {
+            .filter(|member| member.is(MemberKind::Authorized))
+            .ok_or_else(|| self.not_authorized(key))?;
+
+        let change = update(member, |record| {
             set_device(record, device);
             if record.seen_ms + SEEN_PRECISION_MS <= cx.now.wall_ms {
                 record.seen_ms = cx.now.wall_ms;
@@ -291,10 +325,12 @@ impl Namespace {
         token: &[u8; 32],
         cx: &mut Context,
     ) -> Result<Vec<Change>, End> {
-        let (header, known) = (self.header.ok_or(NO_NAMESPACE)?, self.member(&key));
+        let header = self.header.ok_or(NO_NAMESPACE)?;
+        let known = self.member(&key);
         if known.is_some_and(|member| member.is(MemberKind::Agent)) {
             return Err(End::Error(Code::BadRequest, Cause::PhoneNotPaired));
         }
+
         // `blake3::Hash` compares in constant time.
         let is_open = |window: PairingWindow| {
             blake3::hash(token) == window.token_hash && cx.now.wall_ms < window.expires_ms
@@ -314,6 +350,7 @@ impl Namespace {
             cx.log_limit("paired_devices", FIXED);
             return Err(End::Error(Code::PairingClosed, Cause::NamespaceFull));
         }
+
         let mut record = Membership {
             kind: MemberKind::Pending,
             queue: cx.random(),
@@ -322,6 +359,7 @@ impl Namespace {
             ..known.map(|member| member.record.clone()).unwrap_or_default()
         };
         set_device(&mut record, device);
+
         let mut changes = self.set_window(None);
         match known {
             Some(member) => changes.extend(replace(member, Some(record))),
@@ -331,9 +369,10 @@ impl Namespace {
     }
 
     /// Removes the devices that the list leaves out, which is also how the owner rejects a pending one. A connection's
-    /// first list spares those: agents send it at every login, before anybody has decided.
+    /// first list spares pending devices: agents send it at every login, before anybody has decided.
     fn authorize(&self, conn: ConnId, list: &BTreeSet<PublicKey>, is_first: bool) -> Plan {
-        let (mut changes, mut authorized) = (Vec::new(), 0);
+        let mut changes = Vec::new();
+        let mut authorized = 0;
         for member in self.members.iter().filter(|member| !member.is(MemberKind::Agent)) {
             if list.contains(&member.key) {
                 authorized += 1;
@@ -352,13 +391,16 @@ impl Namespace {
     pub(super) fn apply(&mut self, change: Change, cx: &mut Context) {
         match change {
             Change::Header(header) => {
-                cx.shard.metrics.namespaces_removed.add(header.is_none().into());
+                if header.is_none() {
+                    cx.shard.metrics.namespaces_removed.add(1);
+                }
                 self.header = header;
             }
             Change::Member(key, record) => match (self.search(&key), record) {
                 (Ok(at), Some(record)) if record.queue == self.members[at].record.queue => {
                     self.members[at].record = record
                 }
+                // A member is added, removed, or replaced by one with a new queue.
                 (found @ (Ok(at) | Err(at)), record) => {
                     if found.is_ok() {
                         self.remove(at, cx);
@@ -372,12 +414,12 @@ impl Namespace {
             },
             // The member's removal in the same commit starts the purge.
             Change::Purge(_, true) => {}
-            Change::Purge(queue, false) => self.purges.retain(|(purged, _)| *purged != queue),
+            Change::Purge(queue, false) => self.purges.retain(|purge| purge.queue != queue),
         }
     }
 
     fn remove(&mut self, at: usize, cx: &mut Context) {
-        // What returns to the queue of a removed device causes no push.
+        // Without a token, the messages that return to the removed device's queue cause no push.
         self.members[at].record.push_token.clear();
         self.disconnect(at, End::Evicted(Cause::DeviceRemoved), cx);
         let member = self.members.remove(at);
@@ -392,9 +434,13 @@ impl Namespace {
         if head > 0 {
             self.trim(queue, head, cx);
         }
-        self.purges.push((queue, self.batch));
+        self.purges.push(Purge {
+            queue,
+            batch: self.batch,
+        });
     }
 
+    /// Finishes a job whose changes, if it had any, are durable.
     fn apply_outcome(&mut self, outcome: Outcome, cx: &mut Context) {
         match outcome {
             Outcome::Nothing => {}
@@ -419,7 +465,10 @@ impl Namespace {
                 cx.reply(conn, encoded(&frame));
             }
             Outcome::Swept(caller) => {
-                (0..self.members.len()).for_each(|at| self.mark_dirty(at, cx));
+                // The flush at the end of the turn drops each queue's expired messages.
+                for at in 0..self.members.len() {
+                    self.mark_dirty(at, cx);
+                }
                 sweep::visited(caller, cx);
             }
         }

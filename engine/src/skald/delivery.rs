@@ -4,7 +4,7 @@
 
 use super::Push;
 use super::context::{Common, Context, Pending};
-use super::namespace::Namespace;
+use super::namespace::{Namespace, WatchedWrite};
 use super::queue::{messages_of, stream};
 use super::records::QueueKey;
 use super::session::{End, Session, encoded};
@@ -20,10 +20,11 @@ use drover_wire::skald::{Code, Device, Frame, Sealed, Status, proto};
 /// Only a sender that has added to the batch is paused, and nothing is refused, so a busy namespace cannot keep another
 /// out.
 const BATCH_BYTES_MAX: usize = 8 << 20;
-/// While this much waits for the sockets of a shard, a recipient is disconnected beyond its allowance.
+/// While this much waits for the sockets of a shard, a recipient is disconnected beyond [`BACKED_UP_BYTES_ALLOWED`].
 ///
 /// A recipient within its allowance stays, whatever others hold.
 const BACKED_UP_BYTES_MAX: usize = 64 << 20;
+/// Each recipient's allowance of bytes that wait for its socket.
 const BACKED_UP_BYTES_ALLOWED: usize = 1 << 20;
 /// Deletions wait this long for a batch with messages, to share its sync.
 const TRIM_DELAY_MS: u64 = 10;
@@ -39,15 +40,16 @@ impl Namespace {
         let at = self
             .routable(&message.peer)
             .ok_or((Code::NotFound, Cause::RecipientUnknown))?;
-        let (recipient, horizon, shard) = (&mut self.members[at], cx.horizon(), &mut *cx.shard);
+        let recipient = &mut self.members[at];
+        let horizon = cx.horizon();
+        let shard = &mut *cx.shard;
         let Some(sender) = shard.sessions.get_mut(conn).and_then(Session::link) else {
             return Ok(());
         };
-        let (queue, batch, is_online) = (
-            &mut recipient.queue,
-            shard.commits.open_number(),
-            recipient.conn.is_some(),
-        );
+        let queue = &mut recipient.queue;
+        let batch = shard.commits.open_number();
+        let is_online = recipient.conn.is_some();
+
         if message.live {
             if !is_online || !queue.has_live_room() {
                 cx.fx
@@ -68,6 +70,7 @@ impl Namespace {
                 cx.log_limit("queue", "DROVER_SKALD_QUEUE_MAX_PER_DEST");
                 return Err((Code::QueueFull, Cause::RecipientQueueFull));
             }
+
             let open = &mut shard.commits.open;
             if std::mem::replace(&mut sender.batch, batch) != batch {
                 open.waiters.push(conn);
@@ -78,6 +81,7 @@ impl Namespace {
             sender.throttled = open.bytes >= BATCH_BYTES_MAX || queue.stored_messages() + 1 >= limit;
             shard.metrics.stored.add(1);
         }
+
         queue.push(
             &Sealed {
                 peer: sender.key,
@@ -86,10 +90,11 @@ impl Namespace {
             batch,
             cx.now.wall_ms,
         );
-        match recipient.conn == Some(conn) {
-            // An echo precedes the reply to the sender's next frame.
-            true => self.deliver(at, cx),
-            false => self.mark_dirty(at, cx),
+        if recipient.conn == Some(conn) {
+            // A message to the sender itself precedes the reply to its next frame.
+            self.deliver(at, cx);
+        } else {
+            self.mark_dirty(at, cx);
         }
         Ok(())
     }
@@ -113,19 +118,25 @@ impl Namespace {
         let has_room = self.advance(at, cx);
         let member = &mut self.members[at];
         member.dirty = false;
-        let bytes = member.conn.map_or(0, |_| member.queue.buffered_bytes());
-        cx.shard.backed_up_bytes =
-            cx.shard.backed_up_bytes + bytes - std::mem::replace(&mut member.backed_up_bytes, bytes);
-        if let (Some(conn), Some(_)) = (member.conn, member.writing)
-            && bytes > BACKED_UP_BYTES_ALLOWED
-            && cx.shard.backed_up_bytes > BACKED_UP_BYTES_MAX
-        {
-            return self.close(conn, End::SlowReader, cx);
-        }
-        if let (Some(conn), None) = (member.conn, member.writing)
-            && (member.queue.sent() > 0 || !has_room)
-        {
-            member.writing = Some((member.queue.sent(), cx.now.mono_ms));
+
+        let bytes = if member.conn.is_some() {
+            member.queue.buffered_bytes()
+        } else {
+            0
+        };
+        cx.shard.backed_up_bytes = cx.shard.backed_up_bytes + bytes - member.backed_up_bytes;
+        member.backed_up_bytes = bytes;
+
+        let Some(conn) = member.conn else { return };
+        if member.writing.is_some() {
+            if bytes > BACKED_UP_BYTES_ALLOWED && cx.shard.backed_up_bytes > BACKED_UP_BYTES_MAX {
+                self.close(conn, End::SlowReader, cx);
+            }
+        } else if member.queue.sent() > 0 || !has_room {
+            member.writing = Some(WatchedWrite {
+                runs: member.queue.sent(),
+                since_ms: cx.now.mono_ms,
+            });
             cx.fx.watch_written(conn);
         }
     }
@@ -133,7 +144,9 @@ impl Namespace {
     /// Stores, deletes, sends and pushes whatever is due. Returns `false` if the member's outbox is full.
     fn advance(&mut self, at: usize, cx: &mut Context) -> bool {
         self.persist(at, cx);
-        let (member, horizon) = (&mut self.members[at], cx.horizon());
+
+        let member = &mut self.members[at];
+        let horizon = cx.horizon();
         let Some(conn) = member.conn else {
             self.push_notifications(at, cx);
             return true;
@@ -145,7 +158,10 @@ impl Namespace {
         {
             return true;
         }
+
         let has_room = member.queue.send(horizon, |run| cx.fx.send(conn, run));
+
+        // A phone gets a ping behind what it is sent directly. Without the pong, the message is pushed after all.
         let now_ms = cx.now.mono_ms;
         if let Some(run) = member.queue.take_sent_directly()
             && !member.record.push_token.is_empty()
@@ -153,6 +169,7 @@ impl Namespace {
         {
             cx.fx.ping(conn);
         }
+
         let seqs = if member.reading {
             Vec::new()
         } else {
@@ -171,11 +188,11 @@ impl Namespace {
                 },
             );
         }
-        if member
-            .announce_after
-            .take_if(|seq| member.queue.has_passed(*seq))
-            .is_some()
+
+        if let Some(seq) = member.announce_after
+            && member.queue.has_passed(seq)
         {
+            member.announce_after = None;
             self.announce(at, Status::Online, cx);
         }
         has_room
@@ -183,10 +200,14 @@ impl Namespace {
 
     /// Adds a queue's new and removed runs to the open batch.
     fn persist(&mut self, at: usize, cx: &mut Context) {
-        let (member, mut appends) = (&mut self.members[at], Vec::new());
-        let (key, queue) = (member.key, member.record.queue);
+        let member = &mut self.members[at];
+        let key = member.key;
+        let queue = member.record.queue;
+
+        let mut appends = Vec::new();
         member.queue.seal(queue, |append| appends.push(append));
         member.queue.expire(cx.horizon());
+
         if let Some(seq) = member.queue.take_trim() {
             self.trim(queue, seq, cx);
         }
@@ -242,16 +263,17 @@ impl Namespace {
             .get_or_insert(cx.now.mono_ms + TRIM_DELAY_MS);
     }
 
+    /// The namespace's part of the open batch, which is added if there is none yet.
     fn part<'a>(&mut self, cx: &'a mut Context) -> &'a mut Part {
         self.batch = cx.shard.commits.open_number();
         let part = cx.shard.commits.open.parts.entry(self.index);
         part.or_insert_with(|| Part::new(self.realm.clone(), self.generation))
     }
 
-    /// The socket has taken the runs that [`Self::flush`] watched.
+    /// Removes the runs that [`Self::flush`] watched, now that the socket has taken them, and sends the next ones.
     pub(super) fn written(&mut self, at: usize, cx: &mut Context) {
         let member = &mut self.members[at];
-        if let (Some((runs, _)), Some(conn)) = (member.writing.take(), member.conn) {
+        if let (Some(WatchedWrite { runs, .. }), Some(conn)) = (member.writing.take(), member.conn) {
             cx.shard.metrics.delivered.add(member.queue.written(runs) as u64);
             self.release(conn, cx);
             self.deliver(at, cx);
@@ -268,6 +290,8 @@ impl Namespace {
         cx: &mut Context,
     ) {
         self.reads -= 1;
+
+        // The member may have been removed meanwhile, or paired again with a new queue.
         let Some(at) = self
             .search(key)
             .ok()
@@ -277,15 +301,20 @@ impl Namespace {
         };
         let member = &mut self.members[at];
         member.reading = false;
+
         match (result, member.conn) {
             // Another node may own the namespace.
-            (Err(StoreError::Unknown), _) if cx.shard.placement.is_shared() => return self.fail(cx),
+            (Err(StoreError::Unknown), _) if cx.shard.placement.is_shared() => {
+                self.fail(cx);
+                return;
+            }
             (_, None) => return,
             (Ok(records), _) => member.queue.fill(requested, &records),
             (Err(StoreError::Damaged), _) => member.queue.fill(requested, &[]),
             (Err(_), Some(conn)) => {
                 cx.log_store_failure();
-                return self.close(conn, End::StoreFailed, cx);
+                self.close(conn, End::StoreFailed, cx);
+                return;
             }
         }
         self.deliver(at, cx);

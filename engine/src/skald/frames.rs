@@ -37,11 +37,14 @@ impl Namespace {
         false
     }
 
+    /// Routes a message, answers a presence request, or queues a control frame of the agent as a job.
     fn dispatch(&mut self, conn: ConnId, bytes: &[u8], cx: &mut Context) -> Result<(), Refusal> {
         let Some(link) = cx.shard.sessions.get_mut(conn).and_then(Session::link) else {
             return Ok(());
         };
-        let (config, is_agent) = (&cx.shard.config, link.is_agent);
+        let config = &cx.shard.config;
+        let is_agent = link.is_agent;
+
         let fatal = |code, cause| Refusal::Close(End::Error(code, cause));
         let malformed = |code| Refusal::Reply(code, Cause::FrameMalformed);
         let log = |limit, setting| cx.shard.refusals.refused(cx.now.mono_ms, limit, setting);
@@ -51,21 +54,27 @@ impl Namespace {
             } else {
                 (config.frame_bytes_max, "DROVER_SKALD_MAX_FRAME_BYTES")
             };
-            (bytes.len() <= limit)
-                .then_some(())
-                .ok_or(fatal(Code::PayloadTooLarge, Cause::MessageTooLarge))
-                .inspect_err(|_| log("frame_bytes", setting))
+            if bytes.len() > limit {
+                log("frame_bytes", setting);
+                return Err(fatal(Code::PayloadTooLarge, Cause::MessageTooLarge));
+            }
+            Ok(())
         };
         let mut charge = || {
-            link.charge(cx.now.mono_ms, config.messages_per_minute)
-                .inspect_err(|_| log("messages", "DROVER_SKALD_CONN_MSG_PER_MIN"))
-                .map_err(Refusal::Close)
+            if let Err(end) = link.charge(cx.now.mono_ms, config.messages_per_minute) {
+                log("messages", "DROVER_SKALD_CONN_MSG_PER_MIN");
+                return Err(Refusal::Close(end));
+            }
+            Ok(())
         };
+
+        // A message that can be parsed in place skips the general decoder.
         if let Some(message) = Sealed::parse(bytes) {
             check_size(message.live)?;
             charge()?;
             return Ok(self.route(conn, message, cx)?);
         }
+
         let frame = Frame::decode(bytes).map_err(|code| fatal(code, Cause::FrameMalformed))?;
         check_size(matches!(&frame, Some(Frame::Message(message)) if message.live))?;
         let command = match frame.ok_or(malformed(Code::BadRequest))? {
@@ -93,6 +102,7 @@ impl Namespace {
             // A second `Auth`, and frames that only a relay sends.
             _ => return Ok(()),
         };
+
         if !is_agent {
             return Err(Refusal::Reply(Code::BadRequest, Cause::OnlyForAgent));
         }

@@ -15,17 +15,22 @@ pub(super) struct Admission {
 /// Starts the session of a connection that upgraded with this path and query.
 pub(super) fn challenge(conn: ConnId, target: &str, cx: &mut Context) {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let (nonce, config, is_pipe) = (cx.random(), &cx.shard.config, path == pipe::PATH);
+    let nonce = cx.random();
+    let config = &cx.shard.config;
+    let is_pipe = path == pipe::PATH;
     let may_create = config.namespace_token.as_ref().is_none_or(|token| {
         // `blake3::Hash` compares in constant time.
         token_in(query).is_some_and(|given| blake3::hash(&given) == blake3::hash(token.as_bytes()))
     });
-    let challenge = match is_pipe {
-        true => pipe::challenge(&nonce),
-        false => Frame::Challenge(proto::Challenge { nonce: nonce.into() }).to_vec(),
+
+    let challenge = if is_pipe {
+        pipe::challenge(&nonce)
+    } else {
+        Frame::Challenge(proto::Challenge { nonce: nonce.into() }).to_vec()
     };
     cx.fx.message_limit(conn, config.frame_bytes_max);
     cx.fx.send(conn, outbound([challenge]));
+
     let deadline_ms = cx.now.mono_ms + config.challenge_timeout_ms;
     cx.shard.sessions.insert(
         conn,
@@ -35,6 +40,7 @@ pub(super) fn challenge(conn: ConnId, target: &str, cx: &mut Context) {
 }
 
 impl Admission {
+    /// Checks a connection's first message, a login or a pipe's hello, against the `nonce` of its challenge.
     pub(super) fn verify(
         message: &[u8],
         nonce: &[u8; 32],

@@ -30,6 +30,7 @@ impl Namespace {
             agent,
             seed,
         };
+
         let header = Header {
             created_ms,
             idle_since_ms: None,
@@ -43,6 +44,7 @@ impl Namespace {
             queue: namespace.queue(&agent),
             ..Membership::default()
         };
+
         for change in [Change::Header(Some(header)), Change::Member(agent, Some(member))] {
             control(sink, &namespace.partition, &change.encode());
         }
@@ -58,7 +60,7 @@ impl Namespace {
         Hash::of(&[&self.seed, &self.agent.0, &member.0]).0
     }
 
-    /// A paired device other than the agent.
+    /// Writes a paired device other than the agent.
     pub fn device(
         &self,
         sink: &mut dyn Sink,
@@ -83,7 +85,7 @@ impl Namespace {
         control(sink, &self.partition, &Change::Member(key, Some(member)).encode());
     }
 
-    /// A message that waits for the agent or an authorized device, after `before` others. It must not be live.
+    /// Writes a message that waits for the agent or an authorized device, after `before` others. It must not be live.
     pub fn message(
         &self,
         sink: &mut dyn Sink,

@@ -11,7 +11,7 @@ const INDEX_PAGE: usize = 4096;
 
 pub(super) struct Loading {
     pub(super) namespace: Namespace,
-    /// The queues still to read, last first, each with its member's index.
+    /// The queues still to read, last first. Each has its member's index, or `None` if it is to be purged.
     queues: Vec<(QueueKey, Option<usize>)>,
     /// Purges that a crash interrupted, each with its queue's head.
     purges: Vec<(QueueKey, u64)>,
@@ -51,6 +51,7 @@ impl Loading {
         Some(self.namespace)
     }
 
+    /// Applies one answer of the store. Returns the next request, or `None` once the namespace is complete.
     fn step(&mut self, answer: Answer, cx: &mut Context) -> Result<Option<Request>, StoreError> {
         let namespace = &mut self.namespace;
         let index = |queue, from| {
@@ -60,6 +61,8 @@ impl Loading {
                 max: INDEX_PAGE,
             }))
         };
+
+        // A queue that needs a further request is put back.
         match (answer, self.queues.pop()) {
             (Answer::Load(records), _) => {
                 for (key, value) in records? {
@@ -68,6 +71,8 @@ impl Loading {
                         change => namespace.apply(change, cx),
                     }
                 }
+
+                // A pending device has never had a message.
                 let members = namespace
                     .members
                     .iter()
@@ -86,9 +91,10 @@ impl Loading {
             }
             (Answer::Index(entries), Some((queue, Some(at)))) => {
                 let entries = entries?;
-                entries
-                    .iter()
-                    .for_each(|entry| namespace.members[at].queue.restore(entry));
+                for entry in &entries {
+                    namespace.members[at].queue.restore(entry);
+                }
+                // A full page may be followed by another.
                 if let Some(last) = entries.get(INDEX_PAGE - 1) {
                     self.queues.push((queue, Some(at)));
                     return index(queue, last.seq + 1);
@@ -96,6 +102,8 @@ impl Loading {
             }
             _ => return Err(StoreError::Unknown),
         }
+
+        // The store answers the request that takes the next queue with that queue's head.
         let take = |queue| Request::Take(namespace.realm.clone(), stream(queue), namespace.generation);
         Ok(self.queues.last().map(|(queue, _)| take(*queue)))
     }

@@ -66,7 +66,7 @@ enum Posted {
         shard: usize,
         conn: ConnId,
     },
-    /// The wrong peer came for this pipe end.
+    /// The peer that came for this waiting pipe end does not match it, so the end is to be closed.
     PipeMismatch(ConnId),
     /// This shard's share of a page of the sweep.
     Sweep(Vec<NamespaceId>),
@@ -197,17 +197,18 @@ impl Rules for Skald {
     fn pinged(&mut self, now: Now, conn: ConnId, pong: Bytes, fx: &mut dyn Effects) -> Flow {
         self.internal_progressed(now, conn, fx);
         self.router(now, fx).close_if_holding_while_lapsed(conn);
-        let (mut cx, pong) = (
-            self.router(now, fx).cx,
-            Outbound {
-                bytes: pong,
-                messages: 1,
-                cost: 0,
-            },
-        );
-        match cx.link(conn) {
-            Some(_) => cx.reply(conn, pong),
-            None => drop(cx.fx.send(conn, pong)),
+
+        let mut cx = self.router(now, fx).cx;
+        let pong = Outbound {
+            bytes: pong,
+            messages: 1,
+            cost: 0,
+        };
+        if cx.link(conn).is_some() {
+            // Like any reply to a member, the pong waits until its earlier messages are durable.
+            cx.reply(conn, pong);
+        } else {
+            cx.fx.send(conn, pong);
         }
         cx.flow(conn)
     }
@@ -227,7 +228,9 @@ impl Rules for Skald {
             Some(session) if matches!(session.stage, Stage::Member(_)) => {
                 session.deadline_ms = now.mono_ms + self.shard.config.idle_timeout_ms;
             }
-            _ => drop(self.router(now, fx).cx.pipe_activity(conn)),
+            _ => {
+                self.router(now, fx).cx.pipe_activity(conn);
+            }
         }
     }
 
@@ -266,7 +269,9 @@ impl Rules for Skald {
     fn room(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.router(now, fx).with_conn(conn, |namespace, cx| {
             match cx.pipe_end(conn).and_then(|end| end.peer) {
-                Some(sender) => drop(cx.forward(sender)),
+                Some(sender) => {
+                    cx.forward(sender);
+                }
                 None => namespace.release(conn, cx),
             }
         });
@@ -346,12 +351,16 @@ impl Rules for Skald {
     fn next_wake_ms(&self) -> Option<u64> {
         let shard = &self.shard;
         let flush = (!shard.dirty.is_empty()).then_some(0);
-        let submit = shard
-            .commits
-            .open
-            .due_ms
-            .filter(|_| shard.commits.in_flight().is_none());
-        let sweep = shard.sweep.next_ms().filter(|_| !shard.draining);
+        let submit = if shard.commits.in_flight().is_none() {
+            shard.commits.open.due_ms
+        } else {
+            None
+        };
+        let sweep = if shard.draining {
+            None
+        } else {
+            shard.sweep.next_ms()
+        };
         [flush, submit, sweep, shard.timers.next_ms()]
             .into_iter()
             .flatten()

@@ -24,33 +24,51 @@ pub(super) struct Namespace {
     pub(super) id: NamespaceId,
     pub(super) realm: RealmId,
     pub(super) index: NamespaceIdx,
-    /// Not computed on the embedded store, where it is the first.
+    /// The namespace's slot in the cluster. On the embedded store it is not computed, and is always the first slot.
     pub(super) cluster_slot: cluster::Slot,
-    /// Under which it was loaded.
+    /// The generation under which the namespace was loaded.
     pub(super) generation: Generation,
     /// `None` if the namespace does not exist.
     pub(super) header: Option<Header>,
-    /// Sorted by key. Includes the agent and pending devices.
+    /// The members, sorted by key. They include the agent and pending devices.
     pub(super) members: Vec<Member>,
-    /// Queues without a member, each with the batch that empties it.
-    pub(super) purges: Vec<(QueueKey, u64)>,
+    /// The queues without a member whose purge records are still stored.
+    pub(super) purges: Vec<Purge>,
     /// The open ends of each pipe.
     pub(super) pipes: Vec<Vec<ConnId>>,
     /// Control operations that wait for the one being committed.
     pub(super) jobs: VecDeque<Job>,
     pub(super) committing: bool,
+    /// The number of connected members.
     pub(super) online: u32,
+    /// The number of reads of its queues that the store has yet to answer.
     pub(super) reads: u32,
-    /// The last batch that changes its queues.
+    /// The last batch that changes the namespace's queues.
     pub(super) batch: u64,
-    /// Memory may differ from the store. The namespace serves nobody, and is unloaded as soon as possible.
+    /// Set when memory may differ from the store. The namespace then serves nobody, and is unloaded as soon as possible.
     pub(super) failed: bool,
-    /// It has failed because its slot is no longer served here under its generation.
+    /// Whether the namespace has failed because its slot is no longer served here under its generation.
     pub(super) stopped: bool,
-    /// It is counted among the shard's busy namespaces.
+    /// Whether the namespace is counted among the shard's busy ones.
     pub(super) busy: bool,
     pub(super) cached_until_ms: u64,
     pub(super) armed_ms: Option<u64>,
+}
+
+/// A queue that has lost its member and is being emptied.
+pub(super) struct Purge {
+    pub(super) queue: QueueKey,
+    /// The batch that empties the queue.
+    pub(super) batch: u64,
+}
+
+/// Output to a member for which the transport's `written` event is awaited.
+#[derive(Clone, Copy)]
+pub(super) struct WatchedWrite {
+    /// How many runs at the front of the queue the event covers.
+    pub(super) runs: usize,
+    /// When the wait began.
+    pub(super) since_ms: u64,
 }
 
 pub(super) struct Member {
@@ -58,15 +76,17 @@ pub(super) struct Member {
     pub(super) record: Membership,
     pub(super) queue: Queue,
     pub(super) conn: Option<ConnId>,
-    /// The last event about it was ONLINE.
+    /// Whether the last presence event about this member was ONLINE.
     pub(super) announced: bool,
     /// ONLINE is due once the queue has been delivered through this number.
     pub(super) announce_after: Option<u64>,
-    /// How many runs the awaited `written` event covers, and since when it is awaited.
-    pub(super) writing: Option<(usize, u64)>,
-    /// What waits in memory for its socket.
+    /// The output that the member's socket has yet to confirm as written.
+    pub(super) writing: Option<WatchedWrite>,
+    /// The size of the messages that wait in memory for the member's socket.
     pub(super) backed_up_bytes: usize,
+    /// Whether runs of the queue are being read from the store.
     pub(super) reading: bool,
+    /// Whether the member is listed for a flush at the end of the turn.
     pub(super) dirty: bool,
 }
 
@@ -109,9 +129,10 @@ impl Namespace {
     ) -> Self {
         Self {
             id,
-            cluster_slot: match placement.is_shared() {
-                true => cluster::Slot::of(&realm),
-                false => cluster::Slot::FIRST,
+            cluster_slot: if placement.is_shared() {
+                cluster::Slot::of(&realm)
+            } else {
+                cluster::Slot::FIRST
             },
             realm,
             index,
@@ -159,9 +180,10 @@ impl Namespace {
 
     /// How a login ends once the namespace has failed.
     pub(super) fn refusal(&self) -> End {
-        match self.stopped {
-            true => End::Moved,
-            false => End::Error(Code::Internal, Cause::StoreUnavailable),
+        if self.stopped {
+            End::Moved
+        } else {
+            End::Error(Code::Internal, Cause::StoreUnavailable)
         }
     }
 
@@ -186,18 +208,21 @@ impl Namespace {
     pub(super) fn connect(&mut self, at: usize, conn: ConnId, cx: &mut Context) {
         self.close_member(at, End::Evicted(Cause::ReplacedByNewerLogin), cx);
         let member = &mut self.members[at];
-        (member.conn, member.announce_after) = (Some(conn), Some(member.queue.head));
+        member.conn = Some(conn);
+        member.announce_after = Some(member.queue.head);
         self.online += 1;
         cx.shard.metrics.members.add(1);
 
-        let (config, is_agent) = (cx.shard.config.clone(), member.is(MemberKind::Agent));
+        let config = cx.shard.config.clone();
+        let is_agent = member.is(MemberKind::Agent);
         let link = Link {
             index: self.index,
             key: member.key,
             is_agent,
             has_authorized: false,
             ping_ms: cx.now.mono_ms + config.ping_interval_ms,
-            window: (cx.now.mono_ms, 0),
+            window_start_ms: cx.now.mono_ms,
+            window_frames: 0,
             batch: 0,
             throttled: false,
             busy: false,
@@ -211,14 +236,18 @@ impl Namespace {
             config.idle_timeout_ms,
             config.frame_bytes_max.max(config.live_frame_bytes_max),
         );
+
+        // The agent is told again of every device that awaits its decision.
         let pending = self
             .members
             .iter()
             .filter(|member| is_agent && member.is(MemberKind::Pending));
         let greeting = std::iter::once(self.auth_ok()).chain(pending.map(Member::paired));
-        match cx.fx.send(conn, outbound(greeting.map(|frame| frame.to_vec()))) {
-            true => self.deliver(at, cx),
-            false => self.disconnect(at, End::SlowReader, cx),
+        let is_greeted = cx.fx.send(conn, outbound(greeting.map(|frame| frame.to_vec())));
+        if is_greeted {
+            self.deliver(at, cx);
+        } else {
+            self.disconnect(at, End::SlowReader, cx);
         }
     }
 
@@ -233,10 +262,11 @@ impl Namespace {
 
     /// Closes a member's connection once its messages are durable, so that a failed commit still shows as status 1011.
     pub(super) fn close_when_durable(&mut self, conn: ConnId, end: End, cx: &mut Context) {
-        match cx.link(conn) {
-            Some(link) => link.closing = link.closing.or(Some(end)),
-            None => return self.close(conn, end, cx),
-        }
+        let Some(link) = cx.link(conn) else {
+            self.close(conn, end, cx);
+            return;
+        };
+        link.closing = link.closing.or(Some(end));
         self.release(conn, cx);
     }
 
@@ -259,7 +289,7 @@ impl Namespace {
     pub(super) fn disconnect(&mut self, at: usize, end: End, cx: &mut Context) {
         self.close_member(at, end, cx);
         if self.members[at].announced {
-            // Its last live messages precede the event.
+            // The member's last live messages must precede the OFFLINE event.
             for other in 0..self.members.len() {
                 if self.members[other].dirty {
                     self.deliver(other, cx);
@@ -270,17 +300,21 @@ impl Namespace {
         self.mark_dirty(at, cx);
     }
 
+    /// Closes a member's connection, if it has one, without a presence event.
     fn close_member(&mut self, at: usize, end: End, cx: &mut Context) {
         let member = &mut self.members[at];
         let Some(conn) = member.conn.take() else { return };
+
         // Unwritten messages return to the queue. Only an error frame behind them is worth writing them for.
         let discard =
             member.queue.sent() > 0 && matches!(end, End::Evicted(_) | End::SlowReader | End::Idle(_));
         let unconfirmed = cx.link(conn).and_then(|link| link.receipt.take_unconfirmed());
         cx.close(conn, end, if discard { CloseHow::Evict } else { CloseHow::Flush });
+
         member.queue.rewind();
         cx.shard.backed_up_bytes -= std::mem::take(&mut member.backed_up_bytes);
-        (member.writing, member.announce_after) = (None, None);
+        member.writing = None;
+        member.announce_after = None;
         self.online -= 1;
         cx.shard.metrics.members.sub(1);
 
@@ -295,6 +329,7 @@ impl Namespace {
         }
     }
 
+    /// Sends a presence event about a member to all other connected members.
     pub(super) fn announce(&mut self, at: usize, status: Status, cx: &mut Context) {
         self.members[at].announced = status == Status::Online;
         let key = self.members[at].key;
@@ -312,15 +347,18 @@ impl Namespace {
         }
     }
 
-    /// After a store failure.
+    /// Logs a store failure, and abandons the namespace.
     pub(super) fn fail(&mut self, cx: &mut Context) {
         cx.log_store_failure();
         self.abandon(cx);
     }
 
-    /// Its slot has gone.
+    /// Abandons the namespace because this node no longer serves it.
     pub(super) fn stop(&mut self, cx: &mut Context) {
-        cx.shard.stopping += usize::from(!std::mem::replace(&mut self.stopped, true));
+        if !self.stopped {
+            self.stopped = true;
+            cx.shard.stopping += 1;
+        }
         self.abandon(cx);
     }
 
@@ -342,13 +380,14 @@ impl Namespace {
             job.refuse(self.refusal(), cx);
         }
         self.members.clear();
+
         // Later messages must not be stored behind a gap.
         if cx.shard.commits.open.parts.remove(&self.index).is_some() {
             self.batch -= 1;
         }
     }
 
-    /// Whether it can leave memory now. If only the cache time keeps it, a timer is set.
+    /// Whether the namespace can leave memory now. If only the cache time keeps it, a timer is set.
     pub(super) fn can_unload(&mut self, cx: &mut Context) -> bool {
         let in_use = self.has_connections()
             || self.committing
@@ -357,10 +396,12 @@ impl Namespace {
         if in_use {
             return false;
         }
+
         let is_written = self.batch <= cx.shard.commits.done();
         if is_written && (self.failed || self.header.is_none() || self.cached_until_ms <= cx.now.mono_ms) {
             return true;
         }
+
         let at_ms = if is_written {
             self.cached_until_ms
         } else {

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// A forwarded message keeps its whole read buffer alive, and is charged for that.
 const READ_BUFFER_BYTES: usize = 128 << 10;
-/// The rate limit allows a burst of this much time's worth.
+/// The rate limit allows a burst of as many bytes as it grants in this time.
 const BURST_MS: u64 = 1000;
 
 pub(super) struct PipeEnd {
@@ -39,6 +39,7 @@ impl PipeEnd {
 }
 
 impl Namespace {
+    /// Admits one end of a pipe. The first end waits for its peer, and the second starts the pipe.
     pub(super) fn open_pipe_end(&mut self, conn: ConnId, hello: Hello, cx: &mut Context) {
         let config = cx.shard.config.clone();
         let peer = cx.shard.rendezvous.get(&hello.connection_id).copied();
@@ -54,7 +55,7 @@ impl Namespace {
             };
             cx.close(conn, End::Error(Code::Unauthorized, cause), CloseHow::Flush);
             match peer {
-                // It may belong to another namespace.
+                // The waiting end is closed by mail, because it may belong to another namespace.
                 Some(peer) => cx
                     .fx
                     .post(cx.shard.index, Mail::new(PROTOCOL, Posted::PipeMismatch(peer))),
@@ -62,6 +63,7 @@ impl Namespace {
             }
             return;
         }
+
         let end = PipeEnd {
             index: self.index,
             hello,
@@ -75,9 +77,12 @@ impl Namespace {
             config.pipe_pending_ttl_ms,
             config.pipe_frame_bytes_max,
         );
+
         let Some(peer) = peer else {
             self.pipes.push(vec![conn]);
             cx.shard.rendezvous.insert(hello.connection_id, conn);
+
+            // An end that waits on another shard under the same id is in another namespace, and both are then closed.
             let from = cx.shard.index;
             for shard in (0..cx.shard.shards).filter(|shard| *shard != from) {
                 cx.fx.post(
@@ -94,6 +99,7 @@ impl Namespace {
             }
             return;
         };
+
         cx.shard.rendezvous.remove(&hello.connection_id);
         if let (Some(ends), Some(waiting)) = (
             self.pipes.iter_mut().find(|ends| ends[0] == peer),
@@ -116,13 +122,16 @@ impl Namespace {
         let Some(Stage::Pipe(closed)) = cx.close(conn, end, how).map(|session| session.stage) else {
             return;
         };
+
         self.pipes.retain_mut(|ends| {
             ends.retain(|open| *open != conn);
             !ends.is_empty()
         });
         match closed.peer {
             Some(peer) => cx.fx.watch_written(peer),
-            None => drop(cx.shard.rendezvous.remove(&closed.hello.connection_id)),
+            None => {
+                cx.shard.rendezvous.remove(&closed.hello.connection_id);
+            }
         }
     }
 
@@ -159,19 +168,20 @@ impl Context<'_> {
         Some(())
     }
 
+    /// Charges a message from a pipe end to its rate limit, and forwards it or holds it until it can go.
     pub(super) fn pipe_message(&mut self, conn: ConnId, message: Inbound) {
-        let (len, rate, now) = (
-            message.payload().len(),
-            self.shard.config.pipe_bytes_per_sec,
-            Duration::from_millis(self.now.mono_ms),
-        );
+        let len = message.payload().len();
+        let rate = self.shard.config.pipe_bytes_per_sec;
+        let now = Duration::from_millis(self.now.mono_ms);
         self.shard.metrics.pipe_bytes.add(len as u64);
+
         let Some(end) = self.pipe_end(conn) else { return };
         if rate > 0 {
             let cost = Duration::from_micros((len as u64 * 1_000_000).div_ceil(rate));
             end.bucket.spend(now, cost);
         }
-        // `watch_room` promises a quarter of the outbox.
+
+        // The cost is capped at a quarter of the outbox, because `watch_room` promises no more room than that.
         let cost = (len + READ_BUFFER_BYTES).min(outbox::COST_MAX / 4) as u32;
         end.held = Some(Outbound {
             bytes: message.into_framed().0,
@@ -186,7 +196,9 @@ impl Context<'_> {
     pub(super) fn forward(&mut self, conn: ConnId) -> Option<()> {
         let now_ms = self.now.mono_ms;
         let end = self.pipe_end(conn).filter(|end| end.release_ms() <= now_ms)?;
-        let (peer, message) = (end.peer?, end.held.clone()?);
+        let peer = end.peer?;
+        let message = end.held.clone()?;
+
         if !self.fx.send(peer, message) {
             self.fx.watch_room(peer);
             return None;

@@ -18,7 +18,7 @@ const RUN_MESSAGES_MAX: usize = 64;
 const RUN_BYTES_MAX: usize = 72 << 10;
 /// No further run is sent while this much is unwritten. It bounds what a broken connection makes the relay repeat.
 const WINDOW_BYTES: usize = 256 << 10;
-/// Leaves a quarter of the outbox to replies.
+/// No further run is sent while this many messages are unwritten. That leaves a quarter of the outbox to replies.
 const WINDOW_MESSAGES: usize = outbox::MESSAGES_MAX * 3 / 4 - RUN_MESSAGES_MAX;
 /// Live messages may wait for a slow recipient up to this outbox cost.
 const LIVE_COST_MAX: usize = outbox::COST_MAX;
@@ -30,23 +30,24 @@ pub(super) fn stream(key: QueueKey) -> Stream {
     }
 }
 
+/// Where the bytes of a run are.
 enum Body {
-    /// Still growing in this turn.
+    /// The run may still grow in this turn.
     Open(Vec<u8>),
     InMemory(Bytes),
     InStore,
 }
 
 struct Run {
-    /// Its number in the stream; `None` for live messages.
+    /// The run's number in the stream; `None` for live messages.
     seq: Option<u64>,
-    /// The batch that makes it durable; 0 if it needs none.
+    /// The batch that makes the run durable; 0 if it needs none.
     batch: u64,
     accepted_ms: u64,
     messages: usize,
     bytes: usize,
     body: Body,
-    /// No push notification has been considered for it yet.
+    /// Set until a push notification has been considered for the run.
     unannounced: bool,
 }
 
@@ -56,7 +57,7 @@ impl Run {
     }
 
     fn stored_messages(&self) -> usize {
-        self.seq.map_or(0, |_| self.messages)
+        if self.seq.is_some() { self.messages } else { 0 }
     }
 }
 
@@ -96,6 +97,7 @@ pub(super) struct Queue {
 pub(super) fn messages_of(run: &[u8]) -> impl Iterator<Item = Sealed<'_>> {
     let mut rest = run;
     let payloads = std::iter::from_fn(move || {
+        // The second byte of a WebSocket header says whether 8, 2 or no further bytes of length follow.
         let head = match *rest.get(1)? {
             127 => 10,
             126 => 4,
@@ -112,10 +114,9 @@ impl Queue {
     /// Adds a run that is in the store.
     pub(super) fn restore(&mut self, entry: &IndexEntry) {
         let mut id = &entry.id.0[..];
-        let (accepted_ms, messages) = (
-            bytes::Buf::get_u64(&mut id),
-            bytes::Buf::get_u32(&mut id) as usize,
-        );
+        let accepted_ms = bytes::Buf::get_u64(&mut id);
+        let messages = bytes::Buf::get_u32(&mut id) as usize;
+
         self.stored_messages += messages;
         self.runs.push_back(Run {
             seq: Some(entry.seq),
@@ -133,7 +134,7 @@ impl Queue {
         self.stored_messages
     }
 
-    /// Those of them that wait for the recipient, as opposed to waiting for a commit or being in its outbox.
+    /// The number of stored messages that wait for the recipient, as opposed to waiting for a commit or being in its outbox.
     pub(super) fn backlog(&self, durable: u64) -> usize {
         let waiting = self.runs.range(self.sent..).filter(|run| run.batch <= durable);
         waiting.map(Run::stored_messages).sum()
@@ -165,6 +166,7 @@ impl Queue {
     pub(super) fn push(&mut self, message: &Sealed<'_>, batch: u64, wall_ms: u64) {
         let frame_bytes = message.encoded_len();
         let bytes = ws::head_len(frame_bytes) + frame_bytes;
+
         let fits = self.runs.back().is_some_and(|run| {
             matches!(run.body, Body::Open(_))
                 && run.seq.is_none() == message.live
@@ -172,7 +174,9 @@ impl Queue {
                 && run.bytes + bytes <= RUN_BYTES_MAX
         });
         if !fits {
-            self.head += u64::from(!message.live);
+            if !message.live {
+                self.head += 1;
+            }
             self.runs.push_back(Run {
                 seq: (!message.live).then_some(self.head),
                 batch: if message.live { 0 } else { batch },
@@ -183,6 +187,7 @@ impl Queue {
                 unannounced: true,
             });
         }
+
         if let Some(run) = self.runs.back_mut()
             && let Body::Open(buffer) = &mut run.body
         {
@@ -195,12 +200,12 @@ impl Queue {
             run.messages += 1;
             run.bytes += bytes;
         }
-        match message.live {
-            true => self.live_cost += bytes + outbox::MESSAGE_COST,
-            false => {
-                self.stored_messages += 1;
-                self.unannounced_bytes += bytes;
-            }
+
+        if message.live {
+            self.live_cost += bytes + outbox::MESSAGE_COST;
+        } else {
+            self.stored_messages += 1;
+            self.unannounced_bytes += bytes;
         }
     }
 
@@ -237,7 +242,9 @@ impl Queue {
 
     /// Hands the next deliverable runs to `send`. Returns `false` if it refused one.
     pub(super) fn send(&mut self, horizon: Horizon, mut send: impl FnMut(Outbound) -> bool) -> bool {
-        let (mut bytes, mut messages) = (0, 0);
+        // The runs that were sent earlier and are still unwritten count against the window too.
+        let mut bytes = 0;
+        let mut messages = 0;
         for (at, run) in self.runs.iter().enumerate() {
             if at == self.sent {
                 let Body::InMemory(body) = &run.body else { break };
@@ -248,11 +255,13 @@ impl Queue {
                 {
                     break;
                 }
-                if !send(Outbound {
+
+                let outbound = Outbound {
                     bytes: body.clone(),
                     messages: run.messages as u32,
                     cost: run.cost().min(outbox::COST_MAX) as u32,
-                }) {
+                };
+                if !send(outbound) {
                     return false;
                 }
                 self.sent += 1;
@@ -276,10 +285,14 @@ impl Queue {
         self.unannounced_bytes > 0
     }
 
-    /// The first `runs` runs have been written to the socket. Returns the number of their messages.
+    /// Removes the first `runs` runs, which have been written to the socket. Returns the number of their messages.
     pub(super) fn written(&mut self, runs: usize) -> usize {
         self.sent -= runs;
-        (0..runs).map(|_| self.pop()).sum()
+        let mut messages = 0;
+        for _ in 0..runs {
+            messages += self.pop();
+        }
+        messages
     }
 
     /// The number through which the stream can be trimmed, if that has advanced.
@@ -290,16 +303,16 @@ impl Queue {
     /// The runs to read from the store before sending can continue: one window's worth.
     pub(super) fn runs_to_read(&self) -> Vec<u64> {
         let mut bytes = 0;
-        let runs_to_read = self
-            .runs
-            .range(self.sent..)
-            .take(WINDOW_MESSAGES)
-            .map_while(|run| {
-                let fits = bytes < WINDOW_BYTES;
-                bytes += run.bytes;
-                run.seq.filter(|_| fits && matches!(run.body, Body::InStore))
-            });
-        runs_to_read.collect()
+        let mut seqs = Vec::new();
+        for run in self.runs.range(self.sent..).take(WINDOW_MESSAGES) {
+            let Some(seq) = run.seq else { break };
+            if bytes >= WINDOW_BYTES || !matches!(run.body, Body::InStore) {
+                break;
+            }
+            bytes += run.bytes;
+            seqs.push(seq);
+        }
+        seqs
     }
 
     /// Takes the answer to a read of `requested`. Runs that are damaged, or that a former owner has deleted, are dropped.
@@ -318,9 +331,10 @@ impl Queue {
         }
     }
 
-    /// The recipient's connection has ended: live messages are dropped, and unwritten stored ones wait again.
+    /// Drops the live messages and has the unwritten stored ones wait again, after the recipient's connection has ended.
     pub(super) fn rewind(&mut self) {
-        (self.sent, self.live_cost) = (0, 0);
+        self.sent = 0;
+        self.live_cost = 0;
         self.runs.retain_mut(|run| {
             if !run.unannounced {
                 run.body = Body::InStore;
@@ -329,7 +343,7 @@ impl Queue {
         });
     }
 
-    /// For an offline recipient: frees the memory of durable runs, after showing each of their messages to `announce`.
+    /// Frees the memory of an offline recipient's durable runs, after showing each of their messages to `announce`.
     pub(super) fn park(&mut self, durable: u64, mut announce: impl FnMut(Sealed<'_>)) {
         let mut freed = 0;
         for run in self
@@ -341,11 +355,14 @@ impl Queue {
             let Body::InMemory(body) = std::mem::replace(&mut run.body, Body::InStore) else {
                 continue;
             };
-            messages_of(&body).for_each(&mut announce);
+            for message in messages_of(&body) {
+                announce(message);
+            }
         }
         self.unannounced_bytes -= freed;
     }
 
+    /// The longest sequence of runs at the end of the queue that all satisfy `is_part`.
     fn suffix(&mut self, is_part: impl Fn(&Run) -> bool) -> impl Iterator<Item = &mut Run> {
         let from = self
             .runs
@@ -355,6 +372,7 @@ impl Queue {
         self.runs.range_mut(from..)
     }
 
+    /// Removes the first run, and has it trimmed from the stream. Returns the number of its messages.
     fn pop(&mut self) -> usize {
         let Some(run) = self.runs.pop_front() else {
             return 0;
@@ -362,7 +380,9 @@ impl Queue {
         match run.seq {
             Some(_) => {
                 self.stored_messages -= run.messages;
-                self.unannounced_bytes -= usize::from(run.unannounced) * run.bytes;
+                if run.unannounced {
+                    self.unannounced_bytes -= run.bytes;
+                }
             }
             None => self.live_cost -= run.cost(),
         }

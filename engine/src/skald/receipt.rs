@@ -18,7 +18,7 @@ struct Unconfirmed {
     run: Bytes,
     /// When the unanswered ping was sent.
     pinged_ms: u64,
-    /// The run was sent after that ping, so the pong does not confirm it.
+    /// Whether the run was sent after the unanswered ping, so that its pong does not confirm the run.
     needs_another_ping: bool,
 }
 

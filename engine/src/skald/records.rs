@@ -51,7 +51,7 @@ pub fn purge_mark(queue: [u8; 32], is_set: bool) -> Write {
     Change::Purge(queue, is_set).encode()
 }
 
-/// Exists for as long as the namespace does.
+/// The record that exists for as long as its namespace does.
 #[derive(Clone, Copy, PartialEq, Encode, Decode)]
 pub(super) struct Header {
     #[n(0)]
@@ -91,7 +91,7 @@ pub(super) struct Membership {
     pub(super) kind: MemberKind,
     #[cbor(n(1), with = "minicbor::bytes")]
     pub(super) queue: QueueKey,
-    /// The time of pairing, later that of the last login to within an hour.
+    /// The time of the device's last login, to within an hour, or of its pairing until it has logged in.
     #[n(2)]
     pub(super) seen_ms: u64,
     #[cbor(n(3), with = "minicbor::bytes")]

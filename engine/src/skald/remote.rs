@@ -10,7 +10,7 @@ use drover_wire::skald::{Device, Login, NamespaceId, Role};
 use minicbor::bytes::ByteArray;
 use minicbor::{Decode, Encode};
 
-/// Twice the longest push token.
+/// The largest session or call that is accepted from another node: twice the longest push token.
 const BYTES_MAX: usize = 8 << 10;
 
 type Id = ByteArray<32>;
@@ -28,7 +28,7 @@ struct Verified {
 
 #[derive(Encode, Decode)]
 enum Purpose {
-    /// Whether its URL had the token that allows a new namespace.
+    /// The agent's login, with whether its URL had the token that allows a new namespace.
     #[n(0)]
     Agent(#[n(0)] bool),
     #[n(1)]
@@ -61,13 +61,16 @@ impl PushAddress {
     }
 
     fn device(self) -> Option<Device> {
-        let (platform, token) = (self.0.try_into().ok()?, self.1);
-        Some(Device { platform, token })
+        let Self(platform, token) = self;
+        Some(Device {
+            platform: platform.try_into().ok()?,
+            token,
+        })
     }
 }
 
 impl Admission {
-    /// The session for the owner's node.
+    /// Encodes the admission for the node that owns its namespace.
     pub(super) fn encode(self) -> Bytes {
         let (key, purpose) = match self.command {
             Command::Login { login, may_create } => match login.role {
@@ -78,23 +81,24 @@ impl Admission {
                     x25519,
                     token,
                 } => {
-                    let (address, x25519, token) = (PushAddress::new(device), x25519.into(), token.into());
-                    (
-                        login.key,
-                        Purpose::Pairing {
-                            address,
-                            x25519,
-                            token,
-                        },
-                    )
+                    let purpose = Purpose::Pairing {
+                        address: PushAddress::new(device),
+                        x25519: x25519.into(),
+                        token: token.into(),
+                    };
+                    (login.key, purpose)
                 }
             },
             Command::OpenPipe(hello) => {
-                let (connection_id, dest) = (hello.connection_id.into(), hello.dest.into());
-                (hello.key, Purpose::Pipe { connection_id, dest })
+                let purpose = Purpose::Pipe {
+                    connection_id: hello.connection_id.into(),
+                    dest: hello.dest.into(),
+                };
+                (hello.key, purpose)
             }
             _ => unreachable!("a first message is a login or a pipe's hello"),
         };
+
         codec::encode(&Verified {
             namespace: self.namespace.0.into(),
             key: key.0.into(),
@@ -102,9 +106,13 @@ impl Admission {
         })
     }
 
+    /// Decodes an admission from another node. Returns `None` if it is malformed, or if an agent names a namespace that is
+    /// not its own.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let verified: Verified = codec::decode(bytes, BYTES_MAX)?;
-        let (namespace, key) = (NamespaceId(*verified.namespace), PublicKey(*verified.key));
+        let namespace = NamespaceId(*verified.namespace);
+        let key = PublicKey(*verified.key);
+
         let login = |role, may_create| Command::Login {
             login: Login { namespace, key, role },
             may_create,
@@ -118,15 +126,12 @@ impl Admission {
                 x25519,
                 token,
             } => {
-                let (device, x25519, token) = (address.device()?, *x25519, *token);
-                login(
-                    Role::Pairing {
-                        device,
-                        x25519,
-                        token,
-                    },
-                    false,
-                )
+                let role = Role::Pairing {
+                    device: address.device()?,
+                    x25519: *x25519,
+                    token: *token,
+                };
+                login(role, false)
             }
             Purpose::Pipe { connection_id, dest } => Command::OpenPipe(Hello {
                 connection_id: *connection_id,

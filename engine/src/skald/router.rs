@@ -25,10 +25,10 @@ const ADMISSION_TIMEOUT_MS: u64 = 30_000;
 /// How a verified connection came to this shard.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Arrival {
-    /// Its first message is being handled.
+    /// This shard has accepted the connection, and is handling its first message.
     Accepted,
     Migrated,
-    /// From another node. It is not passed on again.
+    /// The connection comes from another node, and is not passed on again.
     Forwarded,
 }
 
@@ -47,20 +47,26 @@ impl Router<'_> {
         index: NamespaceIdx,
         act: impl FnOnce(&mut Namespace, &mut Context) -> T,
     ) -> Option<T> {
-        let (namespace, cx) = (self.namespaces.get_mut(index)?, &mut self.cx);
+        let namespace = self.namespaces.get_mut(index)?;
+        let cx = &mut self.cx;
         if cx.shard.placement.is_lapsed() && !namespace.failed && namespace.is_served(&cx.shard.placement) {
             namespace.abandon(cx);
         }
+
         let result = act(namespace, cx);
+
         if namespace.busy != namespace.has_connections() {
             namespace.busy = !namespace.busy;
-            match namespace.busy {
-                true => cx.shard.busy.add(namespace.cluster_slot),
-                false => cx.shard.busy.remove(namespace.cluster_slot),
+            if namespace.busy {
+                cx.shard.busy.add(namespace.cluster_slot);
+            } else {
+                cx.shard.busy.remove(namespace.cluster_slot);
             }
         }
         if namespace.can_unload(cx) {
-            cx.shard.stopping -= usize::from(namespace.stopped);
+            if namespace.stopped {
+                cx.shard.stopping -= 1;
+            }
             self.namespaces.release(index);
         }
         Some(result)
@@ -83,7 +89,8 @@ impl Router<'_> {
         self.with(index, Namespace::stop);
     }
 
-    /// Held replies and pipe messages leave without a use of their namespace, which a lapsed node must prevent.
+    /// On a lapsed node, closes a connection that holds replies or a pipe message. Those would be sent without passing
+    /// through [`Self::with`], which otherwise keeps a lapsed node from serving.
     pub(super) fn close_if_holding_while_lapsed(&mut self, conn: ConnId) {
         let cx = &mut self.cx;
         if cx.shard.placement.is_lapsed()
@@ -110,17 +117,21 @@ impl Router<'_> {
     ) {
         for (index, key) in members {
             self.with(index, |namespace, cx| {
-                namespace.search(&key).map(|at| act(namespace, at, cx))
+                if let Ok(at) = namespace.search(&key) {
+                    act(namespace, at, cx);
+                }
             });
         }
     }
 
+    /// Gives a job to its namespace, which is loaded if necessary. The job is refused unless this shard serves the namespace.
     fn submit(&mut self, id: NamespaceId, job: Job) {
         let realm = realm_of(&id);
         let placement = &self.cx.shard.placement;
         let generation = match placement.owner(&realm) {
             _ if placement.is_lapsed() || self.cx.shard.held.contains(&realm) => {
-                return job.refuse(End::Error(Code::Internal, Cause::NodeNotServing), &mut self.cx);
+                job.refuse(End::Error(Code::Internal, Cause::NodeNotServing), &mut self.cx);
+                return;
             }
             Owner::Here(generation)
                 if !placement.is_shared()
@@ -128,8 +139,12 @@ impl Router<'_> {
             {
                 generation
             }
-            _ => return job.refuse(End::Moved, &mut self.cx),
+            _ => {
+                job.refuse(End::Moved, &mut self.cx);
+                return;
+            }
         };
+
         let index = self.namespaces.find_or_add(&realm);
         if self.namespaces.begin_load(index) {
             Loading::start(
@@ -144,9 +159,10 @@ impl Router<'_> {
     fn run(&mut self, index: NamespaceIdx, jobs: impl IntoIterator<Item = Job>) {
         self.with(index, |namespace, cx| {
             for job in jobs {
-                match namespace.failed {
-                    true => job.refuse(namespace.refusal(), cx),
-                    false => namespace.jobs.push_back(job),
+                if namespace.failed {
+                    job.refuse(namespace.refusal(), cx);
+                } else {
+                    namespace.jobs.push_back(job);
                 }
             }
             namespace.run_jobs(cx);
@@ -161,14 +177,13 @@ impl Router<'_> {
 
     /// Closes a connection in any stage, once its messages are durable.
     pub(super) fn close_when_durable(&mut self, conn: ConnId, end: End) {
-        if self
-            .with_conn(conn, |namespace, cx| namespace.close_when_durable(conn, end, cx))
-            .is_none()
-        {
+        let handled = self.with_conn(conn, |namespace, cx| namespace.close_when_durable(conn, end, cx));
+        if handled.is_none() {
             self.close(conn, end);
         }
     }
 
+    /// Handles a message according to the stage of its connection.
     pub(super) fn message(&mut self, conn: ConnId, message: Inbound) -> Flow {
         let Some(session) = self.cx.shard.sessions.get_mut(conn) else {
             return Flow::Pause;
@@ -202,18 +217,21 @@ impl Router<'_> {
 
     /// Hands a verified connection to its namespace: on this shard, on another, or on another node.
     pub(super) fn admit(&mut self, conn: ConnId, admission: Admission, arrival: Arrival) {
-        let (cx, realm) = (&mut self.cx, realm_of(&admission.namespace));
+        let cx = &mut self.cx;
+        let realm = realm_of(&admission.namespace);
         let armed_ms = cx
             .shard
             .sessions
             .remove(conn)
             .and_then(|session| session.armed_ms);
+
         let may_move = arrival != Arrival::Forwarded && !cx.shard.placement.is_lapsed();
         if may_move && !matches!(cx.shard.placement.owner(&realm), Owner::Here(_)) {
-            return cx
-                .fx
+            cx.fx
                 .forward(conn, Destination::owner(&realm), admission.encode());
+            return;
         }
+
         let is_pipe = matches!(admission.command, Command::OpenPipe(_));
         let session = Session::new(Stage::Admitting, is_pipe, cx.now.mono_ms + ADMISSION_TIMEOUT_MS);
         cx.shard.sessions.insert(
@@ -225,11 +243,13 @@ impl Router<'_> {
             },
         );
         cx.arm(conn);
+
         let owner = shard_of(&realm, cx.shard.shards);
         if cx.shard.draining {
             self.close(conn, End::Shutdown);
         } else if may_move && owner != cx.shard.index {
-            // In a later turn: only a connection that is paused already stays so, and the next message must wait.
+            // The connection moves in a later turn. Its next message must wait, and only a connection that is paused
+            // already stays paused through a migration.
             let migrate = Posted::Migrate(conn, owner, Box::new(admission));
             cx.fx.post(cx.shard.index, Mail::new(PROTOCOL, migrate));
         } else {
@@ -237,7 +257,7 @@ impl Router<'_> {
         }
     }
 
-    /// A request of another node.
+    /// Handles a request of another node.
     pub(super) fn called(&mut self, caller: Caller, call: Call) {
         match call {
             Call::Sweep(id) => self.submit(NamespaceId(*id), Job::Sweep(Some(caller))),
@@ -256,10 +276,13 @@ impl Router<'_> {
     }
 
     fn forget_token(&mut self, namespace: NamespaceId, device: PublicKey, token: String) {
-        let (cx, realm) = (&mut self.cx, realm_of(&namespace));
+        let cx = &mut self.cx;
+        let realm = realm_of(&namespace);
         if let Owner::Here(_) = cx.shard.placement.owner(&realm) {
-            return self.submit(namespace, Job::ForgetToken(device, token));
+            self.submit(namespace, Job::ForgetToken(device, token));
+            return;
         }
+
         let call = Call::ForgetToken {
             namespace: namespace.0.into(),
             device: device.0.into(),
@@ -295,11 +318,13 @@ impl Router<'_> {
         }
     }
 
+    /// Finishes the batch in flight. `results` has the outcome for each namespace in `indexes`.
     fn appended(&mut self, indexes: &[NamespaceIdx], results: &[Result<(), StoreError>]) {
-        // First, so that nothing that waited for a failed part is released.
+        // Failures come first, so that nothing that waited for a failed part is released.
         for (&index, _) in indexes.iter().zip(results).filter(|(_, result)| result.is_err()) {
             self.with(index, Namespace::fail);
         }
+
         let Some(batch) = self.cx.shard.commits.finish() else {
             return;
         };
@@ -307,6 +332,8 @@ impl Router<'_> {
         for conn in batch.waiters {
             self.with_conn(conn, |namespace, cx| namespace.release(conn, cx));
         }
+
+        // Housekeeping deletes the purge records of the queues that this batch has emptied.
         for &index in indexes {
             self.with(index, |namespace, cx| {
                 if !namespace.purges.is_empty() {
@@ -351,13 +378,8 @@ impl Router<'_> {
                     self.with(index, |namespace, _| disarm(&mut namespace.armed_ms));
                 }
                 Timer::Session(conn) => {
-                    if self
-                        .cx
-                        .shard
-                        .sessions
-                        .get_mut(conn)
-                        .and_then(|session| disarm(&mut session.armed_ms))
-                        .is_some()
+                    if let Some(session) = self.cx.shard.sessions.get_mut(conn)
+                        && disarm(&mut session.armed_ms).is_some()
                     {
                         match self.keep_alive(conn) {
                             Some(end) => self.close(conn, end),
@@ -367,6 +389,7 @@ impl Router<'_> {
                 }
             }
         }
+
         if let Some(namespace) = sweep::next(&mut self.cx) {
             self.submit(namespace, Job::Sweep(None));
         }
@@ -376,7 +399,9 @@ impl Router<'_> {
     fn keep_alive(&mut self, conn: ConnId) -> Option<End> {
         self.close_if_holding_while_lapsed(conn);
         self.cx.forward(conn);
-        let (now_ms, config) = (self.cx.now.mono_ms, &self.cx.shard.config);
+
+        let now_ms = self.cx.now.mono_ms;
+        let config = &self.cx.shard.config;
         let session = self.cx.shard.sessions.get_mut(conn)?;
         if session.deadline_ms <= now_ms {
             return Some(match &session.stage {
@@ -386,17 +411,21 @@ impl Router<'_> {
                 Stage::Member(_) | Stage::Pipe(_) => End::Idle(Cause::PeerSilent),
             });
         }
+
         let link = session.link().filter(|link| link.ping_ms <= now_ms)?;
         link.ping_ms = now_ms + config.ping_interval_ms;
         self.cx.fx.ping(conn);
-        let (_, since_ms) = self.namespaces.get(link.index)?.member(&link.key)?.writing?;
-        (since_ms + config.idle_timeout_ms <= now_ms).then_some(End::SlowReader)
+
+        // Each ping is also the occasion to check that the member still reads.
+        let write = self.namespaces.get(link.index)?.member(&link.key)?.writing?;
+        (write.since_ms + config.idle_timeout_ms <= now_ms).then_some(End::SlowReader)
     }
 
     /// Flushes the queues that changed, then submits the open batch if it is due.
     pub(super) fn end_of_turn(&mut self) {
         let dirty = std::mem::take(&mut self.cx.shard.dirty);
         self.with_members(dirty, Namespace::flush);
+
         let commits = &mut self.cx.shard.commits;
         if commits
             .open
@@ -405,9 +434,10 @@ impl Router<'_> {
             && let Some(batch) = commits.submit()
         {
             let (indexes, parts): (Vec<_>, _) = std::mem::take(&mut batch.parts).into_iter().unzip();
-            match indexes.is_empty() {
-                true => self.appended(&[], &[]),
-                false => self.cx.ask(Pending::Append(indexes), Request::Append(parts)),
+            if indexes.is_empty() {
+                self.appended(&[], &[]);
+            } else {
+                self.cx.ask(Pending::Append(indexes), Request::Append(parts));
             }
         }
     }

@@ -11,6 +11,18 @@ use drover_wire::ws;
 
 /// Notifications held for a member that does not read. Further ones are dropped.
 const NOTIFICATIONS_MAX: usize = 4096;
+/// The length of the window in which a member's frames are counted against its rate limit.
+const RATE_WINDOW_MS: u64 = 60_000;
+
+/// The WebSocket close statuses that Skald uses.
+mod status {
+    pub(super) const NORMAL: u16 = 1000;
+    pub(super) const GOING_AWAY: u16 = 1001;
+    pub(super) const POLICY_VIOLATION: u16 = 1008;
+    pub(super) const TOO_LARGE: u16 = 1009;
+    pub(super) const INTERNAL_ERROR: u16 = 1011;
+    pub(super) const SERVICE_RESTART: u16 = 1012;
+}
 
 pub(super) struct Session {
     pub(super) stage: Stage,
@@ -18,7 +30,7 @@ pub(super) struct Session {
     /// The connection is closed at this time.
     pub(super) deadline_ms: u64,
     pub(super) armed_ms: Option<u64>,
-    /// The transport has been told to stop reading.
+    /// Whether the transport has been told to stop reading.
     pub(super) paused: bool,
 }
 
@@ -38,33 +50,39 @@ pub(super) struct Link {
     pub(super) index: NamespaceIdx,
     pub(super) key: PublicKey,
     pub(super) is_agent: bool,
-    /// It has sent a valid `Authorize`.
+    /// Whether the connection has sent a valid `Authorize`.
     pub(super) has_authorized: bool,
     pub(super) ping_ms: u64,
-    /// The start of the rate limit's window, and the frames counted in it.
-    pub(super) window: (u64, u64),
-    /// The batch of its last stored message. Replies wait for it, so any reply acknowledges the messages before it.
+    /// The start of the rate limit's window.
+    pub(super) window_start_ms: u64,
+    /// The frames counted in the rate limit's window.
+    pub(super) window_frames: u64,
+    /// The batch of the connection's last stored message. Replies wait for it, so any reply acknowledges the messages
+    /// before it.
     pub(super) batch: u64,
-    /// It is not read until `batch` is durable.
+    /// If set, the connection is not read until `batch` is durable.
     pub(super) throttled: bool,
-    /// A control frame of it is being committed.
+    /// Whether a control frame from this connection is being committed.
     pub(super) busy: bool,
     pub(super) replies: Replies<Outbound>,
     pub(super) receipt: Receipt,
-    /// It ends once `batch` is durable.
+    /// If set, the connection ends in this way once `batch` is durable.
     pub(super) closing: Option<End>,
 }
 
 impl Link {
     /// Counts a frame against the rate limit, whose first window opens at the login.
     pub(super) fn charge(&mut self, mono_ms: u64, limit: u64) -> Result<(), End> {
-        if mono_ms >= self.window.0 + 60_000 {
-            self.window = (mono_ms, 0);
+        if mono_ms >= self.window_start_ms + RATE_WINDOW_MS {
+            self.window_start_ms = mono_ms;
+            self.window_frames = 0;
         }
-        self.window.1 += 1;
-        (self.window.1 <= limit)
-            .then_some(())
-            .ok_or(End::Error(Code::RateLimited, Cause::MessageRate))
+
+        self.window_frames += 1;
+        if self.window_frames > limit {
+            return Err(End::Error(Code::RateLimited, Cause::MessageRate));
+        }
+        Ok(())
     }
 }
 
@@ -76,7 +94,7 @@ pub(super) enum End {
     Error(Code, Cause),
     Idle(Cause),
     SlowReader,
-    /// Displaced by a newer login, or no longer a member.
+    /// A newer login has displaced the connection, or its device is no longer a member.
     Evicted(Cause),
     StoreFailed,
     Shutdown,
@@ -123,7 +141,7 @@ impl Session {
         }
     }
 
-    /// Whether its next message has to wait. That keeps replies in request order and their number bounded.
+    /// Whether the connection's next message has to wait. That keeps replies in request order and their number bounded.
     fn is_blocked(&self) -> bool {
         match &self.stage {
             Stage::Challenged { .. } => false,
@@ -136,7 +154,7 @@ impl Session {
     }
 }
 
-/// Payloads as one outbox entry.
+/// Frames each payload as a WebSocket message, and joins them into one outbox entry.
 pub(super) fn outbound(payloads: impl IntoIterator<Item = Vec<u8>>) -> Outbound {
     let mut bytes = Vec::new();
     for payload in payloads {
@@ -162,7 +180,8 @@ impl Context<'_> {
     /// Moves an admitted connection to its final stage and starts reading it.
     pub(super) fn admit(&mut self, conn: ConnId, stage: Stage, timeout_ms: u64, message_bytes_max: usize) {
         if let Some(session) = self.shard.sessions.get_mut(conn) {
-            (session.stage, session.deadline_ms) = (stage, self.now.mono_ms + timeout_ms);
+            session.stage = stage;
+            session.deadline_ms = self.now.mono_ms + timeout_ms;
         }
         self.fx.authenticated(conn);
         self.fx.message_limit(conn, message_bytes_max);
@@ -230,10 +249,9 @@ impl Context<'_> {
 
     /// Sends the held replies that are due. Returns how the connection ends, if it was waiting to and now can.
     pub(super) fn release(&mut self, conn: ConnId) -> Option<End> {
-        let (link, durable) = (
-            self.shard.sessions.get_mut(conn)?.link()?,
-            self.shard.commits.done(),
-        );
+        let link = self.shard.sessions.get_mut(conn)?.link()?;
+        let durable = self.shard.commits.done();
+
         loop {
             let Some(reply) = link.replies.due(durable).next().cloned() else {
                 break;
@@ -247,8 +265,12 @@ impl Context<'_> {
         if link.replies.is_empty() {
             link.replies = Replies::default();
         }
-        link.throttled &= link.batch > durable;
-        let end = link.closing.filter(|_| link.batch <= durable);
+
+        let mut end = None;
+        if link.batch <= durable {
+            link.throttled = false;
+            end = link.closing;
+        }
         self.resume(conn);
         end
     }
@@ -256,30 +278,34 @@ impl Context<'_> {
     /// Closes the socket and forgets the session. The caller updates the namespace.
     pub(super) fn close(&mut self, conn: ConnId, end: End, how: CloseHow) -> Option<Box<Session>> {
         let mut session = self.shard.sessions.remove(conn)?;
-        if let (End::Error(code, _), false) = (end, session.is_pipe) {
+        if let End::Error(code, _) = end
+            && !session.is_pipe
+        {
             self.shard.metrics.errors.add(1);
             self.fx.send(conn, encoded(&code.frame(session.link().is_some())));
         }
-        let (reason, status) = match end {
-            End::Done => (CloseReason::Client, 1000),
-            End::Error(Code::ChallengeTimeout, _) => (CloseReason::HandshakeDeadline, 1008),
-            End::Error(Code::PayloadTooLarge, _) => (CloseReason::Protocol, 1009),
-            End::Error(Code::Internal, _) | End::StoreFailed => (CloseReason::Evicted, 1011),
-            End::Error(..) => (CloseReason::Protocol, 1008),
-            End::Idle(_) => (CloseReason::IdleDeadline, 1001),
-            End::SlowReader => (CloseReason::SlowReader, 1008),
-            End::Evicted(_) => (CloseReason::Evicted, 1000),
-            End::Shutdown => (CloseReason::Shutdown, 1001),
-            End::Moved => (CloseReason::Shutdown, 1012),
+
+        let (reason, mut code) = match end {
+            End::Done => (CloseReason::Client, status::NORMAL),
+            End::Error(Code::ChallengeTimeout, _) => {
+                (CloseReason::HandshakeDeadline, status::POLICY_VIOLATION)
+            }
+            End::Error(Code::PayloadTooLarge, _) => (CloseReason::Protocol, status::TOO_LARGE),
+            End::Error(Code::Internal, _) | End::StoreFailed => {
+                (CloseReason::Evicted, status::INTERNAL_ERROR)
+            }
+            End::Error(..) => (CloseReason::Protocol, status::POLICY_VIOLATION),
+            End::Idle(_) => (CloseReason::IdleDeadline, status::GOING_AWAY),
+            End::SlowReader => (CloseReason::SlowReader, status::POLICY_VIOLATION),
+            End::Evicted(_) => (CloseReason::Evicted, status::NORMAL),
+            End::Shutdown => (CloseReason::Shutdown, status::GOING_AWAY),
+            End::Moved => (CloseReason::Shutdown, status::SERVICE_RESTART),
         };
         // A pipe gives no reason for a refusal.
-        let status = if session.is_pipe && !matches!(status, 1009 | 1012) {
-            1000
-        } else {
-            status
-        };
-        self.fx
-            .internal_close_with(conn, how, reason, status, end.cause());
+        if session.is_pipe && !matches!(code, status::TOO_LARGE | status::SERVICE_RESTART) {
+            code = status::NORMAL;
+        }
+        self.fx.internal_close_with(conn, how, reason, code, end.cause());
         Some(session)
     }
 }

@@ -15,14 +15,14 @@ const PAGE: usize = 256;
 
 pub(super) struct Sweep {
     pub(super) lister: Lister<NamespaceId, Partition>,
-    /// The rest of this shard's share, until it has reported.
+    /// The namespaces of this shard's share that it has yet to visit. `None` once it has reported to the lister.
     pub(super) unvisited: Option<Vec<NamespaceId>>,
-    /// A visit of the share is in progress.
+    /// Whether a visit to a namespace of the share is in progress.
     busy: bool,
 }
 
 impl Sweep {
-    /// On the embedded store, the first sweep runs at the start.
+    /// Creates a shard's sweep. On the embedded store, the first one runs at the start.
     pub(super) fn new(shard: usize, interval_ms: u64) -> Self {
         Self {
             lister: Lister::new(shard, 0, interval_ms),
@@ -43,6 +43,7 @@ pub(super) fn next(cx: &mut Context) -> Option<NamespaceId> {
     if cx.shard.draining {
         return None;
     }
+
     if let Some(after) = cx.shard.sweep.lister.next_page(cx.now) {
         let request = Request::Partitions {
             prefix: REALM_PREFIX.into(),
@@ -56,8 +57,12 @@ pub(super) fn next(cx: &mut Context) -> Option<NamespaceId> {
         let request = codec::encode(&Call::Sweep(id.0.into()));
         cx.fx.call(ticket, Destination::owner(&realm_of(&id)), request);
     }
+
     let sweep = &mut cx.shard.sweep;
-    let next = sweep.unvisited.as_mut().filter(|_| !sweep.busy)?.pop();
+    if sweep.busy {
+        return None;
+    }
+    let next = sweep.unvisited.as_mut()?.pop();
     sweep.busy = next.is_some();
     if next.is_none() {
         sweep.unvisited = None;
@@ -68,8 +73,13 @@ pub(super) fn next(cx: &mut Context) -> Option<NamespaceId> {
 
 /// Takes a page of the listing. A failure ends this sweep.
 pub(super) fn listed(page: Result<Vec<Partition>, StoreError>, cx: &mut Context) {
-    let page = page.inspect_err(|_| cx.log_store_failure()).unwrap_or_default();
-    let (mut shares, mut remote) = (vec![Vec::new(); cx.shard.shards], Vec::new());
+    if page.is_err() {
+        cx.log_store_failure();
+    }
+    let page = page.unwrap_or_default();
+
+    let mut shares = vec![Vec::new(); cx.shard.shards];
+    let mut remote = Vec::new();
     for Partition { realm, .. } in &page {
         let names = match cx.shard.placement.owner(realm) {
             Owner::Here(_) => &mut shares[shard_of(realm, cx.shard.shards)],
@@ -77,6 +87,7 @@ pub(super) fn listed(page: Result<Vec<Partition>, StoreError>, cx: &mut Context)
         };
         names.extend(namespace_of(realm));
     }
+
     let mut mailed = 0;
     for (shard, share) in shares.into_iter().enumerate() {
         if !share.is_empty() {
@@ -84,11 +95,13 @@ pub(super) fn listed(page: Result<Vec<Partition>, StoreError>, cx: &mut Context)
             cx.fx.post(shard, Mail::new(PROTOCOL, Posted::Sweep(share)));
         }
     }
+
+    // Only a full page can be followed by another.
     let after = page.get(PAGE - 1).cloned();
     cx.shard.sweep.lister.listed(cx.now, after, mailed, remote);
 }
 
-/// A visit has ended, or was refused. Without a caller it belongs to this shard's share.
+/// Reports that a visit has ended or was refused. A visit without a caller belongs to this shard's share.
 pub(super) fn visited(caller: Option<Caller>, cx: &mut Context) {
     match caller {
         Some(caller) => cx.fx.reply(caller, remote::done()),
