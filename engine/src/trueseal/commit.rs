@@ -7,8 +7,7 @@
 use super::deliver::{PAGE_BLOBS, PAGE_BYTES};
 use super::inbox::Inbox;
 use super::index::stream;
-use super::push::Origin;
-use super::push::RefusedPush;
+use super::push::{Origin, RefusedPush};
 use super::{Pending, Timer, TrueSeal};
 use crate::core::{Cause, Commits, Effects, Now, Request};
 use drover_storage::log::Record;
@@ -31,7 +30,7 @@ pub(super) struct Change {
     /// Each new blob's number, and who pushed it.
     pushers: Vec<(u64, Origin)>,
     deletions: Vec<RangeInclusive<u64>>,
-    /// The first new blobs, for sessions that are up to date: it saves them a read.
+    /// The first new blobs. A session that is up to date takes them from here instead of reading them from the store.
     live: Vec<Record>,
 }
 
@@ -42,6 +41,7 @@ impl Change {
         self.appends.push(record);
     }
 
+    /// Builds the inbox's part of the store request from the new blobs and the inbox's pending deletions.
     fn part(&mut self, inbox: &mut Inbox, generation: Generation) -> Part {
         if !inbox.sessions.is_empty() {
             let page = self.appends.iter().take(PAGE_BLOBS).scan(0, |bytes, append| {
@@ -53,6 +53,7 @@ impl Change {
             });
             self.live = page.collect();
         }
+
         self.deletions = mem::take(&mut inbox.index.deletions);
         let mut part = Part::new(inbox.realm(self.key), generation);
         part.appends = mem::take(&mut self.appends);
@@ -71,13 +72,14 @@ pub(super) fn change<'a>(
     key: Key,
     inbox: &mut Inbox,
 ) -> &'a mut Change {
-    if inbox.batch != commits.open_number()
-        || commits
+    let is_in_batch = inbox.batch == commits.open_number()
+        && commits
             .open
             .get(inbox.position as usize)
-            .is_none_or(|change| change.key != key)
-    {
-        (inbox.batch, inbox.position) = (commits.open_number(), commits.open.len() as u32);
+            .is_some_and(|change| change.key == key);
+    if !is_in_batch {
+        inbox.batch = commits.open_number();
+        inbox.position = commits.open.len() as u32;
         commits.open.push(Change {
             key,
             appends: Vec::new(),
@@ -95,10 +97,13 @@ impl TrueSeal {
         !self.commits.open.is_empty() && self.commits.in_flight().is_none()
     }
 
+    /// Submits the open batch, unless it is empty or another is in flight.
     pub(super) fn commit(&mut self, fx: &mut dyn Effects) {
         if !self.can_commit() {
             return;
         }
+
+        // Each change either yields its part of the request, or is void and leaves the batch.
         let mut parts = Vec::with_capacity(self.commits.open.len());
         let is_void = |change: &mut Change| {
             let inbox = self
@@ -109,19 +114,23 @@ impl TrueSeal {
                 let generation = Self::generation(&self.placement, inbox.slot)?;
                 Some(change.part(inbox, generation))
             });
-            part.map(|part| parts.push(part)).is_none()
+            let Some(part) = part else { return true };
+            parts.push(part);
+            false
         };
         // Changes derived from a dropped inbox must not reach the store.
         for change in self.commits.open.extract_if(.., is_void).collect::<Vec<_>>() {
             self.drop_inbox(change.key, NOT_LOADED);
             self.answer_pushers(change, Err(StoreError::NotCommitted));
         }
+
         if !parts.is_empty() {
             self.commits.submit();
             self.tickets.ask(Pending::Commit, Request::Append(parts), fx);
         }
     }
 
+    /// Takes the store's answer to the batch in flight, which has one outcome for each change.
     pub(super) fn committed(&mut self, now: Now, outcomes: Vec<Result<(), StoreError>>) {
         for (change, outcome) in self.commits.finish().into_iter().flatten().zip(outcomes) {
             let Some(inbox) = self
@@ -133,10 +142,13 @@ impl TrueSeal {
                 self.answer_pushers(change, outcome);
                 continue;
             };
+
             if outcome == Err(StoreError::Unknown) && self.placement.is_shared() {
+                // Another node may have taken over.
                 self.store_failed(now, StoreError::Unknown);
                 self.distrust_inbox(change.key);
             } else if let Err(error) = outcome {
+                // The deletions are tried again, and the new blobs are deleted too.
                 inbox.index.deletions.extend_from_slice(&change.deletions);
                 let earlier =
                     (error == StoreError::NotCommitted).then(|| mem::take(&mut inbox.index.deletions));
@@ -148,6 +160,7 @@ impl TrueSeal {
                 if let Some(earlier) = earlier {
                     inbox.index.deletions = earlier;
                 }
+
                 self.timers.arm(
                     &mut inbox.armed_ms,
                     now.mono_ms + RETRY_MS,

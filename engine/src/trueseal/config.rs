@@ -61,7 +61,7 @@ impl Config {
     }
 }
 
-/// What every node derives an inbox's shard from. Public keys are uniform already, so no push pays for a hash.
+/// The number from which every node derives an inbox's shard. Public keys are uniform already, so no push pays for a hash.
 pub(super) fn shard_key(Key([a, b, c, d, ..]): Key) -> u32 {
     u32::from_le_bytes([a, b, c, d])
 }

@@ -14,14 +14,14 @@ use drover_wire::trueseal::variant::Heartbeats;
 use drover_wire::trueseal::{BlobId, Key, Response};
 use std::ops::RangeInclusive;
 
-/// Leaves room in an empty outbox for heartbeat echoes.
+/// The most blobs in a page. It leaves room in an empty outbox for heartbeat echoes.
 pub(super) const PAGE_BLOBS: usize = crate::core::outbox::MESSAGES_MAX - 8;
 pub(super) const PAGE_BYTES: usize = 256 << 10;
 
 /// The part of a session that only the receive port has.
 pub(super) struct Receiver {
     pub(super) key: Key,
-    /// Its inbox's, once the session is established.
+    /// The slot of the session's inbox. It is set when the session is established.
     pub(super) slot: Slot,
     pub(super) heartbeats: Heartbeats,
     /// Every blob below this number is in `page` or done with.
@@ -53,6 +53,8 @@ impl Receiver {
         let page = std::mem::take(&mut self.page);
         let Some(first) = page.first() else { return };
         run.reserve(page.len(), page.iter().map(|record| record.bytes.len()).sum());
+
+        // The page and the index both ascend by number, so one pass matches them.
         let mut live = inbox.index.starting_at(first.seq).peekable();
         for record in &page {
             while let Some(blob) = live.next_if(|blob| blob.seq <= record.seq) {
@@ -63,6 +65,7 @@ impl Receiver {
         }
     }
 
+    /// Asks the store for the next page, if there is one and the session can take it.
     pub(super) fn read_page(
         &mut self,
         conn: ConnId,
@@ -87,21 +90,27 @@ impl TrueSeal {
     /// Tells an inbox's sessions that it has more blobs, of which `live` are the first.
     pub(super) fn notify(&mut self, key: Key, live: &[Record]) {
         let Some(inbox) = self.inboxes.get(&key) else {
-            return self.drop_inbox(key, "new blobs in an inbox that is not loaded");
+            self.drop_inbox(key, "new blobs in an inbox that is not loaded");
+            return;
         };
         for &conn in &inbox.sessions {
             let Some(session) = self.sessions.get_mut(conn) else {
                 continue;
             };
             session.mark(conn, &mut self.dirty);
+
+            // A session that is up to date takes the new blobs as its next page, without a read.
             if let (Some(receiver), Some(last)) = (&mut session.receiver, live.last())
                 && receiver.next_to_read(inbox) == Some(live[0].seq)
             {
-                (receiver.page, receiver.cursor) = (live.to_vec(), last.seq + 1);
+                receiver.page = live.to_vec();
+                receiver.cursor = last.seq + 1;
             }
         }
     }
 
+    /// Takes the store's answer to a read of a page. `seqs` reaches from the first blob asked for to the last that was
+    /// durable then.
     pub(super) fn page_read(
         &mut self,
         now: Now,
@@ -110,7 +119,10 @@ impl TrueSeal {
         page: Result<Vec<Record>, StoreError>,
         fx: &mut dyn Effects,
     ) {
-        let page = page.inspect_err(|error| self.store_failed(now, *error));
+        if let Err(error) = &page {
+            self.store_failed(now, *error);
+        }
+
         let Some(session) = self.sessions.get_mut(conn) else {
             return;
         };
@@ -119,6 +131,7 @@ impl TrueSeal {
             return;
         };
         receiver.is_reading = false;
+
         match page {
             Ok(mut page) => {
                 // The store may show records whose commit has not been answered.
@@ -143,9 +156,11 @@ impl TrueSeal {
         }
     }
 
+    /// Deletes a blob that its device has acknowledged. An id that is unknown or not yet durable is ignored.
     pub(super) fn acknowledge(&mut self, key: Key, id: BlobId, fx: &mut dyn Effects) {
         let Some(inbox) = self.inboxes.get_mut(&key).filter(|inbox| inbox.waiters.is_none()) else {
-            return self.wait(key, Waiter::Ack(id), fx);
+            self.wait(key, Waiter::Ack(id), fx);
+            return;
         };
         if id.0 <= inbox.durable && inbox.remove(id.0, &self.config) {
             if self.config.dev_mode {

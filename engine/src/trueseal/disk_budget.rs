@@ -12,8 +12,9 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 pub struct DiskBudget {
     /// The cost of all pushes admitted so far.
     admitted: AtomicU64,
-    /// The part of it that is no longer on its way to the disk.
+    /// The part of `admitted` that is no longer on its way to the disk.
     settled: AtomicU64,
+    /// The value up to which `admitted` may grow until the next measurement.
     admitted_max: AtomicU64,
 }
 
@@ -28,15 +29,13 @@ impl DiskBudget {
 
     /// Counts a push if it fits.
     pub(super) fn reserve(&self, envelope_bytes: usize) -> bool {
-        let (cost, max) = (
-            envelope_bytes as u64 + BLOB_OVERHEAD_BYTES,
-            self.admitted_max.load(Relaxed),
-        );
+        let cost = envelope_bytes as u64 + BLOB_OVERHEAD_BYTES;
+        let max = self.admitted_max.load(Relaxed);
         let add = |admitted| Some(admitted + cost).filter(|sum| *sum <= max);
         self.admitted.fetch_update(Relaxed, Relaxed, add).is_ok()
     }
 
-    /// Pushes that were counted are on the disk now, or will never be.
+    /// Notes that pushes which were counted are on the disk now, or will never be.
     pub(super) fn settle(&self, pushes: usize, envelope_bytes: usize) {
         self.settled.fetch_add(
             envelope_bytes as u64 + pushes as u64 * BLOB_OVERHEAD_BYTES,

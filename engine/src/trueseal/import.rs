@@ -7,7 +7,7 @@ use drover_storage::archive::Item;
 use drover_storage::stream::Kind;
 use drover_wire::trueseal::Key;
 
-/// A blob, which keeps its id. The ids of one inbox must ascend. `expires_ms` is Unix time.
+/// Writes a blob, which keeps its id. The ids of one inbox must ascend. `expires_ms` is Unix time.
 pub fn blob(sink: &mut dyn Sink, recipient: Key, id: u64, expires_ms: u64, envelope: &[u8]) {
     let blob = Blob {
         seq: id,
@@ -17,7 +17,7 @@ pub fn blob(sink: &mut dyn Sink, recipient: Key, id: u64, expires_ms: u64, envel
     record(sink, &blob.record(recipient, Bytes::copy_from_slice(envelope)));
 }
 
-/// The highest id that any inbox has had, so that none is given again. It follows the blobs.
+/// Writes the highest id that any inbox has had, so that none is given again. Call it after the blobs.
 pub fn last_id(sink: &mut dyn Sink, id: u64) {
     if let Some(floor) = Kind::INBOX.floor() {
         sink.item(Item::Head(floor, id));

@@ -2,8 +2,7 @@
 
 use super::index::{Blob, Index};
 use super::placement::realm_of;
-use super::push::Push;
-use super::push::RefusedPush;
+use super::push::{Push, RefusedPush};
 use super::{Config, DiskBudget};
 use crate::core::budget::TokenBucket;
 use crate::core::refusal_log::RefusalLog;
@@ -16,12 +15,12 @@ use drover_wire::trueseal::{BlobId, Key, Reason};
 pub(super) enum Waiter {
     Push(Push),
     Ack(BlobId),
-    /// With the node that has asked for the visit, if another has.
+    /// A visit of the sweep, with the node that has asked for it, if another has.
     Sweep(Option<Caller>),
 }
 
 pub(super) struct Inbox {
-    /// `Some` while it is being loaded.
+    /// What waits for the inbox while it is being loaded. `None` once it is loaded.
     pub(super) waiters: Option<Vec<Waiter>>,
     pub(super) index: Index,
     /// The highest sequence number given out. The store remembers it after the blob is deleted, so no id is reused.
@@ -29,9 +28,9 @@ pub(super) struct Inbox {
     /// Blobs up to this number are durable, and may be delivered and acknowledged.
     pub(super) durable: u64,
     pub(super) sessions: Vec<ConnId>,
-    /// The number of the last batch that changes it,
+    /// The number of the last batch that changes the inbox.
     pub(super) batch: u64,
-    /// and its position there.
+    /// The index of the inbox's change within batch number `batch`.
     pub(super) position: u32,
     pub(super) slot: Slot,
     pub(super) armed_ms: Option<u64>,
@@ -77,17 +76,21 @@ impl Inbox {
             log.refused(now.mono_ms, limit, setting);
             RefusedPush::new(reason, cause)
         };
+
         self.pushed_ms = now.mono_ms;
-        self.bucket
+        if self
+            .bucket
             .take(now.mono_ms, push_interval_ns, config.push_burst)
-            .map_err(|_| {
-                refuse(
-                    Reason::RATE_LIMITED,
-                    Cause::PushRate,
-                    "push_rate",
-                    "DROVER_TRUESEAL_PUSH_RATE_PER_SECOND",
-                )
-            })?;
+            .is_err()
+        {
+            return Err(refuse(
+                Reason::RATE_LIMITED,
+                Cause::PushRate,
+                "push_rate",
+                "DROVER_TRUESEAL_PUSH_RATE_PER_SECOND",
+            ));
+        }
+
         if self.index.len() >= config.inbox_blobs_max {
             return Err(refuse(
                 Reason::INBOX_FULL,
@@ -104,15 +107,15 @@ impl Inbox {
                 "DROVER_TRUESEAL_MAX_BYTES_PER_INBOX",
             ));
         }
+
+        // The limits on all inboxes together come last, because passing them reserves room.
         let blob = Blob {
             seq: config.first_seq.max(self.head + 1),
             expires_ms: now.wall_ms + config.ttl_ms,
             bytes,
         };
-        if config
-            .store_limit
-            .as_ref()
-            .is_some_and(|limit| !limit.reserve(now.wall_ms, blob))
+        if let Some(limit) = &config.store_limit
+            && !limit.reserve(now.wall_ms, blob)
         {
             return Err(refuse(
                 Reason::UNAVAILABLE,
@@ -121,8 +124,12 @@ impl Inbox {
                 "DROVER_TRUESEAL_MAX_STORE_BYTES",
             ));
         }
-        if disk_budget.is_some_and(|budget| !budget.reserve(bytes as usize)) {
-            config.store_limit.iter().for_each(|limit| limit.release(blob));
+        if let Some(budget) = disk_budget
+            && !budget.reserve(bytes as usize)
+        {
+            if let Some(limit) = &config.store_limit {
+                limit.release(blob);
+            }
             return Err(refuse(
                 Reason::UNAVAILABLE,
                 Cause::DiskNearlyFull,
@@ -130,12 +137,13 @@ impl Inbox {
                 "DROVER_TRUESEAL_MIN_FREE_BYTES",
             ));
         }
+
         self.head = blob.seq;
         self.index.push(blob);
         Ok(blob)
     }
 
-    /// Deletes a blob and frees its quota; whether it existed.
+    /// Deletes a blob and frees its quota. Returns whether it existed.
     pub(super) fn remove(&mut self, seq: u64, config: &Config) -> bool {
         let removed = self.index.remove(seq);
         if let (Some(blob), Some(limit)) = (removed, &config.store_limit) {
@@ -144,8 +152,8 @@ impl Inbox {
         removed.is_some()
     }
 
-    /// When it may be unloaded after the last push: the bucket must be full again, and the longer the index, the longer
-    /// it is worth keeping (1 to 30 s).
+    /// When the inbox may be unloaded after its last push. Its token bucket must be full again, and the longer its index, the
+    /// longer it is worth keeping (1 to 30 s).
     pub(super) fn needed_until_ms(&self) -> u64 {
         self.bucket
             .full_ms()

@@ -21,7 +21,7 @@ pub(super) fn stream(key: Key) -> Stream {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Blob {
     pub(super) seq: u64,
-    /// Unix time.
+    /// When the blob expires, in Unix milliseconds.
     pub(super) expires_ms: u64,
     pub(super) bytes: u32,
 }
@@ -56,9 +56,10 @@ impl From<&IndexEntry> for Blob {
 pub(super) struct Index {
     blobs: VecDeque<Blob>,
     bytes: u64,
-    /// Set while blobs expire out of order, after the TTL or the clock was turned back: none of those expires before this.
+    /// The earliest expiry time among the blobs that expire out of order, if there are any. That happens after the TTL was
+    /// lowered or the clock was turned back.
     unordered_ms: Option<u64>,
-    /// Removed here and not yet handed to the store.
+    /// The numbers of the blobs that were removed here, and whose deletion has not been handed to the store yet.
     pub(super) deletions: Vec<RangeInclusive<u64>>,
     /// The latest expiry time added.
     latest_ms: u64,
@@ -94,7 +95,9 @@ impl Index {
         self.bytes -= u64::from(blob.bytes);
         self.delete(at, seq);
         if self.blobs.is_empty() {
-            (self.blobs, self.latest_ms, self.unordered_ms) = Default::default();
+            self.blobs = VecDeque::new();
+            self.latest_ms = 0;
+            self.unordered_ms = None;
         }
         Some(blob)
     }
@@ -105,8 +108,11 @@ impl Index {
         while let Some(blob) = self.blobs.front().filter(|blob| blob.expires_ms <= wall_ms) {
             self.remove(blob.seq);
         }
+
+        // A blob behind the front has expired, so the index is rebuilt from the live ones.
         if self.unordered_ms.take_if(|at_ms| *at_ms <= wall_ms).is_some() {
-            (self.bytes, self.latest_ms) = (0, 0);
+            self.bytes = 0;
+            self.latest_ms = 0;
             for blob in std::mem::take(&mut self.blobs) {
                 if blob.expires_ms > wall_ms {
                     self.push(blob);

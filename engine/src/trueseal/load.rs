@@ -19,7 +19,8 @@ impl TrueSeal {
     pub(super) fn inbox(&mut self, key: Key, fx: &mut dyn Effects) -> &mut Inbox {
         self.inboxes.entry(key).or_insert_with(|| {
             // The embedded store has one owner, and saves building the realm's name.
-            let (mut slot, mut request) = (Slot::FIRST, Request::Head(stream(key)));
+            let mut slot = Slot::FIRST;
+            let mut request = Request::Head(stream(key));
             if self.placement.is_shared() {
                 let realm = realm_of(key);
                 slot = Slot::of(&realm);
@@ -38,7 +39,7 @@ impl TrueSeal {
             .is_some_and(|inbox| inbox.waiters.is_none())
     }
 
-    /// Keeps `waiter` until an inbox that is not loaded yet is.
+    /// Keeps `waiter` until the inbox is loaded, and starts the load if necessary. The inbox must not be loaded yet.
     pub(super) fn wait(&mut self, key: Key, waiter: Waiter, fx: &mut dyn Effects) {
         self.inbox(key, fx)
             .waiters
@@ -57,7 +58,8 @@ impl TrueSeal {
         match head {
             Ok(Some(head)) => {
                 let inbox = self.inbox(key, fx);
-                (inbox.head, inbox.durable) = (head, head);
+                inbox.head = head;
+                inbox.durable = head;
                 self.read_index(key, 0, fx);
             }
             Ok(None) => self.loaded(now, key, fx),
@@ -77,6 +79,7 @@ impl TrueSeal {
         );
     }
 
+    /// Takes a page of an inbox's index, and reads the next one or finishes the load.
     pub(super) fn index_loaded(
         &mut self,
         now: Now,
@@ -86,23 +89,34 @@ impl TrueSeal {
     ) {
         let page = match page {
             Ok(page) => page,
-            Err(error) => return self.load_failed(now, key, error, fx),
+            Err(error) => {
+                self.load_failed(now, key, error, fx);
+                return;
+            }
         };
+
         let Inbox { index, head, .. } = self.inbox(key, fx);
         if page
             .first()
             .is_some_and(|entry| (entry.seq, entry.id) == super::transfer::UNFINISHED)
         {
+            // The stream holds what a crash has left of an import.
             index.deletions.push(0..=*head);
-            return self.loaded(now, key, fx);
+            self.loaded(now, key, fx);
+            return;
         }
-        page.iter().for_each(|entry| index.push(entry.into()));
+
+        for entry in &page {
+            index.push(entry.into());
+        }
+        // A full page may be followed by another.
         match page.get(INDEX_PAGE - 1) {
             Some(last) => self.read_index(key, last.seq + 1, fx),
             None => self.loaded(now, key, fx),
         }
     }
 
+    /// Marks the inbox as loaded, and serves what has waited for it.
     fn loaded(&mut self, now: Now, key: Key, fx: &mut dyn Effects) {
         let mut visits = Vec::new();
         for waiter in self.inbox(key, fx).waiters.take().into_iter().flatten() {
@@ -112,6 +126,7 @@ impl TrueSeal {
                 Waiter::Sweep(caller) => visits.push(caller),
             }
         }
+
         self.notify(key, &[]);
         self.maintain(now, key);
         for caller in visits {
@@ -164,10 +179,12 @@ impl TrueSeal {
         let Some(inbox) = self.inboxes.get_mut(&key).filter(|inbox| inbox.waiters.is_none()) else {
             return;
         };
+
         self.metrics.expired.add(inbox.index.expire(now.wall_ms));
         if !inbox.index.deletions.is_empty() {
             change(&mut self.commits, key, inbox);
         }
+
         if !inbox.sessions.is_empty() {
             return;
         }

@@ -119,9 +119,9 @@ pub struct TrueSeal {
     unanswered_bytes: usize,
     commits: Commits<Vec<commit::Change>>,
     placement: Placement,
-    /// The receive sessions of this shard.
+    /// The number of this shard's receive sessions in each slot.
     receivers: SlotCounts,
-    /// Pushes that wait for the reply of another node.
+    /// The number of pushes in each slot that wait for the reply of another node.
     remote_pushes: SlotCounts,
     sweep: sweep::Sweep,
     tickets: Tickets<Pending>,
@@ -184,7 +184,7 @@ impl TrueSeal {
             || self.outgoing.iter().any(|mail| !mail.is_empty())
     }
 
-    /// Logs without naming the inbox, and too rarely to show when messages arrive.
+    /// Counts a store failure. It is logged without naming the inbox, and too rarely to show when messages arrive.
     fn store_failed(&mut self, now: Now, error: drover_storage::StoreError) {
         self.metrics.store_failures.add(1);
         if self.failure_log.due(now.mono_ms).is_some() {
@@ -205,9 +205,14 @@ impl Rules for TrueSeal {
             _ => Variant::Tseal,
         };
         let device = opening.identity.map(Key);
-        if let Some(device) = device.filter(|device| !self.placement.is_lapsed() && !self.owns(*device)) {
-            return remote::forward(conn, device, variant, fx);
+        if let Some(device) = device
+            && !self.placement.is_lapsed()
+            && !self.owns(device)
+        {
+            remote::forward(conn, device, variant, fx);
+            return;
         }
+
         let session = Box::new(session::Session::new(
             now,
             variant,
@@ -247,13 +252,17 @@ impl Rules for TrueSeal {
     }
 
     fn hold(&mut self, now: Now, realm: RealmId, reply: Held, fx: &mut dyn Effects) {
-        reply(transfer::key_of(&realm).is_some_and(|key| self.hold_inbox(now, key, fx)));
+        let is_held = match transfer::key_of(&realm) {
+            Some(key) => self.hold_inbox(now, key, fx),
+            None => false,
+        };
+        reply(is_held);
     }
 
     fn release(&mut self, _: Now, realm: RealmId, _: &mut dyn Effects) {
-        transfer::key_of(&realm)
-            .into_iter()
-            .for_each(|key| self.recovery.release(key));
+        if let Some(key) = transfer::key_of(&realm) {
+            self.recovery.release(key);
+        }
     }
 
     fn is_settled(&self) -> bool {
@@ -334,13 +343,19 @@ impl Rules for TrueSeal {
             settings,
         } = mail.open();
         if let Some((config, per_second)) = settings {
-            (self.config, self.push_interval_ns) = (config, (1e9 / per_second) as u64);
+            self.config = config;
+            self.push_interval_ns = (1e9 / per_second) as u64;
         }
-        sweep.into_iter().for_each(|note| self.sweep_note(now, note, fx));
-        pushes.into_iter().for_each(|push| self.admit(now, push, fx));
-        outcomes
-            .into_iter()
-            .for_each(|(origin, outcome)| self.answer(origin, outcome));
+
+        for note in sweep {
+            self.sweep_note(now, note, fx);
+        }
+        for push in pushes {
+            self.admit(now, push, fx);
+        }
+        for (origin, outcome) in outcomes {
+            self.answer(origin, outcome);
+        }
     }
 
     fn next_wake_ms(&self) -> Option<u64> {
@@ -366,6 +381,7 @@ impl Rules for TrueSeal {
 
     fn end_of_turn(&mut self, now: Now, fx: &mut dyn Effects) {
         self.commit(fx);
+
         for (shard, mail) in self
             .outgoing
             .iter_mut()
@@ -380,6 +396,7 @@ impl Rules for TrueSeal {
         for conn in mem::take(&mut self.dirty) {
             self.flush(now, conn, fx);
         }
+
         self.recover(now, fx);
     }
 

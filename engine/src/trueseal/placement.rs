@@ -22,9 +22,10 @@ pub(super) fn destination(key: Key, slot: Slot) -> Destination {
 impl TrueSeal {
     /// The inbox's slot; on the embedded store, the first.
     pub(super) fn slot(&self, key: Key) -> Slot {
-        match self.placement.is_shared() {
-            true => slot_of(key),
-            false => Slot::FIRST,
+        if self.placement.is_shared() {
+            slot_of(key)
+        } else {
+            Slot::FIRST
         }
     }
 
@@ -51,9 +52,11 @@ impl TrueSeal {
         !self.placement.is_lapsed() && (self.is_loaded(key) || self.owns(key))
     }
 
+    /// Adopts a new placement, and stops the inboxes whose slot has left this node or changed its generation.
     pub(super) fn follow_placement(&mut self, now: Now, placement: &Placement, fx: &mut dyn Effects) {
         let old = std::mem::replace(&mut self.placement, placement.clone());
         self.sweep.lister.placed(now, placement);
+
         let has_gone = |slot| {
             let before = Self::generation(&old, slot);
             before.is_some() && before != Self::generation(placement, slot)
@@ -63,8 +66,12 @@ impl TrueSeal {
             let mut keys: Vec<Key> = gone.map(|(key, _)| *key).collect();
             // The order of the effects must not depend on the hash table.
             keys.sort_unstable();
-            keys.into_iter().for_each(|key| self.stop_inbox(now, key, fx));
+            for key in keys {
+                self.stop_inbox(now, key, fx);
+            }
         }
+
+        // Deliveries have waited while the node was lapsed.
         if old.is_lapsed() && !placement.is_lapsed() {
             for conn in self.sessions.ids() {
                 if let Some(session) = self.sessions.get_mut(conn) {

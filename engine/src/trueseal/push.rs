@@ -7,7 +7,7 @@ use crate::core::{Caller, Cause, ConnId, Effects, Now};
 use bytes::Bytes;
 use drover_wire::trueseal::{Key, Reason};
 
-/// Stored, or refused.
+/// Whether a push was stored or refused.
 pub(super) type Outcome = Result<(), RefusedPush>;
 
 /// What a pusher is told, and why.
@@ -29,7 +29,7 @@ pub(super) enum ReplyTo {
     Session {
         shard: u32,
         conn: ConnId,
-        /// Which of the session's replies it is.
+        /// The push's place among the session's replies.
         number: u64,
     },
     /// The node that has the session.
@@ -40,7 +40,7 @@ pub(super) enum ReplyTo {
 #[derive(Clone, Copy)]
 pub(super) struct Origin {
     pub(super) to: ReplyTo,
-    /// What it counts against the session's and the shard's window.
+    /// What the push counts against the session's and the shard's window.
     pub(super) cost: usize,
 }
 
@@ -56,7 +56,7 @@ pub(super) struct Transfer {
     pub(super) pushes: Vec<Push>,
     pub(super) outcomes: Vec<(Origin, Outcome)>,
     pub(super) sweep: Vec<super::sweep::SweepNote>,
-    /// From the program only: see [`super::reconfigure`].
+    /// New settings and pushes per second. Only the program sends them: see [`super::reconfigure`].
     pub(super) settings: Option<(std::sync::Arc<super::Config>, f64)>,
 }
 
@@ -67,39 +67,45 @@ impl Transfer {
 }
 
 impl TrueSeal {
+    /// Sends a push from a session of this shard to its inbox: on this shard, on another, or on another node.
     pub(super) fn route(&mut self, now: Now, push: Push, fx: &mut dyn Effects) {
         self.unanswered_bytes += push.origin.cost;
+
         if self.placement.is_shared() {
             let slot = self.slot(push.recipient);
             let is_here = Self::generation(&self.placement, slot).is_some();
             // If the slot has just come to this node, a push must not overtake those that are still looking for its owner.
-            if self.placement.is_lapsed() || is_here && self.remote_pushes.contains(slot) {
-                return self.answer(
-                    push.origin,
-                    Err(RefusedPush::new(Reason::UNAVAILABLE, Cause::NodeNotServing)),
-                );
-            } else if !is_here {
-                return self.call_push(push, slot, fx);
+            if self.placement.is_lapsed() || (is_here && self.remote_pushes.contains(slot)) {
+                let refused = RefusedPush::new(Reason::UNAVAILABLE, Cause::NodeNotServing);
+                self.answer(push.origin, Err(refused));
+                return;
+            }
+            if !is_here {
+                self.call_push(push, slot, fx);
+                return;
             }
         }
+
         match self.config.shard_of(push.recipient) {
             owner if owner == self.shard => self.admit(now, push, fx),
             owner => self.outgoing[owner].pushes.push(push),
         }
     }
 
-    /// On the shard of the inbox: adds the push to the open batch, or refuses it.
+    /// Adds a push to the open batch, or refuses it. Runs on the shard of the push's inbox.
     pub(super) fn admit(&mut self, now: Now, push: Push, fx: &mut dyn Effects) {
         let key = push.recipient;
         if !self.serves(key) {
-            return self.answer(
-                push.origin,
-                Err(RefusedPush::new(Reason::UNAVAILABLE, Cause::NodeNotServing)),
-            );
+            let refused = RefusedPush::new(Reason::UNAVAILABLE, Cause::NodeNotServing);
+            self.answer(push.origin, Err(refused));
+            return;
         }
         let Some(inbox) = self.inboxes.get_mut(&key).filter(|inbox| inbox.waiters.is_none()) else {
-            return self.wait(key, Waiter::Push(push), fx);
+            self.wait(key, Waiter::Push(push), fx);
+            return;
         };
+
+        // Expired blobs must not count against the inbox's limits.
         self.metrics.expired.add(inbox.index.expire(now.wall_ms));
         match inbox.admit(
             now,
@@ -119,17 +125,21 @@ impl TrueSeal {
         }
     }
 
+    /// Passes the outcome of a push to whoever waits for it: a session of this shard, another shard, or another node.
     pub(super) fn answer(&mut self, origin: Origin, outcome: Outcome) {
         let (conn, number) = match origin.to {
             ReplyTo::Session { shard, .. } if shard as usize != self.shard => {
-                return self.outgoing[shard as usize].outcomes.push((origin, outcome));
+                self.outgoing[shard as usize].outcomes.push((origin, outcome));
+                return;
             }
             ReplyTo::Session { conn, number, .. } => (conn, number),
             ReplyTo::Node(caller) => {
                 self.unanswered_bytes -= origin.cost;
-                return self.replies.push((caller, outcome));
+                self.replies.push((caller, outcome));
+                return;
             }
         };
+
         self.unanswered_bytes -= origin.cost;
         if let Some(session) = self.sessions.get_mut(conn) {
             if !session.answered(number, origin.cost, outcome) {

@@ -12,17 +12,27 @@ use drover_wire::trueseal::Key;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
+/// Why an inbox was dropped.
+#[derive(PartialEq, Eq)]
+enum DropReason {
+    /// Its memory may differ from the store.
+    Distrusted,
+    /// Its slot has left this node, or changed its generation.
+    SlotGone,
+}
+
 /// The inboxes that are dropped, and what is left to do at the end of the turn.
 #[derive(Default)]
 pub(super) struct Recovery {
-    /// Each with whether its slot has gone.
-    dropped: BTreeMap<Key, bool>,
-    /// Those of them that another thread writes to. They are not loaded until it has finished.
+    /// The inboxes that are replaced by a stand-in.
+    dropped: BTreeMap<Key, DropReason>,
+    /// The dropped inboxes that another thread writes to. They are not loaded until it has finished.
     held: BTreeSet<Key>,
-    /// The sessions of those that were dropped in this turn.
+    /// The sessions of the inboxes that were dropped in this turn.
     sessions: Vec<ConnId>,
-    /// Whether any was dropped in this turn.
+    /// Whether any inbox was dropped or released in this turn.
     is_new: bool,
+    /// The broken invariants that are reported at the end of the turn.
     violations: Vec<&'static str>,
 }
 
@@ -33,7 +43,10 @@ impl Recovery {
 
     /// Whether the store has answered everything about the inboxes whose slot has gone.
     pub(super) fn is_settled(&self) -> bool {
-        !self.dropped.values().any(|has_gone| *has_gone)
+        !self
+            .dropped
+            .values()
+            .any(|reason| *reason == DropReason::SlotGone)
     }
 
     pub(super) fn is_due(&self) -> bool {
@@ -61,7 +74,7 @@ impl TrueSeal {
             self.recovery.sessions.extend(old.sessions);
         }
         self.inboxes.insert(key, stand_in);
-        self.recovery.dropped.insert(key, false);
+        self.recovery.dropped.insert(key, DropReason::Distrusted);
         self.recovery.is_new = true;
     }
 
@@ -87,7 +100,7 @@ impl TrueSeal {
             return;
         };
         let old = mem::replace(inbox, Inbox::loading(inbox.slot));
-        self.recovery.dropped.insert(key, true);
+        self.recovery.dropped.insert(key, DropReason::SlotGone);
         self.recovery.is_new = true;
         self.turn_away(now, *old, fx);
     }
@@ -118,8 +131,12 @@ impl TrueSeal {
                     .flatten()
                     .map(|change| change.key)
                     .collect();
-                keys.iter().for_each(|key| self.drop_inbox(*key, WHAT));
-                return self.committed(now, vec![Err(error); keys.len()]);
+                for key in &keys {
+                    self.drop_inbox(*key, WHAT);
+                }
+                self.committed(now, vec![Err(error); keys.len()]);
+                // Dropping the inboxes has reported the violation.
+                return;
             }
             Some(Pending::Load(key)) => self.head_loaded(now, key, Err(error), fx),
             Some(Pending::Page(conn, seqs)) => self.page_read(now, conn, seqs, Err(error), fx),
@@ -144,13 +161,15 @@ impl TrueSeal {
                 );
             }
         }
+
         if !self.recovery.dropped.is_empty() {
             self.replace_stand_ins(now, fx);
         }
-        // Last, since it panics in a debug build.
-        mem::take(&mut self.recovery.violations)
-            .into_iter()
-            .for_each(invariant::violated);
+
+        // The violations are reported last, since that panics in a debug build.
+        for what in mem::take(&mut self.recovery.violations) {
+            invariant::violated(what);
+        }
     }
 
     /// The inboxes that have a change or a load under way.
@@ -168,6 +187,8 @@ impl TrueSeal {
         changes.map(|change| change.key).chain(loads).collect()
     }
 
+    /// Removes the stand-in of each dropped inbox that is neither in use nor held. The inbox is loaded again if anything
+    /// waits for it and this node serves it.
     fn replace_stand_ins(&mut self, now: Now, fx: &mut dyn Effects) {
         let mut in_use = self.in_use();
         in_use.extend(&self.recovery.held);
@@ -177,11 +198,13 @@ impl TrueSeal {
             let Some(stand_in) = self.inboxes.remove(&key) else {
                 continue;
             };
+
             let is_wanted =
                 !stand_in.sessions.is_empty() || stand_in.waiters.iter().flatten().next().is_some();
             if is_wanted && self.serves(key) {
                 let inbox = self.inbox(key, fx);
-                (inbox.waiters, inbox.sessions) = (stand_in.waiters, stand_in.sessions);
+                inbox.waiters = stand_in.waiters;
+                inbox.sessions = stand_in.sessions;
             } else {
                 self.turn_away(now, *stand_in, fx);
             }

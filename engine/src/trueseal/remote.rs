@@ -1,7 +1,6 @@
 //! What TrueSeal exchanges with other nodes: receive sessions, pushes, and the visits of the sweep.
 
-use super::push::RefusedPush;
-use super::push::{Origin, Outcome, Push, ReplyTo};
+use super::push::{Origin, Outcome, Push, RefusedPush, ReplyTo};
 use super::session::{SHARD_WINDOW_BYTES, Session};
 use super::{Pending, TrueSeal, placement};
 use crate::core::{CallError, Caller, Cause, CloseHow, CloseReason, ConnId, Effects, Now, codec, outbox};
@@ -11,12 +10,12 @@ use drover_wire::trueseal::{Key, Reason, Variant};
 use minicbor::bytes::{ByteArray, ByteSlice};
 use minicbor::{Decode, Encode};
 
-/// For everything but an envelope. It leaves room for fields of later releases.
+/// The size limit of a message between nodes, without its envelope. It leaves room for fields of later releases.
 const FIELDS_BYTES_MAX: usize = 4 << 10;
-/// A variant's position is its number between nodes.
+/// The variants of the protocol. Between nodes, each is named by its index here.
 const VARIANTS: [Variant; 3] = [Variant::Tseal, Variant::Tsp, Variant::Unversioned];
 
-/// A receive session after its handshake, which stays on the accepting node.
+/// A receive session that is forwarded after its handshake. The handshake's state stays on the accepting node.
 #[derive(Encode, Decode)]
 struct Forwarded {
     #[n(0)]
@@ -44,7 +43,7 @@ enum Call<'a> {
 enum Reply<'a> {
     #[n(0)]
     Done,
-    /// With a [`Reason`] and the name of its cause. Release 0.2 sends no cause.
+    /// A refusal, with its [`Reason`] and the name of its cause. Release 0.2 sends no cause.
     #[n(1)]
     Refused(#[n(0)] u8, #[b(1)] Option<&'a str>),
 }
@@ -56,7 +55,7 @@ pub(super) fn reply(outcome: Outcome) -> Bytes {
     })
 }
 
-/// What a pusher is told. [`Reason::UNAVAILABLE`] promises that the blob is not stored.
+/// Turns another node's reply into what the pusher is told. [`Reason::UNAVAILABLE`] promises that the blob is not stored.
 pub(super) fn outcome(reply: Result<Bytes, CallError>) -> Outcome {
     match reply {
         Err(CallError::NotDelivered) => Err(RefusedPush::new(Reason::UNAVAILABLE, Cause::OwnerUnreachable)),
@@ -98,10 +97,8 @@ impl TrueSeal {
     }
 
     pub(super) fn call_sweep(&mut self, key: Key, fx: &mut dyn Effects) {
-        let (ticket, request) = (
-            self.tickets.issue(Pending::RemoteSweep),
-            Call::Sweep(key.0.into()),
-        );
+        let ticket = self.tickets.issue(Pending::RemoteSweep);
+        let request = Call::Sweep(key.0.into());
         fx.call(
             ticket,
             placement::destination(key, placement::slot_of(key)),
@@ -109,9 +106,11 @@ impl TrueSeal {
         );
     }
 
+    /// Takes on a receive session that another node has forwarded. It is closed if it is malformed or for another shard.
     pub(super) fn join(&mut self, now: Now, conn: ConnId, session: &[u8], fx: &mut dyn Effects) {
         let session = codec::decode(session, FIELDS_BYTES_MAX).and_then(|forwarded: Forwarded| {
-            let (device, variant) = (Key(*forwarded.device), *VARIANTS.get(forwarded.variant)?);
+            let device = Key(*forwarded.device);
+            let variant = *VARIANTS.get(forwarded.variant)?;
             (self.config.shard_of(device) == self.shard)
                 .then(|| Session::new(now, variant, Some(device), 0, &self.config))
         });
@@ -129,15 +128,16 @@ impl TrueSeal {
         }
     }
 
+    /// Handles a push or a visit of the sweep from another node. A call that is malformed or for another shard gets an
+    /// empty reply.
     pub(super) fn serve_call(&mut self, now: Now, caller: Caller, request: &Bytes, fx: &mut dyn Effects) {
         let is_mine = |key: &ByteArray<32>| self.config.shard_of(Key(**key)) == self.shard;
         match codec::decode(request, self.config.envelope_bytes_max + FIELDS_BYTES_MAX) {
             Some(Call::Push { recipient, envelope }) if is_mine(&recipient) => {
                 if envelope.len() > self.config.envelope_bytes_max {
-                    return fx.reply(
-                        caller,
-                        reply(Err(RefusedPush::new(Reason::TOO_LARGE, Cause::PushTooLarge))),
-                    );
+                    let refused = RefusedPush::new(Reason::TOO_LARGE, Cause::PushTooLarge);
+                    fx.reply(caller, reply(Err(refused)));
+                    return;
                 }
                 if self.draining || self.unanswered_bytes >= 2 * SHARD_WINDOW_BYTES {
                     let cause = if self.draining {
@@ -145,8 +145,10 @@ impl TrueSeal {
                     } else {
                         Cause::StoreOverloaded
                     };
-                    return fx.reply(caller, reply(Err(RefusedPush::new(Reason::UNAVAILABLE, cause))));
+                    fx.reply(caller, reply(Err(RefusedPush::new(Reason::UNAVAILABLE, cause))));
+                    return;
                 }
+
                 let origin = Origin {
                     to: ReplyTo::Node(caller),
                     cost: outbox::cost(request.len()),
@@ -160,7 +162,8 @@ impl TrueSeal {
                 self.admit(now, push, fx);
             }
             Some(Call::Sweep(key)) if is_mine(&key) => {
-                if self.visit(now, Key(*key), Some(caller), fx) {
+                let is_over = self.visit(now, Key(*key), Some(caller), fx);
+                if is_over {
                     fx.reply(caller, reply(Ok(())));
                 }
             }

@@ -1,8 +1,7 @@
 //! A session of either kind: its frames, the replies it is owed in frame order, and its deadlines.
 
 use super::deliver::Receiver;
-use super::push::RefusedPush;
-use super::push::{Origin, Outcome, Push, ReplyTo};
+use super::push::{Origin, Outcome, Push, RefusedPush, ReplyTo};
 use super::{Config, Metrics, Timer, TrueSeal};
 use crate::core::outbox::{self, MESSAGES_MAX, Outbound};
 use crate::core::refusal_log::FIXED;
@@ -15,9 +14,9 @@ use drover_wire::ws;
 use std::collections::VecDeque;
 use std::mem;
 
-/// A session is not read while it is owed this many replies,
+/// A session is not read while it is owed this many replies.
 const WINDOW_REPLIES: usize = 256;
-/// or has this many bytes of pushes without an outcome.
+/// A session is not read while it has this many bytes of pushes without an outcome.
 const WINDOW_BYTES: usize = 2 << 20;
 /// With this much outstanding on a shard, a session's window is one push. At twice as much, pushes are refused.
 ///
@@ -40,7 +39,7 @@ enum Reply {
 /// Output that the socket has not taken yet.
 #[derive(Clone, Copy)]
 struct Backlog {
-    /// What the outbox holds if nothing has left since `progress_ms`.
+    /// The number of messages that the outbox holds if nothing has left since `progress_ms`.
     messages: usize,
     progress_ms: u64,
 }
@@ -48,20 +47,21 @@ struct Backlog {
 pub(super) struct Session {
     variant: Variant,
     pub(super) receiver: Option<Receiver>,
-    /// Outcomes come from several shards in any order, so each push reserves its place here.
+    /// The replies that the session is owed, in frame order. Outcomes come from several shards in any order, so each push
+    /// reserves its place here.
     replies: VecDeque<Reply>,
-    /// The number of the first of them.
+    /// The number of the first entry of `replies`, which is how many replies have left that queue.
     replied: u64,
     unanswered_bytes: usize,
     backlog: Option<Backlog>,
     /// The end of a push session's life, or of a receive session's idle time.
     deadline_ms: u64,
     armed_ms: Option<u64>,
-    /// It is no longer read, and closes after its last reply.
+    /// If set, the session is no longer read, and closes after its last reply.
     ending: Option<(CloseReason, Cause)>,
     is_paused: bool,
     is_dirty: bool,
-    /// Its socket is on another node.
+    /// Whether the session's socket is on another node.
     pub(super) is_forwarded: bool,
 }
 
@@ -109,14 +109,15 @@ impl Session {
         }
     }
 
-    /// Has the session flushed at the end of the turn.
+    /// Schedules the session to be flushed at the end of the turn.
     pub(super) fn mark(&mut self, conn: ConnId, dirty: &mut Vec<ConnId>) {
         if !mem::replace(&mut self.is_dirty, true) {
             dirty.push(conn);
         }
     }
 
-    /// Whether the push was waiting for its outcome. If not, no later reply can be trusted, and the session ends.
+    /// Records the outcome of push `number`. Returns whether that push was waiting for one. If not, no later reply can be
+    /// trusted, and the session ends.
     pub(super) fn answered(&mut self, number: u64, cost: usize, outcome: Outcome) -> bool {
         let place = number.checked_sub(self.replied);
         let Some(reply @ Reply::Waiting) = place.and_then(|place| self.replies.get_mut(place as usize))
@@ -134,14 +135,17 @@ impl Session {
         self.backlog = None;
     }
 
-    /// A forwarded session's output waits on the accepting node, where the outbox here does not show it leave. That node
-    /// reports its progress as activity.
+    /// Counts activity as progress of a forwarded session's output. That output waits on the accepting node, so the outbox
+    /// here does not show it leave, and that node reports its progress as activity.
     pub(super) fn active(&mut self, now: Now) {
-        if let Some(backlog) = self.backlog.as_mut().filter(|_| self.is_forwarded) {
+        if self.is_forwarded
+            && let Some(backlog) = &mut self.backlog
+        {
             backlog.progress_ms = now.mono_ms;
         }
     }
 
+    /// Whether the session must not be read for now. `shard_bytes` is what the whole shard has outstanding.
     fn is_window_full(&self, shard_bytes: usize) -> bool {
         let bytes_max = if shard_bytes < SHARD_WINDOW_BYTES {
             WINDOW_BYTES
@@ -175,7 +179,8 @@ impl Session {
                         Refusal::Ignore => {}
                         Refusal::Close => {
                             self.ending = Some((CloseReason::Protocol, cause));
-                            return self.replies.clear();
+                            self.replies.clear();
+                            return;
                         }
                     }
                 }
@@ -185,6 +190,7 @@ impl Session {
         }
     }
 
+    /// Sets the session's timer to the earliest of its deadline, its next heartbeat and the next check for a stalled write.
     fn arm(&mut self, now: Now, conn: ConnId, config: &Config, timers: &mut Timers<Timer>) {
         let heartbeat_ms = self
             .receiver
@@ -211,17 +217,21 @@ impl TrueSeal {
         fx: &mut dyn Effects,
     ) {
         if self.draining {
-            return fx.internal_close(conn, CloseHow::Flush, CloseReason::Shutdown, Cause::RelayStopping);
+            fx.internal_close(conn, CloseHow::Flush, CloseReason::Shutdown, Cause::RelayStopping);
+            return;
         }
+
         if let Some(receiver) = &mut session.receiver {
             if !self.serves(receiver.key) {
-                return fx.internal_close(
+                fx.internal_close(
                     conn,
                     CloseHow::Evict,
                     CloseReason::Shutdown,
                     Cause::NodeNotServing,
                 );
+                return;
             }
+
             let sessions_max = self.config.receive_sessions_max;
             let inbox = self.inbox(receiver.key, fx);
             if inbox.sessions.len() >= sessions_max {
@@ -230,23 +240,27 @@ impl TrueSeal {
                     "receivers",
                     "DROVER_TRUESEAL_MAX_RECEIVE_SESSIONS_PER_DEVICE",
                 );
-                return fx.internal_close(
+                fx.internal_close(
                     conn,
                     CloseHow::Flush,
                     CloseReason::Protocol,
                     Cause::TooManyReceiveSessions,
                 );
+                return;
             }
+
             inbox.sessions.push(conn);
             receiver.slot = inbox.slot;
             self.receivers.add(receiver.slot);
         }
+
         fx.authenticated(conn);
         session.mark(conn, &mut self.dirty);
         session.arm(now, conn, &self.config, &mut self.timers);
         self.sessions.insert(conn, session);
     }
 
+    /// Handles one frame: routes a push, applies an acknowledgement, or queues a heartbeat's echo or a refusal.
     pub(super) fn frame(&mut self, now: Now, conn: ConnId, mut frame: Bytes, fx: &mut dyn Effects) -> Flow {
         let Some(session) = self
             .sessions
@@ -263,6 +277,7 @@ impl TrueSeal {
         if port == Port::Receive {
             session.deadline_ms = now.mono_ms + self.config.receive_idle_ms;
         }
+
         let reply = match (
             Request::parse(&frame, port, session.variant),
             &mut session.receiver,
@@ -282,12 +297,12 @@ impl TrueSeal {
                 Reply::Refused(RefusedPush::new(Reason::UNAVAILABLE, Cause::StoreOverloaded))
             }
             (Ok(Request::Push(recipient, envelope)), _) => {
-                let (number, cost) = (
-                    session.replied + session.replies.len() as u64,
-                    outbox::cost(frame.len()),
-                );
+                let number = session.replied + session.replies.len() as u64;
+                let cost = outbox::cost(frame.len());
+                // The frame's buffer is cut down to the envelope, which saves a copy.
                 frame.truncate(ENVELOPE_OFFSET + envelope.len());
                 frame.advance(ENVELOPE_OFFSET);
+
                 session.replies.push_back(Reply::Waiting);
                 session.unanswered_bytes += cost;
                 session.is_paused = session.is_window_full(self.unanswered_bytes);
@@ -296,6 +311,7 @@ impl TrueSeal {
                 } else {
                     Flow::Continue
                 };
+
                 let shard = self.shard as u32;
                 let origin = Origin {
                     to: ReplyTo::Session { shard, conn, number },
@@ -318,6 +334,7 @@ impl TrueSeal {
                     self.drop_inbox(key, NO_INBOX);
                     return Flow::Pause;
                 };
+
                 // Only one acknowledgement per session waits for the inbox to load.
                 session.is_paused = inbox.waiters.is_some();
                 let flow = if session.is_paused {
@@ -328,15 +345,19 @@ impl TrueSeal {
                 self.acknowledge(key, id, fx);
                 return flow;
             }
-            (Ok(Request::Heartbeat), Some(receiver)) => match receiver.heartbeats.received() {
-                true => Reply::Heartbeat,
-                false => return Flow::Continue,
-            },
+            (Ok(Request::Heartbeat), Some(receiver)) => {
+                let needs_echo = receiver.heartbeats.received();
+                if !needs_echo {
+                    return Flow::Continue;
+                }
+                Reply::Heartbeat
+            }
             (refused, _) => {
                 let reason = refused.err().unwrap_or(Reason::GENERIC);
                 Reply::Refused(RefusedPush::new(reason, Cause::FrameMalformed))
             }
         };
+
         session.replies.push_back(reply);
         session.mark(conn, &mut self.dirty);
         session.is_paused = session.is_window_full(self.unanswered_bytes);
@@ -353,14 +374,19 @@ impl TrueSeal {
             return;
         };
         session.is_dirty = false;
-        let (mut run, room, mut is_loading) = (Run::default(), fx.room(conn).messages, false);
+
+        let mut run = Run::default();
+        let room = fx.room(conn).messages;
+        let mut is_loading = false;
         if let Some(receiver) = &mut session.receiver {
             let key = receiver.key;
             let Some(inbox) = self.inboxes.get(&key) else {
-                return self.drop_inbox(key, NO_INBOX);
+                self.drop_inbox(key, NO_INBOX);
+                return;
             };
             is_loading = inbox.waiters.is_some();
             let may_deliver = !self.placement.is_lapsed();
+            // A page may need almost the whole outbox, so it waits for an empty one.
             if room == MESSAGES_MAX && may_deliver {
                 receiver.send_page(now, inbox, &mut run);
                 self.metrics.delivered.add(run.messages as u64);
@@ -369,6 +395,7 @@ impl TrueSeal {
                 receiver.read_page(conn, inbox, &mut self.tickets, fx);
             }
         }
+
         session.send_replies(conn, &mut run, room, &self.metrics, fx);
         let Run { bytes, messages } = run;
         if messages > 0 {
@@ -381,9 +408,14 @@ impl TrueSeal {
                 },
             );
         }
-        if let Some((reason, cause)) = session.ending.filter(|_| session.replies.is_empty()) {
-            return self.close(now, conn, CloseHow::Flush, reason, cause, fx);
+
+        if let Some((reason, cause)) = session.ending
+            && session.replies.is_empty()
+        {
+            self.close(now, conn, CloseHow::Flush, reason, cause, fx);
+            return;
         }
+
         // A push session has its deadline, and needs watching only when its outbox is full.
         let queued = MESSAGES_MAX - room + messages;
         if queued == MESSAGES_MAX || (queued > 0 && session.receiver.is_some()) {
@@ -395,6 +427,7 @@ impl TrueSeal {
             session.arm(now, conn, &self.config, &mut self.timers);
             fx.watch_written(conn);
         }
+
         if session.is_paused
             && !is_loading
             && session.ending.is_none()
@@ -405,6 +438,7 @@ impl TrueSeal {
         }
     }
 
+    /// Handles a session's timer: closes it after its deadline or a stalled write, and sends a heartbeat that is due.
     pub(super) fn session_due(&mut self, now: Now, at_ms: u64, conn: ConnId, fx: &mut dyn Effects) {
         let Some(session) = self
             .sessions
@@ -414,13 +448,16 @@ impl TrueSeal {
             return;
         };
         session.armed_ms = None;
+
         if session.deadline_ms <= now.mono_ms {
             let cause = match session.receiver {
                 Some(_) => Cause::PeerSilent,
                 None => Cause::PushSessionTooLong,
             };
-            return self.close(now, conn, CloseHow::Evict, CloseReason::IdleDeadline, cause, fx);
+            self.close(now, conn, CloseHow::Evict, CloseReason::IdleDeadline, cause, fx);
+            return;
         }
+
         if let Some(backlog) = &mut session.backlog {
             let messages = MESSAGES_MAX - fx.room(conn).messages;
             if messages < backlog.messages {
@@ -429,7 +466,7 @@ impl TrueSeal {
                     progress_ms: now.mono_ms,
                 };
             } else if backlog.progress_ms + self.config.write_stall_ms <= now.mono_ms {
-                return self.close(
+                self.close(
                     now,
                     conn,
                     CloseHow::Evict,
@@ -437,12 +474,12 @@ impl TrueSeal {
                     Cause::SlowReader,
                     fx,
                 );
+                return;
             }
         }
-        if session
-            .receiver
-            .as_mut()
-            .is_some_and(|receiver| receiver.heartbeats.start(now.mono_ms))
+
+        if let Some(receiver) = &mut session.receiver
+            && receiver.heartbeats.start(now.mono_ms)
         {
             session.replies.push_back(Reply::Heartbeat);
             session.mark(conn, &mut self.dirty);

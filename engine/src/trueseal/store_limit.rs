@@ -92,6 +92,7 @@ impl StoreLimit {
         {
             used.total.subtract(expired.remove());
         }
+
         let fits =
             used.total.blobs < self.max.blobs && used.total.bytes + u64::from(blob.bytes) <= self.max.bytes;
         if fits {

@@ -12,15 +12,15 @@ use drover_wire::trueseal::Key;
 /// On the embedded store the first sweep starts this early, so that a relay that restarts often still sweeps.
 const FIRST_SWEEP_MS: u64 = 60_000;
 const LIST_PAGE: usize = 256;
-/// Inboxes that a shard loads at once. Waking the store's thread and the shard costs more than reading a small inbox, and
-/// these share that.
+/// The most inboxes that a shard loads at once. Waking the store's thread and the shard costs more than reading a small
+/// inbox, and loads that run together share that cost.
 const VISITS_MAX: usize = 32;
 
 /// What shards tell each other about a sweep.
 pub(super) enum SweepNote {
-    /// The recipient's share of a page.
+    /// The inboxes of a page that the receiving shard is to visit.
     Share(Vec<Key>),
-    /// The sender has visited its share.
+    /// The sending shard has visited its share.
     Done,
 }
 
@@ -29,7 +29,7 @@ pub(super) struct Sweep {
     pub(super) lister: Lister<Key, Stream>,
     /// The rest of this shard's share.
     inboxes: Vec<Key>,
-    /// Those of the share that are being loaded.
+    /// The number of the share's inboxes that are being loaded.
     visits: usize,
 }
 
@@ -60,18 +60,24 @@ impl TrueSeal {
         }
     }
 
+    /// Divides a page of the listing among the shards and the other nodes. A failure ends this sweep.
     pub(super) fn sweep_listed(&mut self, now: Now, page: Result<Vec<Listed>, StoreError>) {
-        let page = page
-            .inspect_err(|error| self.store_failed(now, *error))
-            .unwrap_or_default();
-        let (mut shares, mut remote) = (vec![Vec::new(); self.config.shards], Vec::new());
+        if let Err(error) = &page {
+            self.store_failed(now, *error);
+        }
+        let page = page.unwrap_or_default();
+
+        let mut shares = vec![Vec::new(); self.config.shards];
+        let mut remote = Vec::new();
         for listed in page.iter().filter(|listed| !listed.is_empty) {
             let key = Key(listed.stream.key);
-            match self.owns(key) {
-                true => shares[self.config.shard_of(key)].push(key),
-                false => remote.push(key),
+            if self.owns(key) {
+                shares[self.config.shard_of(key)].push(key);
+            } else {
+                remote.push(key);
             }
         }
+
         let mut mailed = 0;
         for (mail, share) in self.outgoing.iter_mut().zip(shares) {
             if !share.is_empty() {
@@ -79,6 +85,8 @@ impl TrueSeal {
                 mail.sweep.push(SweepNote::Share(share));
             }
         }
+
+        // Only a full page can be followed by another.
         let after = page.get(LIST_PAGE - 1).map(|last| last.stream);
         self.sweep.lister.listed(now, after, mailed, remote);
     }
@@ -100,9 +108,10 @@ impl TrueSeal {
             return true;
         }
         let is_loaded = self.is_loaded(key);
-        match is_loaded {
-            true => self.maintain(now, key),
-            false => self.wait(key, Waiter::Sweep(caller), fx),
+        if is_loaded {
+            self.maintain(now, key);
+        } else {
+            self.wait(key, Waiter::Sweep(caller), fx);
         }
         is_loaded
     }
@@ -122,7 +131,9 @@ impl TrueSeal {
             && let Some(key) = self.sweep.inboxes.pop()
         {
             let is_over = self.visit(now, key, None, fx);
-            self.sweep.visits += usize::from(!is_over);
+            if !is_over {
+                self.sweep.visits += 1;
+            }
         }
         if self.sweep.visits == 0 {
             self.outgoing[LISTER].sweep.push(SweepNote::Done);

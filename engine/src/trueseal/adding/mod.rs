@@ -23,6 +23,7 @@ pub const FLOOR_REALM: &str = "trueseal:floor";
 const PAGE_BLOBS: usize = 256;
 const PAGE_BYTES: usize = 256 << 10;
 
+/// What the stream of an inbox holds.
 #[derive(PartialEq)]
 enum Content {
     Nothing,
@@ -40,17 +41,19 @@ fn content(target: &Target<'_>, stream: Stream) -> Result<Content, Problem> {
     })
 }
 
-fn run(target: &Target<'_>, item: Item<'_>, found: &mut Option<Run>) -> Result<(), Problem> {
+/// Sets `found` to the run that `item` names, unless an earlier item has named one.
+fn find_run(target: &Target<'_>, item: Item<'_>, found: &mut Option<Run>) -> Result<(), Problem> {
     if found.is_none() {
         *found = Run::named_by(item, target)?;
     }
     Ok(())
 }
 
-/// An inbox exists while it holds a blob. A repeated command names its run, and only asks whether that has added the inbox.
+/// Checks whether the inbox can be added. An inbox exists while it holds a blob. A repeated command names its run, and only
+/// asks whether that run has added the inbox.
 pub fn check(target: &Target<'_>, key: Key, frames: &Frames) -> Result<(), Problem> {
     let mut repeated = None;
-    frames.items(|item, _| run(target, item, &mut repeated))?;
+    frames.items(|item, _| find_run(target, item, &mut repeated))?;
     match repeated {
         Some(run) if run.has_added(key) => Err(Problem::Added),
         None if content(target, stream(key))? == Content::Blobs => Err(Problem::Exists),
@@ -60,27 +63,35 @@ pub fn check(target: &Target<'_>, key: Key, frames: &Frames) -> Result<(), Probl
 
 /// Writes the inbox.
 pub fn add(mut target: Target<'_>, key: Key, frames: &Frames) -> Result<(), Problem> {
-    let (stream, mut heads) = (stream(key), Heads::default());
-    let (mut first, mut named) = (u64::MAX, None);
-    heads.note(Item::Head(stream, UNFINISHED.0))?;
+    let stream = stream(key);
+    let (mark_seq, _) = UNFINISHED;
+
+    let mut heads = Heads::default();
+    let mut first = u64::MAX;
+    let mut named = None;
+    heads.note(Item::Head(stream, mark_seq))?;
     frames.items(|item, _| {
         if let Item::Record { seq, .. } = item {
             first = first.min(seq);
         }
         heads.note(item)?;
-        run(&target, item, &mut named)
+        find_run(&target, item, &mut named)
     })?;
     if heads.0.len() > 1 {
         return Err(invalid("a blob belongs to another inbox").into());
     }
+
     target.hold()?;
     let head = target.take(stream)?.unwrap_or(0);
     let content = content(&target, stream)?;
+
+    // The blobs keep their ids only if all are higher than any id that the device may have seen here.
     let used = target.read(|store, done| store.internal_own_head(stream, done))?;
     let seen = used.unwrap_or(0).max(named.unwrap_or_default().floor);
     if content != Content::Blobs && seen < first && used <= Some(heads.0[&stream]) {
         return fill(target, stream, frames);
     }
+
     if content == Content::Unfinished {
         target.delete(stream, 0..=head);
         target.flush(None)?;
@@ -93,7 +104,8 @@ pub fn add(mut target: Target<'_>, key: Key, frames: &Frames) -> Result<(), Prob
 
 /// Writes the blobs under their own ids.
 fn fill(mut target: Target<'_>, stream: Stream, frames: &Frames) -> Result<(), Problem> {
-    let ((seq, id), content) = (UNFINISHED, Bytes::from_static(&[0]));
+    let (seq, id) = UNFINISHED;
+    let content = Bytes::from_static(&[0]);
     let mark = Item::Record {
         stream,
         seq,
@@ -101,6 +113,7 @@ fn fill(mut target: Target<'_>, stream: Stream, frames: &Frames) -> Result<(), P
         budget_bytes: 0,
         bytes: &content,
     };
+
     target.reset(stream)?;
     target.push(mark, &content)?;
     frames.items(|item, chunk| target.push(item, chunk))?;
@@ -133,7 +146,8 @@ fn fingerprint(expiry: &Hash, envelope: &[u8]) -> Hash {
 
 /// How many blobs of the inbox have each fingerprint.
 fn fingerprints(target: &Target<'_>, stream: Stream) -> Result<HashMap<Hash, u32>, Problem> {
-    let (mut counts, mut next) = (HashMap::new(), Some(0));
+    let mut counts = HashMap::new();
+    let mut next = Some(0);
     while let Some(from) = next {
         let page = target.read(|store, done| store.read(stream, from, PAGE_BLOBS, PAGE_BYTES, done))?;
         let Some(last) = page.last() else { break };

@@ -17,6 +17,11 @@ const PREFIX: &str = "import:";
 const FLOOR: &[u8] = b"floor";
 const LAST_INBOX: &[u8] = b"inbox";
 
+/// The first byte of an encoded [`Note`].
+const NOTE_BEGIN: u8 = 0;
+const NOTE_ADDED: u8 = 1;
+const NOTE_END: u8 = 2;
+
 /// The realm of a run.
 pub fn realm(name: &str) -> RealmId {
     RealmId(format!("{PREFIX}{name}").into())
@@ -39,7 +44,7 @@ pub fn item(run: &RealmId) -> Item<'_> {
 /// The data of an `Add` step for a run's realm. Earlier releases refuse that step.
 #[derive(Clone, Copy)]
 pub enum Note {
-    /// The run begins, unless it has.
+    /// The run begins, unless it has begun already.
     Begin,
     /// This inbox and all before it are added.
     Added(Key),
@@ -51,9 +56,9 @@ impl Note {
     /// The data of the step.
     pub fn encode(self) -> Vec<u8> {
         match self {
-            Self::Begin => vec![0],
-            Self::Added(key) => [&[1][..], &key.0].concat(),
-            Self::End => vec![2],
+            Self::Begin => vec![NOTE_BEGIN],
+            Self::Added(key) => [&[NOTE_ADDED][..], &key.0].concat(),
+            Self::End => vec![NOTE_END],
         }
     }
 }
@@ -64,17 +69,18 @@ pub fn note(target: &Target<'_>, data: &[u8]) -> Result<(), Problem> {
         key: key.into(),
         value: value.map(Bytes::copy_from_slice),
     };
+
     let mut batch = ControlBatch::default();
     match data {
-        [0] => {
+        [NOTE_BEGIN] => {
             let known = target.read(|store, done| store.get(target.main(), FLOOR.into(), done))?;
             if let (None, Some(floor)) = (known, Kind::INBOX.floor()) {
                 let floor = target.read(|store, done| store.head(floor, done))?.unwrap_or(0);
                 batch.writes.push(write(FLOOR, Some(&floor.to_be_bytes())));
             }
         }
-        [1, key @ ..] if key.len() == 32 => batch.writes.push(write(LAST_INBOX, Some(key))),
-        [2] => batch.writes = vec![write(FLOOR, None), write(LAST_INBOX, None)],
+        [NOTE_ADDED, key @ ..] if key.len() == 32 => batch.writes.push(write(LAST_INBOX, Some(key))),
+        [NOTE_END] => batch.writes = vec![write(FLOOR, None), write(LAST_INBOX, None)],
         _ => return Err(invalid("it is not a note of an import").into()),
     }
     target.commit(target.main(), batch)
@@ -97,6 +103,7 @@ impl Run {
             }
             _ => return Ok(None),
         };
+
         let mut run = Self::default();
         for (key, value) in target.read(|store, done| store.load(partition, done))? {
             match &key[..] {
