@@ -47,15 +47,15 @@ const CIRCLES: &[(&str, &str)] = &[
     ),
     (
         "engine/src/federation",
-        "an edge holds its outbox and its directory, which act on it",
+        "an edge holds its outbox and its directory state, and the outbox and the directory name edges",
     ),
     (
         "engine/src/skald",
-        "the context names the state of every flow that takes it",
+        "sessions, jobs, loads and the sweep all run in one context, which also holds their state",
     ),
     (
         "engine/src/trueseal",
-        "an inbox holds the state of pushes, commits and sweeps",
+        "a loading inbox holds the pushes that wait for it, and pushes and commits change the inbox",
     ),
     ("sim/src/cluster", "processes and their I/O drive each other"),
     (
