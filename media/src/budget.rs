@@ -23,12 +23,19 @@ struct Stream {
     frames: u32,
 }
 
+/// A connection's one-minute window.
+#[derive(Clone, Copy, Debug)]
+struct ByteWindow {
+    start_ms: u64,
+    bytes: u64,
+}
+
 /// The MEDIA rate limits of one connection, created when it first sends MEDIA.
 #[derive(Debug, Default)]
 pub struct Sender {
-    /// The start of the current byte window, and the bytes sent in it.
-    minute: Option<(u64, u64)>,
+    minute: Option<ByteWindow>,
     streams: Vec<Stream>,
+    /// When a refusal was last reported to the sender.
     refused_ms: Option<u64>,
 }
 
@@ -40,25 +47,30 @@ impl Sender {
     pub fn charge(&mut self, wall_ms: u64, frame: &MediaFrame) -> Result<(), Refusal> {
         let limited =
             |limit: u64, retry_s: u32| Err(Refusal::number(Code::GroupIngressLimited, limit).after(retry_s));
-        let minute = self
-            .minute
-            .filter(|(start_ms, _)| is_open(*start_ms, BYTE_WINDOW_MS, wall_ms));
-        let (minute_ms, spent) = minute.unwrap_or((wall_ms, 0));
-        let spent = spent + frame.ct_bytes as u64;
-        if spent > BYTES_PER_WINDOW {
+
+        let mut minute = match self.minute {
+            Some(window) if is_open(window.start_ms, BYTE_WINDOW_MS, wall_ms) => window,
+            _ => ByteWindow {
+                start_ms: wall_ms,
+                bytes: 0,
+            },
+        };
+        minute.bytes += frame.ct_bytes as u64;
+        if minute.bytes > BYTES_PER_WINDOW {
             return limited(BYTES_PER_WINDOW, (BYTE_WINDOW_MS / 1000) as u32);
         }
+
         let retry_s = (STREAM_WINDOW_MS / 1000) as u32;
         self.streams
             .retain(|s| is_open(s.start_ms, STREAM_WINDOW_MS, wall_ms));
-        let open = self.streams.len();
-        let is_its = |s: &&mut Stream| s.stream == frame.stream && s.call_id == frame.call_id;
-        match self.streams.iter_mut().find(is_its) {
+        let open_streams = self.streams.len();
+        let is_same_stream = |s: &&mut Stream| s.stream == frame.stream && s.call_id == frame.call_id;
+        match self.streams.iter_mut().find(is_same_stream) {
             Some(stream) if stream.frames >= FRAMES_PER_STREAM => {
                 return limited(FRAMES_PER_STREAM.into(), retry_s);
             }
             Some(stream) => stream.frames += 1,
-            None if open >= STREAMS_MAX => return limited(STREAMS_MAX as u64, retry_s),
+            None if open_streams >= STREAMS_MAX => return limited(STREAMS_MAX as u64, retry_s),
             None => self.streams.push(Stream {
                 call_id: frame.call_id,
                 stream: frame.stream,
@@ -66,7 +78,9 @@ impl Sender {
                 frames: 1,
             }),
         }
-        self.minute = Some((minute_ms, spent));
+
+        // Stored last, because a refused frame is not charged.
+        self.minute = Some(minute);
         Ok(())
     }
 

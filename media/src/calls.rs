@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub struct Participant<P> {
     /// The connection. A participant is a connection, not a device.
     pub id: P,
-    /// Whether it receives MEDIA. A connection below protocol version 3 counts as a participant but receives none.
+    /// Whether the connection receives MEDIA. One below protocol version 3 counts as a participant but receives none.
     pub hears: bool,
 }
 
@@ -46,7 +46,7 @@ impl JoinRefused {
 #[derive(Debug)]
 struct Call<P> {
     group: GroupId,
-    /// In the order they joined.
+    /// The participants, in the order they joined.
     participants: Vec<Participant<P>>,
     life: Arc<LastActivity>,
 }
@@ -102,9 +102,11 @@ impl<P: Copy + PartialEq> Calls<P> {
                 Ok(())
             }
         };
-        let standing = self.table.join(mono_ms, call_id, group, may_open);
+        let lookup = self.table.join(mono_ms, call_id, group, may_open);
+        // The table drops idle calls even if it refuses the join.
         self.calls.retain(|_, call| !call.life.is_dropped());
-        match standing? {
+
+        match lookup? {
             Lookup::OtherGroup => Err(JoinRefused::OtherGroup),
             Lookup::Opened(life) => {
                 let participants = vec![who];
@@ -143,6 +145,7 @@ impl<P: Copy + PartialEq> Calls<P> {
         if self.table.belongs_to_other_group(call_id, group) {
             return Err(JoinRefused::OtherGroup);
         }
+
         if let Entry::Occupied(mut entry) = self.calls.entry(call_id)
             && entry.get().group == group
             && entry.get().has(id)
@@ -185,6 +188,7 @@ impl<P: Copy + PartialEq> Calls<P> {
         if !call.has(sender) || !call.life.refresh(mono_ms) {
             return None;
         }
+
         let others = call.participants.iter().filter(|p| p.hears && p.id != sender);
         let mut count = 0;
         for participant in others {

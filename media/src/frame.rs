@@ -5,7 +5,7 @@ use drover_wire::id::CallId;
 
 /// `82 1818 84 50`: array of 2, tag 24, array of 4, a byte string of 16.
 const BEFORE_CALL_ID: [u8; 5] = [0x82, 0x18, 0x18, 0x84, 0x50];
-/// A byte string of 4.
+/// The CBOR head of the stream id: a byte string of 4.
 const BEFORE_STREAM: u8 = 0x44;
 /// The offset of the call id.
 const CALL_ID_AT: usize = BEFORE_CALL_ID.len();
@@ -34,7 +34,11 @@ impl MediaFrame {
         if fixed[..CALL_ID_AT] != BEFORE_CALL_ID || fixed[STREAM_HEAD_AT] != BEFORE_STREAM {
             return None;
         }
+
         let rest = skip_uint(rest)?;
+
+        // The audio is a CBOR byte string, whose length is in the head or in the one or two bytes after it. The ranges
+        // admit only the shortest form.
         let (ct_bytes, ct) = match *rest {
             [head @ 0x40..=0x57, ref ct @ ..] => (usize::from(head - 0x40), ct),
             [0x58, n @ 24..=255, ref ct @ ..] => (usize::from(n), ct),
@@ -44,6 +48,7 @@ impl MediaFrame {
         if ct.len() != ct_bytes {
             return None;
         }
+
         Some(Self {
             call_id: CallId(*fixed[CALL_ID_AT..].first_chunk()?),
             stream: *fixed[STREAM_HEAD_AT + 1..].first_chunk()?,
@@ -55,6 +60,7 @@ impl MediaFrame {
 /// Skips an unsigned integer in its shortest form, and returns the rest.
 #[inline]
 fn skip_uint(bytes: &[u8]) -> Option<&[u8]> {
+    // In CBOR, a head below 24 is the value itself. The heads 24 to 27 are followed by 1, 2, 4 and 8 bytes of value.
     match *bytes {
         [0..=23, ref rest @ ..] | [24, 24..=255, ref rest @ ..] | [25, 1..=255, _, ref rest @ ..] => {
             Some(rest)

@@ -5,13 +5,21 @@ use crate::limits::{LANE_AGE_MS_MAX, LANE_FRAMES_MAX};
 use bytes::Bytes;
 use std::collections::VecDeque;
 
+/// A complete wire message that waits in a [`Lane`].
+#[derive(Debug)]
+struct QueuedFrame {
+    queued_ms: u64,
+    bytes: Bytes,
+}
+
 /// One recipient's MEDIA queue. It holds references to complete wire messages and never copies them.
 #[derive(Debug, Default)]
 pub struct Lane {
-    frames: VecDeque<(u64, Bytes)>,
+    frames: VecDeque<QueuedFrame>,
     /// The bytes of the first frame that are already written. A partly written frame is never shed.
     written: usize,
-    /// So many messages at the front are never shed either: those that were put first, and a begun one before them.
+    /// The number of messages at the front that are never shed: those from [`Self::internal_put_first`], and a partly
+    /// written frame before them.
     pinned: usize,
 }
 
@@ -33,14 +41,22 @@ impl Lane {
 
     /// How many messages at the front cannot be shed.
     fn kept(&self) -> usize {
-        self.pinned.max(usize::from(self.is_begun()))
+        if self.is_begun() {
+            self.pinned.max(1)
+        } else {
+            self.pinned
+        }
     }
 
     /// Queues a message that is not MEDIA ahead of the frames. It is never shed.
     #[doc(hidden)]
     pub fn internal_put_first(&mut self, message: Bytes) {
         let place = self.kept();
-        self.frames.insert(place, (0, message));
+        let queued = QueuedFrame {
+            queued_ms: 0,
+            bytes: message,
+        };
+        self.frames.insert(place, queued);
         self.pinned = place + 1;
     }
 
@@ -57,14 +73,18 @@ impl Lane {
             self.frames.remove(self.kept());
             shed += 1;
         }
-        self.frames.push_back((mono_ms, frame));
+
+        self.frames.push_back(QueuedFrame {
+            queued_ms: mono_ms,
+            bytes: frame,
+        });
         shed
     }
 
     /// Sheds the frames older than [`LANE_AGE_MS_MAX`], and returns their number.
     pub fn expire(&mut self, mono_ms: u64) -> usize {
         let first = self.kept();
-        let is_old = |(queued_ms, _): &&(u64, Bytes)| mono_ms.saturating_sub(*queued_ms) > LANE_AGE_MS_MAX;
+        let is_old = |frame: &&QueuedFrame| mono_ms.saturating_sub(frame.queued_ms) > LANE_AGE_MS_MAX;
         let old = self.frames.iter().skip(first).take_while(is_old).count();
         if old > 0 {
             self.frames.drain(first..first + old);
@@ -74,20 +94,21 @@ impl Lane {
 
     /// The unwritten bytes of each frame, in order.
     pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
-        self.frames.iter().enumerate().map(|(at, (_, frame))| match at {
-            0 => &frame[self.written..],
-            _ => &frame[..],
+        self.frames.iter().enumerate().map(|(at, frame)| match at {
+            0 => &frame.bytes[self.written..],
+            _ => &frame.bytes[..],
         })
     }
 
     /// Consumes `bytes` written bytes from the front. Returns the excess over what the queue held.
     pub fn advance(&mut self, mut bytes: usize) -> usize {
-        while let Some((_, frame)) = self.frames.front() {
-            let left = frame.len() - self.written;
+        while let Some(frame) = self.frames.front() {
+            let left = frame.bytes.len() - self.written;
             if bytes < left {
                 self.written += bytes;
                 return 0;
             }
+
             bytes -= left;
             self.written = 0;
             self.pinned = self.pinned.saturating_sub(1);
@@ -98,7 +119,8 @@ impl Lane {
 
     /// Drops all queued frames, but keeps a partly written one if `keep_begun` is set.
     pub fn clear(&mut self, keep_begun: bool) {
-        self.frames.truncate(usize::from(keep_begun && self.is_begun()));
+        let kept = if keep_begun && self.is_begun() { 1 } else { 0 };
+        self.frames.truncate(kept);
         self.pinned = 0;
         if self.frames.is_empty() {
             self.written = 0;

@@ -8,11 +8,11 @@ pub const CT_BYTES_MAX: usize = 1500;
 pub const BODY_BYTES_MAX: usize = 4096;
 /// The most encrypted audio that one connection may send in [`BYTE_WINDOW_MS`], in bytes.
 pub const BYTES_PER_WINDOW: u64 = 1_048_576;
-/// See [`BYTES_PER_WINDOW`]: one minute, ms.
+/// The length of the window of [`BYTES_PER_WINDOW`], in ms.
 pub const BYTE_WINDOW_MS: u64 = 60_000;
 /// The most MEDIA frames of one stream in [`STREAM_WINDOW_MS`].
 pub const FRAMES_PER_STREAM: u32 = 60;
-/// See [`FRAMES_PER_STREAM`]: one second, ms.
+/// The length of the window of [`FRAMES_PER_STREAM`], in ms.
 pub const STREAM_WINDOW_MS: u64 = 1_000;
 /// The most streams that one connection may have with an open window.
 pub const STREAMS_MAX: usize = 32;

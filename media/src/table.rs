@@ -24,6 +24,7 @@ impl LastActivity {
         if seen == mono_ms {
             return true;
         }
+
         // Only a drop by another shard can change the value between the load and the exchange.
         seen != DROPPED
             && (self.0)
@@ -109,6 +110,7 @@ impl CallTable {
     ) -> Result<Lookup, R> {
         let mut calls = self.calls();
         calls.retain(|_, entry| !entry.life.drop_if_idle(mono_ms));
+
         let open = calls.len();
         match calls.entry(call_id) {
             Entry::Occupied(entry) if entry.get().group == group => Ok(Lookup::Open),

@@ -10,17 +10,17 @@ use std::collections::VecDeque;
 
 /// The time between pings on a path that keeps up. Each answer costs the sender a read.
 const PING_MS: u64 = 500;
-/// While the window applies, a ping follows each quarter of it, or this time.
+/// While the window applies, a ping follows each quarter of the window's bytes, or fewer bytes after this time.
 const WINDOW_PING_MS: u64 = 100;
-/// A peer that leaves so many pings unanswered gets no more.
+/// The most unanswered pings. A peer that has this many gets no more.
 const PINGS_MAX: usize = 64;
-/// A ping that confirms no more than this, which is its own size, is a probe.
+/// A ping that confirms at most this many bytes, which is a ping's own size, is a probe.
 const PROBE_BYTES_MAX: u64 = 16;
-/// The queue that the window aims at on a short path.
+/// The queueing delay that the window aims at on a short path.
 const QUEUE_MS_MIN: u64 = 100;
 /// The smallest window and write. With less, packet headers would take more than a tenth of a narrow path.
 const WINDOW_BYTES_MIN: u64 = 600;
-/// So few bytes do not show that a path is narrow, however late they are confirmed.
+/// Up to this many unconfirmed bytes do not show that a path is narrow, however late they are confirmed.
 const HARMLESS_BYTES: u64 = 4096;
 /// How long a probe's result is used. A path's own delay can rise, and a window for the old one would starve the call.
 const WINDOW_FOR_MS: u64 = 5_000;
@@ -41,7 +41,7 @@ enum State {
     Draining,
     /// The probe has just been sent. Bytes in the same packet would lengthen its round trip.
     Probing { at_ms: u64 },
-    /// The window applies.
+    /// The window applies until `until_ms`. `full_ms` is when it began, or last held bytes back.
     Windowed { until_ms: u64, full_ms: u64 },
 }
 
@@ -56,8 +56,9 @@ struct Confirmed {
 struct Ping {
     number: u8,
     at_ms: u64,
-    /// The total of bytes that its answer confirms.
+    /// The total of sent bytes that the ping's answer confirms.
     bytes: u64,
+    /// What the peer had confirmed when the ping was sent.
     confirmed_before: Confirmed,
 }
 
@@ -70,19 +71,21 @@ pub struct Unconfirmed {
     state: State,
     sent_bytes: u64,
     confirmed: Confirmed,
-    /// Those without an answer, oldest first.
+    /// The unanswered pings, oldest first.
     pings: VecDeque<Ping>,
     last_ping: Option<Ping>,
     /// The round trip of the empty path. Until the peer has answered a ping it is unknown, and nothing is limited.
     round_trip_ms: Option<u64>,
+    /// The most bytes that may be unconfirmed in [`State::Windowed`].
     window_bytes: u64,
+    /// When the call counts as ended, unless another frame is sent.
     call_until_ms: u64,
-    /// The answers are pongs, which TCP holds up behind each lost segment. QUIC's acknowledgements pass a loss.
+    /// Set if the answers are pongs, which TCP holds up behind each lost segment. QUIC's acknowledgements pass a loss.
     has_pongs: bool,
 }
 
-/// The queue that the window aims at. It grows with the round trip, because a long path's delay varies more: a lost packet or
-/// a full congestion window costs a round trip.
+/// The queueing delay that the window aims at. It grows with the round trip, because a long path's delay varies more: a
+/// lost packet or a full congestion window costs a round trip.
 fn queue_ms(round_trip_ms: u64) -> u64 {
     QUEUE_MS_MIN + round_trip_ms / 2
 }
@@ -100,6 +103,7 @@ impl Unconfirmed {
         self.sent_bytes += bytes as u64;
     }
 
+    /// The bytes that are sent and not yet confirmed.
     fn bytes(&self) -> u64 {
         self.sent_bytes.saturating_sub(self.confirmed.bytes)
     }
@@ -123,7 +127,7 @@ impl Unconfirmed {
         self.allowance() == 0
     }
 
-    /// Applies the deadlines.
+    /// Changes the state if an answer is overdue, the probe has left, the window has expired or the call has ended.
     #[inline]
     pub fn advance(&mut self, now_ms: u64) {
         if self.state == State::Free && self.pings.is_empty() {
@@ -136,6 +140,7 @@ impl Unconfirmed {
         let limit_ms = round_trip_ms + 2 * queue_ms(round_trip_ms);
         let due_ms = self.pings.front().map_or(now_ms, |ping| ping.at_ms + limit_ms);
         let is_abandoned = now_ms > due_ms.max(self.confirmed.at_ms) + PATIENCE_MS;
+
         self.state = match self.state {
             _ if is_abandoned || now_ms >= self.call_until_ms => State::Free,
             State::Free if self.bytes() <= HARMLESS_BYTES => State::Free,
@@ -217,7 +222,9 @@ impl Unconfirmed {
     pub fn answer_number(&mut self, number: u8, now_ms: u64) {
         if let Some(place) = self.pings.iter().position(|ping| ping.number == number) {
             self.has_pongs = true;
-            (0..=place).for_each(|_| self.answer_oldest(now_ms));
+            for _ in 0..=place {
+                self.answer_oldest(now_ms);
+            }
         }
     }
 
@@ -242,6 +249,7 @@ impl Unconfirmed {
         let known_ms = self.round_trip_ms.unwrap_or(taken_ms);
         let delivered_bytes = ping.bytes.saturating_sub(ping.confirmed_before.bytes);
         if delivered_bytes <= PROBE_BYTES_MAX {
+            // The ping was a probe, so it has measured the empty path.
             self.round_trip_ms = Some(taken_ms);
             if taken_ms > known_ms + queue_ms(known_ms) / 2 {
                 // The delay is not our queue, so holding frames back would gain nothing.
@@ -250,6 +258,7 @@ impl Unconfirmed {
             return;
         }
 
+        // The window is what the path delivers in the target time, at the rate that this answer shows.
         let round_trip_ms = known_ms.min(taken_ms);
         let target_ms = round_trip_ms + queue_ms(round_trip_ms);
         let elapsed_ms = now_ms.saturating_sub(ping.confirmed_before.at_ms).max(1);
