@@ -94,7 +94,10 @@ const CIRCLES: &[(&str, &str)] = &[
         "transport/src/front_end/ws",
         "the codec and its slow path call each other",
     ),
-    ("transport/src/shard", "the steps of the loop share its types"),
+    (
+        "transport/src/shard",
+        "`ShardIo` and `Turn` hold the state of each step of the loop, and each step adds its methods to them",
+    ),
     (
         "wire/src/trueseal",
         "`resolver` adapts the key pair of `noise` for that module's handshake, and `variant` refuses a prefix with the \

@@ -23,8 +23,8 @@ use crate::metrics::histogram::Histogram;
 use crate::metrics::{Metrics, Snapshot};
 use crate::shard::Shard;
 use crate::shard::cluster::{ClusterState, ShardsHost};
-use crate::shard::effects::ShardIo;
 use crate::shard::inspect::{Inspection, Rank};
+use crate::shard::io::ShardIo;
 use crate::shard::mailbox::{Mailbox, ShardEvent};
 use crate::shard::offload::Offload;
 use crate::shard::shared::Shared;
@@ -41,16 +41,24 @@ use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// However low a connection limit is at the start, it can be raised to this.
+/// The ceiling to which any connection limit can be raised while the relay runs, however low it was at the start.
 const RAISED_CEILING_MIN: u64 = 3000;
 
 /// The inputs from which a shard creates its driver, on its own thread.
 enum DriverInputs {
     Epoll(Box<Epoll>),
     #[cfg(target_os = "linux")]
-    Uring(Option<TcpListener>, Arc<std::os::fd::OwnedFd>, u32),
+    Uring {
+        listener: Option<TcpListener>,
+        eventfd: Arc<std::os::fd::OwnedFd>,
+        sockets: u32,
+    },
     #[cfg(target_os = "linux")]
-    TokioUring(Option<TcpListener>, Arc<tokio::sync::Notify>, bool),
+    TokioUring {
+        listener: Option<TcpListener>,
+        notify: Arc<tokio::sync::Notify>,
+        may_move: bool,
+    },
 }
 
 impl DriverInputs {
@@ -69,12 +77,22 @@ impl DriverInputs {
             #[cfg(target_os = "linux")]
             "uring" => {
                 let (waker, eventfd) = Waker::eventfd()?;
-                Ok((Self::Uring(listener, eventfd, sockets), waker))
+                let inputs = Self::Uring {
+                    listener,
+                    eventfd,
+                    sockets,
+                };
+                Ok((inputs, waker))
             }
             #[cfg(target_os = "linux")]
             "tokio-uring" => {
-                let (waker, happened) = crate::driver::tokio_uring::waker();
-                Ok((Self::TokioUring(listener, happened, shards > 1), waker))
+                let (waker, notify) = crate::driver::tokio_uring::waker();
+                let inputs = Self::TokioUring {
+                    listener,
+                    notify,
+                    may_move: shards > 1,
+                };
+                Ok((inputs, waker))
             }
             _ => Epoll::new(listener).map(|(epoll, waker)| (Self::Epoll(Box::new(epoll)), waker)),
         }
@@ -86,7 +104,7 @@ pub struct Relay {
     address: SocketAddr,
     io: IoDriver,
     shared: Arc<Shared>,
-    /// See [`Bound::share_store`].
+    /// Whether other nodes use the same store. See [`Bound::share_store`].
     is_shared: bool,
     /// For each connection limit, the highest ceiling that the driver has room for. `None` if it has room for any.
     ceilings_max: Option<Vec<u64>>,
@@ -121,7 +139,9 @@ impl Relay {
                 .map_or(0, |certificates| certificates.failures()),
             ..Snapshot::default()
         };
-        self.metrics.iter().for_each(|metrics| snapshot.add(metrics));
+        for metrics in &self.metrics {
+            snapshot.add(metrics);
+        }
         snapshot
     }
 
@@ -178,7 +198,8 @@ impl Relay {
         reply: impl FnOnce(bool) + Send + 'static,
     ) {
         let Some(mailbox) = self.shared.mailboxes.get(shard) else {
-            return reply(false);
+            reply(false);
+            return;
         };
         let close = Inspection::Close(id, protocols, Box::new(reply));
         mailbox.post(ShardEvent::Inspect(Box::new(close)));
@@ -287,6 +308,7 @@ impl Relay {
         self.end(|| ShardEvent::Drain);
     }
 
+    /// Posts `event` to every shard, waits for their threads to exit, and stops the links to other nodes.
     fn end(&mut self, event: fn() -> ShardEvent) {
         for mailbox in &self.shared.mailboxes {
             mailbox.post(event());
@@ -320,12 +342,14 @@ impl Bound {
         let metrics = Vec::from_iter((0..shards).map(|_| Arc::new(Metrics::new(causes.clone()))));
         self.finish(&metrics);
         let mut by_shard = std::mem::take(self.front_ends());
-        let (options, certificates) = (&self.options, self.public_certificates());
+        let options = &self.options;
+        let certificates = self.public_certificates();
+
         let connections = self
             .limits
             .iter()
             .try_fold(0, |sum, limit| limit.ceiling()?.checked_add(sum));
-        // The tables cannot grow later, so they leave room for a higher limit.
+        // A driver's tables of sockets cannot grow later, so they leave room for a higher limit.
         let raised = |ceiling: u64| ceiling.saturating_mul(2).max(RAISED_CEILING_MIN);
         let ceilings_max: Option<Vec<u64>> = self
             .limits
@@ -334,14 +358,22 @@ impl Bound {
             .collect();
         let sum = ceilings_max.iter().flatten().copied().reduce(u64::saturating_add);
         let sockets = half_open::sockets_at_once(sum);
-        let ceilings_max = ceilings_max.filter(|_| self.io.name == "uring");
-        let (mut seeds, mut mailboxes) = (Vec::new(), Vec::new());
+        // Only io_uring has such a table.
+        let ceilings_max = if self.io.name == "uring" {
+            ceilings_max
+        } else {
+            None
+        };
+
+        let mut driver_inputs = Vec::new();
+        let mut mailboxes = Vec::new();
         for front_ends in &mut by_shard {
-            let (seed, waker) =
+            let (inputs, waker) =
                 DriverInputs::new(self.io.name, front_ends.driver_socket.take(), shards, sockets)?;
-            seeds.push(seed);
+            driver_inputs.push(inputs);
             mailboxes.push(Arc::new(Mailbox::new(waker)));
         }
+
         let shared = Arc::new(Shared {
             mailboxes: mailboxes.into(),
             store: options.store.clone(),
@@ -360,7 +392,7 @@ impl Bound {
             peers: self.peers,
         });
         let challenges = Arc::new(Challenges::new().map_err(io::Error::other)?);
-        let stop = Stop::new(seeds.len());
+        let stop = Stop::new(driver_inputs.len());
         let mut relay = Relay {
             address: self.address,
             io: self.io,
@@ -375,8 +407,9 @@ impl Bound {
             threads: Vec::new(),
             quic: Quic::find(&by_shard[0].multiplexers),
         };
+
         let (started, start_results) = mpsc::channel();
-        for (index, (seed, front_ends)) in seeds.into_iter().zip(by_shard).enumerate() {
+        for (index, (inputs, front_ends)) in driver_inputs.into_iter().zip(by_shard).enumerate() {
             let metrics = relay.metrics[index].clone();
             let engine_metrics = Arc::new(EngineMetrics::default());
             relay.engine_metrics.push(engine_metrics.clone());
@@ -394,22 +427,13 @@ impl Bound {
                 limit_metrics: relay.limit_metrics[index].clone(),
                 started: started.clone(),
             };
-            let serve = move || match seed {
-                DriverInputs::Epoll(epoll) => thread.serve(Ok(*epoll)),
-                #[cfg(target_os = "linux")]
-                DriverInputs::Uring(listener, waker, sockets) => {
-                    thread.serve(Uring::new(listener, waker, sockets))
-                }
-                #[cfg(target_os = "linux")]
-                DriverInputs::TokioUring(listener, happened, may_move) => {
-                    thread.serve(TokioUring::new(listener, happened, may_move));
-                }
-            };
             let thread = thread::Builder::new()
                 .name(format!("drover-shard-{index}"))
-                .spawn(serve)?;
+                .spawn(move || thread.run(inputs))?;
             relay.threads.push(thread);
         }
+
+        // The results end when every shard has reported and dropped its sender.
         drop(started);
         for result in start_results {
             result?;
@@ -439,6 +463,25 @@ struct ShardThread {
 }
 
 impl ShardThread {
+    /// Creates the driver, which has to happen on the shard's own thread, and serves with it.
+    fn run(self, inputs: DriverInputs) {
+        match inputs {
+            DriverInputs::Epoll(epoll) => self.serve(Ok(*epoll)),
+            #[cfg(target_os = "linux")]
+            DriverInputs::Uring {
+                listener,
+                eventfd,
+                sockets,
+            } => self.serve(Uring::new(listener, eventfd, sockets)),
+            #[cfg(target_os = "linux")]
+            DriverInputs::TokioUring {
+                listener,
+                notify,
+                may_move,
+            } => self.serve(TokioUring::new(listener, notify, may_move)),
+        }
+    }
+
     /// Runs the shard's loop until the relay stops.
     fn serve<D: Driver>(self, driver: io::Result<D>) {
         let Self {
@@ -447,6 +490,7 @@ impl ShardThread {
             front_ends,
             ..
         } = self;
+
         let driver = driver.and_then(|mut driver| {
             turn::watch_front_ends(&mut driver, &front_ends)?;
             Ok(driver)
@@ -463,6 +507,7 @@ impl ShardThread {
             }
         };
         drop(self.started);
+
         let mut shard = Shard::default();
         let weald = Weald::new(
             index,
@@ -475,6 +520,7 @@ impl ShardThread {
         for rules in &self.protocols {
             shard.add(rules(index));
         }
+
         let now = clock::now(Instant::now());
         let sockets = Sockets {
             driver,
@@ -482,6 +528,7 @@ impl ShardThread {
         };
         let io = ShardIo::new(sockets, index, options.copy_below, self.metrics, self.shared, now);
         let turn_max = Duration::from_micros(options.turn_us_max);
+
         let failure = FailureGuard(Some(self.stop.clone()));
         let mut turn = Turn::new(shard, io, front_ends.listeners, self.stop, turn_max);
         turn.cluster = self.is_shared.then(ClusterState::new);

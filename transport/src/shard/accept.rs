@@ -3,7 +3,7 @@
 
 use super::causes::Reporting;
 use super::connection::{Conn, PendingHandshake, Phase};
-use super::effects::ShardIo;
+use super::io::ShardIo;
 use super::sockets::Socket;
 use super::timers::Deadline;
 use super::turn::Turn;
@@ -42,7 +42,8 @@ fn accept_one<D: Driver>(
 }
 
 impl<D: Driver> ShardIo<D> {
-    /// Adds a new connection and starts its handshake deadline. `is_proxy`: it begins with a PROXY protocol header.
+    /// Adds a new connection and starts its handshake deadline. With `is_proxy`, its input must begin with a PROXY protocol
+    /// header.
     pub(crate) fn insert(&mut self, socket: Socket<D::Socket>, admitted: Admitted, is_proxy: bool) -> ConnId {
         let phase = Phase::Handshake(Box::new(PendingHandshake {
             handshaker: admitted.handshaker,
@@ -58,6 +59,7 @@ impl<D: Driver> ShardIo<D> {
             permit: admitted.permit,
             ..Conn::new(socket, admitted.framer, phase, reporting)
         });
+
         self.metrics.sockets.add(1);
         self.timers.start(
             Deadline::Handshake,
@@ -90,6 +92,7 @@ impl<D: Driver> Turn<D> {
         self.listeners = listeners;
     }
 
+    /// Accepts up to [`ACCEPTS_MAX`] connections. An error that is not about one connection suspends accepting for a while.
     fn accept_from(&mut self, listener: &mut Listener) {
         for _ in 0..ACCEPTS_MAX {
             match accept_one(listener, &mut self.io.sockets.driver) {
@@ -100,22 +103,14 @@ impl<D: Driver> Turn<D> {
                         self.io.metrics.causes.turned_away(ConnPhase::Accept, cause);
                     }
                 }
-                Ok(None) => return listener.ready = false,
+                Ok(None) => {
+                    listener.ready = false;
+                    return;
+                }
                 Err(error) if listen::is_per_connection(&error) => {}
                 Err(error) => {
                     if driver::is_descriptor_limit(&error) {
-                        let driver = &mut self.io.sockets.driver;
-                        let accept =
-                            || Ok(accept_one(listener, driver)?.map(|(socket, _)| driver.close(socket)));
-                        let (turned_away, none_left) = self.spare.reject_pending(accept);
-                        let cause = self
-                            .io
-                            .metrics
-                            .refused_open_files(turned_away, self.io.now.mono_ms);
-                        for _ in 0..turned_away {
-                            self.io.metrics.causes.turned_away(ConnPhase::Accept, cause);
-                        }
-                        listener.ready = !none_left;
+                        self.turn_away_waiting(listener);
                     } else {
                         self.io.metrics.accept_errors.add(1);
                     }
@@ -126,6 +121,28 @@ impl<D: Driver> Turn<D> {
         }
     }
 
+    /// At the limit on open files, uses the spare descriptor to accept and close the connections that wait.
+    fn turn_away_waiting(&mut self, listener: &mut Listener) {
+        let driver = &mut self.io.sockets.driver;
+        let accept_and_close = || {
+            let Some((socket, _)) = accept_one(listener, driver)? else {
+                return Ok(None);
+            };
+            driver.close(socket);
+            Ok(Some(()))
+        };
+        let (turned_away, none_left) = self.spare.reject_pending(accept_and_close);
+        listener.ready = !none_left;
+
+        let cause = self
+            .io
+            .metrics
+            .refused_open_files(turned_away, self.io.now.mono_ms);
+        for _ in 0..turned_away {
+            self.io.metrics.causes.turned_away(ConnPhase::Accept, cause);
+        }
+    }
+
     /// Registers a new socket, or counts and returns why it is refused.
     fn admit(&mut self, listener: &Listener, socket: D::Socket, peer: SocketAddr) -> Result<(), Cause> {
         let proxies = &self.io.shared.policy.proxy_protocol_from;
@@ -133,6 +150,7 @@ impl<D: Driver> Turn<D> {
         let (context, sockets, conns) = self.io.split();
         let admitted = listener.admission.clone().admit(peer, is_proxy, &context)?;
         context.metrics.accepted.add(1);
+
         let watched = sockets.driver.watch(socket, conns.next_id().slot);
         if watched.is_err() {
             context.metrics.accept_errors.add(1);
@@ -145,25 +163,30 @@ impl<D: Driver> Turn<D> {
     /// Reads the PROXY protocol header, which precedes TLS. Once it is complete, returns the bytes that follow it.
     pub(crate) fn proxy_header(&mut self, id: ConnId, data: &[u8]) -> Option<BytesMut> {
         static WARNED: std::sync::Once = std::sync::Once::new();
+
         let conn = self.io.conns.get_mut(id)?;
         let Phase::Handshake(pending) = &mut conn.phase else {
             return None;
         };
         let header = pending.proxy_header.as_mut()?;
         header.extend_from_slice(data);
+
         let cause = match ProxyHeader::parse(header) {
             Some(ProxyHeader::Partial) => return None,
             Some(ProxyHeader::Complete(length, client)) => {
                 pending.peer = client.unwrap_or(pending.peer);
+
                 // From here on the half-open limit counts the socket against the client's address, not the proxy's.
                 let shared = &self.io.shared;
-                let enter = |old| {
-                    drop(old);
-                    shared
-                        .half_open_limit
-                        .enter(pending.peer.ip(), shared.connections())
+                let entered = match conn.half_open.take() {
+                    Some(proxy_permit) => {
+                        drop(proxy_permit);
+                        let limit = &shared.half_open_limit;
+                        limit.enter(pending.peer.ip(), shared.connections()).map(Some)
+                    }
+                    None => Ok(None),
                 };
-                if let Ok(permit) = conn.half_open.take().map(enter).transpose() {
+                if let Ok(permit) = entered {
                     conn.half_open = permit;
                     return Some(pending.proxy_header.take()?.split_off(length));
                 }
@@ -177,6 +200,7 @@ impl<D: Driver> Turn<D> {
                 Cause::ProxyHeaderMissing
             }
         };
+
         self.io.end(id, cause);
         None
     }
@@ -188,10 +212,12 @@ impl<D: Driver> Turn<D> {
         let Phase::Handshake(pending) = &mut conn.phase else {
             return None;
         };
+
         if conn.framer.buffered_bytes() > 0 {
             conn.framer.keep(&mut data);
             data = conn.framer.take_buffered();
         }
+
         let attempt = Attempt {
             peer: pending.peer,
             accepted_ms: pending.accepted_ms,
@@ -218,12 +244,14 @@ impl<D: Driver> Turn<D> {
                 conn.half_open = None;
                 conn.phase = Phase::Open;
                 conn.reporting.facts.protocol = Some(protocol);
+
                 if let Some(reply) = reply {
                     conn.force(reply, 0);
                 }
                 if let Socket::Channel(channel) = conn.socket {
                     sockets.of(channel).opened(channel.id, &conn.framer);
                 }
+
                 let carrier = conn.client().carrier();
                 self.io
                     .meters

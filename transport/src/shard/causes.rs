@@ -4,7 +4,7 @@
 //! last frames are written, is only a consequence. A refusal that ends the connection is one event, and not two.
 
 use super::connection::{Conn, Phase};
-use super::effects::ShardIo;
+use super::io::ShardIo;
 use super::sockets::Socket;
 use crate::driver::Driver;
 use crate::metrics::causes::ConnFacts;
@@ -16,7 +16,7 @@ use drover_engine::internal::{Cause, ConnPhase, RefusedRequest};
 pub(crate) struct Reporting {
     pub(crate) facts: ConnFacts,
     last_refusal: Option<Cause>,
-    /// Its end has been reported.
+    /// The connection's end has been reported.
     pub(crate) has_ended: bool,
     /// The peer has ended its stream, or sent a close frame, so a reset that follows is no failure.
     pub(crate) has_closed_cleanly: bool,
@@ -119,7 +119,7 @@ impl<D: Driver> ShardIo<D> {
         }
     }
 
-    /// Why this shard takes no clients, when it does not.
+    /// The cause to give a client that is turned away because this shard is stopping or its node takes no clients.
     #[inline]
     pub(crate) fn why_draining(&self) -> Cause {
         if self.draining {

@@ -1,7 +1,7 @@
 //! Connects the shard loop to multiplexers: passes their events to connections, and the connections' output to their
 //! channels.
 
-use super::effects::ShardIo;
+use super::io::ShardIo;
 use super::sockets::{Channel, Socket};
 use super::turn::Turn;
 use crate::driver::Driver;
@@ -44,7 +44,9 @@ impl<D: Driver> Turn<D> {
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
-        let (now, is_open) = (self.io.now, conn.is_open());
+        let now = self.io.now;
+        let is_open = conn.is_open();
+
         match input {
             Input::Data(data) => self.received(id.slot, data),
             Input::Datagram(Item::Message(_)) if !is_open => {}
@@ -52,7 +54,7 @@ impl<D: Driver> Turn<D> {
             Input::Alive => conn.liveness.on_receive(now.mono_ms),
             Input::Activity if is_open => _ = self.deliver(id, ClientEvent::Activity),
             Input::Progress if is_open => _ = self.deliver(id, ClientEvent::Progress),
-            // A protocol answers it like a message of the wrong kind.
+            // A protocol answers a violation like a message of the wrong kind.
             Input::Violation if is_open => {
                 self.io.report_end(id, Cause::QuicMappingViolated);
                 self.deliver(id, ClientEvent::Text);
@@ -94,6 +96,7 @@ impl<D: Driver> ShardIo<D> {
         let Socket::Channel(channel) = conn.socket else {
             return None;
         };
+
         let result = work(self.sockets.of(channel), channel.id, &mut conn.outbox);
         self.mark_dirty(id);
         Some(result)
@@ -127,9 +130,11 @@ impl<D: Driver> ShardIo<D> {
             self.metrics.messages_out.add(1);
             return Some(dropped.into());
         }
+
         if let Some(dropped) = self.channel_datagram(channel, id, message) {
             return Some(dropped);
         }
+
         let shed = self
             .sockets
             .of(channel)
@@ -144,18 +149,22 @@ impl<D: Driver> ShardIo<D> {
         let Some(conn) = self.conns.get_mut(id) else {
             return;
         };
-        let (now_ms, is_short) = (self.now.mono_ms, self.shared.outbound_limit.is_short());
+        let now_ms = self.now.mono_ms;
+        let is_short = self.shared.outbound_limit.is_short();
         let multiplexer = self.sockets.of(channel);
         let Some(flushed) =
             multiplexer.flush(channel.id, &mut conn.outbox, &mut conn.framer, now_ms, is_short)
         else {
-            return self.lose(id);
+            self.lose(id);
+            return;
         };
+
         conn.usage.on_streams = flushed.queued_on_streams as u32;
         conn.blocked = conn.has_output();
         self.metrics.media_shed.add(flushed.media_shed as u64);
         self.metrics.bytes_out.add(flushed.bytes as u64);
         self.meters.sent(id, flushed.bytes, now_ms);
+
         self.note_flush(id, flushed.bytes > 0);
         self.flushed(id, flushed.bytes > 0 || !flushed.has_backlog);
     }

@@ -31,27 +31,40 @@ pub(crate) enum ClusterEvent {
     Calls(Arc<Answers>),
     /// A message for the shard's forwarder.
     Forwarder(Box<dyn Any + Send>),
-    /// A call on a node without links.
+    /// A protocol has called another node, but this node has no links.
     Unreachable(Ticket),
 }
 
 type Done = Box<dyn FnOnce(SlotSet) + Send>;
 
-/// Collects one answer from each shard: how many are missing, the union of the others, and what to do with it.
-pub(crate) struct Answers(Mutex<(usize, SlotSet, Option<Done>)>);
+/// Collects a set of slots from each shard, and passes their union to a callback.
+pub(crate) struct Answers(Mutex<AnswersSoFar>);
+
+struct AnswersSoFar {
+    /// The number of shards that have yet to answer.
+    missing: usize,
+    slots: SlotSet,
+    done: Option<Done>,
+}
 
 impl Answers {
     fn new(shards: usize, done: Done) -> Arc<Self> {
-        Arc::new(Self(Mutex::new((shards, SlotSet::default(), Some(done)))))
+        Arc::new(Self(Mutex::new(AnswersSoFar {
+            missing: shards,
+            slots: SlotSet::default(),
+            done: Some(done),
+        })))
     }
 
     fn add(&self, slots: impl Iterator<Item = Slot>) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (missing, all, done) = &mut *state;
-        all.extend(slots);
-        *missing -= 1;
-        if let Some(done) = done.take_if(|_| *missing == 0) {
-            done(*all);
+        state.slots.extend(slots);
+        state.missing -= 1;
+
+        if state.missing == 0
+            && let Some(done) = state.done.take()
+        {
+            done(state.slots);
         }
     }
 }
@@ -107,7 +120,8 @@ pub(crate) struct ClusterState {
     until_boot_ms: u64,
     /// When the lease lapses, on the monotonic clock. `None` if it has.
     pub(crate) lapse_ms: Option<u64>,
-    /// It has had a lease. Until then, new sockets wait in the listeners' backlog instead of being answered with errors.
+    /// Set once the node has had a lease. Until then, new sockets wait in the listeners' backlog instead of being answered
+    /// with errors.
     pub(crate) has_joined: bool,
     /// Views that wait for this shard to settle.
     unsettled: Vec<Arc<Answers>>,
@@ -156,20 +170,22 @@ impl<D: Driver> Turn<D> {
         let Some(cluster) = &mut self.cluster else { return };
         let left_ms = cluster.until_boot_ms.saturating_sub(clock::boot_ms());
         let lapse_ms = (left_ms > 0).then(|| self.io.now.mono_ms.saturating_add(left_ms));
-        cluster.has_joined |= lapse_ms.is_some();
-        if mem::replace(&mut cluster.lapse_ms, lapse_ms).is_some() != lapse_ms.is_some() {
+        let has_lease = lapse_ms.is_some();
+        let had_lease = mem::replace(&mut cluster.lapse_ms, lapse_ms).is_some();
+
+        cluster.has_joined |= has_lease;
+        if has_lease != had_lease {
             self.place();
         }
     }
 
     /// Whether a call or connection for this slot may reach the protocols. `None` stands for the node itself.
     pub(crate) fn serves(&self, slot: Option<Slot>) -> bool {
-        let is_here = |cluster: &ClusterState, slot| matches!(cluster.view.owner(slot), Owner::Here(_));
-        slot.is_none_or(|slot| {
-            self.cluster
-                .as_ref()
-                .is_some_and(|cluster| is_here(cluster, slot))
-        })
+        let Some(slot) = slot else { return true };
+        let Some(cluster) = &self.cluster else {
+            return false;
+        };
+        matches!(cluster.view.owner(slot), Owner::Here(_))
     }
 
     pub(crate) fn cluster_event(&mut self, event: ClusterEvent) {
@@ -179,6 +195,7 @@ impl<D: Driver> Turn<D> {
                 cluster.view = view;
                 cluster.unsettled.push(answers);
                 self.place();
+
                 if self.io.refuses_clients {
                     self.run_deferred();
                     // Only clients of this node hold a permit.

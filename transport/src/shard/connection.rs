@@ -20,13 +20,13 @@ use std::sync::Arc;
 
 /// The stage of a connection's life cycle.
 pub(crate) enum Phase {
-    /// Its handshake is not complete.
+    /// The handshake is not complete.
     Handshake(Box<PendingHandshake>),
-    /// The engine is serving it.
+    /// The engine is serving the connection.
     Open,
-    /// On its way to another shard; the engine here has forgotten it.
+    /// The connection is on its way to another shard; the engine here has forgotten it.
     Migrating(Box<Migrating>),
-    /// About to leave the shard loop, because its front end takes over the socket.
+    /// The connection is about to leave the shard loop, because its front end takes over the socket.
     Detaching(Box<TakeOver>),
     /// Closing: queued output is still written and input is discarded. The engine already treats it as closed.
     Closing,
@@ -57,8 +57,9 @@ pub(crate) struct Conn<S> {
     pub(crate) outbox: Outbox,
     pub(crate) framer: Framer,
     pub(crate) tls: Option<Box<TlsSession>>,
-    /// Held until the handshake completes or the connection closes.
+    /// The socket's place under the half-open limit, held until the handshake completes or the connection closes.
     pub(crate) half_open: Option<HalfOpenPermit>,
+    /// The connection's place under a connection limit. One that another node has forwarded has its permit there.
     pub(crate) permit: Option<Permit>,
     pub(crate) phase: Phase,
     /// The peer has shut down its write side. This takes effect once all its input has been handled.
@@ -69,14 +70,14 @@ pub(crate) struct Conn<S> {
     pub(crate) lost: bool,
     /// The last write was short: the socket's send buffer is full.
     pub(crate) blocked: bool,
-    /// It is in the list of connections to flush in this turn.
+    /// The connection is in the list of those to flush in this turn.
     pub(crate) dirty: bool,
     /// The engine wants no further message for now.
     pub(crate) paused: bool,
     pub(crate) account: Account,
     pub(crate) liveness: Liveness,
     pub(crate) usage: OutboundUsage,
-    /// Set once a stream socket carries MEDIA.
+    /// Limits what is handed to the kernel at a time. It is set once a stream socket carries MEDIA.
     pub(crate) unsent_limit: Option<Box<UnsentLimit>>,
     /// The reply to the peer's close frame, sent when the connection closes.
     pub(crate) close_reply: Option<Box<Bytes>>,
@@ -86,11 +87,12 @@ pub(crate) struct Conn<S> {
     pub(crate) watched: bool,
     /// The engine waits for everything queued to be written.
     pub(crate) awaits_written: bool,
-    /// The engine has authenticated it.
+    /// The engine has authenticated the peer.
     pub(crate) authenticated: bool,
-    /// Another node serves it, through the shard's forwarder.
+    /// Another node serves the connection, through the shard's forwarder.
     pub(crate) forwarded: bool,
-    /// Its contribution to the pre-authentication total of [`ShardIo::count_preauth_bytes`](crate::shard::effects::ShardIo::count_preauth_bytes).
+    /// The connection's part of the total that
+    /// [`ShardIo::count_preauth_bytes`](crate::shard::io::ShardIo::count_preauth_bytes) keeps.
     pub(crate) preauth_bytes: usize,
     pub(crate) reporting: Reporting,
 }
@@ -171,17 +173,19 @@ impl<S> Conn<S> {
         let Some(limit) = &self.unsent_limit else {
             return usize::MAX;
         };
+
         // The pongs of a paused connection are not read, and the engine may be waiting for its output to leave.
         if self.paused {
             return limit.portion_bytes();
         }
+
         match limit.unconfirmed.allowance() {
             0 => limit.portion_bytes().min(self.outbox.internal_first_bytes()),
             allowance => limit.portion_bytes().min(allowance),
         }
     }
 
-    /// Whether its output waits until the peer confirms what it was sent.
+    /// Whether the connection's output waits until the peer confirms what it was sent.
     pub(crate) fn awaits_confirmation(&self) -> bool {
         self.portion_bytes() == 0
     }
@@ -236,7 +240,8 @@ impl<S> Conn<S> {
         if let Some(tls) = &mut self.tls {
             tls.take_unsent();
         }
-        (self.blocked, self.usage.on_streams) = (false, 0);
+        self.blocked = false;
+        self.usage.on_streams = 0;
     }
 
     /// Queues the transport's own bytes, such as a handshake reply or a close frame, ignoring the outbox's limits.

@@ -10,7 +10,7 @@
 use super::causes::Reporting;
 use super::cluster::ClusterEvent;
 use super::connection::{Conn, Phase};
-use super::effects::ShardIo;
+use super::io::ShardIo;
 use super::mailbox::ShardEvent;
 use super::sockets::{Channel, Socket};
 use super::turn::Turn;
@@ -43,7 +43,7 @@ pub(crate) enum PeerEffect {
 }
 
 impl PeerEffect {
-    /// If it forwards this connection, whether that is paused.
+    /// The `is_paused` flag of this effect, if the effect forwards connection `id`.
     pub(crate) fn pause_of(&mut self, id: ConnId) -> Option<&mut bool> {
         match self {
             Self::Forward { conn, is_paused, .. } if *conn == id => Some(is_paused),
@@ -56,12 +56,14 @@ impl<D: Driver> Turn<D> {
     /// Reports an event to the connection's protocol, here or on its owner.
     #[inline(always)]
     pub(crate) fn deliver(&mut self, conn: ConnId, event: ClientEvent) -> Flow {
-        let (now, io) = (self.io.now, &mut self.io);
+        let now = self.io.now;
+        let io = &mut self.io;
         if let Some(forwarder) = &mut self.forwarder
             && forwarder.has(conn)
         {
             return forwarder.event(now.mono_ms, conn, event, io);
         }
+
         let event = match event {
             ClientEvent::Message(message) | ClientEvent::Datagram(message) => {
                 return self.shard.message(now, conn, message, io);
@@ -82,6 +84,7 @@ impl<D: Driver> Turn<D> {
         Flow::Continue
     }
 
+    /// Gives an effect to the forwarder. On a node without one, connections are stranded and calls fail.
     pub(crate) fn apply_peer_effect(&mut self, effect: PeerEffect) {
         match (effect, &mut self.forwarder) {
             (
@@ -96,9 +99,12 @@ impl<D: Driver> Turn<D> {
                 let Some(conn) = self.io.conns.get_mut(id).filter(|conn| conn.is_open()) else {
                     return;
                 };
-                (conn.forwarded, conn.watched, conn.awaits_written) = (true, false, false);
+                conn.forwarded = true;
+                conn.watched = false;
+                conn.awaits_written = false;
                 let client = conn.client();
                 self.io.meters.remove(id);
+
                 let forwarding = Forwarding {
                     protocol: self.shard.speaks(id),
                     to,
@@ -123,6 +129,7 @@ impl<D: Driver> Turn<D> {
         }
     }
 
+    /// Gives the forwarder a message from the links, and handles the events that result.
     pub(crate) fn post_to_forwarder(&mut self, message: Box<dyn Any + Send>) {
         let Some(forwarder) = &mut self.forwarder else {
             return;
@@ -174,7 +181,7 @@ impl<D: Driver> Turn<D> {
         };
         let was_forwarded = mem::take(&mut conn.forwarded);
 
-        // First, because the protocol does not know why it is told to close.
+        // The cause is reported first, because the protocol does not know why it is told to close.
         self.io.report_end(id, cause);
         if was_forwarded {
             self.deliver(id, ClientEvent::Closed);
@@ -184,6 +191,7 @@ impl<D: Driver> Turn<D> {
             .internal_close(id, CloseHow::Restart, CloseReason::Shutdown, cause);
     }
 
+    /// Strands the connections that `is_chosen` selects, because this shard takes no more clients.
     pub(crate) fn strand_all(&mut self, is_chosen: impl Fn(&Conn<D::Socket>) -> bool) {
         for id in self.io.conns.ids() {
             if self.io.conns.get(id).is_some_and(&is_chosen) {
@@ -195,8 +203,10 @@ impl<D: Driver> Turn<D> {
     /// Serves a connection that another node has forwarded, or refuses it.
     pub(crate) fn join(&mut self, channel: Channel, joining: Joining) {
         if self.io.draining || !self.serves(joining.slot) {
-            return self.io.sockets.of(channel).close(channel.id, None);
+            self.io.sockets.of(channel).close(channel.id, None);
+            return;
         }
+
         let reporting = Reporting::new(self.io.metrics.causes.new_conn(Some(joining.protocol)));
         let id = self.io.conns.insert(Conn {
             paused: joining.is_paused,
@@ -206,6 +216,7 @@ impl<D: Driver> Turn<D> {
             .meters
             .insert(id, Meter::new(joining.carrier, self.io.now.mono_ms));
         self.io.metrics.sockets.add(1);
+
         let multiplexer = self.io.sockets.of(channel);
         multiplexer.attach(channel.id, id);
         multiplexer.set_paused(channel.id, joining.is_paused);
@@ -225,18 +236,21 @@ impl<D: Driver> Clients for ShardIo<D> {
 
     fn offer(&mut self, id: ConnId, stream: StreamNumber, lane: Lane, out: &Outbound) -> bool {
         if self.conns.get(id).is_some_and(|conn| conn.lost) {
-            // Discarded. The flush lets the owner send more.
+            // The message is discarded. The flush lets the owner send more.
             self.mark_dirty(id);
             return true;
         }
+
         let (Some(channel), Some(conn)) = (self.channel(id), self.conns.get_mut(id)) else {
             return false;
         };
+        if conn.usage.throttled {
+            return false;
+        }
+
         let multiplexer = self.sockets.of(channel);
-        let is_sent = !conn.usage.throttled && {
-            multiplexer.room_on(channel.id, stream);
-            multiplexer.send_on(channel.id, stream, lane, out.clone(), &mut conn.outbox)
-        };
+        multiplexer.room_on(channel.id, stream);
+        let is_sent = multiplexer.send_on(channel.id, stream, lane, out.clone(), &mut conn.outbox);
         if is_sent {
             self.metrics.messages_out.add(out.messages.into());
             self.mark_dirty(id);

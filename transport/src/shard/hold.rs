@@ -10,7 +10,8 @@ use hashbrown::HashMap;
 use std::collections::VecDeque;
 use std::mem;
 
-/// Sampling interval of that rate: long enough that one key frame for a large call does not count as load.
+/// The interval over which the rate of outgoing frames is measured. It is long enough that one key frame for a large call
+/// does not count as load.
 const WINDOW_MS: u64 = 100;
 /// Frames held for one recipient. More would save little, and each keeps a read buffer alive.
 ///
@@ -19,27 +20,29 @@ const FRAMES_MAX: usize = 8;
 /// Recipients that are released before the shard reads input again. The frames that arrive during a long turn get one
 /// deadline, which makes another long turn; without a limit, a busy shard's turns grow to several milliseconds.
 const RELEASES_MAX: usize = 64;
-/// That limit delays no frame by more than this, so that turns which are long for other reasons cannot starve calls.
+/// The most that [`RELEASES_MAX`] may delay a frame, so that turns which are long for other reasons cannot starve calls.
 const OVERDUE_MS: u64 = 4;
 
 /// The frames that one shard holds. Times are monotonic milliseconds.
 pub(crate) struct MediaHold {
+    /// The longest time for which a frame is held.
     budget_ms: u64,
+    /// The rate of outgoing frames from which the shard counts as loaded.
     from_per_s: u64,
     window_began_ms: u64,
     window_frames: u64,
     is_loaded: bool,
-    /// Those that were recently sent frames under load.
+    /// The connections that were recently sent frames under load.
     recipients: HashMap<ConnId, Recipient>,
-    /// Earliest first. An entry stays if its frames leave early.
+    /// When each recipient's frames are due, earliest first. An entry stays if its frames leave early.
     deadlines: VecDeque<(u64, ConnId)>,
 }
 
 #[derive(Default)]
 struct Recipient {
     last_frame_ms: Option<u64>,
-    /// Its frames are held until then, because two came within one budget. In a call of two they never do, and waiting
-    /// would gain nothing.
+    /// Frames for this recipient are held only until this time, which advances whenever two come within one budget. In a call
+    /// of two they never do, and waiting would gain nothing.
     gains_until_ms: u64,
     due_ms: u64,
     frames: Vec<Bytes>,
@@ -65,6 +68,7 @@ impl MediaHold {
         if !self.is_loaded || self.budget_ms == 0 {
             return false;
         }
+
         let recipient = self.recipients.entry(id).or_default();
         let due_ms = now_ms.saturating_add(self.budget_ms);
         let last_ms = recipient.last_frame_ms.replace(now_ms);
@@ -74,6 +78,7 @@ impl MediaHold {
         if now_ms >= recipient.gains_until_ms || recipient.frames.len() == FRAMES_MAX {
             return false;
         }
+
         if recipient.frames.is_empty() {
             recipient.due_ms = due_ms;
             self.deadlines.push_back((due_ms, id));
@@ -82,11 +87,15 @@ impl MediaHold {
         true
     }
 
+    /// Counts a frame. At the end of a window, decides whether the shard is loaded and forgets the idle recipients.
     fn count(&mut self, now_ms: u64) {
         let elapsed_ms = now_ms - self.window_began_ms;
         if elapsed_ms >= WINDOW_MS {
             let per_s = mem::take(&mut self.window_frames) * 1_000 / elapsed_ms;
-            self.is_loaded = per_s >= self.from_per_s / 4 * if self.is_loaded { 3 } else { 4 };
+            // A loaded shard stays so down to three quarters of the rate.
+            let quarters = if self.is_loaded { 3 } else { 4 };
+            self.is_loaded = per_s >= self.from_per_s / 4 * quarters;
+
             let began_ms = mem::replace(&mut self.window_began_ms, now_ms);
             self.recipients.retain(|_, recipient| {
                 !recipient.frames.is_empty() || recipient.last_frame_ms >= Some(began_ms)
@@ -112,13 +121,15 @@ impl MediaHold {
 
     /// Takes the frames of one recipient whose budget is spent. `released` recipients were taken before in this turn.
     pub(crate) fn take_due(&mut self, now_ms: u64, released: usize) -> Option<(ConnId, Vec<Bytes>)> {
-        let now_ms = match released {
-            ..RELEASES_MAX => now_ms,
-            _ => now_ms.checked_sub(OVERDUE_MS)?,
+        let due_by_ms = if released < RELEASES_MAX {
+            now_ms
+        } else {
+            now_ms.checked_sub(OVERDUE_MS)?
         };
-        while let Some((_, id)) = self.deadlines.pop_front_if(|(due_ms, _)| *due_ms <= now_ms) {
+
+        while let Some((_, id)) = self.deadlines.pop_front_if(|(due_ms, _)| *due_ms <= due_by_ms) {
             if let Some(recipient) = self.recipients.get_mut(&id)
-                && recipient.due_ms <= now_ms
+                && recipient.due_ms <= due_by_ms
                 && !recipient.frames.is_empty()
             {
                 return Some((id, mem::take(&mut recipient.frames)));

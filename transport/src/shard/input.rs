@@ -9,7 +9,6 @@ use crate::driver::Driver;
 use crate::front_end::forwarder::{ClientEvent, Clients as _};
 use crate::front_end::framing::{Failure, Framer, Item};
 use crate::front_end::tls::{Failed, Step};
-
 use crate::shard::connection::Phase;
 use crate::shard::schedule::Class;
 use crate::shard::turn::Turn;
@@ -18,13 +17,24 @@ use drover_engine::internal::Cause;
 use drover_engine::{ConnId, Event, Flow};
 use std::time::Instant;
 
-/// Bytes read and discarded from a closing connection so that its peer can read the reason instead of a reset: before the
-/// upgrade, and after it. A peer that sends more is not reading. The first limit equals the largest request head; it is
-/// small because discarding takes time from other connections.
-const DROPPED_BYTES_MAX: (usize, usize) = (16 << 10, 2 << 20);
-/// The engine is shown messages ahead if a read holds enough of them to fill SIMD lanes.
+/// The most bytes that are read and discarded from a closing connection that has not upgraded. It equals the largest request
+/// head, and is small because discarding takes time from other connections.
+const DISCARD_BEFORE_UPGRADE_BYTES_MAX: usize = 16 << 10;
+/// The most bytes that are read and discarded from a closing connection, so that its peer can read the reason instead of a
+/// reset. A peer that sends more is not reading.
+const DISCARD_AFTER_UPGRADE_BYTES_MAX: usize = 2 << 20;
+/// The fewest messages of one read that the engine is shown ahead, so that it can hash them together in SIMD lanes.
 const PREVIEWED_MIN: usize = 4;
 const PREVIEWED_MAX: usize = drover_wire::weald::envelope_hashes::LANES;
+
+/// Where the plaintext that [`Turn::messages`] is given comes from.
+#[derive(Clone, Copy)]
+enum Plaintext {
+    /// It has just been received or decrypted.
+    New,
+    /// It is the connection's own buffer, so a remainder can be put back without a copy.
+    Buffered,
+}
 
 impl<D: Driver> Turn<D> {
     /// Handles bytes received on a connection.
@@ -37,18 +47,21 @@ impl<D: Driver> Turn<D> {
         self.input(id, data);
     }
 
+    /// Handles the bytes now if the connection's share of this turn allows that, and otherwise buffers them.
     fn input(&mut self, id: ConnId, mut data: BytesMut) {
         let turn = self.io.metrics.turns.get();
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
+
         if conn.discards_input() {
             conn.dropped_bytes += data.len();
-            let most = match conn.permit.is_some() {
-                true => DROPPED_BYTES_MAX.1,
-                false => DROPPED_BYTES_MAX.0,
+            let bytes_max = if conn.permit.is_some() {
+                DISCARD_AFTER_UPGRADE_BYTES_MAX
+            } else {
+                DISCARD_BEFORE_UPGRADE_BYTES_MAX
             };
-            if conn.dropped_bytes > conn.framer.linger_bytes().unwrap_or(most) {
+            if conn.dropped_bytes > conn.framer.linger_bytes().unwrap_or(bytes_max) {
                 self.io.finish_closing(id);
             }
             return;
@@ -59,11 +72,13 @@ impl<D: Driver> Turn<D> {
             }
             return;
         }
+
         conn.liveness.on_receive(self.io.now.mono_ms);
         if conn.account.receive(turn) && conn.is_open() && !conn.paused {
-            match conn.tls.is_some() {
-                true => self.charged(id, |turn| turn.records(id, data)),
-                false => self.charged(id, |turn| turn.messages(id, data, false)),
+            if conn.tls.is_some() {
+                self.charged(id, |turn| turn.records(id, data));
+            } else {
+                self.charged(id, |turn| turn.messages(id, data, Plaintext::New));
             }
         } else {
             conn.keep(&mut data);
@@ -77,6 +92,8 @@ impl<D: Driver> Turn<D> {
                 }
             }
         }
+
+        // The rest of a long message is read only when its fair queue gets to the connection.
         if let Some(conn) = self.io.conns.get_mut(id)
             && conn.is_open()
             && !conn.paused
@@ -88,6 +105,8 @@ impl<D: Driver> Turn<D> {
             self.io.sockets.pause(conn.socket);
             Class::Long.deferred(&self.io.metrics).add(1);
         }
+
+        // Part of a message counts as progress, although the engine has not seen it yet.
         if self
             .io
             .conns
@@ -117,29 +136,35 @@ impl<D: Driver> Turn<D> {
         }
     }
 
+    /// Notes that the peer sends no more, and acts on that if all its input has been handled.
     fn peer_ended(&mut self, id: ConnId) {
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
         conn.ended = true;
+
         let has_more = conn.account.backlogged || !(conn.accepts_input() || conn.discards_input());
         if has_more || matches!(conn.phase, Phase::Closing) {
             // Earlier input is still pending, or the peer may still be reading its queued output.
             return;
         }
-        match conn.is_open() {
-            true => self.left(id),
-            false => self.io.end_after_peer(id),
+
+        if conn.is_open() {
+            self.left(id);
+        } else {
+            self.io.end_after_peer(id);
         }
     }
 
     /// Tells the engine that the peer sends no more. The peer may still read, so outstanding replies are sent before the
     /// close, unless it is gone.
     fn left(&mut self, id: ConnId) {
-        match self.io.conns.get_mut(id) {
-            Some(conn) if !conn.lost => conn.left = true,
-            _ => return self.io.end_after_peer(id),
-        }
+        let Some(conn) = self.io.conns.get_mut(id).filter(|conn| !conn.lost) else {
+            self.io.end_after_peer(id);
+            return;
+        };
+
+        conn.left = true;
         self.deliver(id, ClientEvent::Left);
         self.apply_flow(id, Flow::Pause);
     }
@@ -150,7 +175,8 @@ impl<D: Driver> Turn<D> {
             return;
         };
         let Some(class) = conn.account.class() else {
-            return self.share(id);
+            self.share(id);
+            return;
         };
         if self
             .schedule
@@ -167,6 +193,7 @@ impl<D: Driver> Turn<D> {
         let Some(mut round) = self.schedule.queue(class).open(has_answers) else {
             return;
         };
+
         while answering(self) && self.schedule.queue(class).has_time(&mut round) {
             self.shard.handle(self.io.now, Event::Answer, &mut self.io);
             self.run_deferred();
@@ -178,6 +205,7 @@ impl<D: Driver> Turn<D> {
                 self.run_deferred();
             }
         }
+
         if class == Class::Fresh {
             class
                 .deferred(&self.io.metrics)
@@ -185,6 +213,7 @@ impl<D: Driver> Turn<D> {
         }
     }
 
+    /// Gives a connection its share of this turn: handles its backlog, or lets its socket be read again.
     fn share(&mut self, id: ConnId) {
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
@@ -192,7 +221,7 @@ impl<D: Driver> Turn<D> {
         if std::mem::take(&mut conn.account.backlogged) {
             self.charged(id, |turn| turn.resume(id));
         } else if conn.accepts_input() {
-            // It was paused in the middle of a long message.
+            // The socket was paused in the middle of a long message.
             self.io.sockets.resume(conn.socket);
         }
     }
@@ -228,6 +257,7 @@ impl<D: Driver> Turn<D> {
         {
             conn.paused = true;
             self.io.sockets.pause(conn.socket);
+
             // If the protocol has just forwarded the connection, the pause holds on the owner.
             if let Some(is_paused) = self
                 .io
@@ -247,7 +277,9 @@ impl<D: Driver> Turn<D> {
             return;
         };
         let data = conn.framer.take_buffered();
-        self.messages(id, data, true);
+        self.messages(id, data, Plaintext::Buffered);
+
+        // Buffered TLS records are newer than the buffered plaintext.
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
@@ -259,13 +291,15 @@ impl<D: Driver> Turn<D> {
             self.records(id, cipher);
         }
         self.io.count_preauth_bytes(id);
+
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
         if conn.accepts_input() && !conn.account.backlogged {
-            match conn.ended {
-                true => self.peer_ended(id),
-                false => self.io.sockets.resume(conn.socket),
+            if conn.ended {
+                self.peer_ended(id);
+            } else {
+                self.io.sockets.resume(conn.socket);
             }
         }
     }
@@ -274,8 +308,10 @@ impl<D: Driver> Turn<D> {
     fn framing_failed(&mut self, id: ConnId, failure: Failure) {
         if let Some(forwarder) = self.forwarder.as_mut().filter(|forwarder| forwarder.has(id)) {
             forwarder.failed(id, failure);
-            return self.apply_flow(id, Flow::Pause);
+            self.apply_flow(id, Flow::Pause);
+            return;
         }
+
         let cause = match failure {
             Failure::Oversize => Cause::MessageTooLarge,
             Failure::Protocol => Cause::FramingViolated,
@@ -289,6 +325,7 @@ impl<D: Driver> Turn<D> {
             }
             Failure::Protocol => self.io.metrics.transport_failures.add(1),
         }
+
         match self.io.channel(id) {
             Some(channel) if self.io.sockets.of(channel).fail(channel.id, failure) => {
                 self.io.close_after_flush(id, None, cause);
@@ -305,6 +342,7 @@ impl<D: Driver> Turn<D> {
             let bytes = message.payload().len();
             self.io.meters.received(id, bytes, self.io.now.mono_ms);
         }
+
         self.charged(id, |turn| {
             turn.used.count(&item);
             if let Item::Message(message) = item
@@ -313,6 +351,7 @@ impl<D: Driver> Turn<D> {
                 turn.used.refused();
             }
         });
+
         if self.used.is_exhausted()
             && let Some(conn) = self.io.conns.get_mut(id).filter(|conn| conn.accepts_input())
         {
@@ -327,24 +366,24 @@ impl<D: Driver> Turn<D> {
             let Some(conn) = self.io.conns.get_mut(id) else {
                 return;
             };
-            let (deaf, listening) = (
-                conn.discards_input(),
-                conn.accepts_input() && !conn.account.backlogged,
-            );
+            let discards_input = conn.discards_input();
+            let may_continue = conn.accepts_input() && !conn.account.backlogged;
             let Some(tls) = &mut conn.tls else { return };
-            if !listening {
-                if !deaf {
+            if !may_continue {
+                if !discards_input {
                     tls.keep(&mut cipher);
                 }
                 return;
             }
+
             let was_established = tls.is_established();
             let opened = tls.open(&mut cipher);
             if tls.is_established() && !was_established {
                 self.io.metrics.tls_handshakes.add(1);
             }
+
             match opened {
-                Ok(Step::Plain(plain)) => self.messages(id, plain, false),
+                Ok(Step::Plain(plain)) => self.messages(id, plain, Plaintext::New),
                 Ok(Step::Blocked) => {
                     if tls.has_unsent() {
                         self.io.mark_dirty(id);
@@ -358,7 +397,7 @@ impl<D: Driver> Turn<D> {
                 }
                 Err(Failed(cause)) => {
                     self.io.metrics.tls_failures.add(1);
-                    // Before the alert is written, which may find the peer gone.
+                    // The cause is reported before the alert is written, which may find the peer gone.
                     self.io.report_end(id, cause);
                     // Sends the TLS alert, best effort.
                     self.io.flush(id);
@@ -369,23 +408,24 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Handles plaintext: first the handshake, then each message. `own`: `data` is the connection's own buffer, so a
-    /// remainder can be put back without a copy.
-    fn messages(&mut self, id: ConnId, mut data: BytesMut, own: bool) {
-        // Messages at the front of `data` that were looked at already.
+    /// Handles plaintext: first the handshake, then each message, until the connection pauses or has used its share.
+    fn messages(&mut self, id: ConnId, mut data: BytesMut, origin: Plaintext) {
+        // The number of messages at the front of `data` that a preview has covered.
         let mut previewed = 0_usize;
         loop {
             let Some(conn) = self.io.conns.get_mut(id) else {
                 return;
             };
+
             match conn.phase {
                 Phase::Open if !conn.paused && self.used.is_exhausted() && !data.is_empty() => {
-                    match own {
-                        true => *conn.framer.buffered() = data,
-                        false => conn.framer.keep(&mut data),
+                    match origin {
+                        Plaintext::Buffered => *conn.framer.buffered() = data,
+                        Plaintext::New => conn.framer.keep(&mut data),
                     }
                     self.io.sockets.pause(conn.socket);
-                    return self.schedule.postpone(id, &mut conn.account);
+                    self.schedule.postpone(id, &mut conn.account);
+                    return;
                 }
                 Phase::Open if !conn.paused => {}
                 Phase::Open | Phase::Migrating(_) | Phase::Detaching(_) => {
@@ -401,6 +441,7 @@ impl<D: Driver> Turn<D> {
                 },
                 Phase::Closing | Phase::Lingering => return,
             }
+
             if previewed == 0 && conn.authenticated {
                 let mut next = [&[][..]; PREVIEWED_MAX];
                 previewed = conn.framer.peek(&mut data, &mut next);
@@ -409,12 +450,20 @@ impl<D: Driver> Turn<D> {
                 }
             }
             previewed = previewed.saturating_sub(1);
+
             let item = match conn.framer.next(&mut data) {
                 Ok(Some(item)) => item,
-                Ok(None) => return self.io.sockets.await_rest(conn.socket, &conn.framer),
-                Err(failure) => return self.framing_failed(id, failure),
+                Ok(None) => {
+                    self.io.sockets.await_rest(conn.socket, &conn.framer);
+                    return;
+                }
+                Err(failure) => {
+                    self.framing_failed(id, failure);
+                    return;
+                }
             };
             self.used.count(&item);
+
             match item {
                 Item::Message(message) => {
                     if self.message(id, ClientEvent::Message(message)) {
@@ -433,7 +482,7 @@ impl<D: Driver> Turn<D> {
                 Item::Pong => {
                     if let Some(number) = conn.framer.take_pong_number() {
                         self.io.confirm_media(id, number);
-                        // Its ping has overtaken the queued messages, so it is no receipt for them.
+                        // A numbered ping overtakes the queued messages, so its pong is no receipt for them.
                         self.deliver(id, ClientEvent::Progress);
                     } else if !std::mem::take(&mut conn.liveness.own_ping) {
                         self.deliver(id, ClientEvent::Activity);
@@ -444,7 +493,8 @@ impl<D: Driver> Turn<D> {
                         conn.close_reply = Some(Box::new(Framer::close_reply(&echo)));
                         conn.reporting.has_closed_cleanly = true;
                     }
-                    return self.left(id);
+                    self.left(id);
+                    return;
                 }
             }
         }

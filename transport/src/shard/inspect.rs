@@ -42,12 +42,17 @@ impl Rank {
         }
     }
 
+    /// Counts a connection, and keeps it if its figure is among the highest so far.
     #[inline]
     fn offer(&mut self, index: u32, figure: u64) {
         self.total += 1;
         if self.best.len() < self.query.limit {
             self.best.push(Reverse((figure, index)));
-        } else if self.best.peek().is_some_and(|lowest| lowest.0.0 < figure) {
+        } else if self
+            .best
+            .peek()
+            .is_some_and(|&Reverse((lowest, _))| lowest < figure)
+        {
             self.best.pop();
             self.best.push(Reverse((figure, index)));
         }
@@ -98,16 +103,18 @@ impl<D: Driver> Turn<D> {
             let ids = self.shard.connections_of(realm);
             self.offer_all(&mut rank, ids.into_iter().map(|id| id.slot));
         } else {
-            let (from, count) = (rank.next_index, self.io.meters.0.len());
+            let from = rank.next_index;
+            let count = self.io.meters.0.len();
             let to = count.min(from + SLICE_METERS);
             self.offer_all(&mut rank, from as u32..to as u32);
             if to < count {
                 rank.next_index = to;
-                return self
-                    .mailbox
+                self.mailbox
                     .post(ShardEvent::Inspect(Box::new(Inspection::Rank(rank))));
+                return;
             }
         }
+
         let best = rank.best.iter();
         let reports = best.filter_map(|Reverse((_, index))| self.report(*index, &rank.query.protocols));
         let page = ConnectionPage {
@@ -119,7 +126,8 @@ impl<D: Driver> Turn<D> {
     }
 
     fn report(&self, index: u32, protocols: &[Protocol]) -> Option<ConnectionReport> {
-        let (id, meter) = (self.io.conns.id_at(index)?, self.meter(index, protocols)?);
+        let id = self.io.conns.id_at(index)?;
+        let meter = self.meter(index, protocols)?;
         Some(ConnectionReport {
             id,
             protocol: self.shard.speaks(id),

@@ -5,7 +5,7 @@
 use crate::driver::Driver;
 use crate::driver::tcp_state;
 use crate::limits::connections::ConnectionLimit;
-use crate::shard::effects::ShardIo;
+use crate::shard::io::ShardIo;
 use crate::shard::sockets::Socket;
 use crate::shard::timers::Deadline;
 use drover_engine::ConnId;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// Connections that one shard probes at a time.
 const PROBES_MAX: usize = 32;
-/// Connections among which it chooses them, so that the choice takes no longer on a large shard.
+/// The connections that a shard examines to choose whom to probe, so that the choice takes no longer on a large shard.
 const PROBE_CANDIDATES_MAX: usize = 4096;
 /// Keep-alives are due only at so many moments in each ping interval, so that those of many connections share a turn.
 const KEEP_ALIVE_STEPS: u64 = 256;
@@ -28,7 +28,7 @@ const PROBE_AGAIN_MS: u64 = 10_000;
 /// How often an authenticated connection's full socket is written to anyway. The kernel reports it writable only once a
 /// third of its buffer is free, which takes a slow reader longer than the protocols' timeouts.
 const RETRY_WRITE_MS: u64 = 500;
-/// A smaller backlog delays a ping too little to be worth querying the kernel.
+/// The smallest backlog in the kernel that is watched. A smaller one delays a ping too little to be worth a system call.
 const BACKLOG_BYTES_MIN: usize = 16 << 10;
 
 /// The times and flags that track whether a connection's peer is alive.
@@ -38,6 +38,7 @@ pub(crate) struct Liveness {
     /// Time of the last known TCP acknowledgement from the peer or its proxy.
     acked_ms: u64,
     written_ms: u64,
+    /// The earliest time at which the connection may be probed.
     probe_from_ms: u64,
     /// What the kernel held unsent at the last sample, plus what was written since.
     unsent: usize,
@@ -68,7 +69,8 @@ impl Liveness {
     }
 
     pub(crate) fn on_receive(&mut self, now_ms: u64) {
-        (self.received_ms, self.probe_deadline_ms) = (now_ms, None);
+        self.received_ms = now_ms;
+        self.probe_deadline_ms = None;
     }
 }
 
@@ -78,7 +80,9 @@ impl<D: Driver> ShardIo<D> {
         let Some(conn) = self.conns.get_mut(id) else {
             return;
         };
-        let (life, now_ms) = (&mut conn.liveness, self.now.mono_ms);
+        let life = &mut conn.liveness;
+        let now_ms = self.now.mono_ms;
+
         if has_written {
             if conn.authenticated
                 && matches!(conn.socket, Socket::Stream(_))
@@ -87,6 +91,7 @@ impl<D: Driver> ShardIo<D> {
                 let at_ms = life.next_check_ms(now_ms, self.shared.policy.dead_after_ms);
                 self.timers.start(Deadline::Silence, at_ms, id);
             }
+
             life.written_ms = now_ms;
             if life.was_blocked {
                 life.on_receive(now_ms);
@@ -95,6 +100,7 @@ impl<D: Driver> ShardIo<D> {
             }
         }
         life.was_blocked = conn.blocked;
+
         let is_waiting = (conn.blocked && conn.authenticated) || conn.awaits_confirmation();
         if is_waiting && !conn.liveness.retrying {
             conn.liveness.retrying = true;
@@ -103,6 +109,7 @@ impl<D: Driver> ShardIo<D> {
         }
     }
 
+    /// Has a waiting connection written to again, although nothing has reported room. See [`RETRY_WRITE_MS`].
     pub(crate) fn retry_write(&mut self, id: ConnId) {
         let Some(conn) = self.conns.get_mut(id) else {
             return;
@@ -114,8 +121,8 @@ impl<D: Driver> ShardIo<D> {
         }
     }
 
-    /// A ping is about to be sent. A slow reader cannot answer it while megabytes wait ahead of it in the kernel, so their
-    /// draining counts as activity.
+    /// Starts to sample the kernel's backlog before a ping is sent. A slow reader cannot answer the ping while megabytes wait
+    /// ahead of it, so their draining counts as activity.
     pub(crate) fn watch_backlog(&mut self, id: ConnId) {
         if self
             .conns
@@ -126,6 +133,7 @@ impl<D: Driver> ShardIo<D> {
         }
     }
 
+    /// Counts a backlog that has shrunk since the last sample as activity, and samples again until it is gone.
     pub(crate) fn sample_backlog(&mut self, id: ConnId) {
         let Some(conn) = self.conns.get_mut(id) else {
             return;
@@ -138,12 +146,16 @@ impl<D: Driver> ShardIo<D> {
             .driver
             .with_descriptor(socket, tcp_state::of)
             .flatten();
-        let (life, unsent) = (&mut conn.liveness, state.map_or(0, |state| state.unsent));
+        let unsent = state.map_or(0, |state| state.unsent);
+
+        let life = &mut conn.liveness;
         if life.sampling && unsent < life.unsent {
             life.on_receive(self.now.mono_ms);
             self.active.push_back(id);
         }
-        (life.unsent, life.sampling) = (unsent, unsent > 0);
+
+        life.unsent = unsent;
+        life.sampling = unsent > 0;
         if life.sampling {
             self.timers
                 .start(Deadline::Backlog, self.now.mono_ms + RETRY_WRITE_MS / 2, id);
@@ -166,30 +178,33 @@ impl<D: Driver> ShardIo<D> {
     /// restarts at a write, and it drops a live reader whose window stays closed, as happens behind a proxy's large
     /// buffer.
     fn check_tcp(&mut self, id: ConnId, socket: D::Socket) -> Option<u64> {
-        let (now_ms, dead_after_ms) = (self.now.mono_ms, self.shared.policy.dead_after_ms);
+        let now_ms = self.now.mono_ms;
+        let dead_after_ms = self.shared.policy.dead_after_ms;
         let state = self.sockets.driver.with_descriptor(socket, |socket| {
-            tcp_state::of(socket).inspect(|state| {
-                if state.unsent > 0 {
-                    tcp_state::allow_slow_reader(socket, dead_after_ms / 3);
-                }
-            })
+            let state = tcp_state::of(socket)?;
+            if state.unsent > 0 {
+                tcp_state::allow_slow_reader(socket, dead_after_ms / 3);
+            }
+            Some(state)
         });
-        let (life, state) = (
-            &mut self.conns.get_mut(id)?.liveness,
-            state.flatten().unwrap_or_default(),
-        );
+        let state = state.flatten().unwrap_or_default();
+
+        let life = &mut self.conns.get_mut(id)?.liveness;
         if state.is_unacknowledged && state.silent_ms >= dead_after_ms {
             self.drop_dead(id);
             return None;
         }
+
         life.watching = state.is_unacknowledged || state.unsent > 0;
         life.acked_ms = now_ms.saturating_sub(state.silent_ms);
         life.watching.then(|| life.next_check_ms(now_ms, dead_after_ms))
     }
 
-    /// A channel has no keep-alive in the kernel, and is watched from authentication on.
+    /// Pings a channel that has been silent for half of the allowed time, and returns when to check again. A channel has no
+    /// keep-alive in the kernel, so it is watched from authentication on.
     fn check_channel(&mut self, id: ConnId) -> Option<u64> {
-        let (now_ms, half_ms) = (self.now.mono_ms, self.shared.policy.dead_after_ms / 2);
+        let now_ms = self.now.mono_ms;
+        let half_ms = self.shared.policy.dead_after_ms / 2;
         let ask_ms = self.conns.get(id)?.liveness.received_ms + half_ms;
         if now_ms < ask_ms {
             return Some(ask_ms);
@@ -206,7 +221,8 @@ impl<D: Driver> ShardIo<D> {
     /// Sends a ping whose pong is not reported to the protocol as activity.
     fn own_ping(&mut self, id: ConnId) {
         if let Some(channel) = self.channel(id) {
-            return self.sockets.of(channel).ping(channel.id, false);
+            self.sockets.of(channel).ping(channel.id, false);
+            return;
         }
         self.ping(id);
         if let Some(conn) = self.conns.get_mut(id) {
@@ -220,7 +236,10 @@ impl<D: Driver> ShardIo<D> {
         let Some(conn) = self.conns.get_mut(id) else {
             return;
         };
-        let (life, by_ms) = (&mut conn.liveness, self.now.mono_ms + within_ms);
+
+        // An earlier probe that is still unanswered keeps its deadline.
+        let by_ms = self.now.mono_ms + within_ms;
+        let life = &mut conn.liveness;
         life.probe_deadline_ms = life
             .probe_deadline_ms
             .into_iter()
@@ -245,7 +264,8 @@ impl<D: Driver> ShardIo<D> {
         let now_ms = self.now.mono_ms;
         let written_ms = conn.liveness.written_ms;
         if now_ms < written_ms + self.shared.policy.ping_interval_ms {
-            return self.schedule_keep_alive(id, written_ms);
+            self.schedule_keep_alive(id, written_ms);
+            return;
         }
 
         if !conn.has_output() {
@@ -261,6 +281,7 @@ impl<D: Driver> ShardIo<D> {
         let examined = self
             .conns
             .next_ids(&mut self.next_probed_index, PROBE_CANDIDATES_MAX);
+
         let candidate = |id| {
             let conn = self.conns.get(id)?;
             let can_ping = matches!(conn.socket, Socket::Channel(_)) || conn.framer.ping_frame().is_some();
@@ -271,10 +292,12 @@ impl<D: Driver> ShardIo<D> {
             (can_answer && is_due && conn.permit.as_ref()?.belongs_to(limit))
                 .then_some((conn.liveness.received_ms, id))
         };
+
         let mut silent: Vec<_> = examined.into_iter().filter_map(candidate).collect();
         if silent.len() > PROBES_MAX {
             silent.select_nth_unstable(PROBES_MAX);
         }
+
         for (_, id) in silent.into_iter().take(PROBES_MAX) {
             self.ask(id, PROBE_MS);
             if let Some(conn) = self.conns.get_mut(id) {

@@ -84,6 +84,8 @@ impl Mailbox {
         } else {
             event
         };
+
+        // The order of these steps keeps each thread's events in order; see the module's header.
         self.spilling.fetch_add(1, Ordering::AcqRel);
         self.overflow.push(event);
         self.spilled.fetch_add(1, Ordering::AcqRel);
@@ -93,12 +95,14 @@ impl Mailbox {
     /// Moves queued events to `into`, oldest first, until it holds `max`. If the queue runs empty before that, the
     /// overflow list follows, so `into` may end up with more than `max`.
     pub(crate) fn take(&self, max: usize, into: &mut Vec<ShardEvent>) {
+        // Read before the queue is emptied, so that no spilled event overtakes a queued one.
         let spilled = self.spilled.load(Ordering::Acquire);
         while into.len() < max
             && let Some(event) = self.queue.pop()
         {
             into.push(event);
         }
+
         if into.len() < max {
             for event in (0..spilled).map_while(|_| self.overflow.pop()) {
                 self.spilled.fetch_sub(1, Ordering::AcqRel);
@@ -120,7 +124,7 @@ impl Mailbox {
         false
     }
 
-    /// The shard is awake again.
+    /// Notes that the shard is awake again, after [`Self::may_sleep`].
     pub(crate) fn awake(&self) {
         self.queue.sleep_end(0);
     }

@@ -1,7 +1,7 @@
 //! The way of a MEDIA frame from the engine to its recipient's outbox or channel. Under load it first waits in the shard's
 //! [`MediaHold`](super::hold::MediaHold). Whatever else is sent to the recipient takes the held frames along, ahead of it.
 
-use super::effects::ShardIo;
+use super::io::ShardIo;
 use super::sockets::Socket;
 use crate::driver::Driver;
 use crate::limits::unsent::UnsentLimit;
@@ -9,12 +9,13 @@ use bytes::Bytes;
 use drover_engine::ConnId;
 
 impl<D: Driver> ShardIo<D> {
-    /// Holds or queues a frame.
+    /// Holds a MEDIA frame for an open connection, or queues it behind the frames that were held.
     pub(crate) fn send_media(&mut self, id: ConnId, message: &Bytes) {
         let Some(conn) = self.conns.get(id).filter(|conn| conn.is_open()) else {
             return;
         };
         self.turn_media += 1;
+
         // A client of another node has its permit there, and its frames are held there.
         if conn.permit.is_none() || !self.hold.offer(id, message, self.now.mono_ms) {
             self.release_media(id);
@@ -57,24 +58,28 @@ impl<D: Driver> ShardIo<D> {
         }
     }
 
+    /// Gives a frame to the connection's channel if that takes it, and otherwise to the media lane of its outbox.
     fn queue_media(&mut self, id: ConnId, mut message: Bytes) {
-        if let Some(shed) = self
-            .channel(id)
-            .and_then(|channel| self.channel_media(channel, id, &message))
+        if let Some(channel) = self.channel(id)
+            && let Some(shed) = self.channel_media(channel, id, &message)
         {
-            return self.metrics.media_shed.add(shed as u64);
+            self.metrics.media_shed.add(shed as u64);
+            return;
         }
+
         let Some(conn) = self.conns.get_mut(id).filter(|conn| conn.is_open()) else {
             return;
         };
         if !conn.outbox.carries_media() {
+            // From its first frame on, the connection hands over little at a time: what has left cannot be dropped.
             self.sockets.keep_unsent_short(conn.socket, self.now.mono_ms);
             if let Socket::Stream(_) = conn.socket {
                 conn.unsent_limit = Some(Box::new(UnsentLimit::new(self.now.mono_ms)));
             }
         }
+
         if conn.blocked || conn.awaits_confirmation() {
-            // It may stay queued for long, so copy it instead of keeping the whole read buffer alive.
+            // The frame may stay queued for long, so copy it instead of keeping the whole read buffer alive.
             self.metrics.copied_bytes.add(message.len() as u64);
             message = Bytes::copy_from_slice(&message);
         }

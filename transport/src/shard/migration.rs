@@ -32,9 +32,9 @@ pub(crate) struct MigratingConn {
     meter: Meter,
     reporting: Reporting,
     session: Box<Migration>,
-    /// It stays paused until the engine resumes it.
+    /// A paused connection stays paused on the new shard, until the engine resumes it.
     paused: bool,
-    /// A channel reports the end of its input only once.
+    /// Whether the peer's input has ended. A channel reports that only once, so the new shard would not learn it.
     ended: bool,
 }
 
@@ -51,6 +51,7 @@ impl<D: Driver> Turn<D> {
         let Some(mut conn) = self.io.remove(id) else {
             return;
         };
+
         let shard = match &conn.phase {
             Phase::Migrating(migrating) => migrating.shard,
             _ => self.io.me,
@@ -62,14 +63,16 @@ impl<D: Driver> Turn<D> {
                     .metrics
                     .causes
                     .ended(&conn.reporting.facts, ConnPhase::Login, Cause::InternalError);
-                return tracing::error!(%error, "a connection can't be moved");
+                tracing::error!(%error, "a connection can't be moved");
+                return;
             }
         };
         conn.keep(&mut rest);
+
         let (migrating, stream) = match (conn.phase, stream) {
             (Phase::Migrating(migrating), stream) => (migrating, stream),
             (Phase::Detaching(take_over), Released::Stream(socket)) => {
-                return take_over(Detached {
+                take_over(Detached {
                     socket,
                     tls: conn.tls,
                     received: conn.framer.take_buffered(),
@@ -77,9 +80,11 @@ impl<D: Driver> Turn<D> {
                     facts: conn.reporting.facts,
                     causes: self.io.metrics.causes.clone(),
                 });
+                return;
             }
             _ => return,
         };
+
         self.io.metrics.migrated.add(1);
         let migrant = MigratingConn {
             stream,
@@ -107,12 +112,14 @@ impl<D: Driver> Turn<D> {
                     ConnPhase::Login,
                     Cause::InternalError,
                 );
-                return tracing::error!(%error, "cannot adopt a connection from another shard");
+                tracing::error!(%error, "cannot adopt a connection from another shard");
+                return;
             }
         };
         if migrant.paused {
             self.io.sockets.pause(socket);
         }
+
         self.io.conns.insert(Conn {
             tls: migrant.tls,
             outbox: migrant.outbox,
@@ -124,6 +131,7 @@ impl<D: Driver> Turn<D> {
         self.io.meters.insert(id, migrant.meter);
         self.io.metrics.sockets.add(1);
         self.io.mark_dirty(id);
+
         let arrived = Event::Arrived {
             conn: id,
             session: migrant.session,
@@ -132,6 +140,7 @@ impl<D: Driver> Turn<D> {
         if self.io.refuses_clients && self.io.conns.get(id).is_some_and(|conn| conn.permit.is_some()) {
             self.strand(id, Cause::NodeNotServing);
         }
+
         self.used = Share::default();
         self.resume(id);
     }

@@ -5,7 +5,8 @@
 //! | --- | --- |
 //! | [`turn`], [`schedule`], [`output`], [`timers`] | one turn of the loop; fairness in reading, and in writing; deadlines |
 //! | [`accept`], [`input`], [`write`](mod@write) | from a new socket to an open connection; from socket to engine; from outbox to socket |
-//! | [`effects`], [`liveness`] | the engine's effects on connections and the store; finding dead peers |
+//! | [`io`], [`effects`] | a shard's connections and queues; the engine's effects on them and on the store |
+//! | [`flush`], [`close`], [`liveness`] | when queued output is written, and what follows; ending a connection; finding dead peers |
 //! | [`media`], [`hold`] | a MEDIA frame's way to its recipient; which frames wait for others under load |
 //! | [`connection`], [`slab`], [`migration`], [`inspect`] | one connection; the table of all; moving one to another shard; ranking them for the operator |
 //! | [`causes`] | reporting why a connection ends or is refused something |
@@ -16,15 +17,18 @@
 pub(crate) mod accept;
 pub(crate) mod causes;
 mod channels;
+mod close;
 pub(crate) mod cluster;
 pub(crate) mod connection;
 pub(crate) mod effects;
 #[cfg(test)]
 pub(crate) mod fake;
+mod flush;
 pub(crate) mod forward;
 pub(crate) mod hold;
 pub(crate) mod input;
 pub(crate) mod inspect;
+pub(crate) mod io;
 pub(crate) mod liveness;
 pub(crate) mod mailbox;
 mod media;

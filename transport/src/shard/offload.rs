@@ -1,7 +1,7 @@
 //! A thread pool for work that would stall a shard: hashing one-time codes (docs/protocol/invites.md). It has one
 //! thread, or two from four cores on.
 
-use crossbeam::channel::{Sender, TrySendError, bounded};
+use crossbeam::channel::{Sender, bounded};
 use std::io;
 use std::thread;
 
@@ -26,6 +26,7 @@ impl Offload {
         } else {
             1
         };
+
         for n in 0..threads {
             let queue = queue.clone();
             thread::Builder::new()
@@ -41,10 +42,7 @@ impl Offload {
 
     /// Queues the job. Returns `false` if the queue is full.
     pub(crate) fn run(&self, job: impl FnOnce() + Send + 'static) -> bool {
-        !matches!(
-            self.jobs.try_send(Box::new(job)),
-            Err(TrySendError::Full(_) | TrySendError::Disconnected(_))
-        )
+        self.jobs.try_send(Box::new(job)).is_ok()
     }
 }
 

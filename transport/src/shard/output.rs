@@ -15,13 +15,13 @@ use drover_storage::internal::shares::Shares;
 
 /// The largest output that is never postponed. It equals a connection's share of input.
 const SMALL_BYTES_MAX: usize = 64 << 10;
-/// A turn begins no further large write after this many bytes, and no write is longer. They take some 300 µs.
+/// A turn begins no further large write after this many bytes, and no write is longer. Writing them takes some 300 µs.
 const TURN_BYTES: usize = 512 << 10;
 
 /// The connections of a shard whose large output waits.
 #[derive(Default)]
 pub(crate) struct LargeOutputs {
-    /// Those of this turn, whose tenants have yet to be looked up.
+    /// The connections that were postponed in this turn, whose tenants have yet to be looked up.
     new: Vec<ConnId>,
     waiting: Shares<Tenant, ConnId>,
 }
@@ -59,7 +59,7 @@ impl<S> Conn<S> {
             && matches!(self.socket, Socket::Stream(_))
     }
 
-    /// Whether its outbox holds output only because other connections go first.
+    /// Whether the connection's outbox holds output only because other connections go first.
     #[inline]
     pub(crate) fn is_output_postponed(&self) -> bool {
         self.account.awaits_write && self.has_large_output()
@@ -84,7 +84,7 @@ impl<D: Driver> Turn<D> {
             };
             conn.account.awaits_write = false;
 
-            // Otherwise an ordinary flush has dealt with it meanwhile, or will do so when the socket has room.
+            // If the output is no longer large, an ordinary flush has written it, or will when the socket has room.
             if conn.has_large_output() {
                 bytes += conn.queued();
                 flushes.push(Flush::at_most(id, TURN_BYTES));

@@ -23,7 +23,7 @@ use std::time::Duration;
 const RECEIVES_MAX: u32 = 4;
 /// Frames per share. One receive can hold ten thousand small ones.
 const FRAMES_MAX: usize = 64;
-/// Message bytes per share. It ends with the message that exceeds them.
+/// Message bytes per share. A share ends with the message that exceeds them.
 const BYTES_MAX: usize = 64 << 10;
 /// A share is slow if it takes longer than this, plus [`SLOW_FRAME`] per productive frame and [`SLOW_BYTE`] per byte. A full
 /// share of ordinary SENDs must stay well below that, decryption included.
@@ -36,9 +36,10 @@ const SLOW_SHARES: u8 = 3;
 const LONG_BYTES: usize = 128 << 10;
 /// Unproductive frames in one share that make a connection [`Class::Unproductive`]. Real clients send far fewer.
 const UNPRODUCTIVE_FRAMES: usize = 32;
-/// A refused message counts once more for each of these, so that a share that is full of refused bytes is unproductive too.
+/// A refused message counts as one more unproductive frame for every so many of its bytes, so that a share that is full of
+/// refused bytes is unproductive too.
 const REFUSED_BYTES: usize = BYTES_MAX / UNPRODUCTIVE_FRAMES;
-/// Shorter fragments are unproductive. Clients that fragment do so by the KiB.
+/// The shortest fragment of a message that counts as productive. Clients that fragment do so by the KiB.
 const FRAGMENT_BYTES: usize = 64;
 
 /// The workspace of a connection. All connections without one count as one tenant: those that have not authenticated,
@@ -48,18 +49,18 @@ pub(crate) type Tenant = Option<RealmId>;
 /// Why a connection is expensive to serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Class {
-    /// Still in its handshake, which costs hundreds of microseconds; all clients may reconnect at once.
+    /// The connection is in its handshake, which costs hundreds of microseconds; all clients may reconnect at once.
     Fresh,
-    /// Its recent shares were slow.
+    /// The connection's recent shares were slow.
     Slow,
-    /// In the middle of a long message. Buffering is quick, but not for sixty connections at once.
+    /// The connection is in the middle of a long message. Buffering is quick, but not for sixty connections at once.
     Long,
-    /// It sends pings, pongs, tiny fragments, or messages that are refused or of the wrong kind.
+    /// The connection sends pings, pongs, tiny fragments, or messages that are refused or of the wrong kind.
     Unproductive,
 }
 
 impl Class {
-    /// In the order they are served.
+    /// All classes, in the order they are served.
     pub(crate) const ALL: [Self; 4] = [Self::Fresh, Self::Slow, Self::Long, Self::Unproductive];
 
     /// The counter of this class's postponed work.
@@ -91,7 +92,7 @@ pub(crate) struct Share {
     frames: usize,
     bytes: usize,
     unproductive_frames: usize,
-    /// Of the frame that was counted last.
+    /// The size of the frame that was counted last.
     last_bytes: usize,
 }
 
@@ -108,13 +109,16 @@ impl Share {
             Item::Part(bytes) => (*bytes, *bytes >= FRAGMENT_BYTES),
             _ => (0, false),
         };
+
         self.frames += 1;
         self.bytes += bytes;
         self.last_bytes = bytes;
-        self.unproductive_frames += usize::from(!productive);
+        if !productive {
+            self.unproductive_frames += 1;
+        }
     }
 
-    /// The message counted last was refused.
+    /// Notes that the engine has refused the message that was counted last.
     pub(crate) fn refused(&mut self) {
         self.unproductive_frames += 1 + self.last_bytes / REFUSED_BYTES;
     }
@@ -123,11 +127,11 @@ impl Share {
 /// The scheduling state of one connection.
 #[derive(Default)]
 pub(crate) struct Account {
-    /// It has buffered input that waits for a share.
+    /// The connection has buffered input that waits for a share.
     pub(crate) backlogged: bool,
-    /// It is in one of the fair queues.
+    /// The connection is in one of the fair queues.
     pub(crate) queued: bool,
-    /// It is in the queue of [large outputs](super::output).
+    /// The connection is in the queue of [large outputs](super::output).
     pub(crate) awaits_write: bool,
     /// The turn that `receives` and `used` are about.
     turn: u64,
@@ -141,7 +145,8 @@ impl Account {
     /// Returns what is used of this turn's share, starting afresh if the turn is new.
     pub(crate) fn share(&mut self, turn: u64) -> Share {
         if mem::replace(&mut self.turn, turn) != turn {
-            (self.receives, self.used) = (0, Share::default());
+            self.receives = 0;
+            self.used = Share::default();
         }
         self.used
     }
@@ -155,28 +160,34 @@ impl Account {
 
     /// Records the updated [`Self::share`] and the time that the work took, and reclassifies the connection.
     pub(crate) fn charge(&mut self, used: Share, elapsed: Duration) {
-        // A piece of a long frame says nothing about what the frame will cost.
-        if used.frames > mem::replace(&mut self.used, used).frames {
+        let before = mem::replace(&mut self.used, used);
+
+        // Only a completed frame reclassifies: a piece of a long frame says nothing about what the frame will cost.
+        if used.frames > before.frames {
             self.unproductive = used.unproductive_frames >= UNPRODUCTIVE_FRAMES;
             let productive = used.frames.saturating_sub(used.unproductive_frames) as u32;
             let allowed =
                 SLOW + SLOW_FRAME * productive + SLOW_BYTE * used.bytes.min(MESSAGE_BYTES_MAX) as u32;
-            self.slow_shares = match elapsed > allowed {
-                true => self.slow_shares.saturating_add(1),
-                false => 0,
+            self.slow_shares = if elapsed > allowed {
+                self.slow_shares.saturating_add(1)
+            } else {
+                0
             };
         }
     }
 
-    /// The queue that its recent shares put it in, if any.
+    /// The fair queue that the connection's recent shares put it in, if any.
     pub(crate) fn class(&self) -> Option<Class> {
-        match self.unproductive {
-            true => Some(Class::Unproductive),
-            false => (self.slow_shares >= SLOW_SHARES).then_some(Class::Slow),
+        if self.unproductive {
+            Some(Class::Unproductive)
+        } else if self.slow_shares >= SLOW_SHARES {
+            Some(Class::Slow)
+        } else {
+            None
         }
     }
 
-    /// Whether it belongs in [`Class::Long`] with `buffered_bytes` of an incomplete message.
+    /// Whether the connection belongs in [`Class::Long`] with `buffered_bytes` of an incomplete message.
     pub(crate) fn is_long(&self, buffered_bytes: usize) -> bool {
         !self.backlogged && buffered_bytes >= LONG_BYTES
     }

@@ -25,7 +25,7 @@ pub(crate) struct Shared {
     pub(crate) offload: Offload,
     pub(crate) half_open_limit: Arc<HalfOpenLimit>,
     pub(crate) connection_limit: Arc<ConnectionLimit>,
-    /// `connection_limit`, and the limits of other listeners and routes.
+    /// All connection limits: `connection_limit`, and those of other listeners and routes.
     pub(crate) limits: Vec<Arc<ConnectionLimit>>,
     pub(crate) wakes: Option<WakeSink>,
     pub(crate) policy: ConnectionPolicy,

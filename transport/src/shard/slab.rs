@@ -8,7 +8,7 @@ struct Entry<T> {
     value: Option<Box<T>>,
 }
 
-/// The table.
+/// A table of values that are found by their [`ConnId`].
 pub(crate) struct Slab<T> {
     entries: Vec<Entry<T>>,
     free: Vec<u32>,
@@ -77,6 +77,7 @@ impl<T> Slab<T> {
             return None;
         }
         let value = entry.value.take()?;
+
         entry.generation = entry.generation.wrapping_add(1);
         self.free.push(id.slot);
         Some(value)

@@ -29,7 +29,7 @@ pub(crate) enum Released {
     Channel(Channel, Box<dyn Any + Send>),
 }
 
-/// All sockets of one shard. The methods are those of [`Driver`].
+/// All sockets of one shard. Its methods mirror those of [`Driver`], and also work for the channels of multiplexers.
 pub(crate) struct Sockets<D> {
     pub(crate) driver: D,
     pub(crate) multiplexers: Vec<Box<dyn Multiplexer>>,
@@ -86,7 +86,7 @@ impl<D: Driver> Sockets<D> {
         }
     }
 
-    /// The shortest round-trip time of a TCP socket. It costs system calls.
+    /// The shortest round-trip time of a TCP socket. Asking for it costs system calls.
     pub(crate) fn rtt_ms(&mut self, socket: Socket<D::Socket>) -> Option<u64> {
         let Socket::Stream(socket) = socket else {
             return None;
@@ -94,8 +94,8 @@ impl<D: Driver> Sockets<D> {
         Some(self.driver.with_descriptor(socket, tcp_state::of)??.rtt_ms)
     }
 
-    /// Called when the framing needs more bytes. A peer that writes a record's length and body separately, with Nagle's
-    /// algorithm on, holds the body back until the length is acknowledged, and the kernel delays that by 40 ms.
+    /// Acknowledges at once if the framing has only a record's length. A peer that writes length and body separately, with
+    /// Nagle's algorithm on, holds the body back until the length is acknowledged, and the kernel delays that by 40 ms.
     #[inline]
     pub(crate) fn await_rest(&mut self, socket: Socket<D::Socket>, framer: &Framer) {
         if framer.has_only_a_length()
@@ -129,9 +129,10 @@ impl<D: Driver> Sockets<D> {
         match released {
             Released::Stream(stream) => {
                 let socket = self.driver.adopt(stream)?;
-                self.driver
-                    .watch(socket, conn.slot)
-                    .inspect_err(|_| self.driver.close(socket))?;
+                if let Err(error) = self.driver.watch(socket, conn.slot) {
+                    self.driver.close(socket);
+                    return Err(error);
+                }
                 Ok(Socket::Stream(socket))
             }
             Released::Channel(channel, state) => {

@@ -7,11 +7,11 @@ use crate::shard::mailbox::{Mailbox, ShardEvent};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-/// Shared by all shards of a relay.
+/// The progress of a relay's shutdown, shared by all its shards.
 pub(crate) struct Stop {
     shards: usize,
     drained: AtomicUsize,
-    /// `u64::MAX`: not stopping.
+    /// When shards exit even if they have not drained, or `u64::MAX` while the relay is not stopping.
     deadline_ms: AtomicU64,
     failed: AtomicBool,
 }
@@ -32,7 +32,8 @@ impl Stop {
     }
 
     pub(crate) fn deadline_ms(&self) -> Option<u64> {
-        Some(self.deadline_ms.load(Ordering::Acquire)).filter(|at_ms| *at_ms != u64::MAX)
+        let at_ms = self.deadline_ms.load(Ordering::Acquire);
+        (at_ms != u64::MAX).then_some(at_ms)
     }
 
     /// Records that one shard has drained. The last one wakes the others.

@@ -43,8 +43,11 @@ impl Timers {
 
     /// Removes and returns one expired deadline.
     pub(crate) fn due(&mut self, now_ms: u64) -> Option<(Deadline, ConnId)> {
-        self.next_ms().filter(|at_ms| *at_ms <= now_ms)?;
-        self.0.pop().map(|Reverse((_, deadline, conn))| (deadline, conn))
+        if self.next_ms()? > now_ms {
+            return None;
+        }
+        let Reverse((_, deadline, conn)) = self.0.pop()?;
+        Some((deadline, conn))
     }
 }
 

@@ -20,7 +20,7 @@ use crate::metrics::{LONG_TURN_SCALE, TURN_SCALE};
 use crate::shard::Shard;
 use crate::shard::cluster::ClusterState;
 use crate::shard::connection::Phase;
-use crate::shard::effects::ShardIo;
+use crate::shard::io::ShardIo;
 use crate::shard::mailbox::{Mailbox, ShardEvent};
 use crate::shard::schedule::{Class, Schedule, Share};
 use crate::shard::stop::Stop;
@@ -41,7 +41,8 @@ const MEDIA_PER_MESSAGE: u64 = 5;
 const FLUSH_MESSAGES: u64 = 1024;
 /// Mailbox events read at a time.
 const EVENTS_MAX: usize = 8_192;
-/// Time for handling them, after which the rest wait. A connection that arrives from another shard costs far more than others.
+/// Time for handling mailbox events, after which the rest wait. A connection that arrives from another shard costs far more
+/// than other events.
 const EVENTS_TIME: Duration = Duration::from_millis(1);
 /// The transport's deadlines that are handled in one turn.
 const DEADLINES_MAX: usize = 256;
@@ -54,6 +55,7 @@ pub(crate) fn watch_front_ends(driver: &mut impl Driver, front_ends: &FrontEnds)
     if front_ends.listeners.len() > TOKENS_PER_BLOCK as usize {
         return Err(io::Error::other("too many listeners"));
     }
+
     for (token, listener) in (0..).zip(&front_ends.listeners) {
         if let Some(acceptor) = &listener.acceptor {
             driver.watch_readable(acceptor.as_fd().try_clone_to_owned()?, token)?;
@@ -71,9 +73,9 @@ pub(crate) fn watch_front_ends(driver: &mut impl Driver, front_ends: &FrontEnds)
 pub(crate) struct Turn<D: Driver> {
     pub(crate) shard: Shard,
     pub(crate) io: ShardIo<D>,
-    /// Only on a shared store.
+    /// What the shard knows of its cluster. `None` unless the store is shared.
     pub(crate) cluster: Option<Box<ClusterState>>,
-    /// Only with links to other nodes.
+    /// Carries connections and calls to other nodes. `None` unless this node has links.
     pub(crate) forwarder: Option<Box<dyn Forwarder>>,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) stop: Arc<Stop>,
@@ -84,7 +86,8 @@ pub(crate) struct Turn<D: Driver> {
     /// Events that were taken from the mailbox and are not handled yet, the oldest last.
     events: Vec<ShardEvent>,
     batching: Batching,
-    /// A multiplexer runs in the loop what the kernel does for TCP, and gains from turns of twice the length.
+    /// The batching for multiplexers. One runs in the loop what the kernel does for TCP, and gains from turns of twice the
+    /// length.
     multiplexer_batching: Batching,
     pub(crate) spare: SpareDescriptor,
     /// Accepting is suspended until this time, after an error.
@@ -125,27 +128,27 @@ impl<D: Driver> Turn<D> {
     /// # Errors
     /// Only if waiting for events fails, after which the shard cannot continue.
     pub(crate) fn run(mut self) -> io::Result<()> {
-        let (mut ended, mut delay) = (Instant::now(), Duration::ZERO);
+        let mut ended = Instant::now();
+        let mut delay = Duration::ZERO;
         let mut cpu = TurnCpu::new(ended);
         self.place();
+
         while !self.stop.is_over(clock::mono_ms(ended)) {
             self.wait(ended, delay)?;
+
             let began = Instant::now();
             self.io.now = clock::now(began);
             self.turn();
-            let media = mem::take(&mut self.io.turn_media);
-            let forwarded = self
-                .forwarder
-                .as_mut()
-                .map_or(0, |forwarder| forwarder.take_work());
-            let messages = mem::take(&mut self.io.turn_messages) + media / MEDIA_PER_MESSAGE + forwarded;
+            let messages = self.take_turn_messages();
             self.io.metrics.turns.add(1);
             self.io.metrics.count_buffers(self.io.sockets.driver.buffers());
+
             ended = Instant::now();
             TURN_SCALE.observe(&self.io.metrics.turn_us, (ended - began).as_micros() as u64);
             if let Some(used) = cpu.of_long_turn(began, ended) {
                 LONG_TURN_SCALE.observe(&self.io.metrics.long_turn_cpu_us, used.as_micros() as u64);
             }
+
             let multiplexers = self.io.sockets.multiplexers.iter_mut();
             let work = multiplexers.map(|multiplexer| multiplexer.take_work()).sum();
             let multiplexer_delay = self.multiplexer_batching.next_delay(began, ended, work);
@@ -154,16 +157,32 @@ impl<D: Driver> Turn<D> {
                 .next_delay(began, ended, messages)
                 .max(multiplexer_delay);
         }
-        // Evicts the connections that remain.
+
+        self.shut_down();
+        Ok(())
+    }
+
+    /// The work of the turn that has just ended, in messages, which sets the batching delay. Resets the counts.
+    fn take_turn_messages(&mut self) -> u64 {
+        let media = mem::take(&mut self.io.turn_media);
+        let forwarded = match &mut self.forwarder {
+            Some(forwarder) => forwarder.take_work(),
+            None => 0,
+        };
+        mem::take(&mut self.io.turn_messages) + media / MEDIA_PER_MESSAGE + forwarded
+    }
+
+    /// Evicts the connections that remain, and shuts the multiplexers down.
+    fn shut_down(&mut self) {
         for id in self.io.conns.ids() {
             self.io
                 .internal_close(id, CloseHow::Evict, CloseReason::Shutdown, Cause::RelayStopping);
         }
+
         let (context, sockets, _) = self.io.split();
         for multiplexer in &mut sockets.multiplexers {
             multiplexer.shut_down(&context);
         }
-        Ok(())
     }
 
     /// Batches events for `delay`, then waits until there is work. `ended` is when the last turn ended.
@@ -172,9 +191,10 @@ impl<D: Driver> Turn<D> {
             // Work is pending, so skip the batching delay.
             return self.io.sockets.driver.wait(Duration::ZERO, Some(Duration::ZERO));
         }
-        let timeout = self.timeout(clock::mono_ms(ended + delay));
-        let held = self.forwarder_due_in(ended + delay);
-        let timeout = timeout.into_iter().chain(held).min();
+
+        let timers_due_in = self.timeout(clock::mono_ms(ended + delay));
+        let forwarder_due_in = self.forwarder_due_in(ended + delay);
+        let timeout = timers_due_in.into_iter().chain(forwarder_due_in).min();
         if timeout != Some(Duration::ZERO) && self.mailbox.may_sleep() {
             let waited = self.io.sockets.driver.wait(delay, timeout);
             self.mailbox.awake();
@@ -187,12 +207,13 @@ impl<D: Driver> Turn<D> {
     /// Time until the next timer or fair queue is due; `None` if there is none.
     fn timeout(&self, mono_ms: u64) -> Option<Duration> {
         let acceptable = self.listeners.iter().any(|listener| listener.ready);
-        let accept = self.accepts_from_ms().filter(|_| acceptable);
+        let accept = if acceptable { self.accepts_from_ms() } else { None };
         let stop = if self.io.draining {
             self.stop.deadline_ms()
         } else {
             None
         };
+
         let next = [
             self.shard.next_wake_ms(),
             self.io.timers.next_ms(),
@@ -209,6 +230,7 @@ impl<D: Driver> Turn<D> {
         ];
         let next = next.into_iter().flatten().min();
         let next = next.map(|at_ms| Duration::from_millis(at_ms.saturating_sub(mono_ms)));
+
         let queues = self.schedule.due_in(self.shard.is_answering());
         [next, queues].into_iter().flatten().min()
     }
@@ -224,6 +246,7 @@ impl<D: Driver> Turn<D> {
             &io.resumed,
             &io.migrating,
         ];
+
         self.schedule.has_backlog()
             || !self.events.is_empty()
             || io
@@ -238,26 +261,32 @@ impl<D: Driver> Turn<D> {
             || lists.iter().any(|list| !list.is_empty())
     }
 
+    /// Runs one turn. The module's header lists its steps.
     fn turn(&mut self) {
         self.check_lease();
         // Events caused by the last turn's writes come before new input.
         self.run_deferred();
         self.read_events();
+
         // Backlogged connections are served before new input.
         let mut flush_at = FLUSH_MESSAGES;
         for id in self.schedule.take_backlog() {
             self.serve(id);
             self.flush_if_due(&mut flush_at);
         }
+
         while let Some(ready) = self.io.sockets.driver.next() {
             match ready {
-                Ready::Accept => self
-                    .listeners
-                    .iter_mut()
-                    .for_each(|listener| listener.ready |= listener.acceptor.is_none()),
+                Ready::Accept => {
+                    // The driver accepts for the listeners that have no acceptor of their own.
+                    for listener in &mut self.listeners {
+                        listener.ready |= listener.acceptor.is_none();
+                    }
+                }
                 Ready::Readable { token } => self.readable(token),
                 Ready::Packets { token, burst } => {
-                    let (block, index) = (token / TOKENS_PER_BLOCK, token % TOKENS_PER_BLOCK);
+                    let block = token / TOKENS_PER_BLOCK;
+                    let index = token % TOKENS_PER_BLOCK;
                     self.io.sockets.multiplexers[block as usize - 1].received(index as usize, burst);
                 }
                 Ready::Received { conn_index, data } => self.received(conn_index, data),
@@ -269,13 +298,20 @@ impl<D: Driver> Turn<D> {
             self.flush_if_due(&mut flush_at);
         }
         self.serve_multiplexers();
+
         self.accept();
         for class in Class::ALL {
             self.serve_queue(class);
         }
+
         self.deadlines();
         self.flush();
         self.report_settled();
+        self.report_drained();
+    }
+
+    /// During a shutdown, tells [`Stop`] once that this shard has nothing left to finish.
+    fn report_drained(&mut self) {
         if self.io.draining && !self.drained {
             self.drained = self.shard.drained()
                 && !self.has_unfinished_connections()
@@ -296,9 +332,11 @@ impl<D: Driver> Turn<D> {
         self.run_deferred();
         self.shard.end_of_turn(self.io.now, &mut self.io);
         self.run_deferred();
+
         self.io.flush_dirty();
         self.write_large_outputs();
         self.flush_forwarder();
+
         let (context, sockets, _) = self.io.split();
         for multiplexer in &mut sockets.multiplexers {
             match sockets.driver.packet_sender() {
@@ -308,6 +346,7 @@ impl<D: Driver> Turn<D> {
         }
     }
 
+    /// Flushes in the middle of a long turn, once it has handled `at_messages`, and sets the next such point.
     fn flush_if_due(&mut self, at_messages: &mut u64) {
         if self.io.turn_messages >= *at_messages {
             self.read_events();
@@ -316,6 +355,7 @@ impl<D: Driver> Turn<D> {
         }
     }
 
+    /// Handles mailbox events for up to [`EVENTS_TIME`]. The rest stay in `events` for the next call.
     fn read_events(&mut self) {
         if self.events.is_empty() {
             self.mailbox.take(EVENTS_MAX, &mut self.events);
@@ -413,6 +453,7 @@ impl<D: Driver> Turn<D> {
         }
     }
 
+    /// Handles what is due: the transport's deadlines, held media, and the engine's timers.
     fn deadlines(&mut self) {
         let now = self.io.now;
         for _ in 0..DEADLINES_MAX {
@@ -437,9 +478,11 @@ impl<D: Driver> Turn<D> {
                 (Deadline::KeepAlive, _) => self.io.keep_alive(id),
                 (Deadline::Backlog, _) => self.io.sample_backlog(id),
                 (Deadline::RetryWrite, _) => self.io.retry_write(id),
+                // Timers are never cancelled, and the connection has left the phase that this one was for.
                 _ => {}
             }
         }
+
         self.io.release_due_media();
         if self
             .shard

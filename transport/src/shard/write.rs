@@ -35,7 +35,8 @@ pub(crate) struct Scratch {
     cipher: Vec<u8>,
     /// For each connection of a batch, its part of `cipher`.
     parts: Vec<Range<usize>>,
-    /// For each, what else is not written from its outbox: unsent bytes, reframed or coalesced messages.
+    /// For each connection of a batch, the bytes that are written from neither its outbox nor `cipher`: unsent bytes, and
+    /// reframed or coalesced messages.
     buffers: Vec<Vec<u8>>,
     outcomes: Vec<io::Result<usize>>,
 }
@@ -45,7 +46,7 @@ pub(crate) struct Flush {
     pub(crate) id: ConnId,
     /// Whether any bytes were written so far.
     pub(crate) has_written: bool,
-    /// How much more it may write before other connections have their turn.
+    /// How much more the flush may write before other connections have their turn.
     pub(crate) bytes_left: usize,
     /// The result of the last write.
     pub(crate) taken: Result<usize, Lost>,
@@ -71,6 +72,13 @@ impl Flush {
 #[derive(Debug)]
 pub(crate) struct Lost;
 
+/// One write that was given to the driver.
+struct Offer {
+    /// The connection's index in the batch.
+    place: usize,
+    bytes: usize,
+}
+
 /// Takes a batch off the front of `rest` and writes once to each of its connections that has output and is not blocked.
 /// Removes the written bytes from their queues, and marks a connection blocked after a short write. Returns how many
 /// message bytes were copied.
@@ -81,10 +89,13 @@ pub(crate) fn write<D: Driver>(
     scratch: &mut Scratch,
     copy_below: usize,
 ) -> usize {
-    let (mut copied, mut sealed) = (0, 0);
+    let mut copied = 0;
+    let mut sealed = 0;
     let mut buffers = mem::take(&mut scratch.buffers);
     buffers.resize_with(buffers.len().max(rest.len().min(BATCH_MAX)), Vec::new);
     scratch.parts.clear();
+
+    // Encrypt or reframe. The batch ends early once it has enough converted bytes.
     for (flush, buffer) in rest.iter_mut().zip(&mut buffers) {
         let from = sealed;
         buffer.clear();
@@ -102,13 +113,15 @@ pub(crate) fn write<D: Driver>(
     let count = scratch.parts.len();
     let flushes = rest.split_off_mut(..count).unwrap_or_default();
 
+    // Gather each connection's slices, and write them all with one call of the driver.
     let mut slices = Vec::with_capacity(flushes.len());
     let mut writes = Vec::with_capacity(flushes.len());
-    let mut writers = Vec::with_capacity(flushes.len());
+    let mut offers = Vec::with_capacity(flushes.len());
     for (place, (flush, buffer)) in flushes.iter().zip(&mut buffers).enumerate() {
         let Some(conn) = conns.get(flush.id).filter(|conn| !conn.blocked) else {
             continue;
         };
+
         let from = slices.len();
         if conn.tls.is_none() && conn.framer.is_verbatim() {
             let pieces = portion(conn.outbox.pieces(), conn.portion_bytes().min(flush.bytes_left));
@@ -117,31 +130,34 @@ pub(crate) fn write<D: Driver>(
         } else if let converted @ [_, ..] = converted(&scratch.cipher, &scratch.parts[place], buffer) {
             slices.push(IoSlice::new(converted));
         }
+
         let to = slices.len();
         if from < to
             && let Socket::Stream(socket) = conn.socket
         {
-            let offered: usize = slices[from..].iter().map(|slice| slice.len()).sum();
-
+            let bytes = slices[from..].iter().map(|slice| slice.len()).sum();
             writes.push(Write { socket, from, to });
-            writers.push((place, offered));
+            offers.push(Offer { place, bytes });
         }
     }
     if !writes.is_empty() {
         driver.write_each(&writes, &slices, &mut scratch.outcomes);
     }
 
-    for ((place, offered), outcome) in writers.into_iter().zip(scratch.outcomes.drain(..)) {
-        let (flush, buffer) = (&mut flushes[place], &mut buffers[place]);
+    // Take what was written off the outbox. Converted bytes have left it already, so their unwritten rest is kept apart.
+    for (offer, outcome) in offers.into_iter().zip(scratch.outcomes.drain(..)) {
+        let flush = &mut flushes[offer.place];
+        let buffer = &mut buffers[offer.place];
         let Some(conn) = conns.get_mut(flush.id) else {
             continue;
         };
+
         if let Ok(taken) = outcome {
-            conn.blocked = taken < offered;
-            let converted = converted(&scratch.cipher, &scratch.parts[place], buffer);
+            conn.blocked = taken < offer.bytes;
+            let converted = converted(&scratch.cipher, &scratch.parts[offer.place], buffer);
             match &mut conn.tls {
                 None if conn.framer.is_verbatim() => conn.advance_outbox(taken),
-                _ if taken == offered => {}
+                _ if taken == offer.bytes => {}
                 None => conn.framer.put_unsent(&converted[taken..]),
                 Some(tls) => tls.put_unsent(&converted[taken..]),
             }
@@ -149,11 +165,13 @@ pub(crate) fn write<D: Driver>(
             flush.bytes_left = flush.bytes_left.saturating_sub(taken);
         }
         flush.taken = outcome.map_err(|_| Lost);
+
         buffer.clear();
         if buffer.capacity() > REUSED_BYTES_MAX {
             *buffer = Vec::new();
         }
     }
+
     scratch.buffers = buffers;
     copied
 }
@@ -173,6 +191,7 @@ fn convert<S>(
     {
         return Ok(bytes);
     }
+
     match &mut conn.tls {
         Some(tls) if tls.has_unsent() => *buffer = tls.take_unsent(),
         Some(tls) if tls.is_established() && !conn.outbox.is_empty() && bytes_max > 0 => {
@@ -190,7 +209,7 @@ fn convert<S>(
     Ok(0)
 }
 
-/// What [`convert`] made for one connection.
+/// The bytes that [`convert`] made for one connection: its part of `cipher`, or else its buffer.
 fn converted<'a>(cipher: &'a [u8], part: &Range<usize>, buffer: &'a [u8]) -> &'a [u8] {
     if part.is_empty() {
         buffer
@@ -209,16 +228,23 @@ fn coalesce_small<'a>(
 ) -> usize {
     joined.clear();
     let is_small = |slice: &IoSlice<'_>| slice.len() < copy_below;
+
+    // All copying comes first, because `joined` cannot grow once a slice points into it.
     let stretches = slices[from..].chunk_by(|a, b| is_small(a) && is_small(b));
     for stretch in stretches.filter(|stretch| stretch.len() > 1) {
-        stretch.iter().for_each(|slice| joined.extend_from_slice(slice));
+        for slice in stretch {
+            joined.extend_from_slice(slice);
+        }
     }
     if joined.is_empty() {
         return 0;
     }
+
+    // Replace each run by its part of `joined`, and close the gaps in `slices`.
     let joined = &joined[..];
     let mut rest = joined;
-    let (mut at, mut used) = (from, from);
+    let mut at = from;
+    let mut used = from;
     while at < slices.len() {
         let is_joined = |slice: &&IoSlice<'_>| is_small(slice);
         let count = slices[at..].iter().take_while(is_joined).count().max(1);

@@ -36,12 +36,13 @@ impl FairQueue {
         self.waiting.len()
     }
 
-    /// Starts this turn's round, or returns `None` if the queue is idle or paused. `works`: other work is pending that
-    /// uses this queue's budget.
-    pub(crate) fn open(&self, works: bool) -> Option<Round> {
-        if self.waiting.is_empty() && !works {
+    /// Starts this turn's round, or returns `None` if the queue is idle or paused. `has_other_work` says that work besides
+    /// the waiting connections is pending, and uses this queue's budget.
+    pub(crate) fn open(&self, has_other_work: bool) -> Option<Round> {
+        if self.waiting.is_empty() && !has_other_work {
             return None;
         }
+
         let began = Instant::now();
         // Connections that join during the round wait for the next turn.
         let left = self.waiting.len();
@@ -52,34 +53,39 @@ impl FairQueue {
         })
     }
 
-    /// Whether the budget allows more of the other work. Call [`Self::next`] afterwards, since it starts the pause.
+    /// Whether the budget allows more of the work besides connections. Call [`Self::next`] afterwards, since it starts the
+    /// pause.
     pub(crate) fn has_time(&self, round: &mut Round) -> bool {
-        !std::mem::replace(&mut round.served, true) || round.began.elapsed() < self.turn
+        let is_first = !std::mem::replace(&mut round.served, true);
+        is_first || round.began.elapsed() < self.turn
     }
 
     /// The next connection to serve. Returns `None` and starts the pause once the round is complete or its budget is
     /// spent.
     pub(crate) fn next(&mut self, round: &mut Round) -> Option<ConnId> {
         let ended = Instant::now();
-        let had = ended - round.began;
-        if round.left > 0 && (had < self.turn || !round.served) {
+        let spent = ended - round.began;
+        if round.left > 0 && (spent < self.turn || !round.served) {
             round.left -= 1;
             round.served = true;
             return self.waiting.pop().map(|(_, id)| id);
         }
-        self.from = ended + had * self.pause_factor;
+
+        self.from = ended + spent * self.pause_factor;
         None
     }
 
-    /// The remaining pause, or `None` if the queue is idle. `works`: see [`Self::open`].
-    pub(crate) fn opens_in(&self, works: bool) -> Option<Duration> {
-        (works || !self.waiting.is_empty()).then(|| self.from.saturating_duration_since(Instant::now()))
+    /// The remaining pause, or `None` if the queue is idle. For `has_other_work`, see [`Self::open`].
+    pub(crate) fn opens_in(&self, has_other_work: bool) -> Option<Duration> {
+        let has_work = has_other_work || !self.waiting.is_empty();
+        has_work.then(|| self.from.saturating_duration_since(Instant::now()))
     }
 }
 
 /// The part of a turn in which a [`FairQueue`] is served.
 pub(crate) struct Round {
     began: Instant,
+    /// How many more connections this round may serve.
     left: usize,
     /// A connection was served in this round, or other work was done.
     served: bool,

@@ -1,0 +1,182 @@
+//! The ways in which a connection ends.
+//!
+//! A graceful close writes what is queued, shuts down the write side and briefly discards input, each under a deadline. An
+//! eviction drops the queue and does not wait. A failed write does not close the connection: see [`ShardIo::lose`].
+
+use super::connection::{Conn, Phase};
+use super::io::ShardIo;
+use super::sockets::Socket;
+use super::timers::Deadline;
+use crate::driver::Driver;
+use crate::limits::timeouts::{FLUSH_MS, LINGER_MS};
+use crate::metrics::position;
+use bytes::Bytes;
+use drover_engine::ConnId;
+use drover_engine::core::effects::{CloseHow, CloseReason};
+use drover_engine::internal::Cause;
+use std::io::IoSlice;
+use std::mem;
+
+impl<D: Driver> ShardIo<D> {
+    /// The peer is gone, but what it has sent may still be unread. Until that has been handled, the connection stays open
+    /// and its output is discarded, so that the engine never waits for room. Nothing is reported as written.
+    pub(crate) fn lose(&mut self, id: ConnId) {
+        let Some(conn) = self.conns.get_mut(id) else {
+            return;
+        };
+
+        let is_new = !mem::replace(&mut conn.lost, true);
+        if is_new && !conn.discards_input() {
+            self.metrics.peer_lost.add(1);
+        }
+        if conn.left || conn.discards_input() {
+            self.end_after_peer(id);
+            return;
+        }
+
+        if is_new {
+            let at_ms = self.now.mono_ms + self.shared.policy.dead_after_ms;
+            self.timers.start(Deadline::Lost, at_ms, id);
+        }
+        conn.discard_output();
+        conn.watched |= mem::take(&mut conn.awaits_written);
+        self.flushed(id, true);
+    }
+
+    /// Shuts down the write side once all output is written, then discards input until the peer closes or the timer
+    /// expires.
+    pub(super) fn linger(&mut self, id: ConnId) {
+        let Some(conn) = self.conns.get_mut(id) else {
+            return;
+        };
+        conn.phase = Phase::Lingering;
+        let Socket::Stream(socket) = conn.socket else {
+            self.finish_closing(id);
+            return;
+        };
+
+        if let Some(tls) = &mut conn.tls {
+            tls.end();
+            // Best effort: if `close_notify` does not fit into the socket, the peer only sees EOF.
+            let _ = self
+                .sockets
+                .driver
+                .write(socket, &[IoSlice::new(&tls.take_unsent())]);
+        }
+        self.sockets.driver.end_write(socket);
+
+        if conn.ended {
+            self.finish_closing(id);
+        } else {
+            self.timers
+                .start(Deadline::Linger, self.now.mono_ms + LINGER_MS, id);
+        }
+    }
+
+    /// Removes a connection from the table, the memory totals and the socket gauge.
+    pub(crate) fn remove(&mut self, id: ConnId) -> Option<Box<Conn<D::Socket>>> {
+        let mut conn = self.conns.remove(id)?;
+        self.hold.take(id);
+        self.meters.remove(id);
+        self.shared.outbound_limit.release(&mut conn.usage);
+        self.preauth_bytes -= conn.preauth_bytes;
+        self.metrics.sockets.sub(1);
+        Some(conn)
+    }
+
+    /// Closes the connection immediately. If it was open, queues the close event for the engine.
+    pub(crate) fn end(&mut self, id: ConnId, cause: Cause) {
+        self.report_end(id, cause);
+        self.finish_closing(id);
+    }
+
+    /// [`Self::end`] for a connection that has begun to close, and was given its cause then.
+    pub(crate) fn finish_closing(&mut self, id: ConnId) {
+        if let Some(conn) = self.remove(id) {
+            debug_assert!(conn.reporting.has_ended, "a connection ends without a cause");
+            if conn.is_open() {
+                self.closed.push_back(id);
+            }
+            match conn.socket {
+                Socket::Stream(socket) => self.sockets.driver.close(socket),
+                Socket::Channel(channel) => self.sockets.of(channel).close(channel.id, conn.permit),
+            }
+        }
+    }
+
+    /// Starts a close that the engine requested. If the protocol gives no `code`, the framing chooses one.
+    pub(super) fn begin_close(
+        &mut self,
+        id: ConnId,
+        how: CloseHow,
+        reason: CloseReason,
+        code: Option<u16>,
+        cause: Cause,
+    ) {
+        match how {
+            CloseHow::Evict => drop(self.hold.take(id)),
+            _ => self.release_media(id),
+        }
+        let Some(conn) = self.open(id) else { return };
+
+        if how == CloseHow::Evict {
+            conn.outbox.clear(true);
+        }
+
+        let last = match conn.close_reply.take() {
+            Some(close_reply) => Some(*close_reply),
+            None => conn.framer.close_frame(how, code),
+        };
+        if let Socket::Channel(channel) = conn.socket {
+            self.sockets.of(channel).closing(channel.id, how, reason, code);
+        }
+        self.metrics.closed[position(reason)].add(1);
+        self.close_after_flush(id, last, cause);
+
+        if how == CloseHow::Evict {
+            self.flush(id);
+            if self
+                .conns
+                .get_mut(id)
+                .is_some_and(|conn| matches!(conn.phase, Phase::Closing))
+            {
+                // The socket is full, so the connection closes without its close frame.
+                self.finish_closing(id);
+            }
+        }
+    }
+
+    /// Starts a graceful close: writes the queued output, then `last`, and discards all further input.
+    pub(crate) fn close_after_flush(&mut self, id: ConnId, last: Option<Bytes>, cause: Cause) {
+        self.report_end(id, cause);
+        self.release_media(id);
+        let Some(conn) = self.conns.get_mut(id) else {
+            return;
+        };
+
+        if conn.is_open() {
+            self.closed.push_back(id);
+        }
+        conn.phase = Phase::Closing;
+        self.meters.remove(id);
+        conn.framer.discard_input();
+        self.preauth_bytes -= mem::take(&mut conn.preauth_bytes);
+        conn.watched = false;
+        conn.account.backlogged = false;
+
+        if conn.unsent_limit.take().is_some() {
+            // The last frames and the end of TLS must not be refused for a few unsent bytes.
+            self.sockets.allow_unsent(conn.socket);
+            conn.blocked = false;
+        }
+        if let Some(last) = last {
+            conn.force(last, 1);
+        }
+
+        // Input is discarded, but reading must continue in order to see EOF.
+        self.sockets.resume(conn.socket);
+        self.timers
+            .start(Deadline::Flush, self.now.mono_ms + FLUSH_MS, id);
+        self.mark_dirty(id);
+    }
+}

@@ -1,0 +1,166 @@
+//! Decides when queued output is written, and queues the events that follow. [`mod@super::write`] does the writing.
+//!
+//! Sending only queues a message and marks the connection *dirty*. Dirty connections are flushed together at the end of
+//! the turn, though one whose outbox is over half full is flushed as soon as the engine asks for its room.
+
+use super::connection::Phase;
+use super::io::ShardIo;
+use super::sockets::Socket;
+use super::write::{self, Flush};
+use crate::driver::Driver;
+use drover_engine::ConnId;
+use std::mem;
+
+impl<D: Driver> ShardIo<D> {
+    /// Marks the connection for flushing at the end of the turn.
+    pub(crate) fn mark_dirty(&mut self, id: ConnId) {
+        if let Some(conn) = self.conns.get_mut(id)
+            && !conn.dirty
+        {
+            conn.dirty = true;
+            self.dirty.push(id);
+        }
+    }
+
+    /// Writes until the socket blocks, then queues the resulting events.
+    pub(crate) fn flush(&mut self, id: ConnId) {
+        self.release_media(id);
+        let mut flushes = Vec::with_capacity(1);
+        flushes.extend(self.begin_flush(id));
+        self.flush_each(&mut flushes);
+    }
+
+    /// Flushes every connection that is marked dirty, or queues it among the [large outputs](super::output).
+    pub(crate) fn flush_dirty(&mut self) {
+        let mut flushes = mem::take(&mut self.flushes);
+        let mut dirty = mem::take(&mut self.dirty);
+        for id in dirty.drain(..) {
+            // Media is released while the connection is still marked dirty, so that it is not listed again.
+            self.release_media(id);
+            if let Some(conn) = self.conns.get_mut(id) {
+                conn.dirty = false;
+                if !self.large_outputs.postpone(id, conn) {
+                    flushes.extend(self.begin_flush(id));
+                }
+            }
+        }
+
+        // The list is put back first: a flush may mark connections dirty again, for the next turn.
+        self.dirty = dirty;
+        self.flush_each(&mut flushes);
+        self.flushes = flushes;
+    }
+
+    /// Prepares a stream socket for writing. Returns `None` if the driver has nothing to do: the connection is gone or
+    /// blocked, or it is a channel, which is flushed here.
+    fn begin_flush(&mut self, id: ConnId) -> Option<Flush> {
+        let conn = self.conns.get_mut(id)?;
+
+        if conn.lost {
+            self.lose(id);
+            return None;
+        }
+        if let Socket::Channel(channel) = conn.socket {
+            self.flush_channel(channel, id);
+            return None;
+        }
+        if conn.blocked {
+            let queued = self.shared.count_queued(conn);
+            self.meters.queued(id, queued, self.now.mono_ms);
+            return None;
+        }
+
+        let shed = match &mut conn.unsent_limit {
+            Some(limit) => limit.before_write(&mut conn.outbox, self.now.mono_ms),
+            None => conn.outbox.expire_media(self.now.mono_ms),
+        };
+        self.metrics.media_shed.add(shed as u64);
+        conn.ask_for_confirmation(self.now.mono_ms);
+        Some(Flush::of(id))
+    }
+
+    /// Writes in rounds until all are flushed. Each round writes once to every connection that still has output.
+    pub(super) fn flush_each(&mut self, flushes: &mut Vec<Flush>) {
+        while !flushes.is_empty() {
+            let mut rest = &mut flushes[..];
+            while !rest.is_empty() {
+                let copied = write::write(
+                    &mut self.sockets.driver,
+                    &mut self.conns,
+                    &mut rest,
+                    &mut self.scratch,
+                    self.copy_below,
+                );
+                self.metrics.copied_bytes.add(copied as u64);
+            }
+            flushes.retain(|flush| !self.finish_round(flush));
+        }
+    }
+
+    /// Accounts for one round's write. Returns whether the flush is over, and if so queues the resulting events.
+    fn finish_round(&mut self, flush: &Flush) -> bool {
+        let Ok(bytes) = flush.taken else {
+            self.lose(flush.id);
+            return true;
+        };
+        self.metrics.bytes_out.add(bytes as u64);
+        let Some(conn) = self.conns.get_mut(flush.id) else {
+            return true;
+        };
+
+        conn.liveness.wrote(bytes);
+        if let Some(limit) = &mut conn.unsent_limit {
+            let is_waiting = conn.blocked || limit.unconfirmed.is_holding();
+            limit.sent(bytes, is_waiting, self.now.mono_ms);
+            limit.after_write(&conn.outbox, self.now.mono_ms);
+            if conn.blocked && limit.rtt_ms.is_none() {
+                limit.rtt_ms = Some(self.sockets.rtt_ms(conn.socket).unwrap_or(0));
+            }
+        }
+        self.meters.sent(flush.id, bytes, self.now.mono_ms);
+
+        if !conn.blocked && !conn.outbox.is_empty() {
+            conn.ask_for_confirmation(self.now.mono_ms);
+        }
+        if !conn.blocked && conn.can_write() {
+            if flush.bytes_left > 0 {
+                return false;
+            }
+            // The rest waits for a later turn. It says nothing about the reader, so it is not counted as a backlog.
+            self.note_flush(flush.id, flush.has_written);
+            self.mark_dirty(flush.id);
+            return true;
+        }
+
+        let moved = flush.has_written || conn.outbox.is_empty();
+        self.note_flush(flush.id, flush.has_written);
+        self.flushed(flush.id, moved);
+        true
+    }
+
+    /// Queues the events that follow a flush. `moved` says that bytes were written, or that the outbox is empty.
+    pub(crate) fn flushed(&mut self, id: ConnId, moved: bool) {
+        let Some(conn) = self.conns.get_mut(id) else {
+            return;
+        };
+        let queued = self.shared.count_queued(conn);
+        self.meters.queued(id, queued, self.now.mono_ms);
+
+        if conn.watched && moved && !conn.usage.throttled && conn.outbox.room().is_quarter() {
+            conn.watched = false;
+            self.has_room.push_back(id);
+        }
+        if conn.forwarded {
+            self.flushed_forwarded.push(id);
+        }
+        if conn.awaits_written && conn.is_open() && !conn.has_output() && self.sockets.is_written(conn.socket)
+        {
+            conn.awaits_written = false;
+            self.written.push_back(id);
+        }
+
+        if matches!(conn.phase, Phase::Closing) && !conn.has_output() {
+            self.linger(id);
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! The I/O side of a shard: its connections, and the queues of what the loop ([`super::turn`]) has yet to write or to tell
+//! the engine.
+
+use super::connection::Conn;
+use super::forward::PeerEffect;
+use super::hold::MediaHold;
+use super::output::LargeOutputs;
+use super::shared::Shared;
+use super::slab::Slab;
+use super::sockets::Sockets;
+use super::timers::Timers;
+use super::write::{self, Flush};
+use crate::driver::Driver;
+use crate::front_end::accept::Context;
+use crate::metrics::Metrics;
+use crate::metrics::connections::Meters;
+use drover_engine::internal::Cause;
+use drover_engine::{ConnId, Now};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// Bytes of an incomplete message that an unauthenticated connection may buffer without being counted. Every useful
+/// message before AUTH is shorter: a CONNECT with 256 groups has 9 KiB.
+const PREAUTH_ALLOWANCE_BYTES: usize = 64 << 10;
+/// Limit on what all unauthenticated connections of a shard buffer beyond their allowance. A 1 MiB message is parsed
+/// before AUTH too, so that it gets the proper response, but not for hundreds of connections at once.
+///
+/// Only a connection beyond its allowance is closed at this limit, so it cannot keep a workspace's devices out.
+const PREAUTH_BYTES_MAX: usize = 16 << 20;
+
+/// A shard's connections and queues. It implements the engine's `Effects` over real sockets and stores.
+pub(crate) struct ShardIo<D: Driver> {
+    pub(crate) sockets: Sockets<D>,
+    pub(crate) conns: Slab<Conn<D::Socket>>,
+    pub(crate) meters: Meters,
+    pub(crate) timers: Timers,
+    pub(crate) hold: MediaHold,
+    pub(crate) now: Now,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) shared: Arc<Shared>,
+    /// This shard's index.
+    pub(crate) me: usize,
+    /// Messages received in this turn, which set the next batching delay. Outgoing messages do not count: they are
+    /// already batched, and a replay to one reader must not be slowed down by its message count.
+    pub(crate) turn_messages: u64,
+    /// MEDIA frames sent in this turn, held or not.
+    pub(crate) turn_media: u64,
+    /// The relay is stopping, and the engine has been told.
+    pub(crate) draining: bool,
+    /// The node takes no clients at present. See [`drover_storage::cluster::View::has_clients`].
+    pub(crate) refuses_clients: bool,
+    /// Effects that concern other nodes, and are not carried out yet.
+    pub(crate) peer_effects: VecDeque<PeerEffect>,
+    /// Forwarded connections that were flushed since the forwarder was last told.
+    pub(crate) flushed_forwarded: Vec<ConnId>,
+    /// Connections to flush at the end of the turn.
+    pub(crate) dirty: Vec<ConnId>,
+    pub(crate) large_outputs: LargeOutputs,
+    /// Connections whose close has yet to be reported to the engine.
+    pub(crate) closed: VecDeque<ConnId>,
+    /// Connections to report to the engine as having room in their outbox.
+    pub(crate) has_room: VecDeque<ConnId>,
+    /// Connections to report to the engine as having written all their output.
+    pub(crate) written: VecDeque<ConnId>,
+    /// Connections to report to the engine as active, because a transfer is making progress.
+    pub(crate) active: VecDeque<ConnId>,
+    /// The index in `conns` from which [`ShardIo::probe`] looks next.
+    pub(crate) next_probed_index: u32,
+    /// Connections that the engine has resumed.
+    pub(crate) resumed: VecDeque<ConnId>,
+    /// Connections to move to another shard or to hand over to their front end.
+    pub(crate) migrating: VecDeque<ConnId>,
+    pub(crate) scratch: write::Scratch,
+    /// The list that [`ShardIo::flush_dirty`] fills, kept for its allocation.
+    pub(super) flushes: Vec<Flush>,
+    /// Total of the pre-authentication bytes counted by [`ShardIo::count_preauth_bytes`].
+    pub(crate) preauth_bytes: usize,
+    /// See [`crate::RelayOptions::copy_below`].
+    pub(super) copy_below: usize,
+}
+
+impl<D: Driver> ShardIo<D> {
+    pub(crate) fn new(
+        sockets: Sockets<D>,
+        me: usize,
+        copy_below: usize,
+        metrics: Arc<Metrics>,
+        shared: Arc<Shared>,
+        now: Now,
+    ) -> Self {
+        Self {
+            sockets,
+            conns: Slab::new(),
+            meters: Meters::default(),
+            timers: Timers::default(),
+            hold: MediaHold::new(shared.policy.media_hold_ms, shared.policy.media_hold_from_per_s),
+            now,
+            metrics,
+            shared,
+            me,
+            turn_messages: 0,
+            turn_media: 0,
+            draining: false,
+            refuses_clients: false,
+            peer_effects: VecDeque::new(),
+            flushed_forwarded: Vec::new(),
+            dirty: Vec::new(),
+            large_outputs: LargeOutputs::default(),
+            closed: VecDeque::new(),
+            has_room: VecDeque::new(),
+            written: VecDeque::new(),
+            active: VecDeque::new(),
+            next_probed_index: 0,
+            resumed: VecDeque::new(),
+            migrating: VecDeque::new(),
+            scratch: write::Scratch::default(),
+            flushes: Vec::new(),
+            preauth_bytes: 0,
+            copy_below,
+        }
+    }
+
+    /// Splits the borrow into a front end's context, the sockets and the connection table.
+    #[inline]
+    pub(crate) fn split(&mut self) -> (Context<'_>, &mut Sockets<D>, &mut Slab<Conn<D::Socket>>) {
+        let context = Context {
+            shards: &*self.shared,
+            metrics: &self.metrics,
+            now_ms: self.now.mono_ms,
+            draining: self.draining || self.refuses_clients,
+            why_draining: self.why_draining(),
+        };
+        (context, &mut self.sockets, &mut self.conns)
+    }
+
+    /// Counts the bytes of an incomplete message that a connection buffers before authentication, beyond its allowance.
+    /// Closes it if there are any and the shard's total exceeds [`PREAUTH_BYTES_MAX`].
+    pub(crate) fn count_preauth_bytes(&mut self, id: ConnId) {
+        let Some(conn) = self.conns.get_mut(id) else {
+            return;
+        };
+
+        let bytes = if conn.authenticated {
+            0
+        } else {
+            conn.framer
+                .buffered_bytes()
+                .saturating_sub(PREAUTH_ALLOWANCE_BYTES)
+        };
+        self.preauth_bytes = self.preauth_bytes - conn.preauth_bytes + bytes;
+        conn.preauth_bytes = bytes;
+
+        if bytes > 0 && self.preauth_bytes > PREAUTH_BYTES_MAX {
+            self.metrics.oversize.add(1);
+            self.end(id, Cause::TooMuchBeforeLogin);
+        }
+    }
+
+    /// The connection, if it is open.
+    pub(super) fn open(&mut self, id: ConnId) -> Option<&mut Conn<D::Socket>> {
+        self.conns.get_mut(id).filter(|conn| conn.is_open())
+    }
+
+    /// The connection, if it is open and within its share of the outbound limit.
+    pub(super) fn accepting(&mut self, id: ConnId) -> Option<&mut Conn<D::Socket>> {
+        self.open(id).filter(|conn| !conn.usage.throttled)
+    }
+}
