@@ -35,7 +35,7 @@ impl Io {
 pub struct IoDriver {
     /// `uring`, `tokio-uring` or `epoll`.
     pub name: &'static str,
-    /// Why this one, in a few words.
+    /// Why this driver was chosen, in a few words.
     pub reason: String,
 }
 

@@ -7,7 +7,7 @@ const CHUNK_BYTES: usize = 131_072;
 /// Minimum space offered to a read.
 const READ_BYTES_MIN: usize = 16_384;
 
-/// The buffer. Its whole length is initialised, so reading into it needs no unsafe code.
+/// A shard's shared read buffer. Its whole length is initialised, so reading into it needs no unsafe code.
 #[derive(Debug, Default)]
 pub(crate) struct Chunk {
     buffer: BytesMut,

@@ -36,7 +36,7 @@ struct Entry {
     authenticated: bool,
     /// The last write was short.
     blocked: bool,
-    /// See [`Driver::keep_unsent_short`].
+    /// Each write is kept apart from the next one. See [`Driver::keep_unsent_short`].
     writes_apart: bool,
 }
 
@@ -142,12 +142,14 @@ impl Epoll {
             self.reading = None;
             return None;
         };
+
         let conn_index = entry.conn_index;
         let mut space = self.chunk.space();
         if !entry.authenticated {
             space = &mut space[..PREAUTH_READ_BYTES];
         }
         let room = space.len();
+
         loop {
             match entry.stream.read(space) {
                 Ok(0) => {
@@ -172,25 +174,25 @@ impl Epoll {
 
     /// Applies an event to its socket's state, and returns what must be reported before the socket is read.
     fn apply_event(&mut self, report: Report) -> Option<Ready> {
-        if let Report::Readable(token) = report {
-            return Some(Ready::Readable { token });
+        match report {
+            Report::Readable(token) => Some(Ready::Readable { token }),
+            Report::Accept => Some(Ready::Accept),
+            Report::Socket {
+                key,
+                readable,
+                writable,
+                ended,
+            } => {
+                let entry = self.entry(key)?;
+                entry.readable |= readable;
+                entry.ended |= ended;
+
+                let conn_index = entry.conn_index;
+                let unblocked = writable && mem::take(&mut entry.blocked);
+                self.reading = Some(key);
+                unblocked.then_some(Ready::Writable { conn_index })
+            }
         }
-        let Report::Socket {
-            key,
-            readable,
-            writable,
-            ended,
-        } = report
-        else {
-            return Some(Ready::Accept);
-        };
-        let entry = self.entry(key)?;
-        entry.readable |= readable;
-        entry.ended |= ended;
-        let conn_index = entry.conn_index;
-        let unblocked = writable && mem::take(&mut entry.blocked);
-        self.reading = Some(key);
-        unblocked.then_some(Ready::Writable { conn_index })
     }
 }
 
@@ -219,6 +221,7 @@ impl Driver for Epoll {
         self.next = 0;
         self.reported.clear();
         self.free.append(&mut self.closed);
+
         let mut timeout = timeout;
         if !self.resumed.is_empty() {
             // Input is pending, so skip the batching delay.
@@ -226,6 +229,7 @@ impl Driver for Epoll {
         } else if !delay.is_zero() {
             std::thread::sleep(delay);
         }
+
         match self.poll.poll(&mut self.events, timeout) {
             Err(error) if error.kind() != io::ErrorKind::Interrupted => Err(error),
             _ => {
@@ -331,6 +335,7 @@ impl Driver for Epoll {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
                 Err(error) => return Err(error),
             };
+
             entry.blocked = taken < slices.iter().map(|slice| slice.len()).sum();
             return Ok(taken);
         }

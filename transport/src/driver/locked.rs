@@ -5,7 +5,7 @@ use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How long to wait for that. The kernel usually frees a ring within milliseconds.
+/// How long to retry while the kernel frees the memory of a closed ring. It usually does so within milliseconds.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 

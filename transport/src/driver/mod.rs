@@ -53,14 +53,14 @@ pub(crate) enum Ready {
     Packets {
         /// The token that it was registered with.
         token: u32,
-        /// To be dropped before the next event, so that its buffer is reused.
+        /// The packets. Drop them before the next event, so that their buffer is reused.
         burst: Burst,
     },
     /// Bytes were received.
     Received {
         /// The index given to [`Driver::watch`].
         conn_index: u32,
-        /// At least one byte.
+        /// The received bytes, at least one.
         data: BytesMut,
     },
     /// EOF. All bytes before it have been reported.
@@ -85,9 +85,9 @@ pub(crate) enum Ready {
 pub(crate) struct Write<S> {
     /// The destination.
     pub(crate) socket: S,
-    /// Its first slice.
+    /// The index of the socket's first slice.
     pub(crate) from: usize,
-    /// The slice after its last.
+    /// The index after the socket's last slice.
     pub(crate) to: usize,
 }
 
@@ -139,7 +139,7 @@ pub(crate) trait Driver: Sized {
         self.watch_readable(socket, token)
     }
 
-    /// `None` if each send costs this driver a system call anyway.
+    /// The driver's way to send UDP packets in batches. `None` if each send costs this driver a system call anyway.
     fn packet_sender(&mut self) -> Option<&mut dyn PacketSender> {
         None
     }
@@ -176,8 +176,8 @@ pub(crate) trait Driver: Sized {
         }
     }
 
-    /// From now on, the socket takes a write only when it has sent the previous one. That needs `TCP_NOTSENT_LOWAT`, and
-    /// `MSG_EOR` on each write: the kernel appends up to 64 KiB to an unsent segment without looking at that limit.
+    /// Makes the socket take a write only when it has sent the previous one. That needs `TCP_NOTSENT_LOWAT`, and `MSG_EOR` on
+    /// each write: the kernel appends up to 64 KiB to an unsent segment without looking at that limit.
     fn keep_unsent_short(&mut self, socket: Self::Socket);
 
     /// Sends a delayed acknowledgement now (`TCP_QUICKACK`).

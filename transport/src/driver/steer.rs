@@ -7,9 +7,9 @@ use std::io;
 use std::net::UdpSocket;
 use std::os::fd::AsRawFd;
 
-/// Applies to all `sockets` that are bound to the address of `socket`, numbered in the order of binding. A packet whose
-/// first bit is clear goes to the one that its second and third byte name, big-endian and modulo `sockets`. Any other is
-/// still placed by its source. This needs no privilege.
+/// Steers packets among all `sockets` that are bound to the address of `socket`, numbered in the order of binding. A packet
+/// whose first bit is clear goes to the socket that its second and third byte name, big-endian and modulo `sockets`. Any
+/// other packet is still placed by its source. This needs no privilege.
 pub(crate) fn by_prefix(socket: &UdpSocket, sockets: u32) -> io::Result<()> {
     let step = |code: u32, k, skip_if_true| libc::sock_filter {
         code: code as u16,
@@ -17,6 +17,7 @@ pub(crate) fn by_prefix(socket: &UdpSocket, sockets: u32) -> io::Result<()> {
         jf: 0,
         k,
     };
+
     // Classic BPF. Offsets count from the UDP payload.
     let mut steps = [
         step(BPF_LD | BPF_B | BPF_ABS, 0, 0),
@@ -31,6 +32,7 @@ pub(crate) fn by_prefix(socket: &UdpSocket, sockets: u32) -> io::Result<()> {
         len: steps.len() as u16,
         filter: steps.as_mut_ptr(),
     };
+
     // SAFETY: the call reads `program` and the `len` steps that it points to, and keeps neither.
     let result = unsafe {
         libc::setsockopt(

@@ -7,10 +7,11 @@ use socket2::SockRef;
 use std::io::{self, IoSlice};
 use std::os::fd::{BorrowedFd, RawFd};
 
-/// Since Linux 6.15.
+/// The socket option that caps the retransmission timeout. Linux has it since 6.15.
 const TCP_RTO_MAX_MS: c_int = 44;
-/// Limits on unsent bytes: one that refuses a write while any are left, and one that keeps a fast peer busy until the next turn.
+/// A limit on unsent bytes that refuses a write while any are left.
 pub(crate) const NOTHING_UNSENT: u32 = 1;
+/// A limit on unsent bytes that keeps a fast peer busy until the next turn.
 pub(crate) const AMPLE_UNSENT: u32 = 128 << 10;
 
 /// A connected socket as the kernel sees it.
@@ -28,9 +29,11 @@ pub(crate) struct TcpState {
 
 /// Queries the socket. `None` if that fails, as it does for a socket that is not TCP.
 pub(crate) fn of(socket: RawFd) -> Option<TcpState> {
-    let (mut unsent, mut length): (c_int, _) = (0, size_of::<libc::tcp_info>() as socklen_t);
+    let mut unsent: c_int = 0;
+    let mut length = size_of::<libc::tcp_info>() as socklen_t;
     // SAFETY: `tcp_info` consists of integers, so all zeros is a valid value.
     let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
+
     // SAFETY: the first call writes one int through its pointer, the second at most `length` bytes.
     let is_known = unsafe {
         libc::ioctl(socket, libc::SIOCOUTQNSD as _, &raw mut unsent) == 0
@@ -42,6 +45,7 @@ pub(crate) fn of(socket: RawFd) -> Option<TcpState> {
                 &raw mut length,
             ) == 0
     };
+
     is_known.then_some(TcpState {
         unsent: usize::try_from(unsent).ok()?,
         is_unacknowledged: info.tcpi_unacked > 0 || info.tcpi_probes > 1,

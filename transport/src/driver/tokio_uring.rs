@@ -41,6 +41,7 @@ pub(crate) struct TokioUring {
     free: Vec<u32>,
     /// Tasks to spawn in the next wait, since spawning works only inside the runtime.
     tasks: Vec<Pin<Box<dyn Future<Output = ()>>>>,
+    /// Whether a socket may migrate to another shard until its peer has authenticated.
     may_move: bool,
 }
 
@@ -64,6 +65,7 @@ impl TokioUring {
             turn: Cell::new(0),
             turned: Notify::new(),
         });
+
         let accepting = listener
             .clone()
             .map(|listener| Box::pin(report_readable(listener, events.clone(), || Ready::Accept)) as _);
@@ -114,6 +116,7 @@ impl TokioUring {
             changed: Notify::new(),
             written: Notify::new(),
         }));
+
         Ok(match self.free.pop() {
             Some(key) => {
                 self.sockets[key as usize] = socket;
@@ -131,6 +134,7 @@ impl TokioUring {
         self.free.push(key);
         socket.closed.set(true);
         socket.changed.notify_one();
+
         // Drops the socket's pending events, since its index may be reused.
         let conn_index = socket.conn_index.get();
         self.events
@@ -159,8 +163,11 @@ impl Driver for TokioUring {
         self.events.begin_turn();
         let tasks = mem::take(&mut self.tasks);
         let events = self.events.clone();
+
         self.runtime.block_on(async {
-            tasks.into_iter().for_each(|task| drop(tokio_uring::spawn(task)));
+            for task in tasks {
+                drop(tokio_uring::spawn(task));
+            }
             // The runtime submits only when it is idle, and awaiting a no-op makes it idle.
             let _ = tokio_uring::no_op().await;
             if !events.queue.borrow().is_empty() || timeout == Some(Duration::ZERO) {
@@ -172,11 +179,13 @@ impl Driver for TokioUring {
                 None => notify.await,
             }
         });
+
         let left = delay.saturating_sub(began.elapsed());
         if !left.is_zero() {
             // The writes are submitted. Sleeping batches their completions and new input.
             std::thread::sleep(left);
         }
+
         // The runtime polls about sixty tasks per pass, so repeat while that yields new events.
         let events = self.events.clone();
         self.runtime.block_on(async {
@@ -253,6 +262,7 @@ impl Driver for TokioUring {
                 }
             }
         }
+
         let socket = self.remove(key).ok_or(io::ErrorKind::NotConnected)?;
         let stream = socket.polled().ok_or(io::ErrorKind::Unsupported)?;
         *socket.stage.borrow_mut() = Stage::Gone;
@@ -294,6 +304,8 @@ impl Driver for TokioUring {
             return Err(io::ErrorKind::NotConnected.into());
         };
         let offered: usize = slices.iter().map(|slice| slice.len()).sum();
+
+        // A socket that is polled or carries MEDIA is written directly.
         let written = match (&*socket.stage.borrow(), socket.writes_apart.get()) {
             (Stage::Polled(stream), false) => Some((&**stream).write_vectored(slices)),
             (Stage::Polled(stream), true) => Some(tcp_state::write_apart(stream.as_raw_fd(), slices)),
@@ -320,6 +332,8 @@ impl Driver for TokioUring {
             }
             return Ok(taken);
         }
+
+        // Any other socket's output is copied for its send task.
         let mut outgoing = socket.outgoing.borrow_mut();
         let before = outgoing.len();
         outgoing.reserve(offered.min(WRITE_BYTES_MAX - before));
@@ -328,6 +342,7 @@ impl Driver for TokioUring {
             outgoing.extend_from_slice(&slice[..slice.len().min(room)]);
         }
         let taken = outgoing.len() - before;
+
         socket.writing.set(true);
         socket.blocked.set(taken < offered);
         socket.written.notify_one();

@@ -37,7 +37,7 @@ const EXCESS_BYTES_MAX: usize = 64 << 10;
 /// halved. A multishot receive can fill every buffer before it is cancelled, so a few hundred sockets could otherwise
 /// exhaust memory.
 ///
-/// Reaching it loses nothing and stops no connection: each still gets its share of every turn.
+/// Reaching this limit loses nothing and stops no connection: each still gets its share of every turn.
 const HELD_BYTES_MAX: usize = 4 << 20;
 
 fn tag(what: u32, key: u32) -> ring::Tag {
@@ -47,13 +47,13 @@ fn tag(what: u32, key: u32) -> ring::Tag {
 /// The state of a socket's receive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Receiving {
-    /// None is in flight.
+    /// No receive is in flight.
     No,
-    /// In flight.
+    /// A receive is in flight.
     Yes,
-    /// Being cancelled.
+    /// The receive is being cancelled.
     Ending,
-    /// It found the pool empty, and is restarted in the next wait.
+    /// The receive found the pool empty, and is restarted in the next wait.
     Starved,
 }
 
@@ -67,11 +67,11 @@ struct Entry {
     /// Bytes reported while paused.
     excess_bytes: usize,
     authenticated: bool,
-    /// See [`Driver::keep_unsent_short`].
+    /// Each write is kept apart from the next one. See [`Driver::keep_unsent_short`].
     writes_apart: bool,
     /// EOF or an error was reported.
     ended: bool,
-    /// Closed. Its key is reused once the operations in flight have completed.
+    /// The socket is closed. Its key is reused once the operations in flight have completed.
     closed: bool,
 }
 
@@ -79,14 +79,14 @@ struct Entry {
 pub(crate) struct Uring {
     ring: Ring,
     listener: Option<TcpListener>,
-    /// See [`Driver::watch_readable`].
+    /// The descriptors of [`Driver::watch_readable`] and [`Driver::watch_packets`], with their tokens.
     watched: Vec<(OwnedFd, u32)>,
-    /// See [`Driver::watch_packets`].
+    /// The sockets of [`Driver::watch_packets`] that receive through the ring.
     udp: Vec<packets::UdpSocket>,
     waker: Arc<OwnedFd>,
     entries: Vec<Entry>,
     free: Vec<u32>,
-    /// Accepted by the kernel and not yet returned by [`Driver::accept`].
+    /// The sockets that the kernel has accepted and [`Driver::accept`] has not returned yet.
     accepted: VecDeque<io::Result<File>>,
     /// A multishot accept is in flight.
     accepting: bool,
@@ -184,9 +184,10 @@ impl Uring {
         if entry.receiving == Receiving::No && !entry.paused && !entry.ended && !entry.closed {
             entry.receiving = Receiving::Yes;
             // An unauthenticated peer gets one buffer at a time, which bounds what is buffered for it.
-            match entry.authenticated && !self.single_shot {
-                true => self.ring.receive(entry.file, tag(RECEIVE, key)),
-                false => self.ring.receive_once(entry.file, tag(RECEIVE, key)),
+            if entry.authenticated && !self.single_shot {
+                self.ring.receive(entry.file, tag(RECEIVE, key));
+            } else {
+                self.ring.receive_once(entry.file, tag(RECEIVE, key));
             }
         }
     }
@@ -200,10 +201,12 @@ impl Uring {
         }
     }
 
+    /// Handles the completion of a receive, and starts the next receive if one is needed.
     fn received(&mut self, key: u32, done: Done) -> Option<Ready> {
-        // Always taken, so that the buffer returns to the pool.
+        // The bytes are taken even from a closed socket, so that the buffer returns to the pool.
         let data = self.ring.received(&done).filter(|data| !data.is_empty());
         let result = done.result();
+
         let entry = &mut self.entries[key as usize];
         if !done.has_more() {
             entry.receiving = Receiving::No;
@@ -212,18 +215,12 @@ impl Uring {
             self.free_if_idle(key);
             return None;
         }
+
         let conn_index = entry.conn_index;
         match (result, data) {
             (Ok(_), Some(data)) => {
                 if entry.paused {
-                    entry.excess_bytes += data.len();
-                    self.held_bytes += data.len();
-                    if entry.excess_bytes >= EXCESS_BYTES_MAX {
-                        self.end_receive(key);
-                    }
-                    if self.held_bytes >= HELD_BYTES_MAX && !std::mem::replace(&mut self.single_shot, true) {
-                        (0..self.entries.len() as u32).for_each(|key| self.end_receive(key));
-                    }
+                    self.count_held_bytes(key, data.len());
                 }
                 self.receive(key);
                 Some(Ready::Received { conn_index, data })
@@ -261,10 +258,29 @@ impl Uring {
         }
     }
 
+    /// Counts bytes that a paused socket has received, and cancels receives at [`EXCESS_BYTES_MAX`] and [`HELD_BYTES_MAX`].
+    fn count_held_bytes(&mut self, key: u32, bytes: usize) {
+        let entry = &mut self.entries[key as usize];
+        entry.excess_bytes += bytes;
+        self.held_bytes += bytes;
+        if entry.excess_bytes >= EXCESS_BYTES_MAX {
+            self.end_receive(key);
+        }
+
+        if self.held_bytes >= HELD_BYTES_MAX && !self.single_shot {
+            self.single_shot = true;
+            for key in 0..self.entries.len() as u32 {
+                self.end_receive(key);
+            }
+        }
+    }
+
     /// Stops counting the bytes that a socket received while paused.
     fn release_held_bytes(&mut self, key: u32) {
         self.held_bytes -= std::mem::take(&mut self.entries[key as usize].excess_bytes);
-        self.single_shot &= self.held_bytes >= HELD_BYTES_MAX / 2;
+        if self.held_bytes < HELD_BYTES_MAX / 2 {
+            self.single_shot = false;
+        }
     }
 
     fn writable(&mut self, key: u32) -> Option<Ready> {
@@ -289,6 +305,7 @@ impl Uring {
         if !self.single_shot {
             self.ring.grow_pool(2 * self.authenticated);
         }
+
         for _ in 0..self.starved.len() {
             let Some(key) = self.starved.pop_front() else {
                 return;
@@ -322,10 +339,11 @@ impl Driver for Uring {
 
     fn wait(&mut self, delay: Duration, timeout: Option<Duration>) -> io::Result<()> {
         self.restart_starved();
-        match self.restart_packets() {
-            true => self.ring.wait(Duration::ZERO, timeout),
-            false => self.ring.wait(delay, timeout),
-        }
+
+        // If packets are waiting, skip the batching delay.
+        let has_packets = self.restart_packets();
+        let delay = if has_packets { Duration::ZERO } else { delay };
+        self.ring.wait(delay, timeout)
     }
 
     fn next(&mut self) -> Option<Ready> {
@@ -334,7 +352,9 @@ impl Driver for Uring {
                 self.receive_more_packets()?;
                 continue;
             };
-            let (what, key) = ((done.tag >> 32) as u32, done.tag as u32);
+
+            let what = (done.tag >> 32) as u32;
+            let key = done.tag as u32;
             let ready = match what {
                 ACCEPT => {
                     self.accepting &= done.has_more();
@@ -371,6 +391,7 @@ impl Driver for Uring {
         let Some(listener) = &self.listener else {
             return Ok(None);
         };
+
         match self.accepted.pop_front() {
             Some(Ok(file)) => {
                 let peer = match self.ring.install(file) {
@@ -447,7 +468,9 @@ impl Driver for Uring {
 
     fn release(&mut self, key: u32) -> io::Result<(TcpStream, BytesMut)> {
         let entry = &self.entries[key as usize];
-        let (file, receiving) = (entry.file, entry.receiving);
+        let Entry { file, receiving, .. } = *entry;
+
+        // End the receive, and collect what it has delivered but the loop has not seen.
         let mut rest = BytesMut::new();
         if matches!(receiving, Receiving::Yes | Receiving::Ending) {
             self.ring.cancel_now(tag(RECEIVE, key))?;
@@ -458,6 +481,7 @@ impl Driver for Uring {
             }
         });
         self.entries[key as usize].receiving = Receiving::No;
+
         let descriptor = self.ring.install(file);
         self.close(key);
         Ok((descriptor?.into(), rest))
@@ -465,7 +489,10 @@ impl Driver for Uring {
 
     fn mark_authenticated(&mut self, key: u32) {
         let entry = &mut self.entries[key as usize];
-        self.authenticated += usize::from(!std::mem::replace(&mut entry.authenticated, true));
+        if !entry.authenticated {
+            entry.authenticated = true;
+            self.authenticated += 1;
+        }
     }
 
     fn keep_unsent_short(&mut self, key: u32) {
@@ -492,16 +519,12 @@ impl Driver for Uring {
 
     fn write(&mut self, key: u32, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut outcomes = Vec::with_capacity(1);
-        let (from, to) = (0, slices.len());
-        self.write_each(
-            &[Write {
-                socket: key,
-                from,
-                to,
-            }],
-            slices,
-            &mut outcomes,
-        );
+        let write = Write {
+            socket: key,
+            from: 0,
+            to: slices.len(),
+        };
+        self.write_each(&[write], slices, &mut outcomes);
         outcomes.pop().unwrap_or(Ok(0))
     }
 
@@ -518,6 +541,7 @@ impl Driver for Uring {
             to: write.to,
             is_apart: self.entries[write.socket as usize].writes_apart,
         }));
+
         let first = outcomes.len();
         self.ring.send_each(&self.sends, slices, outcomes);
         for (write, outcome) in writes.iter().zip(&mut outcomes[first..]) {
@@ -540,9 +564,12 @@ impl Driver for Uring {
     fn close(&mut self, key: u32) {
         self.release_held_bytes(key);
         self.end_receive(key);
+
         let entry = &mut self.entries[key as usize];
         entry.closed = true;
-        self.authenticated -= usize::from(entry.authenticated);
+        if entry.authenticated {
+            self.authenticated -= 1;
+        }
         if entry.polled {
             self.ring.cancel(tag(WRITABLE, key));
         }

@@ -69,10 +69,12 @@ pub(super) struct Socket {
     pub(super) stage: RefCell<Stage>,
     pub(super) conn_index: Cell<u32>,
     pub(super) paused: Cell<bool>,
+    /// The socket will not migrate any more, so the receive task is to move it to the ring.
     pub(super) switch_to_ring: Cell<bool>,
     pub(super) closed: Cell<bool>,
     /// Copied output that waits for the send task.
     pub(super) outgoing: RefCell<Vec<u8>>,
+    /// The send task has copied output that is not written yet.
     pub(super) writing: Cell<bool>,
     /// The send task has failed, and so does every further write.
     pub(super) failed: Cell<bool>,
@@ -80,12 +82,13 @@ pub(super) struct Socket {
     pub(super) blocked: Cell<bool>,
     /// The loop writes directly, even on the ring. See [`Driver::keep_unsent_short`](crate::driver::Driver::keep_unsent_short).
     pub(super) writes_apart: Cell<bool>,
-    /// Such a write was short, and the send task is to wait for room.
+    /// A direct write was short, and the send task is to wait for room.
     pub(super) is_full: Cell<bool>,
     /// Shut down the write side once the pending output is written.
     pub(super) ending: Cell<bool>,
     /// Wakes the receive task when a flag has changed.
     pub(super) changed: Notify,
+    /// Wakes the send task.
     pub(super) written: Notify,
 }
 
@@ -143,10 +146,12 @@ pub(super) async fn receive(socket: Rc<Socket>, events: Rc<Events>) {
     if socket.closed.get() || !socket.switch_to_ring.get() {
         return;
     }
+
+    // Move the socket to the ring.
     let stage = mem::replace(&mut *socket.stage.borrow_mut(), Stage::Gone);
     let Stage::Polled(stream) = stage else { return };
     let conn_index = socket.conn_index.get();
-    // This is the last reference.
+    // `receive_polled` has returned, so this is the last reference to the stream.
     let stream = Rc::try_unwrap(stream)
         .ok()
         .filter(|stream| stream.set_nonblocking(false).is_ok());
@@ -165,23 +170,40 @@ pub(super) async fn receive(socket: Rc<Socket>, events: Rc<Events>) {
         events.report(Ready::Writable { conn_index });
     }
 
+    receive_on_ring(&socket, &stream, &events, conn_index).await;
+}
+
+/// Reads through the ring, at most [`READS_MAX`] times in a turn, until EOF, an error or the close.
+async fn receive_on_ring(
+    socket: &Socket,
+    stream: &tokio_uring::net::TcpStream,
+    events: &Events,
+    conn_index: u32,
+) {
     let mut buffer = BytesMut::with_capacity(READ_BYTES);
-    let (mut turn, mut reads) = (0, 0);
+    let mut turn = 0;
+    let mut reads = 0;
     while socket.wait_while_paused().await {
         if turn != events.turn.get() {
-            (turn, reads) = (events.turn.get(), 0);
+            turn = events.turn.get();
+            reads = 0;
         } else if reads == READS_MAX {
             events.next_turn().await;
             continue;
         }
+
         reads += 1;
         let (read, filled) = stream.read(buffer).await;
         buffer = filled;
         if socket.closed.get() {
             return;
         }
+
         match read {
-            Ok(0) => return events.report(Ready::Ended { conn_index }),
+            Ok(0) => {
+                events.report(Ready::Ended { conn_index });
+                return;
+            }
             Ok(_) => {
                 let data = buffer.split();
                 events.report(Ready::Received { conn_index, data });
@@ -190,7 +212,10 @@ pub(super) async fn receive(socket: Rc<Socket>, events: Rc<Events>) {
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(_) => return events.report(Ready::Lost { conn_index }),
+            Err(_) => {
+                events.report(Ready::Lost { conn_index });
+                return;
+            }
         }
     }
 }
@@ -203,14 +228,17 @@ async fn receive_polled(socket: &Rc<Socket>, events: &Events) {
     let Some(stream) = socket.polled() else { return };
     let interest = Interest::READABLE | Interest::WRITABLE;
     let Ok(stream) = register(stream, interest) else {
-        return events.report(Ready::Lost {
+        events.report(Ready::Lost {
             conn_index: socket.conn_index.get(),
         });
+        return;
     };
+
     let mut is_over = false;
     while !socket.closed.get() && (is_over || !socket.switch_to_ring.get()) {
         let conn_index = socket.conn_index.get();
-        let (wants_read, wants_write) = (!socket.paused.get() && !is_over, socket.blocked.get());
+        let wants_read = !socket.paused.get() && !is_over;
+        let wants_write = socket.blocked.get();
         tokio::select! {
             guard = stream.writable(), if wants_write => {
                 let Ok(mut guard) = guard else { return };
@@ -224,7 +252,7 @@ async fn receive_polled(socket: &Rc<Socket>, events: &Events) {
             guard = stream.readable(), if wants_read => {
                 let Ok(mut guard) = guard else { return };
                 if socket.closed.get() {
-                    // Its index may have been reused, and its unread bytes may belong to another shard now.
+                    // The socket's index may have been reused, and its unread bytes may belong to another shard now.
                     return;
                 }
                 match read_piece(guard.get_inner()) {
@@ -268,12 +296,14 @@ async fn send(socket: Rc<Socket>, events: Rc<Events>) {
                 Err(_) => socket.blocked.set(false),
             }
         }
+
         let bytes = mem::take(&mut *socket.outgoing.borrow_mut());
         if !socket.closed.get() && socket.blocked.replace(false) {
             events.report(Ready::Writable {
                 conn_index: socket.conn_index.get(),
             });
         }
+
         if bytes.is_empty() {
             socket.writing.set(false);
             if socket.ending.replace(false) {
@@ -286,6 +316,7 @@ async fn send(socket: Rc<Socket>, events: Rc<Events>) {
             socket.written.notified().await;
             continue;
         }
+
         let (written, _) = stream.write_all(bytes).await;
         if written.is_err() {
             socket.writing.set(false);

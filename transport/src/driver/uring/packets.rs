@@ -12,7 +12,7 @@ use std::os::fd::OwnedFd;
 const PACKETS_MAX: usize = 256;
 
 pub(super) struct UdpSocket {
-    /// Its index in `Uring::watched`.
+    /// The socket's index in `Uring::watched`.
     watched: usize,
     pool: PacketPool,
     /// No receive is in flight, and packets may be waiting.
@@ -31,7 +31,7 @@ impl Uring {
                 is_stopped: true,
                 used: 0,
             }),
-            // At the limit on locked memory.
+            // The limit on locked memory leaves no room for a pool, so only readiness is reported.
             Err(_) => self.ring.watch(&socket, tag(READABLE, watched as u32)),
         }
         self.watched.push((socket, token));
@@ -47,7 +47,7 @@ impl Uring {
         }
     }
 
-    /// Begins a turn. Returns whether the last one left packets waiting.
+    /// Gives every UDP socket a new share and restarts its receive. Returns whether the last turn left packets waiting.
     pub(super) fn restart_packets(&mut self) -> bool {
         let is_behind = self.udp.iter().any(|udp| udp.is_stopped);
         for key in 0..self.udp.len() {
@@ -67,6 +67,7 @@ impl Uring {
         Some(())
     }
 
+    /// Handles the completion of a UDP receive.
     pub(super) fn packets(&mut self, key: u32, done: Done) -> Option<Ready> {
         let udp = &mut self.udp[key as usize];
         let (socket, token) = &self.watched[udp.watched];
@@ -77,6 +78,7 @@ impl Uring {
             // The kernel refuses the operation, so the socket's owner receives from now on.
             Some(_) => self.ring.watch(socket, tag(READABLE, udp.watched as u32)),
         }
+
         let burst = self.ring.burst(udp.pool, &done)?;
         udp.used += burst.meta.len.max(1).div_ceil(burst.meta.stride.max(1));
         Some(Ready::Packets { token: *token, burst })

@@ -24,6 +24,7 @@ pub(crate) fn probe(shards: usize, sockets: u32) -> Result<(), String> {
     tried.unwrap_or_else(|_| Err("the probe panicked".to_owned()))
 }
 
+/// Accepts, receives, sends, migrates and closes one connection. An error names its step.
 fn attempt(shards: usize, sockets: u32) -> Result<(), String> {
     let mut rings = Vec::new();
     let step = |what: &'static str| move |error: io::Error| format!("{what}: {error}");
@@ -49,8 +50,7 @@ fn attempt(shards: usize, sockets: u32) -> Result<(), String> {
         Ok(accept.is_some())
     })
     .map_err(accepted)?;
-    let ((socket, _), Some(mut client)) = (accept.ok_or("multishot accept returned no connection")?, client)
-    else {
+    let (Some((socket, _)), Some(mut client)) = (accept, client) else {
         return Err("multishot accept returned no connection".to_owned());
     };
     client
@@ -69,6 +69,8 @@ fn attempt(shards: usize, sockets: u32) -> Result<(), String> {
     if &answer != b"one two" {
         return Err("non-blocking send: the wrong bytes arrived".to_owned());
     }
+
+    // Fill the socket, and expect it to be reported writable once the client has read.
     let much = vec![0; OVERFLOW_BYTES];
     let taken = driver.write(socket, &[IoSlice::new(&much)]).map_err(sent)?;
     if taken == 0 || taken >= OVERFLOW_BYTES {
@@ -96,12 +98,14 @@ fn attempt(shards: usize, sockets: u32) -> Result<(), String> {
     driver
         .wait(Duration::ZERO, Some(PATIENCE))
         .map_err(step("a wake-up"))?;
+
     let (stream, _) = driver.release(socket).map_err(step("releasing a socket"))?;
     let socket = driver.adopt(stream).map_err(step("adopting a socket"))?;
     driver.watch(socket, 1).map_err(step("adopting a socket"))?;
     receive(&mut driver, &mut client, 1).map_err(step("adopting a socket"))?;
     driver.mark_authenticated(socket);
     receive(&mut driver, &mut client, 1).map_err(step("multishot receive"))?;
+
     driver.close(socket);
     driver
         .wait(Duration::ZERO, Some(Duration::ZERO))

@@ -32,12 +32,13 @@ use std::time::Duration;
 
 /// The buffer group ID of the stream sockets' pool.
 const POOL: u16 = 0;
-/// Size of its buffers, and the smallest rest of one that is provided again.
+/// The size of a buffer of the stream sockets' pool.
 const BUFFER_BYTES: usize = 16_384;
+/// The smallest rest of a buffer that is provided to the kernel again.
 const SPACE_BYTES_MIN: usize = 4_096;
-/// It can grow to one buffer per so many files: that many sockets would have to receive in one turn to exhaust it.
+/// The pool can grow to one buffer per so many files: that many sockets would have to receive in one turn to exhaust it.
 const FILES_PER_BUFFER: usize = 8;
-/// A send completes at once, or fails.
+/// With these flags a send completes at once, or fails.
 const SEND_FLAGS: i32 = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
 
 /// An operation's `user_data`, which comes back with its completions.
@@ -85,13 +86,14 @@ pub(super) struct Send {
 pub(super) struct Ring {
     // Dropped before the pools.
     uring: IoUring,
-    /// By buffer group ID.
+    /// The receive pools, by buffer group ID.
     pools: Vec<Pool>,
     done: VecDeque<Done>,
     /// `io_uring_enter` failed, and it is unknown which entries are still queued.
     has_failed: bool,
-    /// Both are valid within one batch of sends only.
+    /// The message headers of one batch of sends. They are valid only within that batch.
     headers: Vec<libc::msghdr>,
+    /// What the headers of a batch of UDP sends point to.
     envelopes: Vec<udp::Envelope>,
     enter_flags: u32,
     sizes: Sizes,
@@ -139,11 +141,13 @@ impl Ring {
             .setup_cqsize(sizes.completions)
             .build(sizes.submissions)?;
         uring.submitter().register_files_sparse(files)?;
+
         let mut enter_flags = EnterFlags::EXT_ARG;
         if uring.params().is_feature_no_iowait() {
             // Waiting for sockets is idle time and must not be accounted as iowait.
             enter_flags |= EnterFlags::NO_IOWAIT;
         }
+
         let mut ring = Self {
             uring,
             pools: Vec::new(),
@@ -188,6 +192,7 @@ impl Ring {
         if self.has_failed {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
+
         let queued = self.uring.submission().len();
         let timespec = timeout.map(Timespec::from);
         let mut args = SubmitArgs::new();
@@ -196,6 +201,7 @@ impl Ring {
         }
         let flags = self.enter_flags | EnterFlags::GETEVENTS.bits();
         let submitter = self.uring.submitter();
+
         // SAFETY: `EXT_ARG` declares the argument to be a `SubmitArgs`, which outlives the call. For the memory that
         // entries reference, see the module's invariants.
         let entered = unsafe { submitter.enter(queued as u32, want as u32, flags, Some(&args)) };
@@ -204,6 +210,7 @@ impl Ring {
             result: entry.result(),
             flags: entry.flags(),
         }));
+
         match entered {
             Ok(_) => Ok(()),
             Err(error) => match error.raw_os_error() {
@@ -220,17 +227,24 @@ impl Ring {
     /// Submits the queued entries and collects completions for `gather`. If there are none by then, waits up to `timeout`
     /// for one.
     pub(super) fn wait(&mut self, gather: Duration, timeout: Option<Duration>) -> io::Result<()> {
-        self.pools.iter_mut().for_each(Pool::provide_spent);
+        for pool in &mut self.pools {
+            pool.provide_spent();
+        }
+
         if !gather.is_zero() {
             // The kernel's `min_wait` is not used: on Linux 6.18 it sometimes kept sleeping although completions were
             // ready.
             self.enter(self.sizes.completions as usize / 2, Some(gather))?;
         }
+
         let is_idle = self.done.is_empty() && self.uring.completion().is_empty();
-        match is_idle && timeout != Some(Duration::ZERO) {
-            true => self.enter(1, timeout),
-            false if gather.is_zero() => self.enter(0, None),
-            false => Ok(()),
+        if is_idle && timeout != Some(Duration::ZERO) {
+            self.enter(1, timeout)
+        } else if gather.is_zero() {
+            // Nothing has submitted the queued entries yet.
+            self.enter(0, None)
+        } else {
+            Ok(())
         }
     }
 
@@ -439,11 +453,13 @@ impl Ring {
         submission.capacity() - submission.len()
     }
 
+    /// Queues one send for each of `batch`, submits them together, and puts their results into `sent`.
     fn send_batch(&mut self, batch: &[Send], slices: &[IoSlice<'_>], sent: &mut [io::Result<usize>]) {
         let no_way_out = AbortOnUnwind;
         self.headers.clear();
         // Reserved up front, so that no header moves once an entry points to it.
         self.headers.reserve(batch.len());
+
         let mut left = 0;
         for (number, send) in batch.iter().enumerate() {
             let file = Fixed(send.file.0);
@@ -464,12 +480,16 @@ impl Ring {
                 }
             };
             let entry = entry.user_data(AWAITED | number as Tag);
+
             // SAFETY: the payloads and slices are borrowed, and the headers untouched, until this function returns, and
             // `await_sends` waits for all completions. If the ring fails instead, unsubmitted entries are never
             // submitted, and submitted ones have finished: `MSG_DONTWAIT` forbids the kernel to defer them.
             let queued = unsafe { self.uring.submission().push(&entry) };
-            left += usize::from(queued.is_ok());
+            if queued.is_ok() {
+                left += 1;
+            }
         }
+
         self.await_sends(left, sent);
         mem::forget(no_way_out);
     }
@@ -508,11 +528,13 @@ impl Drop for Ring {
     fn drop(&mut self) {
         let submitter = self.uring.submitter();
         let _ = submitter.register_sync_cancel(None, CancelBuilder::any());
+
         // Runs the cancelled operations' deferred work, such as releasing their files. Submits nothing.
         let args = SubmitArgs::new();
         let flags = self.enter_flags | EnterFlags::GETEVENTS.bits();
         // SAFETY: as in `enter`.
         let _ = unsafe { submitter.enter(0, 0, flags, Some(&args)) };
+
         let _ = submitter.unregister_files();
         for (group, pool) in (0..).zip(self.pools.drain(..)) {
             if submitter.unregister_buf_ring(group).is_err() {

@@ -24,8 +24,9 @@ pub(super) struct Pool {
     /// The number of entries written so far, wrapping. [`Pool::publish`] shares it with the kernel.
     tail: u16,
     buffers: Vec<BytesMut>,
-    /// Buffers whose rest is too small.
+    /// The buffers whose rest is too small to be provided again.
     spent: Vec<u16>,
+    /// How often a buffer has got new memory.
     renewed: u64,
     /// Size of a buffer when it gets new memory.
     buffer_bytes: usize,
@@ -40,9 +41,11 @@ impl Pool {
         let layout = Layout::array::<BufRingEntry>(entries)
             .and_then(|layout| layout.align_to(rustix::param::page_size()));
         let layout = layout.map_err(io::Error::other)?;
+
         // SAFETY: the layout is not empty.
         let memory = unsafe { alloc::alloc_zeroed(layout) };
         let entries = NonNull::new(memory.cast()).ok_or(io::ErrorKind::OutOfMemory)?;
+
         Ok(Self {
             entries,
             layout,
@@ -108,10 +111,12 @@ impl Pool {
         };
         debug_assert!(buffer.is_empty() && bytes <= buffer.capacity());
         let bytes = bytes.min(buffer.capacity());
+
         // SAFETY: the completion says that the kernel has written `bytes` bytes to the provided space, which starts at
         // the buffer's start. The kernel will not touch them again.
         unsafe { buffer.set_len(bytes) };
         let data = buffer.split();
+
         if buffer.capacity() < self.space_bytes_min {
             self.spent.push(number);
         } else {

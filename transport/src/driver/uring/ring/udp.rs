@@ -68,6 +68,7 @@ impl Envelope {
             };
             envelope.put(level, kind, &[&(ecn as c_int).to_ne_bytes()]);
         }
+
         // Some network drivers refuse to segment a single packet.
         if let Some(size) = transmit
             .segment_size
@@ -75,7 +76,8 @@ impl Envelope {
         {
             envelope.put(SOL_UDP, libc::UDP_SEGMENT, &[&(size as u16).to_ne_bytes()]);
         }
-        // `in_pktinfo` and `in6_pktinfo`, with any interface.
+
+        // The source address goes into an `in_pktinfo` or an `in6_pktinfo`, whose interface index 0 means any.
         match transmit.src_ip {
             Some(IpAddr::V4(ip)) => {
                 envelope.put(IPPROTO_IP, libc::IP_PKTINFO, &[&[0; 4], &ip.octets(), &[0; 4]])
@@ -100,6 +102,7 @@ impl Envelope {
     }
 }
 
+/// The `N` bytes at offset `at`.
 fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
 }
@@ -117,7 +120,8 @@ fn address(name: &[u8]) -> Option<SocketAddr> {
     }
 }
 
-/// Reads the head of a filled buffer.
+/// Reads the sender's address and the control messages from the head of a filled buffer. `None` if they are malformed or
+/// the payload is truncated.
 fn meta(buffer: &[u8]) -> Option<RecvMeta> {
     let message = RecvMsgOut::parse(buffer, &LAYOUT.0).ok()?;
     let len = message.payload_data().len();
@@ -128,11 +132,14 @@ fn meta(buffer: &[u8]) -> Option<RecvMeta> {
         ecn: None,
         dst_ip: None,
     };
+
     let mut control = message.control_data();
     while let Some(len) = field(control, 0).map(usize::from_ne_bytes) {
         let int = |at| field(control, at).map(c_int::from_ne_bytes);
         let data = control.get(CONTROL_HEAD_BYTES..len)?;
-        match (int(WORD)?, int(WORD + size_of::<c_int>())?) {
+        let level = int(WORD)?;
+        let kind = int(WORD + size_of::<c_int>())?;
+        match (level, kind) {
             (IPPROTO_IP, libc::IP_TOS) => meta.ecn = EcnCodepoint::from_bits(*data.first()?),
             (IPPROTO_IPV6, libc::IPV6_TCLASS) => {
                 meta.ecn = EcnCodepoint::from_bits(int(CONTROL_HEAD_BYTES)? as u8);
@@ -144,6 +151,7 @@ fn meta(buffer: &[u8]) -> Option<RecvMeta> {
         }
         control = control.get(len.next_multiple_of(WORD)..).unwrap_or_default();
     }
+
     (!message.is_payload_truncated()).then_some(meta)
 }
 
@@ -187,11 +195,13 @@ impl Ring {
         self.in_batches(sends, sent, Self::send_packet_batch);
     }
 
+    /// Queues one send for each of `batch`, submits them together, and puts their results into `sent`.
     fn send_packet_batch(&mut self, batch: &[Outgoing<'_>], sent: &mut [io::Result<usize>]) {
         let payloads = Vec::from_iter(batch.iter().map(|(_, transmit)| IoSlice::new(transmit.contents)));
         self.envelopes.clear();
         self.envelopes
             .extend(batch.iter().map(|(_, transmit)| Envelope::of(transmit)));
+
         self.headers.clear();
         self.headers
             .extend(self.envelopes.iter().zip(&payloads).map(|(envelope, payload)| {
@@ -205,6 +215,7 @@ impl Ring {
                 header.msg_controllen = envelope.control_bytes as _;
                 header
             }));
+
         let no_way_out = AbortOnUnwind;
         let mut left = 0;
         for (number, ((socket, _), header)) in (0..).zip(batch.iter().zip(&self.headers)) {
@@ -216,8 +227,11 @@ impl Ring {
                     .submission()
                     .push(&entry.build().user_data(AWAITED | number))
             };
-            left += usize::from(queued.is_ok());
+            if queued.is_ok() {
+                left += 1;
+            }
         }
+
         self.await_sends(left, sent);
         mem::forget(no_way_out);
     }
