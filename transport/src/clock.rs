@@ -48,8 +48,8 @@ fn thread_cpu() -> Duration {
 
 /// Measures the CPU time of a thread's long turns, which tells a shard that had much to do from one that had no core.
 ///
-/// Reading that clock is a system call, so it is read at most once in [`LONG_TURN`]. A result may therefore include that
-/// much of earlier turns, but it is never too low.
+/// Reading the thread's CPU clock is a system call, so it is read at most once in [`LONG_TURN`]. A result may therefore
+/// include that much of earlier turns, but it is never too low.
 pub(crate) struct TurnCpu {
     read_at: Instant,
     used: Duration,
@@ -118,6 +118,7 @@ impl Batching {
             self.window_began = ended;
             self.messages = 0;
         }
+
         if messages == 0 {
             // Nothing was batched, so waiting would gain nothing.
             return Duration::ZERO;

@@ -114,7 +114,7 @@ pub struct ConnectionPolicy {
     /// How long a shard that is busy with calls may hold a recipient's MEDIA frames, so that several leave together. 0
     /// holds none.
     pub media_hold_ms: u64,
-    /// The outgoing frames per second from which it does. Only tests change it.
+    /// The outgoing MEDIA frames per second from which a shard holds them. Only tests change it.
     pub(crate) media_hold_from_per_s: u64,
     /// Silence after which a peer counts as dead. Only tests change it.
     pub(crate) dead_after_ms: u64,

@@ -14,10 +14,13 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 /// Partitions of the per-source map, each with its own lock. Upgrades are rare enough for locking.
 const PARTS: usize = 16;
 
+/// The shortest time between two searches for dead connections while a limit is reached.
+const PROBE_INTERVAL_MS: u64 = 250;
+
 /// Why an upgrade got no permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// Its source holds its share of unauthenticated connections.
+    /// The connection's source already holds its share of unauthenticated connections.
     Share,
     /// All permits are taken.
     Ceiling,
@@ -74,12 +77,13 @@ impl Shares {
 
 /// A limit on open connections, over all shards.
 pub struct ConnectionLimit {
-    /// What the log names at a refusal.
+    /// The name of the setting that the ceiling comes from, which the log gives at a refusal.
     setting: OnceLock<&'static str>,
     refused: AtomicU64,
     next_probe_ms: AtomicU64,
-    /// `u64::MAX` stands for no limit, here and in `share`.
+    /// The most open connections. `u64::MAX` stands for no limit.
     ceiling: AtomicU64,
+    /// The most unauthenticated connections from one source. `u64::MAX` stands for no limit.
     share: AtomicU64,
     /// Whether `share` was given, and so does not follow the ceiling.
     is_share_fixed: bool,
@@ -140,6 +144,7 @@ impl ConnectionLimit {
 
     /// Takes a permit. The source's share is checked before the overall limit.
     pub(crate) fn enter(self: &Arc<Self>, source: &str) -> Result<Permit, Refusal> {
+        // An early return drops the permit, which gives back what it has taken so far.
         let mut permit = Permit {
             limit: self.clone(),
             source: None,
@@ -150,6 +155,7 @@ impl ConnectionLimit {
         if share != u64::MAX {
             permit.source = Some(self.sources.take(source, share).ok_or(Refusal::Share)?);
         }
+
         let ceiling = self.ceiling.load(Ordering::Relaxed);
         let take = |taken| (taken < ceiling).then_some(taken + 1);
         if self
@@ -160,14 +166,16 @@ impl ConnectionLimit {
             self.refused.fetch_add(1, Ordering::Relaxed);
             return Err(Refusal::Ceiling);
         }
-        (permit.admitted, permit.unauthenticated) = (true, true);
+
+        permit.admitted = true;
+        permit.unauthenticated = true;
         self.unauthenticated.fetch_add(1, Ordering::Relaxed);
         Ok(permit)
     }
 
     /// Whether to look for dead connections: true a few times a second while the limit is reached.
     pub(crate) fn probe_due(&self, now_ms: u64) -> bool {
-        let advance = |due_ms| (due_ms <= now_ms).then_some(now_ms + 250);
+        let advance = |due_ms| (due_ms <= now_ms).then_some(now_ms + PROBE_INTERVAL_MS);
         self.taken() >= self.ceiling.load(Ordering::Relaxed)
             && self
                 .next_probe_ms
@@ -203,7 +211,7 @@ impl Permit {
         Arc::ptr_eq(&self.limit, limit)
     }
 
-    /// The connection has authenticated, so it no longer counts against its source.
+    /// Notes that the connection has authenticated, so that it no longer counts against its source.
     pub(crate) fn authenticated(&mut self) {
         if std::mem::take(&mut self.unauthenticated) {
             self.limit.unauthenticated.fetch_sub(1, Ordering::Relaxed);

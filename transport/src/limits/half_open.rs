@@ -16,12 +16,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// it compacts, for the private listener, and for requests to the ringer (the push service). If the process's limit is
 /// below twice this number, half of the limit is reserved.
 pub const DESCRIPTORS_RESERVED: u64 = 512;
-/// The number of permits is the sum of the connection limits, clamped to this range. Up to the range's maximum, all
-/// clients can then reconnect at once. The minimum lets those beyond a low connection limit still get an HTTP refusal.
+/// The fewest permits. It lets clients beyond a low connection limit still get an HTTP refusal. Transfers keep their
+/// permits, but have places for only half of this number.
+const PERMITS_MIN: u64 = 1_024;
+/// The most permits. Below it there are as many as the connection limits add up to, so that all clients can reconnect at
+/// once.
 ///
-/// A socket has no workspace yet, so the shares are those of addresses. Transfers keep their permits, but have places for
-/// only half of the minimum.
-const PERMITS: (u64, u64) = (1_024, 4_096);
+/// A socket has no workspace yet, so the shares are those of addresses.
+const PERMITS_MAX: u64 = 4_096;
 
 /// Why an accepted socket got no permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,9 +47,9 @@ pub(crate) struct HalfOpenLimit {
 
 impl HalfOpenLimit {
     /// `max_connections` is the sum of the connection limits. If one is unlimited (`None`), the number of permits is
-    /// the maximum of [`PERMITS`].
+    /// [`PERMITS_MAX`].
     pub(crate) fn new(max_connections: Option<u64>, behind_proxy: bool, sockets_max: u64) -> Arc<Self> {
-        let permits = max_connections.map_or(PERMITS.1, |ceiling| ceiling.clamp(PERMITS.0, PERMITS.1));
+        let permits = max_connections.map_or(PERMITS_MAX, |ceiling| ceiling.clamp(PERMITS_MIN, PERMITS_MAX));
         Arc::new(Self {
             permits,
             // A large share, since many clients may sit behind one company's or carrier's NAT.
@@ -87,6 +89,7 @@ impl HalfOpenLimit {
             ),
             None => None,
         };
+
         // From here on, an early return drops the permit and so releases the address's share.
         let mut permit = HalfOpenPermit {
             limit: self.clone(),
@@ -96,6 +99,7 @@ impl HalfOpenLimit {
         let free = self.sockets_max.saturating_sub(admitted);
         let most = self.permits.min(free);
         let take = |taken| (taken < most).then_some(taken + 1);
+
         match self
             .taken
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
@@ -127,7 +131,7 @@ pub(crate) fn sockets_at_once(max_connections: Option<u64>) -> u32 {
     const TURNED_AWAY: u64 = 128;
     let admitted = max_connections.unwrap_or(u64::MAX);
     let sockets = admitted
-        .saturating_add(PERMITS.1 + TURNED_AWAY)
+        .saturating_add(PERMITS_MAX + TURNED_AWAY)
         .min(sockets_max());
     // The upper bound is the kernel's limit on registered files.
     sockets.clamp(64, 1 << 20) as u32

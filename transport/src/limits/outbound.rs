@@ -29,11 +29,12 @@ pub(crate) struct OutboundLimit {
 #[derive(Default)]
 pub(crate) struct OutboundUsage {
     queued: u32,
-    /// The part that waits on QUIC streams of its own.
+    /// The queued bytes that wait on the connection's own QUIC streams.
     pub(crate) on_streams: u32,
-    /// Reserved for a store read in flight.
+    /// The bytes reserved for a store read in flight.
     reserved: u32,
-    /// It is over its share. Changes only at a flush, so that room that was reported to a protocol does not vanish.
+    /// Whether the connection is over its share. This changes only at a flush, so that room that was reported to a protocol
+    /// does not vanish.
     pub(crate) throttled: bool,
 }
 
@@ -49,15 +50,16 @@ impl OutboundLimit {
         self.bytes_max.store(bytes_max, Relaxed);
     }
 
+    /// Changes one of a connection's counts to `bytes`, and the total with it.
     fn set(&self, part: &mut u32, bytes: usize) {
-        // Both are nearly always zero, so shards rarely touch the shared counter.
+        // The old and the new count are nearly always zero, so shards rarely touch the shared counter.
         if *part as usize != bytes {
             self.used.fetch_add(bytes.wrapping_sub(*part as usize), Relaxed);
             *part = bytes as u32;
         }
     }
 
-    /// Whether more than an eighth is in use.
+    /// Whether memory is short: more than an eighth of the limit is in use.
     pub(crate) fn is_short(&self) -> bool {
         self.used.load(Relaxed) > self.bytes_max.load(Relaxed) / 8
     }
@@ -78,16 +80,23 @@ impl OutboundLimit {
         wanted: usize,
         connections: impl FnOnce() -> u64,
     ) -> usize {
-        let (used, half) = (self.used.load(Relaxed), self.bytes_max.load(Relaxed) / 2);
-        let page = match used > half {
-            true => (half / connections().max(1) as usize).clamp(PAGE_BYTES_MIN, PAGE_BYTES_MAX),
-            false => PAGE_BYTES_MAX,
+        let used = self.used.load(Relaxed);
+        let half = self.bytes_max.load(Relaxed) / 2;
+        let page = if used > half {
+            (half / connections().max(1) as usize).clamp(PAGE_BYTES_MIN, PAGE_BYTES_MAX)
+        } else {
+            PAGE_BYTES_MAX
         };
-        let granted = match used.saturating_add(wanted) <= self.bytes_max.load(Relaxed) / 8 {
-            true => wanted.min(u32::MAX as usize),
-            false if queued < page / 2 => wanted.min(page),
-            false => 0,
+
+        let is_ample = used.saturating_add(wanted) <= self.bytes_max.load(Relaxed) / 8;
+        let granted = if is_ample {
+            wanted.min(u32::MAX as usize)
+        } else if queued < page / 2 {
+            wanted.min(page)
+        } else {
+            0
         };
+
         self.set(&mut usage.reserved, granted);
         self.set(&mut usage.queued, queued + usage.on_streams as usize);
         granted

@@ -92,6 +92,12 @@ impl ProxyHeader {
     const V1: &[u8] = b"PROXY ";
     const V1_BYTES_MAX: usize = 107;
     const V2: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
+    /// The fixed part of version 2: the signature, the command, the address family and the length of the rest.
+    const V2_HEAD_BYTES: usize = 16;
+    /// The command of a connection that the proxy makes for itself.
+    const V2_LOCAL: u8 = 0x20;
+    /// The command of a connection that the proxy makes for a client.
+    const V2_PROXY: u8 = 0x21;
     /// Room for the extensions that load balancers add.
     const V2_BYTES_MAX: usize = 4096;
 
@@ -107,6 +113,7 @@ impl ProxyHeader {
         }
     }
 
+    /// Parses version 1, a line such as `PROXY TCP4 <client> <server> <client port> <server port>`.
     fn text(bytes: &[u8]) -> Option<Self> {
         let Some(end) = bytes
             .iter()
@@ -115,6 +122,7 @@ impl ProxyHeader {
         else {
             return (bytes.len() < Self::V1_BYTES_MAX).then_some(Self::Partial);
         };
+
         let words: Vec<_> = str::from_utf8(&bytes[..end])
             .ok()?
             .strip_suffix('\r')?
@@ -130,20 +138,26 @@ impl ProxyHeader {
         Some(Self::Complete(end + 1, client))
     }
 
+    /// Parses version 2.
     fn binary(bytes: &[u8]) -> Option<Self> {
-        let Some(&[command, family, high, low]) = bytes.get(12..16) else {
+        let Some(&[command, family, high, low]) = bytes.get(Self::V2.len()..Self::V2_HEAD_BYTES) else {
             return Some(Self::Partial);
         };
-        let length = Some(16 + usize::from(u16::from_be_bytes([high, low])))
-            .filter(|length| *length <= Self::V2_BYTES_MAX)?;
-        let Some(body) = bytes.get(16..length) else {
+        let length = Self::V2_HEAD_BYTES + usize::from(u16::from_be_bytes([high, low]));
+        if length > Self::V2_BYTES_MAX {
+            return None;
+        }
+        let Some(body) = bytes.get(Self::V2_HEAD_BYTES..length) else {
             return Some(Self::Partial);
         };
+
+        // The body has the client's address, the server's, and then their ports. The families are 0 for unspecified, 1 for
+        // IPv4, 2 for IPv6 and 3 for Unix sockets.
         let port = |at: usize| Some(u16::from_be_bytes(*body.get(at..at + 4)?.first_chunk()?));
         let client = match (command, family >> 4) {
-            (0x21, 1) => Some((*body.first_chunk::<4>()?, port(8)?).into()),
-            (0x21, 2) => Some((*body.first_chunk::<16>()?, port(32)?).into()),
-            (0x20, _) | (0x21, 0 | 3) => None,
+            (Self::V2_PROXY, 1) => Some((*body.first_chunk::<4>()?, port(8)?).into()),
+            (Self::V2_PROXY, 2) => Some((*body.first_chunk::<16>()?, port(32)?).into()),
+            (Self::V2_LOCAL, _) | (Self::V2_PROXY, 0 | 3) => None,
             _ => return None,
         };
         Some(Self::Complete(length, client))

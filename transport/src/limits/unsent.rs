@@ -20,22 +20,22 @@ const PORTION_BYTES_USUAL: u64 = 16 << 10;
 const PORTION_BYTES_MAX: u64 = 256 << 10;
 /// What fits one TCP segment on most paths, with the overhead of TLS.
 const SEGMENT_BYTES: u64 = 1360;
-/// The largest piece that is never split: any MEDIA frame. Its second part would wait for another portion.
+/// The largest piece that is never split, which covers any MEDIA frame. A frame's second part would wait for another portion.
 pub(crate) const WHOLE_BYTES_MAX: usize = 1600;
 /// The interval over which the rate is measured.
 const SAMPLE_MS: u64 = 250;
 /// Durable messages that have not advanced for this long go before media, which would otherwise take all of a narrow path.
 const DURABLE_WAIT_MS: u64 = 500;
-/// So many bytes of them go first after a much shorter time. A client measures its uplink by how soon its pings are answered,
-/// and would drop its own speech if the answers waited for its downlink.
+/// Up to this many bytes of durable messages go before media after only [`ANSWER_WAIT_MS`]. A client measures its uplink by
+/// how soon its pings are answered, and would drop its own speech if the answers waited for its downlink.
 const ANSWER_BYTES_MAX: usize = 256;
 const ANSWER_WAIT_MS: u64 = 20;
 
-/// The state of one connection. Times are monotonic milliseconds.
+/// The measured rate and the portion size of one connection that carries MEDIA. Times are monotonic milliseconds.
 pub(crate) struct UnsentLimit {
     pub(crate) unconfirmed: Unconfirmed,
     portion_bytes: u64,
-    /// How long what is handed over now will probably wait.
+    /// How long bytes that are handed over now will probably wait before they reach the network.
     wait_ms: u64,
     bytes_per_s: u64,
     /// The shortest round-trip time, where the congestion window counts segments and not bytes.
@@ -90,28 +90,34 @@ impl UnsentLimit {
         if let Some(since_ms) = mem::replace(&mut self.blocked_since_ms, is_blocked.then_some(now_ms)) {
             self.sample_blocked_ms += now_ms.saturating_sub(since_ms);
         }
+
         let elapsed_ms = now_ms.saturating_sub(self.sample_began_ms);
         if elapsed_ms >= SAMPLE_MS {
             self.end_sample(elapsed_ms);
             self.sample_began_ms = now_ms;
         }
         self.sample_bytes += bytes as u64;
+
         // A fast path need not wait for the end of the sample.
         let proven_bytes = (self.sample_bytes * PORTION_MS / SAMPLE_MS).min(PORTION_BYTES_MAX);
         self.portion_bytes = self.portion_bytes.max(proven_bytes);
     }
 
+    /// Derives the rate, the portion and the expected wait from the sample that has just ended.
     fn end_sample(&mut self, elapsed_ms: u64) {
-        // One stall for a retransmission says little about the path.
+        // The rate at most halves, because one stall for a retransmission says little about the path.
         self.bytes_per_s = (mem::take(&mut self.sample_bytes) * 1000 / elapsed_ms).max(self.bytes_per_s / 2);
         let bytes_in = |ms: u64| self.bytes_per_s * ms / 1000;
+
         let is_narrow = mem::take(&mut self.sample_blocked_ms) >= elapsed_ms / 2;
-        let least_bytes = match is_narrow {
+        let least_bytes = if is_narrow {
             // Short segments would waste the window of a long path, which would then seem narrower still.
-            true => bytes_in(self.rtt_ms.unwrap_or(0)).clamp(PORTION_BYTES_MIN, SEGMENT_BYTES),
-            false => (2 * self.portion_bytes).min(PORTION_BYTES_USUAL),
+            bytes_in(self.rtt_ms.unwrap_or(0)).clamp(PORTION_BYTES_MIN, SEGMENT_BYTES)
+        } else {
+            (2 * self.portion_bytes).min(PORTION_BYTES_USUAL)
         };
         self.portion_bytes = bytes_in(PORTION_MS).clamp(least_bytes, PORTION_BYTES_MAX);
+
         // One portion waits for the network, and the next may be encrypted already.
         let wait_ms = (2 * 1000 * self.portion_bytes / self.bytes_per_s.max(1)).min(LANE_AGE_MS_MAX / 2);
         self.wait_ms = if is_narrow { wait_ms } else { 0 };
@@ -149,8 +155,8 @@ impl UnsentLimit {
     }
 }
 
-/// The first of `pieces`, up to `bytes_max` in all. A short piece is not split, and the first is taken even if it exceeds
-/// that, unless that is 0.
+/// The leading bytes of `pieces`, up to `bytes_max` in all. A piece of at most [`WHOLE_BYTES_MAX`] is never split: if it
+/// comes first, it is taken whole even beyond `bytes_max`, unless `bytes_max` is 0.
 pub(crate) fn portion<'a>(
     pieces: impl Iterator<Item = &'a [u8]>,
     bytes_max: usize,

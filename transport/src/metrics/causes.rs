@@ -22,9 +22,9 @@ const RECENT_MAX: usize = 8;
 /// What a report may say about a connection. Nothing in it identifies a person or a device.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ConnFacts {
-    /// Its number in this process. It keeps it when it moves to another shard.
+    /// The connection's number in this process, which stays the same when it moves to another shard.
     pub(crate) number: u64,
-    /// `None` until its handshake has chosen one.
+    /// The connection's protocol, or `None` until its handshake has chosen one.
     pub(crate) protocol: Option<Protocol>,
     pub(crate) tenant: Option<RealmId>,
 }
@@ -32,7 +32,7 @@ pub(crate) struct ConnFacts {
 /// The latest of a run of like failures.
 #[derive(Clone, Debug)]
 pub struct RecentFailure {
-    /// Its cause.
+    /// Why the connection ended or the request was refused.
     pub cause: Cause,
     /// How far the connection had come.
     pub phase: ConnPhase,
@@ -46,7 +46,7 @@ pub struct RecentFailure {
     pub frame: Option<&'static str>,
     /// The error code that the client got.
     pub code: Option<&'static str>,
-    /// When it happened.
+    /// When the latest of the failures happened.
     pub at: SystemTime,
     /// How many failures the entry stands for.
     pub times: u64,
@@ -85,7 +85,7 @@ impl Throttle {
 struct Tally {
     count: AtomicU64,
     throttle: Mutex<Throttle>,
-    /// The newest is at the back.
+    /// The latest failures, with the newest at the back.
     recent: Mutex<VecDeque<RecentFailure>>,
 }
 
@@ -96,9 +96,9 @@ type TenantCounts = Vec<(ConnPhase, Cause, u64)>;
 #[derive(Debug)]
 pub struct CauseLog {
     last_conn: AtomicU64,
-    /// One for each of [`Cause::ALL`].
+    /// One tally for each of [`Cause::ALL`].
     tallies: Box<[Tally]>,
-    /// Only workspaces that exist get here, so no client can make it grow.
+    /// The failures of each workspace. Only workspaces that exist get here, so no client can make the map grow.
     tenants: Mutex<HashMap<RealmId, TenantCounts>>,
 }
 
@@ -137,6 +137,7 @@ impl CauseLog {
         self.report("request refused", conn, phase, request);
     }
 
+    /// Counts a cause, remembers it if it is a failure, and writes the debug line unless that is throttled.
     fn report(&self, event: &'static str, conn: &ConnFacts, phase: ConnPhase, request: RefusedRequest) {
         let cause = request.cause;
         let phase = request.phase.unwrap_or(phase);
@@ -194,7 +195,7 @@ impl CauseLog {
         let counts = tenants.entry(tenant.clone()).or_default();
         match counts
             .iter_mut()
-            .find(|known| (known.0, known.1) == (phase, cause))
+            .find(|(known_phase, known_cause, _)| *known_phase == phase && *known_cause == cause)
         {
             Some((.., count)) => *count += 1,
             None => counts.push((phase, cause, 1)),
@@ -249,12 +250,12 @@ impl Tally {
     }
 }
 
-/// The counts stay usable after a panic of another thread.
+/// Locks a mutex even if it is poisoned: the counts stay usable after a panic of another thread.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// `None` for a protocol that another program has added.
+/// A protocol's name in reports, or `None` for one that another program has added.
 fn protocol_name(protocol: Protocol) -> Option<&'static str> {
     match protocol {
         drover_engine::weald::PROTOCOL => Some("weald"),

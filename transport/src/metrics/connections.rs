@@ -8,6 +8,10 @@ use drover_storage::RealmId;
 /// Rates are averages over this time. A power of two, so that counting needs no division.
 const WINDOW_MS: u64 = 4096;
 
+/// The indexes of the two directions in a [`Meter`]'s counts.
+const IN: usize = 0;
+const OUT: usize = 1;
+
 /// What carries a connection's messages to its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -21,7 +25,7 @@ pub enum Carrier {
 }
 
 impl Carrier {
-    /// Its name in reports.
+    /// The carrier's name in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::WebSocket => "websocket",
@@ -49,13 +53,13 @@ pub enum Ranking {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ConnectionQuery {
-    /// Those of other protocols are neither reported nor counted.
+    /// The protocols to report. Connections of other protocols are neither reported nor counted.
     pub protocols: Vec<Protocol>,
-    /// Their order.
+    /// The figure by which the connections are ranked.
     pub ranking: Ranking,
-    /// How many each shard reports at most.
+    /// The most connections that each shard reports.
     pub limit: usize,
-    /// Only those of this realm.
+    /// If set, only the connections of this realm are reported.
     pub realm: Option<RealmId>,
 }
 
@@ -77,9 +81,9 @@ impl ConnectionQuery {
 pub struct ConnectionPage {
     /// The shard's index.
     pub shard: usize,
-    /// How many of its connections match.
+    /// How many of the shard's connections match the query.
     pub total: u64,
-    /// The first of them, in no particular order.
+    /// The matching connections that rank highest, in no particular order.
     pub connections: Vec<ConnectionReport>,
 }
 
@@ -87,17 +91,17 @@ pub struct ConnectionPage {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct ConnectionReport {
-    /// Its id on its shard.
+    /// The connection's id on its shard.
     pub id: ConnId,
-    /// What it speaks.
+    /// The protocol that the connection speaks.
     pub protocol: Protocol,
-    /// Its realm, if it has one and the protocol names it.
+    /// The connection's realm, if it has one and the protocol names it.
     pub realm: Option<RealmId>,
-    /// For a forwarded connection, that of the node which accepted it.
+    /// What carries the connection to its client. For a forwarded one, that is the carrier on the node which accepted it.
     pub carrier: Carrier,
-    /// Whole seconds since this node got it.
+    /// Whole seconds since this node got the connection.
     pub age_s: u64,
-    /// Its load.
+    /// The connection's load.
     pub traffic: Traffic,
 }
 
@@ -107,11 +111,11 @@ pub struct ConnectionReport {
 pub struct Traffic {
     /// Bytes received per second, over about four seconds.
     pub bytes_in_per_s: u64,
-    /// The same, sent.
+    /// Bytes sent per second, over about four seconds.
     pub bytes_out_per_s: u64,
-    /// The cost of the messages that its socket has not taken: their size, and 256 bytes each.
+    /// The cost of the messages that the connection's socket has not taken: their size, and 256 bytes each.
     pub backlog_bytes: u64,
-    /// How long it has had a backlog without a break.
+    /// How long the connection has had a backlog without a break.
     pub backlog_age_ms: u64,
 }
 
@@ -136,8 +140,9 @@ pub(crate) struct Meter {
     opened_s: u32,
     /// The number of the window that `current` belongs to.
     window: u32,
-    /// Bytes in and out, in that window and the one before.
+    /// Bytes in and out in the current window.
     current: [u32; 2],
+    /// Bytes in and out in the window before the current one.
     previous: [u32; 2],
     backlog_bytes: u32,
     backlog_since_ms: u64,
@@ -160,7 +165,8 @@ impl Meter {
             1 => self.previous = self.current,
             _ => self.previous = [0; 2],
         }
-        (self.window, self.current) = (window, [0; 2]);
+        self.window = window;
+        self.current = [0; 2];
     }
 
     #[inline]
@@ -176,14 +182,15 @@ impl Meter {
     #[inline]
     pub(crate) fn traffic(mut self, now_ms: u64) -> Traffic {
         self.advance(now_ms);
+
         // The previous window counts for as much as is left of the current one.
         let rate = |direction: usize| {
             let earlier = u64::from(self.previous[direction]) * (WINDOW_MS - now_ms % WINDOW_MS) / WINDOW_MS;
             ((earlier + u64::from(self.current[direction])) * 1000).div_ceil(WINDOW_MS)
         };
         Traffic {
-            bytes_in_per_s: rate(0),
-            bytes_out_per_s: rate(1),
+            bytes_in_per_s: rate(IN),
+            bytes_out_per_s: rate(OUT),
             backlog_bytes: self.backlog_bytes.into(),
             backlog_age_ms: match self.backlog_bytes {
                 0 => 0,
@@ -214,14 +221,14 @@ impl Meters {
     #[inline]
     pub(crate) fn received(&mut self, id: ConnId, bytes: usize, now_ms: u64) {
         if let Some(meter) = self.0.get_mut(id.slot as usize) {
-            meter.count(0, bytes, now_ms);
+            meter.count(IN, bytes, now_ms);
         }
     }
 
     #[inline]
     pub(crate) fn sent(&mut self, id: ConnId, bytes: usize, now_ms: u64) {
         if let Some(meter) = self.0.get_mut(id.slot as usize) {
-            meter.count(1, bytes, now_ms);
+            meter.count(OUT, bytes, now_ms);
         }
     }
 

@@ -32,23 +32,26 @@ pub struct Histogram {
 
 impl Scale {
     pub(crate) fn observe(&self, buckets: &Buckets, value: u64) {
-        buckets.counts[self.0.partition_point(|bound| *bound < value)].add(1);
+        let Self(bounds, _) = self;
+        buckets.counts[bounds.partition_point(|bound| *bound < value)].add(1);
         buckets.sum.add(value);
     }
 
+    /// Adds up the shards' parts, in the reported unit.
     pub(crate) fn sum<'a>(&self, shards: impl Iterator<Item = &'a Buckets> + Clone) -> Histogram {
-        let bounds = self
-            .0
-            .iter()
-            .map(|bound| *bound as f64 / self.1)
-            .chain([f64::INFINITY]);
-        let buckets = bounds.enumerate().scan(0, |count, (at, bound)| {
-            *count += shards.clone().map(|shard| shard.counts[at].get()).sum::<u64>();
-            Some((bound, *count))
-        });
+        let Self(bounds, divisor) = *self;
+        let bounds = bounds.iter().map(|bound| *bound as f64 / divisor);
+
+        let mut buckets = Vec::with_capacity(BOUNDS + 1);
+        let mut count = 0;
+        for (at, bound) in bounds.chain([f64::INFINITY]).enumerate() {
+            count += shards.clone().map(|shard| shard.counts[at].get()).sum::<u64>();
+            buckets.push((bound, count));
+        }
+
         Histogram {
-            buckets: buckets.collect(),
-            sum: shards.map(|shard| shard.sum.get()).sum::<u64>() as f64 / self.1,
+            buckets,
+            sum: shards.map(|shard| shard.sum.get()).sum::<u64>() as f64 / divisor,
         }
     }
 }

@@ -24,7 +24,7 @@ pub(crate) const TURN_SCALE: Scale = Scale(
     1e6,
 );
 
-/// The buckets of [`Metrics::long_turn_cpu_us`], in the same units.
+/// The buckets of [`Metrics::long_turn_cpu_us`]: recorded in microseconds, reported in seconds.
 pub(crate) const LONG_TURN_SCALE: Scale = Scale(
     [
         1_000, 2_000, 3_000, 4_000, 5_000, 7_000, 10_000, 15_000, 25_000, 100_000,
@@ -71,7 +71,7 @@ pub(crate) struct Metrics {
     pub(crate) deferred_long: Counter,
     pub(crate) deferred_idle: Counter,
     refusals: RefusalLog,
-    /// The same for all shards.
+    /// The log of causes, which all shards share.
     pub(crate) causes: Arc<CauseLog>,
 }
 
@@ -266,6 +266,7 @@ impl Snapshot {
             refusals: _,
             causes: _,
         } = shard;
+
         for (sum, counter) in [
             (&mut self.accepted, accepted),
             (&mut self.accept_errors, accept_errors),
@@ -302,6 +303,7 @@ impl Snapshot {
         ] {
             *sum = sum.wrapping_add(counter.get());
         }
+
         for (sum, counter) in self.closed.iter_mut().zip(closed) {
             *sum += counter.get();
         }

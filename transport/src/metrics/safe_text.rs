@@ -16,7 +16,7 @@ impl<T: fmt::Display> fmt::Display for Safe<T> {
         let text = self.0.to_string();
         f.write_str(&text)?;
         SAFE.with_borrow_mut(|safe| {
-            // Without a scrubber nobody takes them.
+            // Without a scrubber nobody takes the texts, so the list must not grow for ever.
             if safe.len() == TEXTS_MAX {
                 safe.remove(0);
             }
@@ -26,7 +26,7 @@ impl<T: fmt::Display> fmt::Display for Safe<T> {
     }
 }
 
-/// More than any line has fields.
+/// The most texts that a thread remembers, which is more than any log line has fields.
 const TEXTS_MAX: usize = 64;
 
 /// The texts that were marked [`Safe`] on this thread since the last call.
