@@ -241,7 +241,10 @@ impl<D: Driver> Clients for ShardIo<D> {
             return true;
         }
 
-        let (Some(channel), Some(conn)) = (self.channel(id), self.conns.get_mut(id)) else {
+        let Some(channel) = self.channel(id) else {
+            return false;
+        };
+        let Some(conn) = self.conns.get_mut(id) else {
             return false;
         };
         if conn.usage.throttled {

@@ -50,9 +50,8 @@ fn attempt(shards: usize, sockets: u32) -> Result<(), String> {
         Ok(accept.is_some())
     })
     .map_err(accepted)?;
-    let (Some((socket, _)), Some(mut client)) = (accept, client) else {
-        return Err("multishot accept returned no connection".to_owned());
-    };
+    let (socket, _) = accept.ok_or("multishot accept returned no connection")?;
+    let mut client = client.ok_or("multishot accept returned no connection")?;
     client
         .set_read_timeout(Some(PATIENCE))
         .map_err(step("a client"))?;

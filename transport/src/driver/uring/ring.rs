@@ -169,7 +169,8 @@ impl Ring {
 
     /// Registers a pool, and returns its buffer group ID.
     fn add_pool(&mut self, pool: Pool) -> io::Result<u16> {
-        let (submitter, group) = (self.uring.submitter(), self.pools.len() as u16);
+        let submitter = self.uring.submitter();
+        let group = self.pools.len() as u16;
         // SAFETY: the address points to `pool.len()` entries, which live until the pool is unregistered: `Drop` does that
         // before it frees them.
         unsafe { submitter.register_buf_ring_with_flags(pool.address(), pool.len() as u16, group, 0) }?;
