@@ -78,13 +78,13 @@ pub struct LinkMetrics {
     pub calls_failed: u64,
     /// Bytes of forwarded connections and calls that were sent.
     pub bytes_out: u64,
-    /// The same, received.
+    /// Bytes of forwarded connections and calls that were received.
     pub bytes_in: u64,
 }
 
 impl Link {
-    /// Links that prove the first of `secrets` and accept all. One that is silent for half of `lease` is broken. They start
-    /// with the relay that has their [listener](Self::listener).
+    /// Creates links that prove the first of `secrets` and accept any of them. A link that is silent for half of `lease`
+    /// counts as broken. The links start with the relay that has their [listener](Self::listener).
     pub fn new(secrets: &[String], lease: Duration) -> Self {
         let seeds = secrets.iter().map(|secret| keys::seed(secret)).collect();
         Self(Arc::new(State::new(seeds, lease)))
@@ -144,20 +144,23 @@ impl Link {
         reply.unwrap_or(Err(CallError::Unknown))
     }
 
+    /// Hands a call to the link's first thread, and returns the receiver of its outcome.
     fn request(
         &self,
         to: Destination,
         request: Bytes,
     ) -> Result<oneshot::Receiver<Result<Bytes, CallError>>, CallError> {
         let (done, reply) = oneshot::channel();
-        let sent = self.0.commands[0].send(vec![Command::Request(to, request, done)]);
+        let sent = self.0.commands[0].send(vec![Command::Request { to, request, done }]);
         sent.map(|()| reply).map_err(|_| CallError::NotDelivered)
     }
 
     /// The links' metrics.
     pub fn metrics(&self) -> LinkMetrics {
-        let (counters, me) = (&self.0.counters, self.view().map(|view| view.me));
+        let counters = &self.0.counters;
+        let me = self.view().map(|view| view.me);
         let get = |counter: &AtomicU64| counter.load(Relaxed);
+
         LinkMetrics {
             links: lock(&self.0.peers)
                 .keys()
@@ -186,19 +189,24 @@ pub struct LinkListener {
 impl Transport for LinkListener {
     fn bind(self, relay: &mut Bound) -> Result<SocketAddr, BindError> {
         let state = self.state;
-        let commands = lock(&state.receivers).take().filter(|_| relay.peers.is_none());
-        let mut commands =
-            commands.ok_or_else(|| io::Error::other("a relay has one link, and a link one relay"))?;
+        let receivers = lock(&state.receivers).take();
+        let mut commands = match receivers {
+            Some(receivers) if relay.peers.is_none() => receivers,
+            _ => return Err(io::Error::other("a relay has one link, and a link one relay").into()),
+        };
         commands.truncate(threads_for(relay.shards()));
         state.threads.store(commands.len(), Relaxed);
+
         let configs = keys::configs(&state.seeds, state.lease).map_err(io::Error::other)?;
         let socket = listen::bind_with(&self.listen, UdpSocket::bind)?;
         let _ = socket2::SockRef::from(&socket).set_recv_buffer_size(SOCKET_BUFFER_BYTES);
         let _ = socket2::SockRef::from(&socket).set_send_buffer_size(SOCKET_BUFFER_BYTES);
-        let (address, mut multiplexer) = (socket.local_addr()?, 0);
+        let address = socket.local_addr()?;
+
         // By default 1.6 ms: the longest period with which forwarding adds less than 2 ms to a frame.
         let period_max = Duration::from_micros(relay.options.turn_us_max) * 16 / 5;
         let batch = Arc::new(batch::Batch::new(period_max));
+        let mut multiplexer = 0;
         for shard in 0..relay.shards() {
             relay.multiplexer(shard, |index| {
                 multiplexer = index;
@@ -210,6 +218,7 @@ impl Transport for LinkListener {
                 shard,
             )));
         }
+
         let inputs = network::Inputs {
             socket,
             configs,
@@ -226,7 +235,7 @@ impl Transport for LinkListener {
     }
 }
 
-/// The link's threads, as the relay controls it.
+/// The link's threads, as the relay controls them.
 struct LinkThread {
     state: Arc<State>,
     stage: Mutex<Stage>,
@@ -266,7 +275,8 @@ impl Peers for LinkThread {
             // A panic was reported when it happened.
             let _ = thread.join();
         }
-        // Both may hold a clone of the link.
+
+        // The membership and the handler may each hold a clone of the link.
         let held = (
             lock(&self.state.membership).take(),
             lock(&self.state.handler).take(),

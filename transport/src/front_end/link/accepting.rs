@@ -20,9 +20,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-/// What the owner may send beyond what the client's socket has taken, and the same while outbound memory is short. To the
-/// owner it is what a socket's send buffer is to a local connection.
-const WINDOW_BYTES: [u64; 2] = [1 << 20, 32 << 10];
+/// How much the owner may send beyond what the client's socket has taken. To the owner, this window is what a socket's
+/// send buffer is to a local connection.
+const WINDOW_BYTES: u64 = 1 << 20;
+/// Replaces [`WINDOW_BYTES`] while outbound memory is short.
+const LOW_MEMORY_WINDOW_BYTES: u64 = 32 << 10;
 /// The progress of a further stream is reported in steps of this size.
 const STREAM_STEP_BYTES: u64 = 8 << 10;
 /// Activity is not subject to the window, and is therefore reported at most this often.
@@ -30,7 +32,7 @@ const ACTIVITY_PAUSE_MS: u64 = 50;
 /// A client's datagrams follow one of its messages on the stream for this long, since they may depend on it.
 const AFTER_MESSAGE_MS: u64 = 20;
 
-/// What waits for one of the client's further streams.
+/// The output that waits for one of the client's further streams.
 #[derive(Default)]
 struct Stream {
     queue: VecDeque<Queued>,
@@ -38,7 +40,9 @@ struct Stream {
     taken: u64,
 }
 
+/// An entry in the queue of a [`Stream`].
 enum Queued {
+    /// Opens the stream with this name and first message.
     Open([u8; 32], Outbound),
     Send(Lane, Outbound),
     /// The first message after a restart, where the transport stream could not be restarted. It is outside the window.
@@ -46,7 +50,7 @@ enum Queued {
 }
 
 impl Stream {
-    /// Passes on what the client's connection takes.
+    /// Passes queued output to the client's connection, until that takes no more.
     fn feed(&mut self, conn: ConnId, number: StreamNumber, clients: &mut dyn Clients) {
         while let Some(queued) = self.queue.front() {
             self.taken += match queued {
@@ -63,57 +67,82 @@ impl Stream {
         self.queue.shrink_to(4);
     }
 
+    /// Drops the queued output that is not essential, and restarts the stream with `first`.
     fn restart(&mut self, conn: ConnId, number: StreamNumber, first: Outbound, clients: &mut dyn Clients) {
         let is_essential =
             |queued: &Queued| matches!(queued, Queued::Open(..) | Queued::Send(Lane::Essential, _));
         // As on the transport stream, the restart must not overtake essential messages that are next.
-        let is_next = self.queue.front().is_some_and(is_essential);
+        let is_essential_next = self.queue.front().is_some_and(is_essential);
+
         self.queue.retain(|queued| {
             if let Queued::Send(Lane::Live | Lane::Replay, out) = queued {
                 self.taken += out.bytes.len() as u64;
             }
             is_essential(queued)
         });
-        if is_next || !clients.restart_stream(conn, number, first.clone()) {
+
+        if is_essential_next || !clients.restart_stream(conn, number, first.clone()) {
             self.queue.push_back(Queued::Notice(first));
         }
     }
 }
 
+/// How far a window must have moved before the owner is told.
+#[derive(Clone, Copy)]
+enum WindowStep {
+    AnyChange,
+    Quarter,
+}
+
 /// One forwarded client.
 struct Forwarded {
     pipe: Pipe,
-    /// Bytes of input that were sent, and the owner's limit on them.
+    /// Total bytes of input that were sent to the owner.
     input_bytes: u64,
+    /// The owner's limit on `input_bytes`.
     input_limit: u64,
     /// The client's last input was sent.
     has_left: bool,
-    /// Bytes of output that were received, and the limit that the owner was told.
+    /// Total bytes of output that were received from the owner.
     output_bytes: u64,
+    /// The limit on `output_bytes` that the owner was last told.
     output_limit: u64,
     /// The owner waits for [`Record::Written`].
     is_watched: bool,
-    /// Pongs, and other activity, before these times are not reported.
+    /// Pongs before this time are not reported to the owner.
     pongs_quiet_until_ms: u64,
+    /// Other activity before this time is not reported to the owner.
     progress_quiet_until_ms: u64,
     streams: HashMap<StreamNumber, Stream>,
-    /// It is in [`Accepting::dirty`].
+    /// Whether the connection is listed in [`Accepting::dirty`].
     is_dirty: bool,
 }
 
 impl Forwarded {
+    /// Whether the loop may read more of the client's input.
     fn flow(&self) -> Flow {
-        match self.has_left || self.input_bytes >= self.input_limit {
-            true => Flow::Pause,
-            false => Flow::Continue,
+        if self.has_left || self.input_bytes >= self.input_limit {
+            Flow::Pause
+        } else {
+            Flow::Continue
         }
     }
 
-    /// Moves the window with what the socket has taken, if that changes it by a quarter or `is_urgent`.
-    fn move_window(&mut self, backlog: &Backlog, is_urgent: bool) {
-        let window = WINDOW_BYTES[usize::from(backlog.is_memory_short)];
-        let limit = self.output_bytes.saturating_sub(backlog.cost as u64) + window;
-        if limit.abs_diff(self.output_limit) >= if is_urgent { 1 } else { window / 4 } {
+    /// Moves the owner's output window with what the socket has taken, if that changes it by at least `step`.
+    fn move_window(&mut self, backlog: &Backlog, step: WindowStep) {
+        let window = if backlog.is_memory_short {
+            LOW_MEMORY_WINDOW_BYTES
+        } else {
+            WINDOW_BYTES
+        };
+        let step_bytes = match step {
+            WindowStep::AnyChange => 1,
+            WindowStep::Quarter => window / 4,
+        };
+
+        let taken_bytes = self.output_bytes.saturating_sub(backlog.cost as u64);
+        let limit = taken_bytes + window;
+        if limit.abs_diff(self.output_limit) >= step_bytes {
             self.output_limit = limit;
             self.pipe.put(Record::Window { limit });
         }
@@ -127,6 +156,7 @@ impl Forwarded {
             messages: messages(frames).count() as u32,
             cost: frames.len() as u32,
         };
+
         let mut rest = &records[..];
         while !rest.is_empty() {
             match Record::take(&mut rest).ok()? {
@@ -180,6 +210,7 @@ impl Forwarded {
         Some(())
     }
 
+    /// Queues output for a further stream, and passes on as much as the client's connection takes.
     fn on_stream(&mut self, conn: ConnId, number: StreamNumber, queued: Queued, clients: &mut dyn Clients) {
         let stream = self.streams.entry(number).or_default();
         stream.queue.push_back(queued);
@@ -195,15 +226,16 @@ pub(super) struct Accepting {
     /// Connections that may have records to send.
     dirty: Vec<ConnId>,
     commands: Vec<Command>,
-    /// The messages and calls that these commands carry.
+    /// The number of messages and calls that `commands` carry.
     messages: u64,
     batch: Arc<Batch>,
     /// See [`Forwarder::due`].
     due: Option<Instant>,
     /// For each call that a protocol has yet to answer, its link's stream and its id there.
     callers: HashMap<Caller, (Writer, u64)>,
+    /// The number of calls that have arrived, which makes each [`Caller`] unique.
     calls: u64,
-    /// Batches and calls that have arrived.
+    /// Batches and calls that have arrived since the last [`Forwarder::take_work`].
     work: u64,
 }
 
@@ -224,7 +256,7 @@ impl Accepting {
         }
     }
 
-    /// The connection, marked as having records to send, and this turn's commands.
+    /// Marks a connection as having records to send. Returns it together with this turn's commands.
     fn touch(&mut self, conn: ConnId) -> Option<(&mut Forwarded, &mut Vec<Command>)> {
         let client = self.clients.get_mut(conn)?;
         if !mem::replace(&mut client.is_dirty, true) {
@@ -238,9 +270,57 @@ impl Accepting {
         let Some(client) = self.clients.get_mut(conn) else {
             return false;
         };
+
         let (records, is_ended) = client.pipe.receive();
         let applied = client.apply(conn, &records.freeze(), clients);
         (is_ended || applied.is_none()) && clients.backlog(conn).is_some()
+    }
+
+    /// Handles a notice of the link's thread. Returns the event that it causes for the shard's protocols, if any.
+    fn handle(&mut self, notice: Notice, clients: &mut dyn Clients) -> Option<PeerEvent> {
+        match notice {
+            Notice::Readable(key) => {
+                let conn = conn_of_key(key);
+                let is_stranded = self.receive(conn, clients);
+                if !is_stranded {
+                    return None;
+                }
+                count(&self.state.counters.stranded, 1);
+                Some(PeerEvent::Stranded(conn))
+            }
+            Notice::Called {
+                id,
+                slot,
+                protocol,
+                request,
+                writer,
+            } => {
+                self.calls += 1;
+                self.work += 1;
+                let caller = Caller(self.calls);
+                self.callers.insert(caller, (writer, id));
+                Some(PeerEvent::Called {
+                    protocol,
+                    slot,
+                    caller,
+                    request,
+                })
+            }
+            Notice::Replied(ticket, reply) => Some(PeerEvent::Replied(ticket, reply)),
+        }
+    }
+}
+
+/// The key of a forwarded connection's inbox.
+fn key_of_conn(conn: ConnId) -> u64 {
+    u64::from(conn.slot) << 32 | u64::from(conn.generation)
+}
+
+/// The inverse of [`key_of_conn`].
+fn conn_of_key(key: u64) -> ConnId {
+    ConnId {
+        slot: (key >> 32) as u32,
+        generation: key as u32,
     }
 }
 
@@ -252,19 +332,23 @@ impl Drop for Accepting {
 
 impl Forwarder for Accepting {
     fn forward(&mut self, conn: ConnId, forwarding: Forwarding) {
-        let key = u64::from(conn.slot) << 32 | u64::from(conn.generation);
-        let (pipe, written) = Pipe::new(key, self.shard, self.shard % self.state.threads.load(Relaxed));
-        let window = WINDOW_BYTES[0];
-        let command = Command::Forward(Box::new(forwarding), window, pipe.inbox.clone(), written);
-        self.commands.push(command);
+        let thread = self.shard % self.state.threads.load(Relaxed);
+        let (pipe, written) = Pipe::new(key_of_conn(conn), self.shard, thread);
+        self.commands.push(Command::Forward {
+            forwarding: Box::new(forwarding),
+            window: WINDOW_BYTES,
+            inbox: pipe.inbox.clone(),
+            written,
+        });
         count(&self.state.counters.forwarded, 1);
+
         let client = Forwarded {
             pipe,
             input_bytes: 0,
             input_limit: 0,
             has_left: false,
             output_bytes: 0,
-            output_limit: window,
+            output_limit: WINDOW_BYTES,
             is_watched: false,
             pongs_quiet_until_ms: 0,
             progress_quiet_until_ms: 0,
@@ -283,6 +367,7 @@ impl Forwarder for Accepting {
         let Some((client, commands)) = self.touch(conn) else {
             return Flow::Pause;
         };
+
         let pipe = &mut client.pipe;
         match event {
             ClientEvent::Message(message) => {
@@ -309,9 +394,9 @@ impl Forwarder for Accepting {
                 pipe.put(NO_PONG);
                 pipe.put(Record::Activity);
                 // A slow reader makes progress in small steps, and the protocol's timeouts must see them.
-                clients
-                    .backlog(conn)
-                    .inspect(|backlog| client.move_window(backlog, true));
+                if let Some(backlog) = clients.backlog(conn) {
+                    client.move_window(&backlog, WindowStep::AnyChange);
+                }
             }
             ClientEvent::Left => {
                 client.has_left = true;
@@ -338,11 +423,13 @@ impl Forwarder for Accepting {
         let (Some(backlog), Some((client, _))) = (clients.backlog(conn), self.touch(conn)) else {
             return;
         };
-        client.move_window(&backlog, false);
+
+        client.move_window(&backlog, WindowStep::Quarter);
         if backlog.is_written && mem::take(&mut client.is_watched) {
             let bytes = client.output_bytes;
             client.pipe.put(Record::Written { bytes });
         }
+
         for (&number, stream) in &mut client.streams {
             if !stream.queue.is_empty() {
                 stream.feed(conn, number, clients);
@@ -359,13 +446,19 @@ impl Forwarder for Accepting {
 
     fn call(&mut self, ticket: Ticket, to: Destination, request: Bytes) {
         self.messages += 1;
-        self.commands.push(Command::Call(self.shard, ticket, to, request));
+        self.commands.push(Command::Call {
+            shard: self.shard,
+            ticket,
+            to,
+            request,
+        });
     }
 
     fn reply(&mut self, caller: Caller, reply: Option<Bytes>) {
         let Some((writer, id)) = self.callers.remove(&caller) else {
             return;
         };
+
         let record = match &reply {
             // The caller's time limit ends the call.
             Some(body) if body.len() > CALL_BYTES_MAX => return,
@@ -375,44 +468,24 @@ impl Forwarder for Accepting {
                 version: self.state.version(),
             },
         };
-        self.commands.push(Command::Write(0, writer, record.encode()));
+        self.commands.push(Command::Write {
+            thread: 0,
+            writer,
+            records: record.encode(),
+        });
     }
 
     fn posted(&mut self, message: Box<dyn Any + Send>, clients: &mut dyn Clients) -> Vec<PeerEvent> {
         self.work += 1;
-        let notices = message.downcast::<Vec<Notice>>().map(|notices| *notices);
-        let handle = |notice| match notice {
-            Notice::Readable(key) => {
-                let conn = ConnId {
-                    slot: (key >> 32) as u32,
-                    generation: key as u32,
-                };
-                let is_stranded = self.receive(conn, clients);
-                is_stranded.then(|| {
-                    count(&self.state.counters.stranded, 1);
-                    PeerEvent::Stranded(conn)
-                })
-            }
-            Notice::Called {
-                id,
-                slot,
-                protocol,
-                request,
-                writer,
-            } => {
-                (self.calls, self.work) = (self.calls + 1, self.work + 1);
-                let caller = Caller(self.calls);
-                self.callers.insert(caller, (writer, id));
-                Some(PeerEvent::Called {
-                    protocol,
-                    slot,
-                    caller,
-                    request,
-                })
-            }
-            Notice::Replied(ticket, reply) => Some(PeerEvent::Replied(ticket, reply)),
+        let Ok(notices) = message.downcast::<Vec<Notice>>() else {
+            return Vec::new();
         };
-        notices.into_iter().flatten().filter_map(handle).collect()
+
+        let mut events = Vec::new();
+        for notice in *notices {
+            events.extend(self.handle(notice, clients));
+        }
+        events
     }
 
     fn transmit(&mut self) {
@@ -422,8 +495,10 @@ impl Forwarder for Accepting {
                 client.pipe.transmit(&mut self.commands);
             }
         }
+
         if self.due.is_some() || !self.commands.is_empty() {
-            let (messages, has_begun) = (mem::take(&mut self.messages), self.due.is_some());
+            let messages = mem::take(&mut self.messages);
+            let has_begun = self.due.is_some();
             self.due = self.batch.add(
                 &self.state,
                 &mut self.commands,

@@ -13,12 +13,13 @@ use std::time::{Duration, Instant};
 /// messages a second, and reaches the full period at about 3000.
 const MESSAGE_WEIGHT: u64 = 16;
 
-/// One for all shards of a node.
+/// The commands that a node holds back. All its shards share one batch.
 pub(super) struct Batch(Mutex<Held>);
 
 struct Held {
     commands: Vec<Command>,
     batching: Batching,
+    /// When the last batch was sent.
     sent: Instant,
 }
 
@@ -32,8 +33,10 @@ impl Batch {
         }))
     }
 
-    /// Adds a shard's commands for so many messages, and sends the batch if it is due. Otherwise the shard that began the
-    /// batch is told when to call again, so that only one wakes for it. `has_begun`: this shard was told so.
+    /// Adds a shard's commands, which carry `messages` messages, and sends the batch if it is due.
+    ///
+    /// Otherwise the shard that began the batch gets the time at which to call again, so that only one shard wakes for
+    /// it. `has_begun` says that the calling shard got such a time from its last call.
     pub(super) fn add(
         &self,
         state: &State,
@@ -45,6 +48,7 @@ impl Batch {
         let held = &mut *lock(&self.0);
         let has_begun = has_begun || held.commands.is_empty();
         held.commands.append(commands);
+
         let work = (messages * MESSAGE_WEIGHT).max(1);
         let delay = held.batching.next_delay(held.sent, now, work);
         if delay.is_zero() && !held.commands.is_empty() {

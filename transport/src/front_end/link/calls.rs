@@ -23,17 +23,27 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const BYTES_MAX: usize = 128 << 20;
 const CALL_COST: usize = 512;
 
-/// A calling shard, and the slot or node that it calls.
-type QueueKey = (usize, Result<Slot, NodeId>);
+/// The calls that must keep their order: those of one shard to one slot or node.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct QueueKey {
+    shard: usize,
+    callee: Callee,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Callee {
+    Owner(Slot),
+    Node(NodeId),
+}
 
 struct Call {
     ticket: Ticket,
     to: Destination,
     request: Bytes,
     began: Instant,
-    /// It is not sent before this time.
+    /// The call is not sent before this time.
     due: Instant,
-    /// The QUIC connection that it was last sent on.
+    /// The stable id of the QUIC connection that the call was last sent on.
     link: usize,
 }
 
@@ -46,17 +56,24 @@ struct Queue {
     arrived: u64,
 }
 
-/// The end of a call of the shard with this index.
-pub(super) type Outcome = (usize, Ticket, Result<Bytes, CallError>);
+/// How a call has ended.
+pub(super) struct Outcome {
+    /// The index of the shard that made the call.
+    pub(super) shard: usize,
+    pub(super) ticket: Ticket,
+    pub(super) reply: Result<Bytes, CallError>,
+}
 
+/// The open calls of all shards.
 #[derive(Default)]
 pub(super) struct Calls {
     queues: HashMap<QueueKey, Queue>,
+    /// The queue of each open call, by the call's id.
     keys: HashMap<u64, QueueKey>,
     last_id: u64,
-    /// By protocol number.
+    /// What the open calls count against [`BYTES_MAX`], by protocol number.
     bytes: HashMap<u8, usize>,
-    /// For the caller of the methods to take.
+    /// The calls that have ended. Whoever calls a method takes them afterwards.
     pub(super) outcomes: Vec<Outcome>,
 }
 
@@ -65,6 +82,7 @@ impl Calls {
         self.keys.is_empty()
     }
 
+    /// Queues a shard's call, and sends it if it can. A call beyond the size limits fails at once.
     pub(super) fn start(
         &mut self,
         state: &State,
@@ -76,15 +94,23 @@ impl Calls {
         count(&state.counters.calls, 1);
         let bytes = self.bytes.entry(ticket.protocol().0).or_default();
         if request.len() > CALL_BYTES_MAX || *bytes + request.len() + CALL_COST > BYTES_MAX {
-            return self.outcomes.push((shard, ticket, Err(CallError::NotDelivered)));
+            self.outcomes.push(Outcome {
+                shard,
+                ticket,
+                reply: Err(CallError::NotDelivered),
+            });
+            return;
         }
-        let key = match to {
-            Destination::Owner { slot, .. } => (shard, Ok(slot)),
-            Destination::Node(node) => (shard, Err(node)),
+
+        let callee = match to {
+            Destination::Owner { slot, .. } => Callee::Owner(slot),
+            Destination::Node(node) => Callee::Node(node),
         };
+        let key = QueueKey { shard, callee };
         *bytes += request.len() + CALL_COST;
         self.last_id += 1;
         self.keys.insert(self.last_id, key);
+
         let now = Instant::now();
         let call = Call {
             ticket,
@@ -99,14 +125,18 @@ impl Calls {
             .or_default()
             .waiting
             .insert(self.last_id, call);
+
         self.advance(state, key, now);
     }
 
-    /// The call was answered, or with `None` declined.
+    /// Ends a call with its reply. Without a reply the call was declined, and is queued again. Returns `None` if no call
+    /// with this id is waiting for an answer.
     pub(super) fn answered(&mut self, state: &State, id: u64, reply: Option<Bytes>) -> Option<()> {
-        let (key, now) = (*self.keys.get(&id)?, Instant::now());
+        let key = *self.keys.get(&id)?;
+        let now = Instant::now();
         let queue = self.queues.get_mut(&key)?;
         let mut call = queue.sent.remove(&id)?;
+
         match reply {
             Some(reply) => self.finish(key, id, &call, Ok(reply)),
             None => {
@@ -120,11 +150,13 @@ impl Calls {
 
     /// Ends the calls that wait for a reply on a link that is gone.
     pub(super) fn link_lost(&mut self, peer: &Peer) {
-        let (link, mut lost) = (peer.connection.stable_id(), Vec::new());
+        let link = peer.connection.stable_id();
+        let mut lost = Vec::new();
         for (key, queue) in &mut self.queues {
             let calls = queue.sent.extract_if(.., |_, call| call.link == link);
             lost.extend(calls.map(|(id, call)| (*key, id, call)));
         }
+
         for (key, id, call) in lost {
             self.finish(key, id, &call, Err(CallError::Unknown));
         }
@@ -132,23 +164,31 @@ impl Calls {
 
     /// Retries and ends the calls that are due.
     pub(super) fn tick(&mut self, state: &State) {
-        let (keys, now): (Vec<_>, _) = (self.queues.keys().copied().collect(), Instant::now());
-        keys.into_iter().for_each(|key| self.advance(state, key, now));
+        let keys: Vec<_> = self.queues.keys().copied().collect();
+        let now = Instant::now();
+        for key in keys {
+            self.advance(state, key, now);
+        }
     }
 
+    /// Records the outcome of a call that has been taken out of its queue.
     fn finish(&mut self, key: QueueKey, id: u64, call: &Call, result: Result<Bytes, CallError>) {
         self.keys.remove(&id);
         *self.bytes.entry(call.ticket.protocol().0).or_default() -= call.request.len() + CALL_COST;
-        if let Some(queue) = self
-            .queues
-            .get_mut(&key)
-            .filter(|_| result != Err(CallError::NotDelivered))
-        {
+
+        let may_have_arrived = result != Err(CallError::NotDelivered);
+        if may_have_arrived && let Some(queue) = self.queues.get_mut(&key) {
             queue.arrived = queue.arrived.max(id);
         }
-        self.outcomes.push((key.0, call.ticket, result));
+
+        self.outcomes.push(Outcome {
+            shard: key.shard,
+            ticket: call.ticket,
+            reply: result,
+        });
     }
 
+    /// Ends a queue's calls that have run out of time, and sends the waiting ones in order until one has to wait.
     fn advance(&mut self, state: &State, key: QueueKey, now: Instant) {
         while let Some(queue) = self.queues.get_mut(&key) {
             if let Some(oldest) = queue
@@ -160,6 +200,7 @@ impl Calls {
                 self.finish(key, id, &call, Err(CallError::Unknown));
                 continue;
             }
+
             let Some(next) = queue.waiting.first_entry() else {
                 if queue.sent.is_empty() {
                     self.queues.remove(&key);
@@ -167,11 +208,14 @@ impl Calls {
                 return;
             };
             let id = *next.key();
+            // Once a later call may have arrived, sending this one would reorder them.
             if id < queue.arrived || now >= next.get().began + RETRY_FOR {
                 let call = next.remove();
                 self.finish(key, id, &call, Err(CallError::NotDelivered));
                 continue;
             }
+
+            // While a later call is on its way, this one must wait until that has been declined too.
             let is_overtaken = queue.sent.last_key_value().is_some_and(|(last, _)| *last > id);
             if is_overtaken || now < next.get().due {
                 return;
@@ -179,6 +223,7 @@ impl Calls {
             let Some((peer, target)) = state.route(next.get().to, 0) else {
                 return;
             };
+
             let mut call = next.remove();
             let record = Record::Call {
                 id,

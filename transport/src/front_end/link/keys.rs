@@ -26,7 +26,7 @@ const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x
 pub(super) const STREAMS_AT_FIRST: u32 = 128;
 /// Handshakes in progress, and first packets that wait for one.
 pub(super) const HANDSHAKES_MAX: usize = 128;
-/// Packets that are buffered for each of those.
+/// The limit on the packets that are buffered for each handshake that has not begun.
 const HANDSHAKE_BUFFER_BYTES: u64 = 16 << 10;
 /// Unacknowledged stream data of one link.
 ///
@@ -37,8 +37,8 @@ const SEND_WINDOW_BYTES: u64 = 32 << 20;
 const DATAGRAM_BUFFER_BYTES: usize = 4 << 20;
 /// Packets that need no acknowledgement of their own. Each one costs both nodes a system call.
 const UNACKNOWLEDGED_PACKETS: u32 = 8;
-/// The smallest congestion window. It holds a turn's batch, and several times those packets, so that the link never waits for
-/// a delayed acknowledgement.
+/// The smallest congestion window. It holds a turn's batch, and several times [`UNACKNOWLEDGED_PACKETS`], so that the link
+/// never waits for a delayed acknowledgement.
 const CONGESTION_WINDOW_BYTES_MIN: u64 = 32 * PACKET_BYTES_MAX as u64;
 /// The largest packet that a link probes for, since networks between servers often carry jumbo frames. The library writes ten
 /// packets at a time, which together must fit the 64 KiB of one UDP write.
@@ -67,6 +67,7 @@ pub(super) fn configs(
         keys: keys.into_iter().flat_map(|key| key.cert).collect(),
         provider: provider.clone(),
     });
+
     let mut client = rustls::ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
@@ -76,8 +77,11 @@ pub(super) fn configs(
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(own)));
-    (client.alpn_protocols, server.alpn_protocols) = (vec![ALPN.into()], vec![ALPN.into()]);
-    (client.resumption, server.send_tls13_tickets) = (Resumption::disabled(), 0);
+
+    client.alpn_protocols = vec![ALPN.into()];
+    server.alpn_protocols = vec![ALPN.into()];
+    client.resumption = Resumption::disabled();
+    server.send_tls13_tickets = 0;
 
     let mut client = ClientConfig::new(Arc::new(QuicClientConfig::try_from(client)?));
     client.transport_config(transport(lease, 0)?);
@@ -96,6 +100,7 @@ pub(super) fn endpoint() -> Result<EndpointConfig, ConfigError> {
     Ok(config)
 }
 
+/// The QUIC settings of one end, whose peer may open `streams` streams at first.
 fn transport(lease: Duration, streams: u32) -> Result<Arc<TransportConfig>, quinn::VarIntBoundsExceeded> {
     let mut acknowledgements = AckFrequencyConfig::default();
     acknowledgements.ack_eliciting_threshold(UNACKNOWLEDGED_PACKETS.into());
@@ -103,6 +108,7 @@ fn transport(lease: Duration, streams: u32) -> Result<Arc<TransportConfig>, quin
     let keep_alive = lease / 16;
     let mut discovery = MtuDiscoveryConfig::default();
     discovery.upper_bound(PACKET_BYTES_MAX);
+
     let mut config = TransportConfig::default();
     config
         .keep_alive_interval(Some(keep_alive))
@@ -132,10 +138,11 @@ struct KnownKeys {
 
 impl KnownKeys {
     fn verify(&self, key: &CertificateDer<'_>) -> Result<(), Error> {
-        let is_known = self.keys.iter().any(|known| known[..] == key[..]);
-        is_known
-            .then_some(())
-            .ok_or(CertificateError::UnknownIssuer.into())
+        if self.keys.iter().any(|known| known[..] == key[..]) {
+            Ok(())
+        } else {
+            Err(CertificateError::UnknownIssuer.into())
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! A thread of the link: it carries out the shards' commands, keeps a link to every member, and serves its share of theirs.
 
-use super::calls::Calls;
+use super::calls::{Calls, Outcome};
 use super::keys::{self, HANDSHAKES_MAX, STREAMS_AT_FIRST};
 use super::owning::GuestNotice;
 use super::pipe::{Datagrams, INDEX_BYTES};
@@ -24,29 +24,31 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Time for the handshake and the hello, and the pause before the next attempt.
+/// The time allowed for the handshake and the hello.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause before a node is dialled again.
 const DIAL_PAUSE: Duration = Duration::from_millis(200);
-/// Time for the shards' last records to leave when the relay stops, and then for the packets that close the links.
+/// The time allowed for the shards' last records to leave when the relay stops.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
+/// The time allowed for the packets that close the links to leave when the relay stops.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(20);
 /// The most streams on one link.
 const STREAMS_MAX: u32 = 1 << 22;
 
 const THREAD_NAME: &str = "drover-link";
 
-/// The codes with which a link is closed.
+/// The code with which a link is closed when there is no special reason.
 const CLOSED: u8 = 0;
-/// The dialler is not in the map.
+/// The close code for a dialler that is not in the map.
 const NOT_A_MEMBER: u8 = 1;
-/// The node at this address has another id now.
+/// The close code for a dialler that expected another node at this address.
 const OTHER_NODE: u8 = 2;
 
 /// What the threads start with.
 pub(super) struct Inputs {
     pub(super) socket: UdpSocket,
     pub(super) configs: (ClientConfig, ServerConfig),
-    /// One for each thread.
+    /// The receivers of the shards' commands, one for each thread.
     pub(super) commands: Vec<UnboundedReceiver<Vec<Command>>>,
     pub(super) shards: usize,
     /// The index of the shards' multiplexer for forwarded connections.
@@ -59,13 +61,14 @@ pub(super) struct Network {
     pub(super) thread: usize,
     runtime: Handle,
     endpoint: Endpoint,
-    /// By shard, what has not been posted yet.
+    /// The notices that have not been posted yet, by shard.
     notices: Box<[Mutex<Notices>]>,
     has_notices: Notify,
     calls: Mutex<Calls>,
     has_calls: Notify,
 }
 
+/// The notices for one shard's forwarder and multiplexer.
 #[derive(Default)]
 pub(super) struct Notices {
     pub(super) accepting: Vec<Notice>,
@@ -82,9 +85,10 @@ pub(super) fn spawn(
     // The runtime is made on its own thread, since the caller's may not drop one.
     let run = move || {
         let further: Vec<_> = (1..inputs.commands.len())
-            .map(|_| Further::start())
+            .map(|_| FurtherThread::start())
             .collect::<io::Result<_>>()?;
         let runtime = new_runtime()?;
+
         runtime.block_on(async {
             let (client, server) = inputs.configs;
             let tokio = Arc::new(quinn::TokioRuntime);
@@ -95,6 +99,7 @@ pub(super) fn spawn(
                 tokio,
             )?;
             endpoint.set_default_client_config(client);
+
             let runtimes = iter::once(Handle::current()).chain(further.iter().map(|it| it.runtime.clone()));
             let threads = Vec::from_iter(runtimes.enumerate().map(|(thread, runtime)| {
                 Arc::new(Network {
@@ -108,21 +113,24 @@ pub(super) fn spawn(
                     has_calls: Notify::new(),
                 })
             }));
-            let mut running =
-                Vec::from_iter(threads.iter().zip(inputs.commands).map(|(network, commands)| {
-                    network
-                        .runtime
-                        .spawn(network.clone().post_notices(shards.clone(), inputs.multiplexer));
-                    network.runtime.spawn(network.clone().follow_views());
-                    // A task like the others, so that it runs in their order.
-                    network.runtime.spawn(network.clone().run(commands))
-                }));
+
+            let mut running = Vec::new();
+            for (network, commands) in threads.iter().zip(inputs.commands) {
+                let runtime = &network.runtime;
+                runtime.spawn(network.clone().post_notices(shards.clone(), inputs.multiplexer));
+                runtime.spawn(network.clone().follow_views());
+                // The command loop is a task like the others, so that it runs in their order.
+                running.push(runtime.spawn(network.clone().run(commands)));
+            }
             tokio::spawn(threads[0].clone().retry_calls());
             tokio::spawn(threads[0].clone().accept_links(threads));
+
             let _ = started.send(());
+            // The first thread gets `Command::Stop`. When it ends, dropping `further` ends the others.
             running.swap_remove(0).await.map_err(io::Error::other)
         })
     };
+
     let thread = thread::Builder::new().name(THREAD_NAME.into()).spawn(|| {
         if let Err(error) = run() {
             tracing::error!(%error, "the links to other nodes have failed");
@@ -139,14 +147,15 @@ fn new_runtime() -> io::Result<Runtime> {
 }
 
 /// A thread beside the first. It ends when this is dropped.
-struct Further {
+struct FurtherThread {
     runtime: Handle,
     _stop: oneshot::Sender<()>,
 }
 
-impl Further {
+impl FurtherThread {
     fn start() -> io::Result<Self> {
-        let (runtime, (_stop, stopped)) = (new_runtime()?, oneshot::channel());
+        let runtime = new_runtime()?;
+        let (_stop, stopped) = oneshot::channel();
         let handle = runtime.handle().clone();
         thread::Builder::new()
             .name(THREAD_NAME.into())
@@ -158,28 +167,47 @@ impl Further {
     }
 }
 
+/// A link that another node has dialled.
+struct AcceptedLink {
+    from: SocketAddr,
+    /// The index of the thread that serves the link.
+    thread: usize,
+    task: AbortHandle,
+}
+
 impl Network {
+    /// Carries out commands until it is told to stop, and then closes the links.
     async fn run(self: Arc<Self>, mut commands: UnboundedReceiver<Vec<Command>>) {
         'running: while let Some(batch) = commands.recv().await {
             let now_ms = crate::clock::mono_ms(std::time::Instant::now());
             for command in batch {
                 match command {
-                    Command::Forward(forwarding, window, inbox, written) => {
+                    Command::Forward {
+                        forwarding,
+                        window,
+                        inbox,
+                        written,
+                    } => {
                         tokio::spawn(streams::forward(self.clone(), forwarding, window, inbox, written));
                     }
-                    Command::Write(_, writer, records) => drop(writer.send(records)),
-                    Command::Datagram(inbox, mut datagram) => {
+                    Command::Write { writer, records, .. } => drop(writer.send(records)),
+                    Command::Datagram { inbox, mut datagram } => {
                         if let Some(route) = inbox.route.get() {
                             datagram[..INDEX_BYTES].copy_from_slice(&route.index.to_be_bytes());
                             count(&self.state.counters.bytes_out, datagram.len());
                             route.datagrams.send(datagram.into(), now_ms);
                         }
                     }
-                    Command::Call(shard, ticket, to, request) => {
+                    Command::Call {
+                        shard,
+                        ticket,
+                        to,
+                        request,
+                    } => {
                         self.with_calls(|calls| calls.start(&self.state, shard, ticket, to, request));
                         self.has_calls.notify_one();
                     }
-                    Command::Request(to, request, done) => {
+                    Command::Request { to, request, done } => {
                         tokio::spawn(streams::request(self.clone(), to, request, done));
                     }
                     Command::Stop => break 'running,
@@ -187,6 +215,8 @@ impl Network {
             }
         }
         commands.close();
+
+        // Give the last records of forwarded connections a moment to leave.
         let counters = &self.state.counters;
         let flushed = async {
             sleep(CLOSE_TIMEOUT / 4).await;
@@ -195,6 +225,7 @@ impl Network {
             }
         };
         let _ = timeout(FLUSH_TIMEOUT, flushed).await;
+
         self.endpoint.close(CLOSED.into(), b"");
         let _ = timeout(CLOSE_TIMEOUT, self.endpoint.wait_idle()).await;
     }
@@ -227,11 +258,14 @@ impl Network {
         }
     }
 
+    /// Runs `work` on the open calls, and then tells the shards of those that have ended.
     fn with_calls<R>(&self, work: impl FnOnce(&mut Calls) -> R) -> R {
         let mut calls = lock(&self.calls);
         let result = work(&mut calls);
-        for (shard, ticket, reply) in calls.outcomes.drain(..) {
-            count(&self.state.counters.calls_failed, reply.is_err().into());
+        for Outcome { shard, ticket, reply } in calls.outcomes.drain(..) {
+            if reply.is_err() {
+                count(&self.state.counters.calls_failed, 1);
+            }
             self.notify(shard, |notices| {
                 notices.accepting.push(Notice::Replied(ticket, reply))
             });
@@ -249,7 +283,7 @@ impl Network {
         }
     }
 
-    /// Keeps one task for each member that dials it, while this node is a member too.
+    /// Keeps one dialling task for each member, as long as this node is a member too.
     async fn follow_views(self: Arc<Self>) {
         let mut views = self.state.view.subscribe();
         let mut tasks = HashMap::<(NodeId, NodeId, SocketAddr), AbortHandle>::new();
@@ -257,30 +291,35 @@ impl Network {
             let view = views.borrow_and_update().clone();
             let view = view.filter(|view| is_member(view, view.me));
             let links = view.iter().flat_map(|view| {
-                view.map
-                    .members
-                    .iter()
-                    .filter_map(|member| match member.id == view.me {
-                        true => Some((
-                            view.me,
-                            member.id,
-                            self.own_address().filter(|_| self.thread == 0)?,
-                        )),
-                        false => Some((view.me, member.id, member.address?)),
-                    })
+                view.map.members.iter().filter_map(|member| {
+                    let address = if member.id != view.me {
+                        member.address?
+                    } else if self.thread == 0 {
+                        self.own_address()?
+                    } else {
+                        // Only the first thread has a link to its own node.
+                        return None;
+                    };
+                    Some((view.me, member.id, address))
+                })
             });
+
             let mut former = mem::take(&mut tasks);
             for link @ (me, node, address) in links {
                 let dial = || tokio::spawn(self.clone().keep_link(me, node, address)).abort_handle();
                 tasks.insert(link, former.remove(&link).unwrap_or_else(dial));
             }
-            former.values().for_each(AbortHandle::abort);
+            for task in former.values() {
+                task.abort();
+            }
+
             if views.changed().await.is_err() {
                 return;
             }
         }
     }
 
+    /// The address at which this node can dial itself.
     fn own_address(&self) -> Option<SocketAddr> {
         let address = self.endpoint.local_addr().ok()?;
         let ip = match address.ip() {
@@ -291,6 +330,7 @@ impl Network {
         Some(SocketAddr::new(ip, address.port()))
     }
 
+    /// Dials `node`, and dials it again whenever that fails or the link ends. Only the first thread counts and reports.
     async fn keep_link(self: Arc<Self>, me: NodeId, node: NodeId, address: SocketAddr) {
         // The first attempts may go to a node that has restarted, until the map says so.
         let mut report_at = Some(Instant::now() + DIAL_TIMEOUT);
@@ -300,7 +340,9 @@ impl Network {
                 Ok((connection, send, reader)) => {
                     self.use_link(node, &connection, send, reader).await;
                     self.note_close(me, &connection);
-                    count(&self.state.counters.links_lost, (self.thread == 0).into());
+                    if self.thread == 0 {
+                        count(&self.state.counters.links_lost, 1);
+                    }
                     report_at = Some(Instant::now() + DIAL_TIMEOUT);
                 }
                 Err(error) if self.thread == 0 && report_at.take_if(|at| *at <= Instant::now()).is_some() => {
@@ -312,6 +354,7 @@ impl Network {
         }
     }
 
+    /// Connects and exchanges the hello. Returns the connection and both halves of its first stream.
     async fn dial(
         &self,
         from: NodeId,
@@ -320,9 +363,11 @@ impl Network {
     ) -> Result<(Connection, SendStream, Reader), Box<dyn std::error::Error + Send + Sync>> {
         let connection = self.endpoint.connect(address, "drover")?.await?;
         let (mut send, receive) = connection.open_bi().await?;
-        let (mut reader, version) = (Reader::new(receive), self.state.version());
+        let mut reader = Reader::new(receive);
+        let version = self.state.version();
         send.write_chunk(Record::Hello { from, to, version }.encode())
             .await?;
+
         if reader
             .record()
             .await
@@ -330,6 +375,7 @@ impl Network {
         {
             return Ok((connection, send, reader));
         }
+
         self.note_close(from, &connection);
         Err(connection
             .close_reason()
@@ -343,7 +389,9 @@ impl Network {
         };
         if close.error_code == NOT_A_MEMBER.into() {
             let membership = lock(&self.state.membership).clone();
-            membership.inspect(|membership| membership.removed(me));
+            if let Some(membership) = membership {
+                membership.removed(me);
+            }
         } else if close.error_code != CLOSED.into() {
             self.state.refresh(0);
         }
@@ -357,6 +405,7 @@ impl Network {
             network: self,
             peer: &peer,
         };
+
         let replies = async {
             while let Some(bytes) = reader.record().await {
                 count(&self.state.counters.bytes_in, bytes.len());
@@ -371,6 +420,7 @@ impl Network {
                 self.with_calls(|calls| calls.answered(&self.state, id, reply));
             }
         };
+
         tokio::select! {
             biased;
             () = replies => {}
@@ -382,34 +432,50 @@ impl Network {
     /// Spreads the links of each other node over the `threads`.
     async fn accept_links(self: Arc<Self>, threads: Vec<Arc<Self>>) {
         let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
-        let mut links = Vec::<(SocketAddr, usize, AbortHandle)>::new();
+        let mut links = Vec::<AcceptedLink>::new();
         while let Some(incoming) = self.endpoint.accept().await {
             if handshakes.available_permits() < HANDSHAKES_MAX / 2 && !incoming.remote_address_validated() {
                 // Packets with forged addresses can then take only half of the handshakes.
                 let _ = incoming.retry();
             } else if let Ok(permit) = handshakes.clone().try_acquire_owned() {
-                links.retain(|(.., task)| !task.is_finished());
+                links.retain(|link| !link.task.is_finished());
+
+                // Choose the thread with the fewest links of this peer, and among those the one with the fewest links.
                 let from = incoming.remote_address();
-                let load = |thread: &&Arc<Self>| {
-                    let own = links.iter().filter(|link| link.1 == thread.thread);
-                    (own.clone().filter(|link| link.0 == from).count(), own.count())
+                let load = |network: &&Arc<Self>| {
+                    let own = links.iter().filter(|link| link.thread == network.thread);
+                    (own.clone().filter(|link| link.from == from).count(), own.count())
                 };
-                let thread = threads.iter().rev().min_by_key(load).unwrap_or(&self);
-                let task = thread.runtime.spawn(thread.clone().accept_link(incoming, permit));
-                links.push((from, thread.thread, task.abort_handle()));
+                let network = threads.iter().rev().min_by_key(load).unwrap_or(&self);
+
+                let task = network
+                    .runtime
+                    .spawn(network.clone().accept_link(incoming, permit));
+                links.push(AcceptedLink {
+                    from,
+                    thread: network.thread,
+                    task: task.abort_handle(),
+                });
             } else {
                 incoming.ignore();
             }
         }
     }
 
+    /// Completes a handshake, for which `permit` is held, and serves the link until it ends.
     async fn accept_link(self: Arc<Self>, incoming: Incoming, permit: OwnedSemaphorePermit) {
         let connection = match timeout(DIAL_TIMEOUT, incoming).await {
             Ok(Ok(connection)) => connection,
-            Ok(Err(error)) => return count(&self.state.counters.peers_refused, is_tls_alert(&error).into()),
+            Ok(Err(error)) => {
+                if is_tls_alert(&error) {
+                    count(&self.state.counters.peers_refused, 1);
+                }
+                return;
+            }
             Err(_) => return,
         };
         drop(permit);
+
         let code = self.serve_link(&connection).await;
         let reason = match code {
             Some(NOT_A_MEMBER) => "the dialler is not a member",
@@ -427,6 +493,8 @@ impl Network {
             return None;
         };
         self.state.note_version(version);
+
+        // A map that is older than the dialler's may not list the dialler yet, so it is no ground for a refusal.
         let objection = |view: &Option<Arc<View>>| match view.as_ref()? {
             view if view.me != to => Some(OTHER_NODE),
             view if view.map.version >= version && !is_member(view, from) => Some(NOT_A_MEMBER),
@@ -435,8 +503,11 @@ impl Network {
         let mut views = self.state.view.subscribe();
         let has_view = async { views.wait_for(Option::is_some).await.is_ok() };
         timeout(DIAL_TIMEOUT, has_view).await.ok()?;
+
         let (peer, written) = new_peer(connection);
         peer.control.send(Record::Accepted.encode()).ok()?;
+
+        // The link is served until it ends, or until the current view or a later one objects to it.
         let objected = async { objection(&*views.wait_for(|view| objection(view).is_some()).await.ok()?) };
         tokio::select! {
             biased;
@@ -448,6 +519,7 @@ impl Network {
         }
     }
 
+    /// Passes the calls on a link's first stream to their shards.
     async fn read_calls(&self, peer: &Peer, mut reader: Reader) {
         while let Some(bytes) = reader.record().await
             && let Ok(Record::Call {
@@ -469,10 +541,11 @@ impl Network {
         }
     }
 
+    /// Starts a task for each stream that the peer opens, and doubles the limit on streams when half are in use.
     async fn accept_streams(self: &Arc<Self>, peer: &Arc<Peer>) {
         let mut limit = STREAMS_AT_FIRST;
         while let Ok((send, receive)) = peer.connection.accept_bi().await {
-            // Each stream's task holds the peer.
+            // Each stream's task holds the peer, so its reference count tells how many streams are open.
             if Arc::strong_count(peer) > limit as usize / 2 && limit < STREAMS_MAX {
                 limit *= 2;
                 peer.connection.set_max_concurrent_bi_streams(limit.into());

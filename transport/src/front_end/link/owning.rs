@@ -20,7 +20,7 @@ use drover_storage::cluster::Slot;
 use drover_wire::quic::Features;
 use hashbrown::HashMap;
 use input::{Incoming, RecordFraming};
-use output::Outgoing;
+use output::{Amount, Outgoing};
 use std::any::Any;
 use std::collections::VecDeque;
 use std::os::fd::OwnedFd;
@@ -48,25 +48,26 @@ pub(super) struct Opened {
 /// One forwarded connection.
 struct Guest {
     pipe: Pipe,
-    /// `None` until the loop has taken it.
+    /// `None` until the loop has taken the connection.
     conn: Option<ConnId>,
     client: Client,
     input: Incoming,
     output: Outgoing,
     /// The record that ends the stream. Without one, the accepting node tells the client to try again.
     last: Option<Record<'static>>,
-    /// It is in [`Owning::dirty`].
+    /// Whether the guest is listed in [`Owning::dirty`].
     is_dirty: bool,
 }
 
 impl Guest {
-    /// Sorts the records that have arrived.
+    /// Takes the records that have arrived. Input is queued for the loop, and all others take effect at once.
     fn receive(&mut self) {
         let (mut records, is_ended) = self.pipe.receive();
         let input = &mut self.input;
         input.is_lost |= is_ended;
         // Output that waits must fail, or the protocol might never resume the input.
         input.due.writable |= is_ended;
+
         loop {
             // Usually everything is input, and is passed on in the buffer in which it came.
             let mut rest = &records[..];
@@ -74,9 +75,13 @@ impl Guest {
                 rest = after;
             }
             if rest.is_empty() {
-                return input.push(records);
+                input.push(records);
+                return;
             }
-            let (input_bytes, length) = (records.len() - rest.len(), record::length(rest));
+
+            // Queue the input in front of the first other record, and then apply that record.
+            let input_bytes = records.len() - rest.len();
+            let length = record::length(rest);
             input.push(records.split_to(input_bytes));
             let bytes = records.split_to(length.ok().flatten().unwrap_or(0));
             match Record::decode(&bytes) {
@@ -85,19 +90,28 @@ impl Guest {
                 Ok(Record::Activity) if mem::take(&mut input.expects_progress) => input.due.progress = true,
                 Ok(Record::Activity) => input.due.activity = true,
                 Ok(Record::Left) => input.due.left = true,
-                Ok(Record::Window { limit }) => (self.output.limit, input.due.writable) = (limit, true),
-                Ok(Record::Written { bytes }) => (self.output.written, input.due.written) = (bytes, true),
+                Ok(Record::Window { limit }) => {
+                    self.output.limit = limit;
+                    input.due.writable = true;
+                }
+                Ok(Record::Written { bytes }) => {
+                    self.output.written = bytes;
+                    input.due.written = true;
+                }
                 Ok(Record::StreamTook { stream, bytes }) => {
                     self.output.took(stream, bytes);
                     input.due.writable = true;
                 }
-                _ => return input.is_lost = true,
+                _ => {
+                    input.is_lost = true;
+                    return;
+                }
             }
         }
     }
 }
 
-/// What follows the first record, if that is input which counts against the window.
+/// The bytes after the first record, if that record is input which counts against the window.
 fn after_input(mut records: &[u8]) -> Option<&[u8]> {
     match Record::take(&mut records) {
         Ok(Record::Message { .. } | Record::Ping { .. } | Record::Text | Record::Failed { .. }) => {
@@ -172,8 +186,10 @@ impl Owning {
         is_sent.map(|is_sent| !is_sent)
     }
 
+    /// Adds a newly forwarded connection as a guest, and returns the event that offers it to the loop.
     fn join(&mut self, opened: Opened) -> Event {
-        let (key, client) = (opened.pipe.inbox.key, opened.client);
+        let key = opened.pipe.inbox.key;
+        let client = opened.client;
         let mut guest = Guest {
             pipe: opened.pipe,
             conn: None,
@@ -185,6 +201,7 @@ impl Owning {
         };
         guest.receive();
         self.guests.insert(key, Box::new(guest));
+
         let joining = Joining {
             slot: opened.slot,
             protocol: opened.protocol,
@@ -223,12 +240,14 @@ impl Multiplexer for Owning {
     fn next_event(&mut self, _: &Context<'_>) -> Option<Event> {
         // One at a time, since each may pause the connection or move it to another shard.
         while let Some(&key) = self.ready.front() {
-            match self.with(key, |guest| Some(Event::Input(guest.conn?, guest.input.next()?))) {
-                Some(Some(event)) => return Some(event),
-                _ => self.ready.pop_front(),
-            };
+            let event = self.with(key, |guest| Some(Event::Input(guest.conn?, guest.input.next()?)));
+            if let Some(event) = event.flatten() {
+                return Some(event);
+            }
+            self.ready.pop_front();
         }
-        self.opened.pop_front().map(|opened| self.join(*opened))
+        let opened = self.opened.pop_front()?;
+        Some(self.join(*opened))
     }
 
     fn transmit(&mut self, _: &Context<'_>) {
@@ -312,16 +331,26 @@ impl Multiplexer for Owning {
     ) -> Option<Flushed> {
         self.with(channel, |guest| {
             // As with a socket, writing fails once the peer is gone.
-            let is_fine = !guest.input.is_lost || !guest.output.has_backlog(outbox);
+            if guest.input.is_lost && guest.output.has_backlog(outbox) {
+                return None;
+            }
+
             // A closing connection ignores the windows, and waits for its client on the accepting node.
-            is_fine.then(|| guest.output.flush(outbox, guest.last.is_some(), &mut guest.pipe))
+            let amount = if guest.last.is_some() {
+                Amount::Everything
+            } else {
+                Amount::WithinWindow
+            };
+            Some(guest.output.flush(outbox, amount, &mut guest.pipe))
         })?
     }
 
     fn ping(&mut self, channel: ChannelId, report: bool) {
         if report {
-            return self.put(channel, Record::SendPing);
+            self.put(channel, Record::SendPing);
+            return;
         }
+
         // The accepting node watches the client, and the link watches that node.
         self.with(channel, |guest| guest.input.due.alive = true);
         self.ready.push_back(channel.into());
@@ -342,12 +371,13 @@ impl Multiplexer for Owning {
         let Some(mut guest) = self.guests.remove(&u64::from(channel)) else {
             return;
         };
-        let declined = || Record::Declined {
-            id: 0,
-            version: self.state.version(),
-        };
-        if let Some(last) = guest.last.or_else(|| guest.conn.is_none().then(declined)) {
+
+        if let Some(last) = guest.last {
             guest.pipe.put(last);
+        } else if guest.conn.is_none() {
+            // The loop has not taken the connection, so the accepting node may try elsewhere.
+            let version = self.state.version();
+            guest.pipe.put(Record::Declined { id: 0, version });
         }
         guest.pipe.finish(&mut self.commands);
     }
@@ -391,11 +421,14 @@ impl Multiplexer for Owning {
 
     fn datagram(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize> {
         let features = self.guests.get(&u64::from(channel))?.client.features;
-        let frames = features
-            .is_datagram(payload(message))
-            .then_some(Frames(message))?;
-        self.put_unreliable(channel, Record::SendDatagram { frames }, message.len(), now_ms)
-            .map(usize::from)
+        if !features.is_datagram(payload(message)) {
+            return None;
+        }
+
+        let frames = Frames(message);
+        let is_dropped =
+            self.put_unreliable(channel, Record::SendDatagram { frames }, message.len(), now_ms)?;
+        Some(if is_dropped { 1 } else { 0 })
     }
 
     fn queue_media(&mut self, _: ChannelId, _: &Bytes, _: u64) -> Option<usize> {

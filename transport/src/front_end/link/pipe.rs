@@ -31,12 +31,13 @@ const TRACK_PAUSE_MS: u64 = 10;
 /// Sends the datagrams of one link.
 pub(super) struct Datagrams {
     connection: quinn::Connection,
-    /// What fitted when it was last measured. The shards read it without taking the connection's lock.
+    /// The largest datagram that fitted when it was last measured. The shards read it without taking the connection's lock.
     bytes_max: AtomicUsize,
-    /// The room of the library's buffer when it is empty, and when it last was.
+    /// The room in the library's datagram buffer when it is empty.
     buffer_bytes: usize,
+    /// When the datagram buffer was last seen empty.
     empty_at_ms: AtomicU64,
-    /// It has not been empty for [`BEHIND_MS`], and gets nothing until it is.
+    /// Set when the datagram buffer has held data for longer than [`BEHIND_MS`]. New datagrams are dropped until it drains.
     is_behind: AtomicBool,
 }
 
@@ -57,7 +58,7 @@ impl Datagrams {
         self.bytes_max.store(bytes_max, Relaxed);
     }
 
-    /// One that no longer fits is lost, and the next of its size take the stream.
+    /// Sends a datagram. If it no longer fits the path it is lost, and later records of its size take the stream.
     pub(super) fn send(&self, datagram: Bytes, now_ms: u64) {
         if !self.is_empty(now_ms) && now_ms > self.empty_at_ms.load(Relaxed) + BEHIND_MS {
             self.is_behind.store(true, Relaxed);
@@ -77,7 +78,7 @@ impl Datagrams {
         is_empty
     }
 
-    /// It takes the connection's lock only while the link is behind.
+    /// Whether the link takes new datagrams. This takes the connection's lock only while the link is behind.
     fn has_room(&self, now_ms: u64) -> bool {
         !self.is_behind.load(Relaxed) || self.is_empty(now_ms)
     }
@@ -94,7 +95,7 @@ pub(super) struct Route {
 pub(super) struct Inbox {
     /// Names the connection to its shard.
     pub(super) key: u64,
-    /// The link's thread that has its stream.
+    /// The index of the link's thread that has the connection's stream.
     pub(super) thread: usize,
     received: Mutex<Received>,
     /// Bytes that the shard has sent and QUIC has not taken yet.
@@ -118,7 +119,7 @@ impl Inbox {
         self.change(|received| received.records.unsplit(records))
     }
 
-    /// Like [`Self::push`], unless too much waits.
+    /// Like [`Self::push`], but drops the record if too much is waiting.
     pub(super) fn push_datagram(&self, record: &[u8]) -> Option<usize> {
         self.change(|received| {
             if received.records.len() < BACKLOG_BYTES_MAX {
@@ -127,7 +128,7 @@ impl Inbox {
         })
     }
 
-    /// Nothing more arrives. Returns the shard that must be told, if any.
+    /// Notes that nothing more will arrive. Returns the shard that must be told, if any.
     pub(super) fn end(&self) -> Option<usize> {
         self.change(|received| received.is_ended = true)
     }
@@ -135,7 +136,8 @@ impl Inbox {
     fn change(&self, change: impl FnOnce(&mut Received)) -> Option<usize> {
         let mut received = lock(&self.received);
         change(&mut received);
-        (!mem::replace(&mut received.is_announced, true)).then_some(received.shard)
+        let was_announced = mem::replace(&mut received.is_announced, true);
+        (!was_announced).then_some(received.shard)
     }
 }
 
@@ -151,17 +153,17 @@ impl AsRef<[u8]> for Tracked {
     }
 }
 
-/// The shard's end. Dropping it ends the stream.
+/// The shard's end of a forwarded connection's stream. Dropping it ends the stream.
 pub(super) struct Pipe {
     pub(super) inbox: Arc<Inbox>,
     writer: Writer,
     /// This turn's records.
     out: Vec<u8>,
-    /// Until then, records that may be lost use the stream too.
+    /// Until this time, records that may be lost use the stream too.
     stream_until_ms: u64,
-    /// Writes are tracked until then, because such records have taken the stream.
+    /// Writes are tracked until this time, because records that may be lost have taken the stream. 0 if none is tracked.
     track_until_ms: u64,
-    /// The time and token of each, oldest first.
+    /// The time and token of each [`Tracked`] write, oldest first.
     tracked: VecDeque<(u64, Arc<()>)>,
 }
 
@@ -221,32 +223,30 @@ impl Pipe {
         commands: &mut Vec<Command>,
     ) -> bool {
         let bytes = INDEX_BYTES + HEAD_BYTES + body_bytes;
-        if self
-            .inbox
-            .route
-            .get()
-            .is_none_or(|route| bytes > route.datagrams.bytes_max.load(Relaxed))
-        {
+        let route = self.inbox.route.get();
+        let fits_datagram = route.is_some_and(|route| bytes <= route.datagrams.bytes_max.load(Relaxed));
+        if !fits_datagram {
             self.use_stream_until(now_ms + STREAM_FOR_MS);
         }
+
         if now_ms >= self.stream_until_ms {
-            if self
-                .inbox
-                .route
-                .get()
-                .is_some_and(|route| !route.datagrams.has_room(now_ms))
-            {
+            let route = self.inbox.route.get();
+            if route.is_some_and(|route| !route.datagrams.has_room(now_ms)) {
                 return false;
             }
             let mut datagram = Vec::with_capacity(bytes);
             datagram.resize(INDEX_BYTES, 0);
             record.put(&mut datagram);
-            commands.push(Command::Datagram(self.inbox.clone(), datagram));
+            commands.push(Command::Datagram {
+                inbox: self.inbox.clone(),
+                datagram,
+            });
             return true;
         }
+
         self.track_until_ms = now_ms + STREAM_FOR_MS;
-        let has_room =
-            self.inbox.unsent.load(Relaxed) + self.out.len() < BACKLOG_BYTES_MAX && !self.is_behind(now_ms);
+        let backlog_bytes = self.inbox.unsent.load(Relaxed) + self.out.len();
+        let has_room = backlog_bytes < BACKLOG_BYTES_MAX && !self.is_behind(now_ms);
         if has_room {
             self.put(record);
         }
@@ -255,29 +255,31 @@ impl Pipe {
 
     /// Whether a write of the stream is still unacknowledged, [`BEHIND_MS`] after that was to be expected.
     fn is_behind(&mut self, now_ms: u64) -> bool {
-        while self
-            .tracked
-            .pop_front_if(|(_, token)| Arc::strong_count(token) == 1)
-            .is_some()
-        {}
-        let late_ms = self
-            .tracked
-            .front()
-            .and_then(|(at_ms, _)| now_ms.checked_sub(at_ms + ACK_DELAY_MS + BEHIND_MS));
-        let rtt = || {
-            self.inbox
-                .route
-                .get()
-                .map(|route| route.datagrams.connection.rtt())
+        // The library drops its clone of a write's token when the write is acknowledged.
+        while let Some((_, token)) = self.tracked.front()
+            && Arc::strong_count(token) == 1
+        {
+            self.tracked.pop_front();
+        }
+
+        let Some((oldest_ms, _)) = self.tracked.front() else {
+            return false;
         };
-        late_ms.is_some_and(|late_ms| u128::from(late_ms) > rtt().unwrap_or_default().as_millis())
+        let Some(late_ms) = now_ms.checked_sub(oldest_ms + ACK_DELAY_MS + BEHIND_MS) else {
+            return false;
+        };
+
+        let route = self.inbox.route.get();
+        let rtt = route.map(|route| route.datagrams.connection.rtt());
+        u128::from(late_ms) > rtt.unwrap_or_default().as_millis()
     }
 
     /// Takes this turn's records, and tracks them if that is due.
     fn take_out(&mut self, now_ms: u64) -> Bytes {
         let records = mem::take(&mut self.out);
         if now_ms >= self.track_until_ms {
-            (self.track_until_ms, self.tracked) = (0, VecDeque::new());
+            self.track_until_ms = 0;
+            self.tracked = VecDeque::new();
         } else if self
             .tracked
             .back()
@@ -301,13 +303,21 @@ impl Pipe {
                 0 => mem::take(&mut self.out).into(),
                 _ => self.take_out(clock::mono_ms(Instant::now())),
             };
-            commands.push(Command::Write(self.inbox.thread, self.writer.clone(), records));
+            commands.push(Command::Write {
+                thread: self.inbox.thread,
+                writer: self.writer.clone(),
+                records,
+            });
         }
     }
 
     /// Ends the stream after the queued records.
     pub(super) fn finish(self, commands: &mut Vec<Command>) {
         self.inbox.unsent.fetch_add(self.out.len(), Relaxed);
-        commands.push(Command::Write(self.inbox.thread, self.writer, self.out.into()));
+        commands.push(Command::Write {
+            thread: self.inbox.thread,
+            writer: self.writer,
+            records: self.out.into(),
+        });
     }
 }

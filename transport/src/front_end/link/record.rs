@@ -50,6 +50,7 @@ impl Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Frames<'a>(pub(super) &'a [u8]);
 
+/// A value that can be part of a record's body. `put` appends it, and `get` takes it off the front of the input.
 trait Field<'a>: Sized {
     fn put(&self, out: &mut Vec<u8>);
     fn get(input: &mut &'a [u8]) -> Option<Self>;
@@ -81,6 +82,7 @@ impl<'a> Field<'a> for Frames<'a> {
     }
 
     fn get(input: &mut &'a [u8]) -> Option<Self> {
+        // The frames are the rest of the body. Their heads are only checked, so that an outbox can split them.
         let all = *input;
         loop {
             let length = match <[u8; 2]>::get(input)? {
@@ -155,13 +157,17 @@ choices! {
 impl<'a, T: Field<'a>> Field<'a> for Option<T> {
     fn put(&self, out: &mut Vec<u8>) {
         self.is_some().put(out);
-        self.iter().for_each(|value| value.put(out));
+        if let Some(value) = self {
+            value.put(out);
+        }
     }
 
     fn get(input: &mut &'a [u8]) -> Option<Self> {
-        match bool::get(input)? {
-            true => T::get(input).map(Some),
-            false => Some(None),
+        let is_present = bool::get(input)?;
+        if is_present {
+            T::get(input).map(Some)
+        } else {
+            Some(None)
         }
     }
 }
@@ -186,6 +192,7 @@ structs! {
     Client { is_channel, has_variable_limit, features }
 }
 
+/// Defines [`Record`] with its encoder and decoder, from each variant's tag and fields.
 macro_rules! records {
     ($($(#[$doc:meta])* $tag:literal $name:ident $({ $($field:ident: $type:ty),+ })?,)+) => {
         /// One unit on a stream of a link.
@@ -244,7 +251,7 @@ records! {
     37 Left,
     /// The client's socket has taken this many bytes of [`Record::Send`] in total.
     38 Written { bytes: u64 },
-    /// So many more bytes of a further stream have left the accepting node's queue.
+    /// This many more bytes of a further stream have left the accepting node's queue.
     39 StreamTook { stream: StreamNumber, bytes: u64 },
 
     // From the owner: its effects. The frames of `Send` count against the window.
@@ -273,10 +280,13 @@ pub(super) fn length(bytes: &[u8]) -> Result<Option<usize>, Malformed> {
     let Some(&[_, a, b, c, d]) = bytes.first_chunk() else {
         return Ok(None);
     };
-    match u32::from_be_bytes([a, b, c, d]) as usize {
-        body if body > BODY_BYTES_MAX => Err(Malformed),
-        body => Ok(Some(HEAD_BYTES + body).filter(|length| *length <= bytes.len())),
+    let body_bytes = u32::from_be_bytes([a, b, c, d]) as usize;
+    if body_bytes > BODY_BYTES_MAX {
+        return Err(Malformed);
     }
+
+    let length = HEAD_BYTES + body_bytes;
+    Ok((length <= bytes.len()).then_some(length))
 }
 
 impl<'a> Record<'a> {
@@ -300,8 +310,10 @@ impl<'a> Record<'a> {
         let length = length(input)?.ok_or(Malformed)?;
         let record = input.split_off(..length).ok_or(Malformed)?;
         let mut body = &record[HEAD_BYTES..];
-        let decoded = Self::get_body(record[0], &mut body);
-        decoded.filter(|_| body.is_empty()).ok_or(Malformed)
+        match Self::get_body(record[0], &mut body) {
+            Some(decoded) if body.is_empty() => Ok(decoded),
+            _ => Err(Malformed),
+        }
     }
 
     /// The record that `bytes` begin with.
@@ -339,12 +351,15 @@ pub mod fuzzing {
         let mut framed = Vec::new();
         drover_wire::ws::binary_head(body.len(), &mut framed);
         framed.extend_from_slice(body);
-        let (frames, stream, protocol) = (Frames(&framed), StreamNumber(7), Protocol(1));
-        let (id, version, slot, shard_key) = (1, 2, Slot::new(3), 4);
+        let frames = Frames(&framed);
+        let stream = StreamNumber(7);
+        let protocol = Protocol(1);
+        let id = 1;
+        let version = 2;
         let target = Target {
             version,
-            slot,
-            shard_key,
+            slot: Slot::new(3),
+            shard_key: 4,
         };
         let client = Client {
             is_channel: true,

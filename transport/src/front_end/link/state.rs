@@ -15,8 +15,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::{Semaphore, oneshot, watch};
 
-/// How long a forwarded connection or a call looks for a node that takes it, and the pause between attempts.
+/// How long a forwarded connection or a call looks for a node that takes it.
 pub(super) const RETRY_FOR: Duration = Duration::from_secs(1);
+/// The pause between two attempts to find a node that takes a forwarded connection or a call.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// The membership is asked to read the map at most this often, unless a peer names a new version.
 const REFRESH_PAUSE: Duration = Duration::from_millis(200);
@@ -38,25 +39,47 @@ pub(super) type Handler = Arc<dyn Fn(Bytes) -> tokio::task::JoinHandle<Bytes> + 
 /// Work for the link's thread. A shard sends a turn's commands together, so that they cost one wake-up.
 pub(super) enum Command {
     /// Finds the owner of a connection, and tells it the first window for its output.
-    Forward(Box<Forwarding>, u64, Arc<Inbox>, UnboundedReceiver<Bytes>),
-    /// Records for a stream of the thread with this index.
-    Write(usize, Writer, Bytes),
-    /// A datagram, whose first bytes are left for the stream's index.
-    Datagram(Arc<Inbox>, Vec<u8>),
-    /// A call of the shard with this index.
-    Call(usize, Ticket, Destination, Bytes),
-    /// A call of the program.
-    Request(Destination, Bytes, oneshot::Sender<Result<Bytes, CallError>>),
+    Forward {
+        forwarding: Box<Forwarding>,
+        window: u64,
+        inbox: Arc<Inbox>,
+        /// Receives the records that the shard writes for the connection.
+        written: UnboundedReceiver<Bytes>,
+    },
+    /// Writes records to a stream of the thread with this index.
+    Write {
+        thread: usize,
+        writer: Writer,
+        records: Bytes,
+    },
+    /// Sends a datagram, whose first bytes are left free for the stream's index.
+    Datagram {
+        inbox: Arc<Inbox>,
+        datagram: Vec<u8>,
+    },
+    /// Makes a call for the shard with this index.
+    Call {
+        shard: usize,
+        ticket: Ticket,
+        to: Destination,
+        request: Bytes,
+    },
+    /// Makes a call for the program.
+    Request {
+        to: Destination,
+        request: Bytes,
+        done: oneshot::Sender<Result<Bytes, CallError>>,
+    },
     Stop,
 }
 
 impl Command {
-    /// The index of the thread that has its stream.
+    /// The index of the thread that carries out the command: the one that has its stream, or else the first.
     fn thread(&self) -> usize {
         match self {
-            Self::Forward(_, _, inbox, _) | Self::Datagram(inbox, _) => inbox.thread,
-            Self::Write(thread, ..) => *thread,
-            Self::Call(..) | Self::Request(..) | Self::Stop => 0,
+            Self::Forward { inbox, .. } | Self::Datagram { inbox, .. } => inbox.thread,
+            Self::Write { thread, .. } => *thread,
+            Self::Call { .. } | Self::Request { .. } | Self::Stop => 0,
         }
     }
 }
@@ -98,25 +121,34 @@ pub(super) fn count(counter: &AtomicU64, amount: usize) {
 pub(super) struct Peer {
     pub(super) connection: quinn::Connection,
     pub(super) datagrams: Arc<Datagrams>,
-    /// Its first stream.
+    /// The writer of the connection's first stream, which carries the calls between shards.
     pub(super) control: Writer,
-    /// Its forwarded connections, by the index of their stream.
+    /// The inboxes of the forwarded connections, by the index of their stream.
     pub(super) inboxes: Mutex<HashMap<u64, Arc<Inbox>>>,
+}
+
+/// Limits how often the membership is asked to read the map.
+#[derive(Default)]
+struct LastRefresh {
+    /// The newest version that was asked for.
+    version: u64,
+    /// When the membership was last asked.
+    at: Option<Instant>,
 }
 
 /// A node's links.
 pub(super) struct State {
     pub(super) seeds: Vec<[u8; 32]>,
     pub(super) lease: Duration,
-    /// By thread.
+    /// The senders of commands, by thread.
     pub(super) commands: Vec<UnboundedSender<Vec<Command>>>,
-    /// Until the link has a listener.
+    /// The receivers of `commands`, until the link's listener takes them.
     pub(super) receivers: Mutex<Option<Vec<UnboundedReceiver<Vec<Command>>>>>,
-    /// How many of those the listener uses.
+    /// The number of threads that the listener uses.
     pub(super) threads: AtomicUsize,
     pub(super) view: watch::Sender<Option<Arc<View>>>,
-    /// The working links that each thread has dialled. It also has one to itself, so that a slot that arrives here during the
-    /// retries is no special case.
+    /// The working links that were dialled, by node and thread. A node also has one to itself, so that a slot that arrives
+    /// here during the retries is no special case.
     pub(super) peers: Mutex<HashMap<(NodeId, usize), Arc<Peer>>>,
     pub(super) membership: Mutex<Option<Arc<dyn Membership>>>,
     pub(super) handler: Mutex<Option<Handler>>,
@@ -124,8 +156,7 @@ pub(super) struct State {
     /// The key of the last connection that was forwarded here.
     pub(super) last_guest: AtomicU64,
     pub(super) requests: Semaphore,
-    /// The newest version that was asked for, and when the membership was last asked.
-    refreshed: Mutex<(u64, Option<Instant>)>,
+    refreshed: Mutex<LastRefresh>,
 }
 
 impl State {
@@ -162,8 +193,8 @@ impl State {
         self.view.borrow().as_ref().map_or(0, |view| view.map.version)
     }
 
-    /// The link to the node that serves `to`, if the map names one and the link works. Otherwise the map may be stale.
-    /// It is that of `thread` if possible.
+    /// The link to the node that serves `to`, preferably the one that `thread` has dialled. If the map names no node or
+    /// there is no working link, the map may be stale, and the membership is asked to read it.
     pub(super) fn route(&self, to: Destination, thread: usize) -> Option<(Arc<Peer>, Target)> {
         let view = self.view.borrow().clone()?;
         let node = match to {
@@ -174,6 +205,7 @@ impl State {
                 Owner::Nobody => None,
             },
         };
+
         let peer = node.and_then(|node| {
             let peers = lock(&self.peers);
             peers.get(&(node, thread)).or(peers.get(&(node, 0))).cloned()
@@ -184,7 +216,7 @@ impl State {
         Some((peer?, Target::new(to, view.map.version)))
     }
 
-    /// A peer has this version of the map.
+    /// Notes that a peer has this version of the map, and asks for the map if that is newer than this node's.
     pub(super) fn note_version(&self, version: u64) {
         if version > self.version() {
             self.refresh(version);
@@ -193,13 +225,18 @@ impl State {
 
     /// Asks the membership to read the map, which has at least this version.
     pub(super) fn refresh(&self, version: u64) {
-        let (mut refreshed, now) = (lock(&self.refreshed), Instant::now());
-        if version <= refreshed.0 && refreshed.1.is_some_and(|at| now < at + REFRESH_PAUSE) {
+        let mut last = lock(&self.refreshed);
+        let now = Instant::now();
+        if version <= last.version && last.at.is_some_and(|at| now < at + REFRESH_PAUSE) {
             return;
         }
-        *refreshed = (version.max(refreshed.0), Some(now));
-        drop(refreshed);
+        last.version = version.max(last.version);
+        last.at = Some(now);
+        drop(last);
+
         let membership = lock(&self.membership).clone();
-        membership.inspect(|membership| membership.refresh());
+        if let Some(membership) = membership {
+            membership.refresh();
+        }
     }
 }

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Time for an owner to take or decline a connection. Only a shard that hangs needs it.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Packets' worth of a stream that are read at a time.
+/// The most chunks of a stream that are read at a time. A chunk is about one packet's data.
 const CHUNKS_MAX: usize = 16;
 
 /// Cuts a stream into records. Its buffer grows with the bytes received, never by a declared length.
@@ -73,9 +73,9 @@ impl Reader {
         };
         let chunks = &chunks[..count];
         self.buffer.reserve(chunks.iter().map(Bytes::len).sum());
-        chunks
-            .iter()
-            .for_each(|chunk| self.buffer.extend_from_slice(chunk));
+        for chunk in chunks {
+            self.buffer.extend_from_slice(chunk);
+        }
         Poll::Ready(Some(()))
     }
 
@@ -143,7 +143,8 @@ struct Stream {
 }
 
 impl Stream {
-    /// Carries a forwarded connection, until the other node ends the stream. It does so once this one has.
+    /// Carries a forwarded connection until the other node ends its half of the stream. If this node ends its half first,
+    /// the other node follows.
     async fn carry(
         self,
         network: &Network,
@@ -156,11 +157,13 @@ impl Stream {
             send,
             mut reader,
         } = self;
-        let (counters, index) = (&network.state.counters, send.id().index());
+        let counters = &network.state.counters;
+        let index = send.id().index();
         let gauge = match side {
             Side::Accepting => &counters.connections_out,
             Side::Owning => &counters.connections_in,
         };
+
         peer.datagrams.measure();
         inbox.route.get_or_init(|| Route {
             datagrams: peer.datagrams.clone(),
@@ -168,6 +171,7 @@ impl Stream {
         });
         lock(&peer.inboxes).insert(index, inbox.clone());
         count(gauge, 1);
+
         let read = async {
             while let Some(records) = reader.records().await {
                 count(&counters.bytes_in, records.len());
@@ -177,6 +181,7 @@ impl Stream {
         let write = async {
             let took = |length| _ = inbox.unsent.fetch_sub(length, Relaxed);
             write(&network.state, send, written, took).await;
+            // Only the end of the other node's half ends the connection.
             future::pending().await
         };
         tokio::select! {
@@ -184,6 +189,7 @@ impl Stream {
             () = read => {}
             () = write => {}
         }
+
         gauge.fetch_sub(1, Relaxed);
         lock(&peer.inboxes).remove(&index);
     }
@@ -196,14 +202,17 @@ async fn open<'a>(
     to: Destination,
     first: impl Fn(Target) -> Record<'a>,
 ) -> Result<(Stream, Bytes), CallError> {
-    let (state, deadline) = (&network.state, Instant::now() + RETRY_FOR);
+    let state = &network.state;
+    let deadline = Instant::now() + RETRY_FOR;
     while Instant::now() < deadline {
         if let Some((peer, target)) = state.route(to, network.thread)
             && let Ok(Ok((mut send, receive))) = timeout_at(deadline, peer.connection.open_bi()).await
         {
-            let (first, mut reader) = (first(target).encode(), Reader::new(receive));
+            let first = first(target).encode();
+            let mut reader = Reader::new(receive);
             count(&state.counters.bytes_out, first.len());
             send.write_chunk(first).await.map_err(|_| CallError::Unknown)?;
+
             let answer = reader.record().await.ok_or(CallError::Unknown)?;
             count(&state.counters.bytes_in, answer.len());
             match Record::decode(&answer) {
@@ -232,6 +241,7 @@ pub(super) async fn forward(
         window,
         session: &forwarding.session,
     };
+
     // Boxed, so that the task of an open connection is small.
     let opened = Box::pin(timeout(JOIN_TIMEOUT, open(&network, forwarding.to, first))).await;
     drop(forwarding);
@@ -261,12 +271,15 @@ pub(super) async fn request(
             _ => Err(CallError::Unknown),
         }
     };
+
     count(&state.counters.calls, 1);
     let reply = tokio::select! {
         reply = call => reply,
         () = done.closed() => return,
     };
-    count(&state.counters.calls_failed, reply.is_err().into());
+    if reply.is_err() {
+        count(&state.counters.calls_failed, 1);
+    }
     let _ = done.send(reply);
 }
 
@@ -277,6 +290,7 @@ pub(super) async fn serve(network: Arc<Network>, peer: Arc<Peer>, mut send: Send
     };
     let state = &network.state;
     count(&state.counters.bytes_in, first.len());
+
     match Record::decode(&first) {
         Ok(Record::Open {
             target,
@@ -299,6 +313,7 @@ pub(super) async fn serve(network: Arc<Network>, peer: Arc<Peer>, mut send: Send
                 session: first.slice_ref(session),
             });
             drop(first);
+
             network.notify(shard, |notices| notices.owning.push(GuestNotice::Opened(opened)));
             let stream = Stream { peer, send, reader };
             stream.carry(&network, Side::Owning, &inbox, written).await;
@@ -319,14 +334,20 @@ async fn answer(network: &Network, target: Target, request: Bytes) -> Option<Byt
     let state = &network.state;
     state.note_version(target.version);
     let view = state.view.borrow().clone()?;
+
     let is_here = target
         .slot
         .is_none_or(|slot| matches!(view.owner(slot), Owner::Here(_)));
-    let handler = lock(&state.handler).clone().filter(|_| is_here);
+    let handler = if is_here {
+        lock(&state.handler).clone()
+    } else {
+        None
+    };
     let (Some(handler), Ok(_permit)) = (handler, state.requests.try_acquire()) else {
         let version = view.map.version;
         return Some(Record::Declined { id: 0, version }.encode());
     };
+
     let body = handler(request).await.ok()?;
     (body.len() <= CALL_BYTES_MAX).then(|| Record::Reply { id: 0, body: &body }.encode())
 }

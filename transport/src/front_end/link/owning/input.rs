@@ -22,20 +22,24 @@ pub(super) struct Due {
     pub(super) left: bool,
 }
 
+/// The input of one forwarded connection, and its window.
 #[derive(Default)]
 pub(super) struct Incoming {
     /// Whole records that the loop has not read.
     records: BytesMut,
-    /// Totals of what counts against the window: received, read by the loop, and allowed.
+    /// Total bytes that were received and count against the window.
     received: u64,
+    /// The part of `received` that the loop has read.
     read: u64,
+    /// The limit on `received` that the accepting node was last told. 0 before the first window.
     limit: u64,
     is_paused: bool,
     pub(super) due: Due,
     /// The last record was [`record::NO_PONG`].
     pub(super) expects_progress: bool,
-    /// The stream has ended, and whether the loop was told.
+    /// The stream has ended, or has carried a malformed record.
     pub(super) is_lost: bool,
+    /// The loop has been given [`Input::Lost`].
     is_loss_reported: bool,
 }
 
@@ -56,26 +60,30 @@ impl Incoming {
         }
     }
 
-    /// Returns whether that makes input available.
+    /// Pauses or resumes the input. Returns whether there is input that the loop may read now.
     pub(super) fn set_paused(&mut self, is_paused: bool) -> bool {
         self.is_paused = is_paused;
         !is_paused && !self.records.is_empty()
     }
 
-    /// The new limit, if it should be sent. The first waits until the connection is not paused at the end of a turn, so
-    /// that the accepting node reads nothing before the protocol has set its message limit.
+    /// The window's new limit, if it should be sent. The first one waits until the connection is not paused at the end of
+    /// a turn, so that the accepting node reads nothing before the protocol has set its message limit.
     pub(super) fn move_window(&mut self) -> Option<u64> {
         let limit = self.read + WINDOW_BYTES;
-        let is_due = limit - self.limit >= WINDOW_BYTES / 4 && (self.limit > 0 || !self.is_paused);
-        is_due.then(|| {
-            self.limit = limit;
-            limit
-        })
+        let has_moved_enough = limit - self.limit >= WINDOW_BYTES / 4;
+        let holds_first_window = self.limit == 0 && self.is_paused;
+        if !has_moved_enough || holds_first_window {
+            return None;
+        }
+
+        self.limit = limit;
+        Some(limit)
     }
 
+    /// Takes the next event for the loop. The end of the input is reported only after all records have been read.
     pub(super) fn next(&mut self) -> Option<Input> {
         let due = &mut self.due;
-        // First: a client that leaves has still received what was written before.
+        // `Written` comes first: a client that leaves has still received what was written before.
         Some(if mem::take(&mut due.written) {
             Input::Written
         } else if mem::take(&mut due.writable) {
@@ -101,8 +109,8 @@ impl Incoming {
 
 /// Turns the records of [`Incoming`] back into what the client's framing found.
 pub(super) struct RecordFraming {
-    /// The accepting node applies a new limit only to what it has not read yet, so it is applied here too. `None` if the
-    /// client's framing has a fixed one.
+    /// The message size limit. The accepting node applies a new limit only to what it has not read yet, so it is applied
+    /// here too. `None` if the client's framing has a fixed one.
     bytes_max: Option<usize>,
 }
 
@@ -123,7 +131,9 @@ impl Framing for RecordFraming {
         let Some(length) = record::length(data).map_err(|_| Failure::Protocol)? else {
             return Ok(None);
         };
-        let (mut bytes, body_bytes) = (data.split_to(length), length - HEAD_BYTES);
+        let mut bytes = data.split_to(length);
+        let body_bytes = length - HEAD_BYTES;
+
         Ok(Some(match Record::decode(&bytes) {
             Ok(Record::Message { .. } | Record::Datagram { .. }) => {
                 if self.bytes_max.is_some_and(|bytes_max| body_bytes > bytes_max) {

@@ -14,6 +14,13 @@ use std::collections::VecDeque;
 /// A stream may have in flight this fraction of what all streams have left of [`SHARED_COST_MAX`]: 700 KiB if it is alone.
 const STREAM_SHARE: u64 = 16;
 
+/// How much of the waiting output is sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Amount {
+    WithinWindow,
+    Everything,
+}
+
 /// One further stream of the client.
 #[derive(Default)]
 struct Stream {
@@ -34,19 +41,26 @@ struct Totals {
 }
 
 impl Stream {
-    /// Sends what the window allows, or everything. Returns the bytes sent.
-    fn write(&mut self, stream: StreamNumber, is_all: bool, totals: &mut Totals, pipe: &mut Pipe) -> usize {
+    /// Whether the stream has less than its share in flight.
+    fn has_window(&self, totals: &Totals) -> bool {
+        let left = (SHARED_COST_MAX as u64).saturating_sub(totals.in_flight);
+        self.in_flight < left / STREAM_SHARE
+    }
+
+    /// Sends queued messages. Returns the bytes sent.
+    fn write(&mut self, stream: StreamNumber, amount: Amount, totals: &mut Totals, pipe: &mut Pipe) -> usize {
         let mut bytes = 0;
-        while (is_all
-            || self.in_flight < (SHARED_COST_MAX as u64).saturating_sub(totals.in_flight) / STREAM_SHARE)
+        while (amount == Amount::Everything || self.has_window(totals))
             && let Some((message, lane)) = self.queue.pop(&mut totals.queued)
         {
-            let (name, frames) = (self.name, Frames(&message));
+            let name = self.name;
+            let frames = Frames(&message);
             let is_this = |first: &mut Bytes| lane == Lane::Essential && first.as_ptr() == message.as_ptr();
             pipe.put(match self.openings.pop_front_if(is_this) {
                 Some(_) => Record::OpenStream { stream, name, frames },
                 None => Record::SendOn { stream, lane, frames },
             });
+
             self.in_flight += message.len() as u64;
             totals.in_flight += message.len() as u64;
             bytes += message.len();
@@ -55,11 +69,14 @@ impl Stream {
     }
 }
 
+/// The output of one forwarded connection, and its windows.
 #[derive(Default)]
 pub(super) struct Outgoing {
-    /// Totals of the outbox's bytes: sent, allowed, and confirmed as taken by the client's socket.
+    /// Total bytes of the outbox that were sent.
     sent: u64,
+    /// The accepting node's limit on `sent`.
     pub(super) limit: u64,
+    /// The part of `sent` that the client's socket is known to have taken.
     pub(super) written: u64,
     /// What `written` must reach for the protocol's watch. `None` until the outbox has been sent.
     pub(super) awaited: Option<u64>,
@@ -80,13 +97,14 @@ impl Outgoing {
         }
     }
 
-    /// Sends what the windows allow, or everything.
-    pub(super) fn flush(&mut self, outbox: &mut Outbox, is_all: bool, pipe: &mut Pipe) -> Flushed {
-        let room = if is_all {
-            u64::MAX
-        } else {
-            self.limit.saturating_sub(self.sent)
+    /// Sends whole messages from the outbox, and then from the further streams.
+    pub(super) fn flush(&mut self, outbox: &mut Outbox, amount: Amount, pipe: &mut Pipe) -> Flushed {
+        let room = match amount {
+            Amount::WithinWindow => self.limit.saturating_sub(self.sent),
+            Amount::Everything => u64::MAX,
         };
+
+        // Each run becomes one record. A message that begins within the window is sent whole.
         let mut bytes = 0;
         for run in outbox.pieces() {
             let start = bytes;
@@ -104,12 +122,14 @@ impl Outgoing {
         }
         outbox.advance(bytes);
         self.sent += bytes as u64;
+
         self.is_behind_outbox &= !outbox.is_empty();
         if self.totals.queued > 0 && !self.is_behind_outbox {
             for (number, stream) in &mut self.streams {
-                bytes += stream.write(*number, is_all, &mut self.totals, pipe);
+                bytes += stream.write(*number, amount, &mut self.totals, pipe);
             }
         }
+
         Flushed {
             bytes: bytes + std::mem::take(&mut self.unreported),
             media_shed: 0,
@@ -141,12 +161,14 @@ impl Outgoing {
 
     /// Drops what waits for the streams.
     pub(super) fn clear(&mut self) {
-        (self.streams, self.totals) = Default::default();
+        self.streams = HashMap::new();
+        self.totals = Totals::default();
     }
 
     pub(super) fn open(&mut self, number: StreamNumber, name: [u8; 32], first: Outbound) {
         self.is_behind_outbox = true;
-        let (stream, opening) = (self.streams.entry(number).or_default(), first.bytes.clone());
+        let stream = self.streams.entry(number).or_default();
+        let opening = first.bytes.clone();
         stream.name = name;
         if stream.queue.push(first, Lane::Essential, &mut self.totals.queued) {
             stream.openings.push_back(opening);
@@ -157,11 +179,12 @@ impl Outgoing {
     pub(super) fn room(&mut self, number: StreamNumber, pipe: &mut Pipe) -> Option<Room> {
         let stream = self.streams.get_mut(&number)?;
         if !self.is_behind_outbox && !stream.queue.room(self.totals.queued).is_half() {
-            self.unreported += stream.write(number, false, &mut self.totals, pipe);
+            self.unreported += stream.write(number, Amount::WithinWindow, &mut self.totals, pipe);
         }
         Some(stream.queue.room(self.totals.queued))
     }
 
+    /// Queues a message for a further stream, or in the outbox if there is no such stream. `false` if it does not fit.
     pub(super) fn send(
         &mut self,
         number: StreamNumber,
@@ -171,6 +194,7 @@ impl Outgoing {
         pipe: &mut Pipe,
     ) -> bool {
         if lane == Lane::Essential {
+            // Called for its effect: it makes room by sending what the window allows.
             self.room(number, pipe);
         }
         match self.streams.get_mut(&number) {
@@ -187,6 +211,7 @@ impl Outgoing {
         let Some(stream) = self.streams.get_mut(&number).filter(may_restart) else {
             return false;
         };
+
         stream.queue.restart(&mut self.totals.queued);
         pipe.put(Record::RestartStream {
             stream: number,
