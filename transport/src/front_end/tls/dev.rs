@@ -18,7 +18,7 @@ const NAMES_FILE: &str = "dev-cert.names";
 
 /// The validity period, a day below the browsers' limit.
 const LIFETIME_S: u64 = 13 * DAY_S;
-/// It begins this long before the certificate is issued, for clients whose clock is behind.
+/// The validity period begins this long before the certificate is issued, for clients whose clock is behind.
 const BACKDATED_S: u64 = DAY_S;
 /// A certificate is replaced this long before it expires, which is before the relay would warn of its expiry.
 const RENEW_BEFORE_S: u64 = 3 * DAY_S;
@@ -30,14 +30,19 @@ pub(super) fn is_due([from, until]: [u64; 2], now_s: u64) -> bool {
 
 /// Makes the key in `dir` if there is none, and a certificate unless the one there is for this key and hostname.
 pub(super) fn prepare(dir: &Path, hostname: &str, now_s: u64) -> Result<(), TlsError> {
-    let (cert_path, key_path) = (dir.join(CERT_FILE), dir.join(KEY_FILE));
+    let cert_path = dir.join(CERT_FILE);
+    let key_path = dir.join(KEY_FILE);
     if !key_path.exists() {
         let key = rcgen::KeyPair::generate()?.serialize_pem();
         replace_file(&key_path, key.as_bytes(), 0o600)?;
     }
-    let (cert, key) = (fs::read(&cert_path).unwrap_or_default(), read(&key_path)?);
+
+    let cert = fs::read(&cert_path).unwrap_or_default();
+    let key = read(&key_path)?;
     let is_usable = Identity::parse((&cert_path, &cert), (&key_path, &key), hostname).is_ok();
-    let (names_path, names) = (dir.join(NAMES_FILE), names(hostname).join("\n"));
+
+    let names_path = dir.join(NAMES_FILE);
+    let names = names(hostname).join("\n");
     if !is_usable || fs::read_to_string(&names_path).ok().as_ref() != Some(&names) {
         issue(dir, hostname, now_s)?;
         replace_file(&names_path, names.as_bytes(), 0o644)?;
@@ -48,12 +53,14 @@ pub(super) fn prepare(dir: &Path, hostname: &str, now_s: u64) -> Result<(), TlsE
 /// Replaces the certificate in `dir` with a new one for the same key.
 pub(super) fn issue(dir: &Path, hostname: &str, now_s: u64) -> Result<(), TlsError> {
     let key = rcgen::KeyPair::from_pem(&String::from_utf8_lossy(&read(&dir.join(KEY_FILE))?))?;
+
     let mut params = rcgen::CertificateParams::new(names(hostname))?;
     params.not_before =
         rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(now_s.saturating_sub(BACKDATED_S));
     params.not_after = params.not_before + Duration::from_secs(LIFETIME_S);
     // Firefox refuses a certificate with the issuer and serial number of another, and rcgen's default depends only on the key.
     params.serial_number = Some(getrandom::u64().unwrap_or(now_s).into());
+
     replace_file(
         &dir.join(CERT_FILE),
         params.self_signed(&key)?.pem().as_bytes(),
@@ -61,6 +68,7 @@ pub(super) fn issue(dir: &Path, hostname: &str, now_s: u64) -> Result<(), TlsErr
     )
 }
 
+/// The names that the certificate covers: the hostname, and those of the loopback interface.
 fn names(hostname: &str) -> Vec<String> {
     let local = ["localhost", "127.0.0.1", "::1"].into_iter();
     let others = local.filter(|name| *name != hostname);

@@ -17,32 +17,40 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Warnings of one scan that are given in full. Thousands at once would overflow the log's queue.
 const WARNINGS_MAX: usize = 20;
 
-/// Device, inode, length and change time.
-type Stamp = (u64, u64, u64, i64, i64);
+/// What tells whether a file has changed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Stamp {
+    device: u64,
+    inode: u64,
+    bytes: u64,
+    /// The change time, in seconds and nanoseconds.
+    changed: (i64, i64),
+}
 
 fn stamp(path: &Path) -> io::Result<Stamp> {
     let file = fs::metadata(path)?;
-    match file.is_file() && file.len() <= FILE_BYTES_MAX {
-        true => Ok((
-            file.dev(),
-            file.ino(),
-            file.len(),
-            file.ctime(),
-            file.ctime_nsec(),
-        )),
-        false => Err(io::Error::other("not a regular file of at most 1 MiB")),
+    if !file.is_file() || file.len() > FILE_BYTES_MAX {
+        return Err(io::Error::other("not a regular file of at most 1 MiB"));
     }
+
+    Ok(Stamp {
+        device: file.dev(),
+        inode: file.ino(),
+        bytes: file.len(),
+        changed: (file.ctime(), file.ctime_nsec()),
+    })
 }
 
 /// The files of a host's chain and key. They may be the same file.
 pub(super) struct Files {
-    paths: [PathBuf; 2],
-    /// `None` if a file cannot be examined.
+    cert: PathBuf,
+    key: PathBuf,
+    /// The stamps of `cert` and `key`. `None` if one of them cannot be examined.
     stamps: Option<[Stamp; 2]>,
 }
 
 impl Files {
-    /// `None` if the folder has no certificate for `host`.
+    /// Finds the files for `host`: `HOST.pem`, or else those in `HOST/`. `None` if the folder has no certificate for it.
     pub(super) fn find(folder: &Path, host: &str) -> Option<Self> {
         let is_absent = |stamp: &io::Result<Stamp>| {
             let kind = stamp.as_ref().err().map(io::Error::kind);
@@ -51,26 +59,31 @@ impl Files {
                 Some(ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::InvalidFilename)
             )
         };
+
         let both = folder.join(format!("{host}.pem"));
         let found = stamp(&both);
         if !is_absent(&found) {
             return Some(Self {
                 stamps: found.ok().map(|stamp| [stamp; 2]),
-                paths: [both.clone(), both],
+                cert: both.clone(),
+                key: both,
             });
         }
-        let paths = ["fullchain.pem", "privkey.pem"].map(|name| folder.join(host).join(name));
-        let found = stamp(&paths[0]);
-        (!is_absent(&found)).then(|| Self {
-            stamps: found.ok().zip(stamp(&paths[1]).ok()).map(Into::into),
-            paths,
-        })
+
+        let cert = folder.join(host).join("fullchain.pem");
+        let key = folder.join(host).join("privkey.pem");
+        let found = stamp(&cert);
+        if is_absent(&found) {
+            return None;
+        }
+        let stamps = found.ok().zip(stamp(&key).ok()).map(Into::into);
+        Some(Self { cert, key, stamps })
     }
 
     fn read(&self) -> Result<[Vec<u8>; 2], TlsError> {
         let read = |path: &PathBuf| {
             let mut content = Vec::new();
-            // Opening a named pipe would block.
+            // `stamp` refuses all but regular files. Opening a named pipe would block.
             let read =
                 stamp(path).and_then(|_| File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut content));
             read.map(|_| content).map_err(|source| TlsError::File {
@@ -78,25 +91,28 @@ impl Files {
                 source,
             })
         };
-        Ok([read(&self.paths[0])?, read(&self.paths[1])?])
+        Ok([read(&self.cert)?, read(&self.key)?])
     }
 
     fn parse(&self, [cert, key]: &[Vec<u8>; 2], host: &str) -> Result<Identity, TlsError> {
-        let identity = Identity::parse((&self.paths[0], cert), (&self.paths[1], key), host)?;
+        let identity = Identity::parse((&self.cert, cert), (&self.key, key), host)?;
+
         // TLS compares server names in lower case.
-        match identity.leaf.covers_hostname && host == host.to_ascii_lowercase() {
-            true => Ok(identity),
-            false => Err(TlsError::File {
-                path: self.paths[0].clone(),
+        if identity.leaf.covers_hostname && host == host.to_ascii_lowercase() {
+            Ok(identity)
+        } else {
+            Err(TlsError::File {
+                path: self.cert.clone(),
                 source: io::Error::other("it must be named, in lower case, after a host that it covers"),
-            }),
+            })
         }
     }
 }
 
+/// What is known about one host of a folder.
 #[derive(Default)]
 struct Entry {
-    /// Of the files that were parsed last. `None` if they could not be read: every scan then tries again.
+    /// The stamps of the files that were parsed last. `None` if they could not be read: every scan then tries again.
     stamps: Option<[Stamp; 2]>,
     /// The certificate in use, and its file.
     usable: Option<(Identity, PathBuf)>,
@@ -150,7 +166,9 @@ impl Folder {
             path: self.path.clone(),
             source,
         })?;
-        let (mut news, mut old) = (News::default(), std::mem::take(&mut self.entries));
+
+        let mut news = News::default();
+        let mut old = std::mem::take(&mut self.entries);
         self.entries.reserve(names.len());
         for host in names {
             if let Some(files) = Files::find(&self.path, &host) {
@@ -163,6 +181,7 @@ impl Folder {
             }
         }
         news.removed = old.len();
+
         if news.warnings.len() > WARNINGS_MAX {
             let more = news.warnings.drain(WARNINGS_MAX..).len();
             let folder = self.path.display();
@@ -175,7 +194,8 @@ impl Folder {
 
     /// The certificate in use for `host`.
     pub(super) fn leaf(&self, host: &str) -> Option<&Leaf> {
-        Some(&self.entries.get(host)?.usable.as_ref()?.0.leaf)
+        let (identity, _) = self.entries.get(host)?.usable.as_ref()?;
+        Some(&identity.leaf)
     }
 
     /// The certificates in use, by host.
@@ -188,12 +208,14 @@ impl Folder {
 }
 
 impl Entry {
+    /// Puts the certificate in `files` to use. If it is unusable the old one stays, and each new fault is reported once.
     fn load(&mut self, files: Files, host: &str, news: &mut News) {
         let contents = files.read();
-        self.stamps = files.stamps.filter(|_| contents.is_ok());
+        self.stamps = if contents.is_ok() { files.stamps } else { None };
+
         match contents.and_then(|contents| files.parse(&contents, host)) {
             Ok(identity) => {
-                let [path, _] = files.paths;
+                let path = files.cert;
                 let is_other = |(old, _): &(Identity, _)| old.leaf.public_key != identity.leaf.public_key;
                 if self.usable.as_ref().is_some_and(is_other) {
                     news.warnings.push(format!(
@@ -201,7 +223,8 @@ impl Entry {
                         path.display()
                     ));
                 }
-                (self.usable, self.fault) = (Some((identity, path)), None);
+                self.usable = Some((identity, path));
+                self.fault = None;
                 news.loaded += 1;
             }
             Err(error) => {
@@ -215,6 +238,7 @@ impl Entry {
         }
     }
 
+    /// Reports those warnings about the certificate in use that the last scan has not reported.
     fn warn_of_dates(&mut self, now_s: u64, news: &mut News) {
         if let Some((identity, path)) = &self.usable {
             let warnings = identity.leaf.warnings(path, now_s);

@@ -18,6 +18,7 @@ pub(super) const DAY_S: u64 = 86_400;
 /// The expiry warning starts this long before expiry, or in the last fifth of a short-lived certificate's lifetime.
 const NOTICE_S: u64 = 14 * DAY_S;
 
+/// A certificate chain with its key.
 pub(super) struct Identity {
     pub(super) certified: Arc<CertifiedKey>,
     pub(super) leaf: Leaf,
@@ -65,10 +66,14 @@ impl Identity {
             path: path.into(),
             source: io::Error::new(io::ErrorKind::InvalidData, cause),
         };
-        let (cert, key) = (text_file::pem(cert), text_file::pem(key));
+
+        let cert = text_file::pem(cert);
+        let key = text_file::pem(key);
+
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(cert.as_bytes()).collect();
         let chain = chain.map_err(|_| invalid(cert_path, "a certificate is truncated or damaged"))?;
         let first = chain.first().ok_or_else(|| missing(cert_path, "certificate"))?;
+
         if key.contains("BEGIN ENCRYPTED") || key.contains(",ENCRYPTED") {
             return Err(invalid(
                 key_path,
@@ -83,6 +88,7 @@ impl Identity {
                 "the key must be ECDSA, Ed25519, or RSA of 2048 bits or more",
             )
         })?;
+
         let parsed = ParsedCertificate::try_from(first)
             .map_err(|error| invalid(cert_path, &format!("not a usable X.509 v3 certificate ({error})")))?;
         let matches_key = |cert| {
@@ -122,7 +128,7 @@ impl Identity {
 }
 
 impl Leaf {
-    /// Its own validity period.
+    /// The validity period of the leaf certificate itself, without regard to its issuers.
     pub(super) fn validity(&self) -> Option<Validity> {
         *self.validities.first()?
     }
@@ -154,17 +160,20 @@ impl Leaf {
             }
             Some(_) => None,
         };
-        let times = self.validities.iter().enumerate().filter_map(|(at, validity)| {
-            Some(format!(
-                "{}{}",
-                if at > 0 { "has an issuer that " } else { "" },
-                fault((*validity)?)?
-            ))
-        });
-        let name =
-            (!self.covers_hostname).then(|| "does not cover the hostname in WEALD_RELAY_HOSTNAME".to_owned());
-        times
-            .chain(name)
+
+        let mut faults = Vec::new();
+        for (position, validity) in self.validities.iter().enumerate() {
+            if let Some(what) = validity.and_then(fault) {
+                let subject = if position > 0 { "has an issuer that " } else { "" };
+                faults.push(format!("{subject}{what}"));
+            }
+        }
+        if !self.covers_hostname {
+            faults.push("does not cover the hostname in WEALD_RELAY_HOSTNAME".to_owned());
+        }
+
+        faults
+            .iter()
             .map(|what| format!("the TLS certificate {} {what}", path.display()))
             .collect()
     }

@@ -18,7 +18,7 @@ pub fn log_tls_secrets(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Does nothing until [`log_tls_secrets`] is called.
+/// Writes secrets to the key log. It does nothing until [`log_tls_secrets`] is called.
 #[derive(Debug)]
 pub(super) struct Secrets;
 

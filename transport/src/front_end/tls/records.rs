@@ -21,14 +21,19 @@ const TRAILER_BYTES: usize = 1 + 16;
 const RECEIVED_BYTES_MAX: usize = HEADER_BYTES + RECORD_BYTES + 256;
 /// A shorter slice is copied, to share a record with its neighbours: a record costs about as much as copying this.
 const DIRECT_BYTES_MIN: usize = 2048;
-/// Records in a row without data, after which the peer is only keeping us busy.
+/// The most records in a row without data. A peer that sends more is only keeping the relay busy.
 const EMPTY_RECORDS_MAX: u8 = 64;
 
-/// Content types.
+// The content types of records.
 const ALERT: u8 = 21;
 const HANDSHAKE: u8 = 22;
 const DATA: u8 = 23;
-/// A KeyUpdate that asks for none in return. With a last byte of 1 it does.
+
+// The levels of alerts.
+const LEVEL_WARNING: u8 = 1;
+const LEVEL_FATAL: u8 = 2;
+
+/// A KeyUpdate message that asks for none in return. With a last byte of 1, it would ask for one.
 const KEY_UPDATE: [u8; 5] = [24, 0, 0, 1, 0];
 
 /// A fatal error, with the alert that tells the peer of it.
@@ -50,11 +55,11 @@ pub(super) enum Content {
 /// What one call has encrypted, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sealed {
-    /// Taken from the front of the slices.
+    /// Plaintext that was taken from the front of the slices.
     pub(crate) plain: usize,
-    /// The part of those that was copied first.
+    /// The part of `plain` that was copied before it was encrypted.
     pub(crate) copied: usize,
-    /// Written to the front of the buffer.
+    /// Ciphertext that was written to the front of the buffer.
     pub(crate) wire: usize,
 }
 
@@ -101,12 +106,16 @@ impl Key {
         Ok(aead::Nonce::assume_unique_for_key(nonce.0))
     }
 
-    /// Fills all of `record`. Without `content`, that is already in its place behind the header.
+    /// Encrypts one record, which fills all of `record`. If `content` is `None`, the plaintext is already in its place
+    /// behind the header.
     fn seal(&mut self, kind: u8, content: Option<&[u8]>, record: &mut [u8]) -> Result<(), Fatal> {
         let header = make_tls13_aad(record.len() - HEADER_BYTES);
         let (front, trailer) = record.split_at_mut(record.len() - TRAILER_BYTES);
         front[..HEADER_BYTES].copy_from_slice(&header);
-        let (nonce, aad, body) = (self.next_nonce()?, Aad::from(header), &mut front[HEADER_BYTES..]);
+
+        let nonce = self.next_nonce()?;
+        let aad = Aad::from(header);
+        let body = &mut front[HEADER_BYTES..];
         let sealed = match content {
             Some(content) => self
                 .aead
@@ -129,6 +138,7 @@ pub(super) struct Records {
     update_at: u64,
     /// How much has arrived of a KeyUpdate, which may be split over records.
     update_bytes: u8,
+    /// How many records in a row have had no data. See [`EMPTY_RECORDS_MAX`].
     empty_records: u8,
 }
 
@@ -160,7 +170,10 @@ impl Records {
     ) -> Result<Sealed, Fatal> {
         const UPDATE_BYTES: usize = KEY_UPDATE.len() + RECORD_OVERHEAD;
         let mut pieces = pieces.filter(|piece| !piece.is_empty());
-        let (mut sealed, mut piece) = (Sealed::default(), pieces.next().unwrap_or_default());
+        let mut sealed = Sealed::default();
+        let mut piece = pieces.next().unwrap_or_default();
+
+        // Each round writes one record of data, and needs room for a KeyUpdate before it.
         while !piece.is_empty() && wire.len() - sealed.wire > UPDATE_BYTES + RECORD_OVERHEAD {
             if self.sending.sequence >= self.update_at {
                 let record = &mut wire[sealed.wire..][..UPDATE_BYTES];
@@ -169,8 +182,10 @@ impl Records {
                 self.update_at = Self::last_record(&self.secrets)?;
                 sealed.wire += UPDATE_BYTES;
             }
+
             let record = &mut wire[sealed.wire..];
             let room = RECORD_BYTES.min(record.len() - RECORD_OVERHEAD);
+            // Takes up to `most` bytes off the current piece, and moves on to the next piece when it is used up.
             let mut take = |piece: &mut &'a [u8], most: usize| {
                 let (taken, rest) = piece.split_at(piece.len().min(most));
                 *piece = if rest.is_empty() {
@@ -180,7 +195,13 @@ impl Records {
                 };
                 taken
             };
-            let direct = (piece.len() >= DIRECT_BYTES_MIN).then(|| take(&mut piece, room));
+
+            // A long piece is encrypted from where it is. Short ones are first gathered in the record.
+            let direct = if piece.len() >= DIRECT_BYTES_MIN {
+                Some(take(&mut piece, room))
+            } else {
+                None
+            };
             let mut bytes = direct.map_or(0, <[u8]>::len);
             while direct.is_none() && bytes < room && (1..DIRECT_BYTES_MIN).contains(&piece.len()) {
                 let taken = take(&mut piece, room - bytes);
@@ -188,6 +209,7 @@ impl Records {
                 bytes += taken.len();
                 sealed.copied += taken.len();
             }
+
             self.sending
                 .seal(DATA, direct, &mut record[..bytes + RECORD_OVERHEAD])?;
             sealed.plain += bytes;
@@ -199,9 +221,9 @@ impl Records {
     /// Appends the alert that ends the connection.
     pub(super) fn end(mut self, alert: AlertDescription, wire: &mut Vec<u8>) {
         let level = if alert == AlertDescription::CloseNotify {
-            1
+            LEVEL_WARNING
         } else {
-            2
+            LEVEL_FATAL
         };
         let mut record = [0; 2 + RECORD_OVERHEAD];
         if self
@@ -222,13 +244,16 @@ impl Records {
         if inner.len() > RECORD_BYTES + 1 {
             return Err(OVERFLOW);
         }
+
         // The content is followed by its type, and by any number of zeros.
         let bytes = inner.iter().rposition(|byte| *byte != 0).ok_or(UNEXPECTED)?;
         let kind = inner[bytes];
         record.advance(HEADER_BYTES);
         record.truncate(bytes);
+
         match (kind, &record[..]) {
             (HANDSHAKE, part @ [_, ..]) => self.key_update(part)?,
+            // No other record may come between the parts of a KeyUpdate.
             _ if self.update_bytes > 0 => return Err(UNEXPECTED),
             (DATA, []) => {}
             (DATA, _) => {
@@ -237,34 +262,39 @@ impl Records {
             }
             (ALERT, &[_, alert]) => match alert.into() {
                 AlertDescription::CloseNotify => return Ok(Content::CloseNotify),
-                // It only announces `close_notify`.
+                // `user_canceled` only announces `close_notify`.
                 AlertDescription::UserCanceled => {}
                 _ => return Err(Fatal(None)),
             },
             (ALERT, [_, ..]) => return Err(Fatal(Some(AlertDescription::DecodeError))),
             _ => return Err(UNEXPECTED),
         }
+
         self.empty_records += 1;
-        match self.empty_records > EMPTY_RECORDS_MAX {
-            true => Err(UNEXPECTED),
-            false => Ok(Content::Control),
+        if self.empty_records > EMPTY_RECORDS_MAX {
+            Err(UNEXPECTED)
+        } else {
+            Ok(Content::Control)
         }
     }
 
     /// Takes a KeyUpdate or a part of one. No other handshake message is allowed, and nothing may follow it in its record.
     fn key_update(&mut self, part: &[u8]) -> Result<(), Fatal> {
+        // All but the last byte of the message are fixed. `head` is the part of them that has yet to arrive.
         let head = &KEY_UPDATE[usize::from(self.update_bytes)..KEY_UPDATE.len() - 1];
         if head.starts_with(part) {
             self.update_bytes += part.len() as u8;
             return Ok(());
         }
+
         match part.strip_prefix(head) {
             Some([0]) => {}
-            // Answered before the next data. One answer covers all requests until then.
+            // The peer asks for an update in return, which is sent before the next data. One covers all requests until then.
             Some([1]) => self.update_at = 0,
             Some([_]) => return Err(Fatal(Some(AlertDescription::IllegalParameter))),
             _ => return Err(UNEXPECTED),
         }
+
         self.update_bytes = 0;
         self.receiving = Key::new(self.secrets.update_rx_secret().map_err(|_| INTERNAL)?)?;
         Ok(())

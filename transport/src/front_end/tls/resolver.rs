@@ -24,6 +24,7 @@ pub(super) struct Hosts {
 }
 
 impl Hosts {
+    /// Makes the certificate that answers an ACME challenge for `host`, and serves it until the result is dropped.
     pub(super) fn answer(
         self: &Arc<Self>,
         host: &str,
@@ -35,6 +36,7 @@ impl Hosts {
         params.custom_extensions = vec![rcgen::CustomExtension::new_acme_identifier(digest.as_ref())];
         let signer = any_supported_type(&PrivateKeyDer::Pkcs8(key.serialize_der().into()))?;
         let answer = Arc::new(CertifiedKey::new(vec![params.self_signed(&key)?.into()], signer));
+
         self.challenges.rcu(|all| {
             let mut all = HashMap::clone(all);
             all.insert(host.into(), answer.clone());
@@ -77,9 +79,12 @@ impl ResolvesServerCert for Resolver {
                 .get(hello.server_name()?.trim_end_matches('.'))
                 .cloned()
         };
-        match hello.alpn().is_some_and(|offered| offered.eq([ACME_ALPN])) {
-            true => find(&self.hosts.challenges),
-            false => find(&self.hosts.certificates).or_else(|| Some(self.own.clone())),
+
+        let is_challenge = hello.alpn().is_some_and(|offered| offered.eq([ACME_ALPN]));
+        if is_challenge {
+            find(&self.hosts.challenges)
+        } else {
+            find(&self.hosts.certificates).or_else(|| Some(self.own.clone()))
         }
     }
 }

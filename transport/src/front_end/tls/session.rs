@@ -76,16 +76,20 @@ impl TlsSession {
     /// Processes `cipher` up to the next record of plaintext, which is decrypted in place. Call it again while it returns
     /// [`Step::Plain`]. On [`Step::Blocked`] it has buffered any incomplete record.
     pub(crate) fn open(&mut self, cipher: &mut BytesMut) -> Result<Step, Failed> {
-        self.step(cipher).map_err(|Fatal(alert)| {
-            let failure = match &self.stage {
-                Stage::Handshake(handshake) => handshake.failure,
-                _ => None,
-            };
-            self.finish(alert);
-            Failed(failure.unwrap_or(Cause::TlsFailed))
-        })
+        match self.step(cipher) {
+            Ok(step) => Ok(step),
+            Err(Fatal(alert)) => {
+                let failure = match &self.stage {
+                    Stage::Handshake(handshake) => handshake.failure,
+                    _ => None,
+                };
+                self.finish(alert);
+                Err(Failed(failure.unwrap_or(Cause::TlsFailed)))
+            }
+        }
     }
 
+    /// Advances the handshake if it is not complete, and then decrypts records until one has data.
     fn step(&mut self, cipher: &mut BytesMut) -> Result<Step, Fatal> {
         if let Stage::Handshake(handshake) = &mut self.stage {
             if !self.incoming.is_empty() {
@@ -94,15 +98,16 @@ impl TlsSession {
             }
             if !handshake.advance(cipher, &mut self.unsent)? {
                 self.keep(cipher);
-                return match self.incoming.len() > INCOMPLETE_BYTES_MAX {
-                    true => Err(Fatal(None)),
-                    false => Ok(Step::Blocked),
-                };
+                if self.incoming.len() > INCOMPLETE_BYTES_MAX {
+                    return Err(Fatal(None));
+                }
+                return Ok(Step::Blocked);
             }
             if let Stage::Handshake(handshake) = mem::replace(&mut self.stage, Stage::Over) {
                 self.stage = Stage::Established(Box::new(Records::new(handshake.rustls)?));
             }
         }
+
         let Stage::Established(records) = &mut self.stage else {
             return Err(Fatal(None));
         };
@@ -113,11 +118,13 @@ impl TlsSession {
                 Content::Data(plain) => return Ok(Step::Plain(plain)),
                 Content::Control => {}
                 Content::CloseNotify => {
-                    (self.has_peer_ended, self.incoming) = (true, BytesMut::new());
+                    self.has_peer_ended = true;
+                    self.incoming = BytesMut::new();
                     return Ok(Step::Ended);
                 }
             }
         }
+
         self.keep(cipher);
         Ok(Step::Blocked)
     }
@@ -126,7 +133,8 @@ impl TlsSession {
     pub(crate) fn keep(&mut self, cipher: &mut BytesMut) {
         if !cipher.is_empty() && !self.has_peer_ended {
             if self.incoming.is_empty() {
-                // Room for the rest of the record saves a second copy. A declared length alone gets little.
+                // Room for the rest of the record saves a second copy. At most twice what has arrived is reserved, so
+                // that a declared length alone takes little memory.
                 let declared = records::declared_bytes(cipher).unwrap_or_default();
                 self.incoming.reserve(declared.min(2 * cipher.len()));
             }
@@ -155,10 +163,11 @@ impl TlsSession {
             return Err(Failed(Cause::TlsFailed));
         };
         // After an error the peer would miss records, so nothing more is sent.
-        records.seal(pieces, wire).map_err(|_| {
+        let Ok(sealed) = records.seal(pieces, wire) else {
             self.finish(None);
-            Failed(Cause::TlsFailed)
-        })
+            return Err(Failed(Cause::TlsFailed));
+        };
+        Ok(sealed)
     }
 
     /// Queues `close_notify`.
@@ -198,6 +207,7 @@ fn next_record(incoming: &mut BytesMut, cipher: &mut BytesMut) -> Result<Option<
         let bytes = records::needed_bytes(cipher)?;
         return Ok((bytes <= cipher.len()).then(|| cipher.split_to(bytes)));
     }
+
     loop {
         let bytes = records::needed_bytes(incoming)?;
         if bytes == incoming.len() {
@@ -207,15 +217,25 @@ fn next_record(incoming: &mut BytesMut, cipher: &mut BytesMut) -> Result<Option<
         } else if cipher.is_empty() {
             return Ok(None);
         }
+
         let moved = cipher.len().min(bytes - incoming.len());
         incoming.extend_from_slice(&cipher[..moved]);
         cipher.advance(moved);
     }
 }
 
+/// What rustls can do after it has processed the input that it was offered.
+enum Progress {
+    /// rustls has produced output, and must be called again.
+    Working,
+    NeedsInput,
+    Complete,
+}
+
+/// A handshake in progress.
 struct Handshake {
     rustls: UnbufferedServerConnection,
-    /// The whole records at the front of the input that rustls has seen and still needs.
+    /// The length of the whole records at the front of the input that rustls has seen and still needs.
     whole_bytes: usize,
     /// The peer has sent something.
     has_input: bool,
@@ -231,18 +251,21 @@ impl Handshake {
         let mut offered = self.whole_bytes;
         loop {
             let UnbufferedStatus { discard, state } = self.rustls.process_tls_records(&mut cipher[..offered]);
-            let is_complete = match state {
-                Ok(ConnectionState::EncodeTlsData(data)) => encode(data, unsent).map(|()| None)?,
+            let progress = match state {
+                Ok(ConnectionState::EncodeTlsData(data)) => {
+                    encode(data, unsent)?;
+                    Progress::Working
+                }
                 Ok(ConnectionState::TransmitTlsData(transmit)) => {
                     transmit.done();
-                    None
+                    Progress::Working
                 }
-                Ok(ConnectionState::BlockedHandshake) => Some(false),
-                Ok(ConnectionState::WriteTraffic(_)) => Some(true),
+                Ok(ConnectionState::BlockedHandshake) => Progress::NeedsInput,
+                Ok(ConnectionState::WriteTraffic(_)) => Progress::Complete,
                 // Early data is never accepted.
                 Ok(_) => return Err(Fatal(None)),
                 Err(error) => {
-                    // The alert, and any handshake messages before it.
+                    // Queue the alert, and any handshake messages before it.
                     while self.rustls.wants_write()
                         && let Ok(ConnectionState::EncodeTlsData(data)) =
                             self.rustls.process_tls_records(&mut []).state
@@ -253,25 +276,34 @@ impl Handshake {
                     return Err(Fatal(None));
                 }
             };
+
             cipher.advance(discard);
             offered -= discard;
             self.whole_bytes -= discard;
-            match is_complete {
-                None => {}
-                Some(false) if offered < cipher.len() => {
+
+            match progress {
+                Progress::Working => {}
+                // Offer the next record too.
+                Progress::NeedsInput if offered < cipher.len() => {
                     match records::declared_bytes(&cipher[offered..]).map(|bytes| offered + bytes) {
-                        Some(end) if end <= cipher.len() => (offered, self.whole_bytes) = (end, end),
-                        // Even a part shows whether this is TLS at all.
+                        Some(end) if end <= cipher.len() => {
+                            offered = end;
+                            self.whole_bytes = end;
+                        }
+                        // Even a part of a record shows whether this is TLS at all.
                         _ => offered = cipher.len(),
                     }
                 }
-                Some(is_complete) => return Ok(is_complete),
+                Progress::NeedsInput => return Ok(false),
+                Progress::Complete => return Ok(true),
             }
         }
     }
 }
 
+/// Appends handshake output to `unsent`.
 fn encode<Data>(mut data: EncodeTlsData<'_, Data>, unsent: &mut Vec<u8>) -> Result<(), Fatal> {
+    // Encoding into an empty buffer fails with the size that is needed.
     if let Err(EncodeError::InsufficientSize(size)) = data.encode(&mut []) {
         let from = unsent.len();
         unsent.resize(from + size.required_size, 0);

@@ -13,6 +13,7 @@ use arc_swap::ArcSwap;
 use rustls::ServerConfig;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -35,7 +36,7 @@ pub struct Certificates {
     state: Mutex<State>,
     leaf: ArcSwap<Leaf>,
     failures: AtomicU64,
-    /// The first that has a certificate for a host wins. Shards never take this lock.
+    /// The folders of further certificates. The first that has one for a host wins. Shards never take this lock.
     folders: Mutex<Vec<Folder>>,
     hosts: Arc<Hosts>,
     /// The earliest expiry in the folders, in Unix seconds.
@@ -51,6 +52,7 @@ struct Files {
 #[derive(Default)]
 struct State {
     stamps: FileStamps,
+    /// The monotonic time at which a new connection last had the files checked.
     stamped_ms: u64,
     /// The development certificate is not reissued before this Unix time.
     next_issue_s: u64,
@@ -111,13 +113,16 @@ impl Certificates {
                 )
             }
         };
+
         let files = Files {
             cert,
             key,
             hostname: hostname.into(),
         };
-        let (contents, hosts) = (files.read()?, Arc::default());
+        let contents = files.read()?;
+        let hosts = Arc::default();
         let (config, leaf) = files.load(&contents, &hosts)?;
+
         let certificates = Self {
             current: ArcSwap::from_pointee(config),
             files,
@@ -148,7 +153,11 @@ impl Certificates {
     /// not cover `hostname`.
     pub fn validity(cert: &Path, key: &Path, hostname: &str) -> Option<[u64; 2]> {
         let leaf = read_leaf(cert, key, hostname).ok()?;
-        leaf.validity().filter(|_| leaf.covers_hostname)
+        if leaf.covers_hostname {
+            leaf.validity()
+        } else {
+            None
+        }
     }
 
     /// Serves the certificates in `folder` to clients that ask for their host: `HOST.pem` with chain and key, or
@@ -188,6 +197,7 @@ impl Certificates {
         self.hosts.answer(host, key_authorization)
     }
 
+    /// Scans every folder, and publishes the certificates if any has changed. An unreadable folder is reported once.
     fn scan_folders(&self) {
         let mut folders = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
         let mut has_changed = false;
@@ -206,6 +216,7 @@ impl Certificates {
                 }
             }
         }
+
         if has_changed {
             self.publish(&folders);
         }
@@ -224,13 +235,16 @@ impl Certificates {
 
     /// Gives the folders' certificates to new handshakes.
     fn publish(&self, folders: &[Folder]) {
-        let (mut all, mut expiry_s) = (HashMap::new(), u64::MAX);
+        let mut all = HashMap::<Box<str>, _>::new();
+        let mut expiry_s = u64::MAX;
         for (host, certified, leaf) in folders.iter().flat_map(Folder::usable) {
-            all.entry(host.into()).or_insert_with(|| {
+            // The first folder that has a certificate for a host wins.
+            if let Entry::Vacant(entry) = all.entry(host.into()) {
+                entry.insert(certified.clone());
                 expiry_s = expiry_s.min(leaf.expiry_s().unwrap_or(u64::MAX));
-                certified.clone()
-            });
+            }
         }
+
         self.hosts.certificates.store(Arc::new(all));
         self.hosts_expiry_s.store(expiry_s, Ordering::Relaxed);
     }
@@ -254,22 +268,21 @@ impl Certificates {
     /// other names.
     #[doc(hidden)]
     pub fn internal_validity(&self, host: &str) -> Option<[u64; 2]> {
-        let (folders, own) = (
-            self.folders.lock().unwrap_or_else(PoisonError::into_inner),
-            self.leaf.load_full(),
-        );
+        let folders = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
+        let own = self.leaf.load_full();
+
         let leaf = folders.iter().find_map(|folder| folder.leaf(host));
         let leaf = leaf.or_else(|| own.covers(host).then_some(&*own))?;
-        Some([leaf.validity()?[0], leaf.expiry_s()?])
+        let [from, _] = leaf.validity()?;
+        Some([from, leaf.expiry_s()?])
     }
 
     /// How many of the loaded certificates have expired, or are so near to it that the log warns.
     #[doc(hidden)]
     pub fn internal_expiring(&self) -> usize {
-        let (folders, own) = (
-            self.folders.lock().unwrap_or_else(PoisonError::into_inner),
-            self.leaf.load_full(),
-        );
+        let folders = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
+        let own = self.leaf.load_full();
+
         let leaves = folders.iter().flat_map(Folder::usable).map(|(_, _, leaf)| leaf);
         leaves
             .chain([&*own])
@@ -316,24 +329,25 @@ impl Certificates {
 
     /// Writes a new development certificate if the one in use is due. After a failure the old one stays in use.
     fn renew_dev(&self, state: &mut State, now_s: u64) {
-        if let Some(dir) = &self.dev_dir
-            && now_s >= state.next_issue_s
-            && self
-                .leaf
-                .load()
-                .validity()
-                .is_none_or(|validity| dev::is_due(validity, now_s))
-            && let Err(error) = dev::issue(dir, &self.files.hostname, now_s)
-        {
+        let Some(dir) = &self.dev_dir else { return };
+        if now_s < state.next_issue_s {
+            return;
+        }
+
+        let validity = self.leaf.load().validity();
+        let is_due = validity.is_none_or(|validity| dev::is_due(validity, now_s));
+        if is_due && let Err(error) = dev::issue(dir, &self.files.hostname, now_s) {
             state.next_issue_s = now_s + ISSUE_RETRY_S;
             tracing::warn!(%error, "cannot renew the development certificate");
         }
     }
 
+    /// Reads the files, puts them to use if their contents differ from those tried last, and logs new warnings.
     fn reload(&self, state: &mut State) {
         state.stamps = self.files.stamps();
         let contents = self.files.read();
         let found = contents.as_ref().ok().map(hashes);
+
         if std::mem::replace(&mut state.tried, found) != found {
             match contents.and_then(|contents| self.files.load(&contents, &self.hosts)) {
                 Ok((config, leaf)) => {
@@ -353,6 +367,7 @@ impl Certificates {
                 }
             }
         }
+
         let warnings = self.leaf.load().warnings(&self.files.cert, now_s());
         for warning in warnings.iter().filter(|new| !state.warnings.contains(new)) {
             tracing::warn!("{warning}");
@@ -391,9 +406,10 @@ fn server_config(resolver: Resolver) -> Result<ServerConfig, TlsError> {
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(resolver));
+
     config.ignore_client_order = true;
     config.key_log = Arc::new(super::key_log::Secrets);
-    // For `records`.
+    // The module `records` takes over the traffic keys after the handshake.
     config.enable_secret_extraction = true;
     config.alpn_protocols = vec![b"http/1.1".to_vec(), ACME_ALPN.to_vec()];
     // One stateless ticket. It needs no server state, and since it follows the client's last handshake message, it
