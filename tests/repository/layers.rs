@@ -80,19 +80,15 @@ const CIRCLES: &[(&str, &str)] = &[
     ),
     (
         "transport/src/front_end",
-        "a route names the front ends, which take a route",
+        "`Bound` assembles the built-in listeners, which bind through it; `Framer` holds the WebSocket codec inline",
     ),
     (
         "transport/src/front_end/link",
-        "pipes and streams are parts of the link's state, and change it",
+        "the shared state holds the pipes' inboxes, and pipes send its commands; a thread's `Network` starts the streams' tasks, which use it",
     ),
     (
         "transport/src/front_end/quic",
         "listener, port and link hand packets to each other",
-    ),
-    (
-        "transport/src/front_end/ws",
-        "the codec and its slow path call each other",
     ),
     (
         "transport/src/shard",

@@ -5,6 +5,7 @@
 //! An incomplete frame is moved to the connection's own buffer, which grows with the bytes received and never by the
 //! length that a peer declares.
 
+use super::head::{HEAD_BYTES_MAX, Head, KEY_BYTES, Parsed, WHOLE_BINARY, WHOLE_PONG, WHOLE_TEXT};
 use super::mask::unmask;
 use super::slow::Fallback;
 use crate::front_end::framing::{Failure, Item, MESSAGE_BYTES_MAX, PEEKED_BYTES_MAX};
@@ -12,98 +13,12 @@ use bytes::BytesMut;
 use drover_engine::Inbound;
 use drover_wire::ws;
 
-/// Longest frame header: two fixed bytes, eight of length and four of masking key.
-const HEAD_BYTES_MAX: usize = 14;
-/// First byte of nearly every frame: FIN, no reserved bit, binary.
-const WHOLE_BINARY: u8 = 0x82;
-const WHOLE_TEXT: u8 = 0x81;
-const PONG: u8 = 0x8a;
 /// The payload of a numbered ping is this byte and the number.
 pub(crate) const NUMBERED: u8 = b'#';
 
-/// The bit of the opcode that all control frames have.
-const CONTROL: u8 = 0x08;
-
-/// A frame header.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Head {
-    /// FIN, reserved bits and opcode.
-    pub(super) first: u8,
-    pub(super) masked: bool,
-    pub(super) head_bytes: usize,
-    pub(super) payload_bytes: usize,
-}
-
-/// The result of parsing a header.
-enum Parsed {
-    Head(Head),
-    /// At least this many bytes in total are needed.
-    Incomplete(usize),
-}
-
-impl Head {
-    #[inline]
-    fn parse(bytes: &[u8], codec: &Codec) -> Result<Parsed, Failure> {
-        let in_message = codec.slow.is_some();
-        let [first, second, rest @ ..] = bytes else {
-            return Ok(Parsed::Incomplete(2));
-        };
-        let masked = second & 0x80 != 0;
-        if *first != WHOLE_BINARY || !masked || in_message {
-            allowed(*first, *second, in_message)?;
-        }
-        let (length_bytes, payload_bytes) = match second & 0x7f {
-            126 => match rest {
-                [a, b, ..] => (2, u64::from(u16::from_be_bytes([*a, *b]))),
-                _ => return Ok(Parsed::Incomplete(4)),
-            },
-            127 => match rest.first_chunk::<8>() {
-                Some(length) => (8, u64::from_be_bytes(*length)),
-                None => return Ok(Parsed::Incomplete(10)),
-            },
-            short => (0, u64::from(short)),
-        };
-        if payload_bytes > u64::from(codec.bytes_max) {
-            return Err(Failure::Oversize);
-        }
-        if first & CONTROL != 0 && payload_bytes > 125 {
-            return Err(Failure::Protocol);
-        }
-        let head_bytes = 2 + length_bytes + if masked { 4 } else { 0 };
-        if bytes.len() < head_bytes {
-            return Ok(Parsed::Incomplete(head_bytes));
-        }
-        Ok(Parsed::Head(Head {
-            first: *first,
-            masked,
-            head_bytes,
-            payload_bytes: payload_bytes as usize,
-        }))
-    }
-
-    fn frame_bytes(&self) -> usize {
-        self.head_bytes + self.payload_bytes
-    }
-}
-
-/// Validates a frame's first two bytes, so that an invalid frame is refused before its payload is buffered.
-fn allowed(first: u8, second: u8, in_message: bool) -> Result<(), Failure> {
-    let (fin, reserved, opcode) = (first & 0x80 != 0, first & 0x70 != 0, first & 0x0f);
-    let fits = match opcode {
-        0 => in_message,
-        1 | 2 => !in_message,
-        8..=10 => fin,
-        _ => false,
-    };
-    if fits && !reserved && second & 0x80 != 0 {
-        Ok(())
-    } else {
-        Err(Failure::Protocol)
-    }
-}
-
 /// The state of one connection's inbound direction.
 pub struct Codec {
+    /// The size of the largest message.
     bytes_max: u32,
     /// Text and binary swap their roles.
     text: bool,
@@ -142,6 +57,12 @@ impl Codec {
         self.bytes_max = u32::try_from(bytes_max).unwrap_or(u32::MAX);
     }
 
+    /// Parses the header at the front of `bytes`, under this connection's limit and state.
+    #[inline]
+    fn parse_head(&self, bytes: &[u8]) -> Result<Parsed, Failure> {
+        Head::parse(bytes, self.bytes_max, self.slow.is_some())
+    }
+
     /// The next item of `data`. `None` once `data` is consumed; an incomplete frame is buffered.
     ///
     /// # Errors
@@ -149,7 +70,7 @@ impl Codec {
     #[inline]
     pub fn next(&mut self, data: &mut BytesMut) -> Result<Option<Item>, Failure> {
         let (head, frame) = if self.tail.is_empty() {
-            match Head::parse(data, self)? {
+            match self.parse_head(data)? {
                 Parsed::Head(head) if data.len() >= head.frame_bytes() => {
                     (head, data.split_to(head.frame_bytes()))
                 }
@@ -164,6 +85,7 @@ impl Codec {
                 None => return Ok(None),
             }
         };
+
         let item = self.frame(head, frame)?;
         Ok(Some(item.unwrap_or(Item::Part(head.payload_bytes))))
     }
@@ -175,16 +97,14 @@ impl Codec {
         let mut count = 0;
         while count < messages.len()
             && self.tail.is_empty()
-            && let Ok(Parsed::Head(head)) = Head::parse(data, self)
+            && let Ok(Parsed::Head(head)) = self.parse_head(data)
             && head.first == WHOLE_BINARY
             && head.payload_bytes <= PEEKED_BYTES_MAX
             && let Some(frame) = data.split_off_mut(..head.frame_bytes())
         {
             let (header, payload) = frame.split_at_mut(head.head_bytes);
-            unmask(
-                payload,
-                header.last_chunk_mut().map(std::mem::take).unwrap_or_default(),
-            );
+            let key = header.last_chunk_mut().map(std::mem::take).unwrap_or_default();
+            unmask(payload, key);
             messages[count] = payload;
             count += 1;
         }
@@ -195,14 +115,16 @@ impl Codec {
     fn complete(&mut self, data: &mut BytesMut) -> Result<Option<(Head, BytesMut)>, Failure> {
         loop {
             let start = &self.tail[..self.tail.len().min(HEAD_BYTES_MAX)];
-            let (needs, head) = match Head::parse(start, self)? {
+            let (needs, head) = match self.parse_head(start)? {
                 Parsed::Incomplete(bytes) => (bytes, None),
                 Parsed::Head(head) => (head.frame_bytes(), Some(head)),
             };
+
             let missing = needs.saturating_sub(self.tail.len());
             if missing == 0 {
                 if let Some(head) = head {
                     let frame = self.tail.split_to(head.frame_bytes());
+                    // An empty tail would keep the frame's buffer alive.
                     if self.tail.is_empty() {
                         self.tail = BytesMut::new();
                     }
@@ -217,26 +139,30 @@ impl Codec {
         }
     }
 
+    /// Decodes one whole frame. `None` if it is a fragment that completes no message.
     #[inline]
     fn frame(&mut self, head: Head, mut frame: BytesMut) -> Result<Option<Item>, Failure> {
         let whole = if self.text { WHOLE_TEXT } else { WHOLE_BINARY };
         if head.first == whole && head.masked && self.slow.is_none() {
+            let key_at = head.head_bytes - KEY_BYTES;
             let key = [
-                frame[head.head_bytes - 4],
-                frame[head.head_bytes - 3],
-                frame[head.head_bytes - 2],
-                frame[head.head_bytes - 1],
+                frame[key_at],
+                frame[key_at + 1],
+                frame[key_at + 2],
+                frame[key_at + 3],
             ];
             let (space, payload) = frame.split_at_mut(head.head_bytes);
             unmask(payload, key);
+
             // An outbound header has no masking key, so it fits where the inbound one was. Forwarding then needs no copy.
             let head_at = ws::head_before(payload.len(), space).unwrap_or(head.head_bytes);
             bytes::Buf::advance(&mut frame, head_at);
             let message = Inbound::framed(frame.freeze(), head.head_bytes - head_at);
             return Ok(Some(Item::Message(message)));
         }
-        // Every connection in a call sends these, so they avoid the slow path too.
-        if let [PONG, _, key_0, key_1, _, _, tag, number] = frame[..]
+
+        // Every connection in a call answers numbered pings, so those pongs avoid the slow path too.
+        if let [WHOLE_PONG, _, key_0, key_1, _, _, tag, number] = frame[..]
             && head.payload_bytes == 2
             && tag ^ key_0 == NUMBERED
         {

@@ -2,7 +2,7 @@
 //! them from memory, one frame at a time. Its context is created for such a frame and dropped unless a fragmented
 //! message is incomplete, so an ordinary connection holds none.
 
-use super::codec::Head;
+use super::head::{CONTROL_PAYLOAD_BYTES_MAX, FIN, Head, KEY_BYTES, OPCODE, opcode};
 use crate::front_end::framing::{Failure, Item};
 use bytes::{BufMut, Bytes, BytesMut};
 use std::io::{self, Read, Write};
@@ -26,7 +26,7 @@ fn config(bytes_max: usize) -> WebSocketConfig {
 pub(super) struct Fallback {
     context: WebSocketContext,
     in_message: bool,
-    /// Payload bytes of that message so far.
+    /// Payload bytes of the open fragmented message so far.
     open_bytes: usize,
 }
 
@@ -39,7 +39,8 @@ impl Fallback {
         })
     }
 
-    /// Reads one whole frame.
+    /// Reads one whole frame. `text` says that text carries the protocol's messages. `invalid_utf8` is set if the failure is
+    /// text that is not UTF-8.
     pub(super) fn frame(
         &mut self,
         head: Head,
@@ -47,15 +48,17 @@ impl Fallback {
         text: bool,
         invalid_utf8: &mut bool,
     ) -> Result<Option<Item>, Failure> {
-        let (fin, opcode) = (head.first & 0x80 != 0, head.first & 0x0f);
-        if opcode < 8 {
-            self.in_message = !fin;
+        let kind = head.first & OPCODE;
+        let is_data = kind < opcode::CLOSE;
+        if is_data {
+            self.in_message = head.first & FIN == 0;
             self.open_bytes += head.payload_bytes;
         }
-        if opcode == 8 && !close_code_is_allowed(head, frame) {
+        if kind == opcode::CLOSE && !close_code_is_allowed(head, frame) {
             // tungstenite would answer it with a code of its own instead of failing.
             return Err(Failure::Protocol);
         }
+
         match self.context.read(&mut Frame { bytes: frame }) {
             Ok(Message::Binary(bytes)) if !text => Ok(Some(Item::Message(bytes.into()))),
             Ok(Message::Text(bytes)) if text => Ok(Some(Item::Message(Bytes::from(bytes).into()))),
@@ -92,15 +95,15 @@ impl Fallback {
 }
 
 fn close_code_is_allowed(head: Head, frame: &[u8]) -> bool {
-    match frame {
-        // tungstenite validates unmasked frames and payloads shorter than two bytes.
-        _ if !head.masked || head.payload_bytes < 2 => true,
-        frame => {
-            let (key, payload) = (&frame[head.head_bytes - 4..], &frame[head.head_bytes..]);
-            let code = u16::from_be_bytes([payload[0] ^ key[0], payload[1] ^ key[1]]);
-            CloseCode::from(code).is_allowed()
-        }
+    // tungstenite validates unmasked frames and payloads shorter than two bytes.
+    if !head.masked || head.payload_bytes < 2 {
+        return true;
     }
+
+    let key = &frame[head.head_bytes - KEY_BYTES..];
+    let payload = &frame[head.head_bytes..];
+    let code = u16::from_be_bytes([payload[0] ^ key[0], payload[1] ^ key[1]]);
+    CloseCode::from(code).is_allowed()
 }
 
 /// Presents one frame as a stream that blocks after it. What tungstenite writes (its pongs) is discarded, since the shard
@@ -129,9 +132,9 @@ impl Write for Frame<'_> {
 
 /// An unmasked control frame (what a server sends): opcode with FIN, payload of at most 125 bytes.
 pub fn control_frame(opcode: u8, payload: &[u8]) -> Bytes {
-    debug_assert!(payload.len() <= 125 && opcode >= 8);
+    debug_assert!(payload.len() <= CONTROL_PAYLOAD_BYTES_MAX && opcode >= opcode::CLOSE);
     let mut frame = BytesMut::with_capacity(2 + payload.len());
-    frame.put_u8(0x80 | opcode);
+    frame.put_u8(FIN | opcode);
     frame.put_u8(payload.len() as u8);
     frame.extend_from_slice(payload);
     frame.freeze()
