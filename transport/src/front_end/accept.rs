@@ -39,7 +39,7 @@ pub(crate) struct Listener {
     /// `None` if the shard's driver has the socket and accepts from it.
     pub(crate) acceptor: Option<Box<dyn Acceptor>>,
     pub(crate) admission: Arc<dyn Admission>,
-    /// Connections may be waiting.
+    /// Whether connections may be waiting to be accepted.
     pub(crate) ready: bool,
 }
 
@@ -48,7 +48,7 @@ pub(crate) trait Shards {
     /// The limit on sockets whose handshake is not complete.
     fn half_open_limit(&self) -> &Arc<HalfOpenLimit>;
 
-    /// Admitted connections of all listeners.
+    /// The number of admitted connections of all listeners.
     fn connections(&self) -> u64;
 
     /// Called when a client was refused. If `limit` is reached, makes every shard probe for dead connections, at most
@@ -70,7 +70,7 @@ pub(crate) struct Context<'a> {
     pub(crate) now_ms: u64,
     /// The relay opens no connections: it is stopping, or is a node that takes no clients.
     pub(crate) draining: bool,
-    /// Which of those two it is.
+    /// The cause to report for a refusal while `draining`: whether the relay is stopping or takes no clients.
     pub(crate) why_draining: Cause,
 }
 
@@ -93,7 +93,7 @@ pub(crate) struct Admitted {
     pub(crate) tls: Option<Box<TlsSession>>,
     /// Released when the handshake is complete.
     pub(crate) half_open: Option<HalfOpenPermit>,
-    /// `None` if the handshake takes it.
+    /// The permit of the connection limit. `None` if the handshake takes one later.
     pub(crate) permit: Option<Permit>,
     /// When the socket was accepted, or a channel's first packet arrived.
     pub(crate) accepted_ms: u64,
@@ -113,7 +113,7 @@ pub(crate) struct Attempt<'a> {
     pub(crate) accepted_ms: u64,
     /// The length of the data at the previous call.
     pub(crate) scanned_bytes: usize,
-    /// The handshake may replace it.
+    /// The connection's framing. The handshake may replace it.
     pub(crate) framer: &'a mut Framer,
 }
 
@@ -152,8 +152,10 @@ pub(crate) struct Detached {
     pub(crate) causes: Arc<CauseLog>,
 }
 
+/// What a protocol is told about a new connection: its source, what it asked for, and the key that it proved to hold.
 pub(super) fn opening(source: Box<str>, target: Box<str>, identity: Option<[u8; 32]>) -> Opening {
     let mut opening = Opening::from(Peer { source });
-    (opening.target, opening.identity) = (target, identity);
+    opening.target = target;
+    opening.identity = identity;
     opening
 }

@@ -42,7 +42,7 @@ pub(crate) struct FrontEnds {
     pub(crate) listeners: Vec<Listener>,
     /// The socket of the listener without an acceptor.
     pub(crate) driver_socket: Option<TcpListener>,
-    /// In the same order on every shard.
+    /// The front ends that do their own I/O, in the same order on every shard.
     pub(crate) multiplexers: Vec<Box<dyn Multiplexer>>,
     pub(crate) forwarder: Option<Box<dyn Forwarder>>,
 }
@@ -53,9 +53,9 @@ pub struct Bound {
     pub(crate) address: SocketAddr,
     pub(crate) io: IoDriver,
     pub(crate) policy: ConnectionPolicy,
-    /// By shard. The mutex is never locked: it only makes this type `Sync`.
+    /// Each shard's front ends. The mutex is never locked: it only makes this type `Sync`.
     front_ends: Mutex<Vec<FrontEnds>>,
-    /// The relay's own limit is the first.
+    /// The connection limits of all front ends. The relay's own is the first.
     pub(crate) limits: Vec<Arc<ConnectionLimit>>,
     /// Maximum client sockets, derived from the limit on open files when the relay was created.
     pub(crate) sockets_max: u64,
@@ -85,6 +85,7 @@ impl Bound {
         let sockets = half_open::sockets_at_once(options.max_connections);
         let io = choice::probe(options.io, shards, sockets).map_err(BindError::Io)?;
         tracing::info!(driver = io.name, reason = %io.reason, "driver of the shard loops");
+
         Ok(Self {
             address: SocketAddr::from(([0; 4], 0)),
             io,
@@ -183,12 +184,14 @@ impl Bound {
         if let Some(inherited) = self.inherited.take(listen, self.shards())? {
             return Ok(inherited);
         }
+
         let (mut sockets, address) = listen::bind(listen, self.shards())?;
         sockets.extend(
             listen::bind_other_addresses(listen, address, self.shards())
                 .into_iter()
                 .flatten(),
         );
+
         let own = |socket| Listening {
             socket,
             inherited: None,
@@ -215,20 +218,22 @@ impl Bound {
         address: SocketAddr,
         admission: Arc<dyn Admission>,
     ) {
-        let is_own = sockets.iter().all(|socket| socket.inherited.is_none());
+        let is_inherited = sockets.iter().any(|socket| socket.inherited.is_some());
         let mut sockets = sockets.into_iter();
-        let free = self
-            .front_ends()
-            .iter_mut()
-            .filter(|shard| is_own && shard.driver_socket.is_none());
-        for (shard, socket) in free.zip(&mut sockets) {
-            shard.driver_socket = Some(socket.socket);
-            shard.listeners.push(Listener {
-                acceptor: None,
-                admission: admission.clone(),
-                ready: true,
-            });
+
+        if !is_inherited {
+            let shards = self.front_ends().iter_mut();
+            let free = shards.filter(|shard| shard.driver_socket.is_none());
+            for (shard, socket) in free.zip(&mut sockets) {
+                shard.driver_socket = Some(socket.socket);
+                shard.listeners.push(Listener {
+                    acceptor: None,
+                    admission: admission.clone(),
+                    ready: true,
+                });
+            }
         }
+
         self.add_listeners(sockets.collect(), admission);
         self.address = address;
     }
@@ -239,6 +244,7 @@ impl Bound {
         if !all.iter().any(|existing| (&**existing as &dyn Any).is::<M>()) {
             all.push(Box::new(new(all.len() as u8)));
         }
+
         let found = all
             .iter_mut()
             .find_map(|existing| (&mut **existing as &mut dyn Any).downcast_mut());
@@ -247,9 +253,10 @@ impl Bound {
 
     /// The certificates of `source`, shared with the public listener if it uses the same source.
     pub(super) fn certificates(&self, source: &TlsSource) -> Result<Option<Arc<Certificates>>, BindError> {
-        match *source == self.options.tls {
-            true => Ok(self.certificates.clone()),
-            false => Ok(Certificates::open(source, &self.options.engine.hostname)?),
+        if *source == self.options.tls {
+            Ok(self.certificates.clone())
+        } else {
+            Ok(Certificates::open(source, &self.options.engine.hostname)?)
         }
     }
 

@@ -30,7 +30,7 @@ const NICENESS: i32 = 10;
 
 /// Serves some paths of the public listener with blocking I/O.
 pub trait BulkService: Send + Sync {
-    /// Whether it serves `path`. Called on a shard's thread.
+    /// Whether this service answers `path`. Called on a shard's thread.
     fn serves(&self, path: &str) -> bool;
 
     /// Answers one request, on a thread of its own.
@@ -46,6 +46,7 @@ pub struct RequestHead {
     pub method: String,
     /// Path and query, not decoded.
     pub target: String,
+    /// Each header's lower-case name and its value.
     headers: Vec<(String, String)>,
 }
 
@@ -72,8 +73,8 @@ impl RequestHead {
     fn values<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a str> {
         self.headers
             .iter()
-            .filter(move |header| header.0 == name)
-            .map(|header| header.1.trim())
+            .filter(move |(key, _)| key == name)
+            .map(|(_, value)| value.trim())
     }
 
     /// How the body is delimited; `None` if the headers are ambiguous.
@@ -93,6 +94,7 @@ impl RequestHead {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Body {
     Sized(u64),
+    /// With 0, the next chunk's size line has yet to be read.
     Chunked(u64),
 }
 
@@ -171,13 +173,15 @@ impl HttpExchange {
         self.stream.get_mut().send_file(file, range)
     }
 
+    /// Reads one line of a chunked body, with its line ending. A longer one is cut off at [`LINE_BYTES_MAX`].
     fn line(&mut self) -> io::Result<Vec<u8>> {
         let mut line = Vec::new();
         let mut limited = (&mut self.stream).take(LINE_BYTES_MAX);
         limited.read_until(b'\n', &mut line)?;
-        match line.ends_with(b"\n") || limited.limit() == 0 {
-            true => Ok(line),
-            false => Err(ErrorKind::UnexpectedEof.into()),
+        if line.ends_with(b"\n") || limited.limit() == 0 {
+            Ok(line)
+        } else {
+            Err(ErrorKind::UnexpectedEof.into())
         }
     }
 }
@@ -189,6 +193,8 @@ impl Read for HttpExchange {
                 .get_mut()
                 .write_all(b"HTTP/1.1 100 Continue\r\n\r\n")?;
         }
+
+        // Between chunks, read the next one's size. A size of 0 ends the body.
         if self.body == Body::Chunked(0) {
             self.body = match httparse::parse_chunk_size(&self.line()?) {
                 Ok(httparse::Status::Complete((_, 0))) => Body::Sized(0),
@@ -196,6 +202,7 @@ impl Read for HttpExchange {
                 _ => return Err(ErrorKind::InvalidData.into()),
             };
         }
+
         let (Body::Sized(left) | Body::Chunked(left)) = &mut self.body;
         let most = self.stream.get_ref().piece(*left);
         let read = (&mut self.stream).take(most as u64).read(buffer)?;
@@ -205,6 +212,8 @@ impl Read for HttpExchange {
             return Err(ErrorKind::UnexpectedEof.into());
         }
         *left -= read as u64;
+
+        // A CRLF follows each chunk's data.
         if self.body == Body::Chunked(0) && self.line()? != b"\r\n" {
             return Err(ErrorKind::InvalidData.into());
         }
@@ -232,12 +241,14 @@ impl BulkRequest {
         }
     }
 
+    /// Answers the request on the calling thread, reports how it has ended, and closes the connection.
     fn serve(&self, stream: Stream, mut facts: ConnFacts, causes: &CauseLog) -> io::Result<()> {
         // Linux applies this to the calling thread only.
         #[cfg(target_os = "linux")]
         if drover_storage::internal::priority::may_set_priority() {
             let _ = rustix::process::nice(NICENESS);
         }
+
         let body = self.head.body();
         let mut exchange = HttpExchange {
             stream: BufReader::new(stream),
@@ -248,6 +259,7 @@ impl BulkRequest {
                 .is_some_and(|value| value.eq_ignore_ascii_case("100-continue")),
             refusal: None,
         };
+
         let served = match body {
             Some(_) => self.service.serve(&self.head, &mut exchange),
             None => {
@@ -283,9 +295,11 @@ impl BulkRequest {
                 ..
             } = detached;
             let causes_without_thread = causes.clone();
+
             let spawned = std::thread::Builder::new()
                 .name("drover-transfer".into())
                 .spawn(move || {
+                    // The permit is held until the transfer ends, which bounds the number of these threads.
                     let _permit = half_open;
                     match Stream::new(socket, tls, received, pacer) {
                         Ok(stream) => _ = self.serve(stream, facts, &causes),

@@ -47,6 +47,7 @@ pub fn quic(listen: String, tls: TlsSource, config: &Config) -> QuicListener {
     }
 }
 
+/// Serves `/healthz`.
 struct Liveness;
 
 impl PublicPages for Liveness {
@@ -58,6 +59,9 @@ impl PublicPages for Liveness {
         })
     }
 }
+
+/// The size of the length before each frame.
+const PREFIX_BYTES: usize = 4;
 
 /// A big-endian `u32` length before each frame. An empty frame opens the stream and is otherwise ignored.
 struct LengthPrefixed {
@@ -77,20 +81,22 @@ impl Framing for LengthPrefixed {
     }
 
     fn next(&mut self, data: &mut BytesMut) -> Result<Option<Item>, Failure> {
-        match data
-            .first_chunk()
-            .map(|prefix| u32::from_be_bytes(*prefix) as usize)
-        {
-            Some(length) if length > self.bytes_max => Err(Failure::Oversize),
-            Some(length) if data.len() >= 4 + length => {
-                data.advance(4);
-                Ok(Some(match length {
-                    0 => Item::Part(4),
-                    _ => Item::Message(data.split_to(length).freeze().into()),
-                }))
-            }
-            _ => Ok(None),
+        let Some(prefix) = data.first_chunk::<PREFIX_BYTES>() else {
+            return Ok(None);
+        };
+        let length = u32::from_be_bytes(*prefix) as usize;
+        if length > self.bytes_max {
+            return Err(Failure::Oversize);
         }
+        if data.len() < PREFIX_BYTES + length {
+            return Ok(None);
+        }
+
+        data.advance(PREFIX_BYTES);
+        Ok(Some(match length {
+            0 => Item::Part(PREFIX_BYTES),
+            _ => Item::Message(data.split_to(length).freeze().into()),
+        }))
     }
 
     fn write(&mut self, message: &[u8], wire: &mut Vec<u8>) {

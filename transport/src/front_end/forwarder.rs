@@ -30,7 +30,7 @@ pub(crate) trait Peers: Send + Sync {
     /// Whether there is a working link to this member.
     fn reaches(&self, node: NodeId) -> bool;
 
-    /// The connections that other nodes have forwarded to this one.
+    /// The number of connections that other nodes have forwarded to this one.
     fn guests(&self) -> u64;
 
     /// Called when the shards have exited. Gives their last output a moment to leave, and closes every link.
@@ -66,26 +66,28 @@ pub(crate) struct Forwarding {
 /// What carries a forwarded connection between its client and the accepting node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Client {
-    /// It is a multiplexer's channel, not a stream socket.
+    /// The client uses a multiplexer's channel, not a stream socket.
     pub(crate) is_channel: bool,
-    /// Its framing follows [`Effects::message_limit`].
+    /// The client's framing follows [`Effects::message_limit`].
     pub(crate) has_variable_limit: bool,
     pub(crate) features: Features,
 }
 
 impl Client {
     pub(crate) fn carrier(self) -> Carrier {
-        match (self.is_channel, self.has_variable_limit) {
-            (true, _) => Carrier::Quic,
-            (false, true) => Carrier::WebSocket,
-            (false, false) => Carrier::Stream,
+        if self.is_channel {
+            Carrier::Quic
+        } else if self.has_variable_limit {
+            Carrier::WebSocket
+        } else {
+            Carrier::Stream
         }
     }
 }
 
 /// A connection's output after a flush.
 pub(crate) struct Backlog {
-    /// The cost of what is in its outbox.
+    /// The cost of what is in the connection's outbox.
     pub(crate) cost: usize,
     /// The socket has taken everything.
     pub(crate) is_written: bool,
@@ -105,7 +107,7 @@ pub(crate) trait Clients: Effects {
     /// Asks for [`Forwarder::flushed`] as soon as the socket can be written to.
     fn flush_soon(&mut self, conn: ConnId);
 
-    /// `None` unless the connection is open.
+    /// The state of a connection's output. `None` unless the connection is open.
     fn backlog(&self, conn: ConnId) -> Option<Backlog>;
 
     /// Closes the connection as its framing does after this failure.
@@ -131,7 +133,7 @@ pub(crate) trait Forwarder: Send {
     /// Takes over a connection, which the loop has paused. The forwarder resumes it.
     fn forward(&mut self, conn: ConnId, forwarding: Forwarding);
 
-    /// Whether it has this connection: from [`Self::forward`] until [`ClientEvent::Closed`].
+    /// Whether the forwarder has this connection, which it does from [`Self::forward`] until [`ClientEvent::Closed`].
     fn has(&self, conn: ConnId) -> bool;
 
     /// Passes an event to the connection's owner.
@@ -155,9 +157,9 @@ pub(crate) trait Forwarder: Send {
     /// Sends what is queued, or holds it for a moment. Called at least once per turn.
     fn transmit(&mut self);
 
-    /// When it needs a turn to send what it holds.
+    /// When the forwarder needs a turn to send what it holds.
     fn due(&self) -> Option<Instant>;
 
-    /// Its work since the last call, in units of one message. The loop derives the batching delay from it.
+    /// The forwarder's work since the last call, in units of one message. The loop derives the batching delay from it.
     fn take_work(&mut self) -> u64;
 }

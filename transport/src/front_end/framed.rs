@@ -86,6 +86,7 @@ impl Admission for FramedService {
         if !shards.half_open_limit().has_descriptor(shards.connections()) {
             return Err(metrics.refused_open_files(1, context.now_ms));
         }
+
         let permit = self.limit.enter(&source::of_address(peer.ip()));
         let permit = permit.map_err(|refusal| metrics.refused(refusal, &self.limit, context.now_ms))?;
         Ok(self.admitted(peer, permit, context.now_ms))
@@ -101,7 +102,8 @@ impl Handshaker for FramedService {
             context.metrics.refused_stopping.add(1);
             return Outcome::Stopping;
         }
-        // Now, because the framing consumes what it reads.
+
+        // Look for another protocol's greeting first, because the framing consumes what it reads.
         let mistake = sniff::instead_of_framing(data);
         match framed.framing.handshake(data, &mut framed.unsent) {
             Handshake::Partial => Outcome::Partial,

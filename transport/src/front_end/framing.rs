@@ -6,7 +6,7 @@
 //! WebSocket has.
 
 use crate::front_end::sniff;
-use crate::front_end::ws::{Codec, NUMBERED, control_frame};
+use crate::front_end::ws::{Codec, NUMBERED, control_frame, opcode};
 use bytes::{Bytes, BytesMut};
 use drover_engine::core::outbox::Outbox;
 use drover_engine::core::{CloseHow, Inbound};
@@ -19,10 +19,22 @@ use std::sync::Arc;
 /// The default limit on a message, and on a fragment of one. A route or a protocol may set another. A connection that
 /// exceeds its limit is closed.
 pub const MESSAGE_BYTES_MAX: usize = 1_056_768;
-/// The longest message that [`Framer::peek`] shows. Work on longer ones ahead could exceed a connection's share of a turn.
+/// The longest message that [`Framer::peek`] shows. Working ahead on longer ones could exceed a connection's share of a turn.
 pub(crate) const PEEKED_BYTES_MAX: usize = 2048;
-/// The WebSocket status "service restart".
-const RESTART: u16 = 1012;
+
+/// The WebSocket close status "protocol error".
+const STATUS_PROTOCOL_ERROR: u16 = 1002;
+/// The WebSocket close status for text that is not UTF-8.
+const STATUS_INVALID_PAYLOAD: u16 = 1007;
+/// The WebSocket close status "message too big".
+const STATUS_TOO_BIG: u16 = 1009;
+/// The WebSocket close status "service restart".
+const STATUS_RESTART: u16 = 1012;
+
+/// A WebSocket close frame without a status.
+const EMPTY_CLOSE: &[u8] = &[0x88, 0x00];
+/// A WebSocket ping without a payload.
+const EMPTY_PING: &[u8] = &[0x89, 0x00];
 
 /// What a client sent. A [`Framing`] needs only the first two; the others are WebSocket's.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,6 +97,7 @@ pub trait Framing: Send {
     fn internal_peek<'a>(&self, _data: &'a [u8], _messages: &mut [&'a [u8]]) -> usize {
         0
     }
+
     /// Why [`Self::handshake`] has returned [`Handshake::Refused`].
     #[doc(hidden)]
     fn internal_refusal(&self) -> Cause {
@@ -114,12 +127,14 @@ pub enum Handshake {
 /// A [`Framing`] with its buffers.
 pub(crate) struct Framed {
     pub(crate) framing: Box<dyn Framing>,
+    /// Input that is incomplete or not parsed yet.
     buffered: BytesMut,
     /// Framed bytes that the socket has not taken yet.
     pub(crate) unsent: Vec<u8>,
 }
 
 impl Framed {
+    /// The next item. It is parsed directly from `data`, unless an earlier read has left input in the buffer.
     fn next(&mut self, data: &mut BytesMut) -> Result<Option<Item>, Failure> {
         if self.buffered.is_empty() {
             let item = self.framing.next(data)?;
@@ -128,8 +143,10 @@ impl Framed {
             }
             return Ok(item);
         }
+
         self.buffered.extend_from_slice(&mem::take(data));
         let item = self.framing.next(&mut self.buffered)?;
+        // What follows the item goes back to the caller, so that the next call parses it in place.
         if item.is_some() || self.buffered.is_empty() {
             *data = mem::take(&mut self.buffered);
         }
@@ -161,6 +178,7 @@ pub(crate) fn messages(mut run: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 /// A queued message without its WebSocket head.
 pub(crate) fn payload(message: &[u8]) -> &[u8] {
+    // The second byte is the length, or says that a length of 8 or 2 bytes follows (RFC 6455 §5.2).
     match message[1] {
         127 => &message[10..],
         126 => &message[4..],
@@ -210,7 +228,8 @@ impl Framer {
         }
     }
 
-    /// The first bytes of another protocol can look like the beginning of a handshake, whose rest never comes.
+    /// The cause to report if the buffered input is another protocol's greeting. Such bytes can look like the beginning of
+    /// a handshake, whose rest never comes.
     pub(crate) fn mistaken_port(&self) -> Option<Cause> {
         match self {
             Self::WebSocket(codec) => sniff::instead_of_http(&codec.tail),
@@ -303,41 +322,41 @@ impl Framer {
 
     /// The frame that closes the connection, if the framing has one. `code` is the protocol's own.
     pub(crate) fn close_frame(&self, how: CloseHow, code: Option<u16>) -> Option<Bytes> {
-        let code = code.or((how == CloseHow::Restart).then_some(RESTART));
+        let code = code.or((how == CloseHow::Restart).then_some(STATUS_RESTART));
         matches!(self, Self::WebSocket(_)).then(|| match code {
-            Some(code) => control_frame(0x8, &code.to_be_bytes()),
-            None => Bytes::from_static(&[0x88, 0x00]),
+            Some(code) => control_frame(opcode::CLOSE, &code.to_be_bytes()),
+            None => Bytes::from_static(EMPTY_CLOSE),
         })
     }
 
     /// The frame that closes the connection after a failure, if the framing has one.
     pub(crate) fn failure_frame(&self, failure: Failure) -> Option<Bytes> {
         let code = match (self, failure) {
-            (_, Failure::Oversize) => 1009,
-            (Self::WebSocket(codec), _) if codec.saw_invalid_utf8 => 1007,
-            _ => 1002,
+            (_, Failure::Oversize) => STATUS_TOO_BIG,
+            (Self::WebSocket(codec), _) if codec.saw_invalid_utf8 => STATUS_INVALID_PAYLOAD,
+            _ => STATUS_PROTOCOL_ERROR,
         };
         self.close_frame(CloseHow::Flush, Some(code))
     }
 
     /// The answer to an [`Item::Ping`].
     pub(crate) fn pong_frame(payload: &[u8]) -> Bytes {
-        control_frame(0xa, payload)
+        control_frame(opcode::PONG, payload)
     }
 
     /// The answer to an [`Item::Close`].
     pub(crate) fn close_reply(payload: &[u8]) -> Bytes {
-        control_frame(0x8, payload)
+        control_frame(opcode::CLOSE, payload)
     }
 
     /// The frame that probes the peer, if the framing has one.
     pub(crate) fn ping_frame(&self) -> Option<Bytes> {
-        matches!(self, Self::WebSocket(_)).then_some(Bytes::from_static(&[0x89, 0x00]))
+        matches!(self, Self::WebSocket(_)).then_some(Bytes::from_static(EMPTY_PING))
     }
 
     /// A ping whose pong can be told from all others, if the framing has one.
     pub(crate) fn numbered_ping_frame(&self, number: u8) -> Option<Bytes> {
-        matches!(self, Self::WebSocket(_)).then(|| control_frame(0x9, &[NUMBERED, number]))
+        matches!(self, Self::WebSocket(_)).then(|| control_frame(opcode::PING, &[NUMBERED, number]))
     }
 
     /// The number of the ping that the last [`Item::Pong`] has answered, if it had one.

@@ -98,8 +98,9 @@ pub(crate) fn parse(
     seen: usize,
     respond: impl FnOnce(&httparse::Request<'_, '_>, &str, usize) -> Verdict,
 ) -> Verdict {
-    let plausible = bytes.first().is_none_or(u8::is_ascii_uppercase);
-    if plausible && bytes.len() < HEAD_BYTES_MAX && !may_be_complete(bytes, seen) {
+    // Input that does not begin like a method is parsed at once, and so refused without waiting for the end of a head.
+    let is_plausible = bytes.first().is_none_or(u8::is_ascii_uppercase);
+    if is_plausible && bytes.len() < HEAD_BYTES_MAX && !may_be_complete(bytes, seen) {
         return Verdict::Partial;
     }
 
@@ -122,6 +123,7 @@ pub(crate) fn parse(
             return Verdict::Answer(answer("400 Bad Request", "", TEXT, ""), cause);
         }
     };
+
     let path = target(&request);
     let path = path.split_once('?').map_or(path, |(path, _)| path);
     respond(&request, path, head_bytes)
@@ -130,6 +132,7 @@ pub(crate) fn parse(
 /// Whether the bytes from `from` on may complete the head; earlier ones were already scanned. This avoids reparsing the
 /// head for every byte of a slow sender.
 fn may_be_complete(bytes: &[u8], from: usize) -> bool {
+    // The blank line that ends the head may have begun in the bytes that were scanned.
     let bytes = &bytes[from.saturating_sub(3)..];
     bytes.windows(2).any(|pair| pair == b"\n\n") || bytes.windows(3).any(|three| three == b"\n\r\n")
 }
@@ -144,8 +147,8 @@ pub(crate) fn public_page(
     match path {
         "/healthz" => page(method, "", TEXT, "ok\n"),
         _ if path.strip_prefix("/join/").is_some_and(|token| !token.is_empty()) => {
-            let more = "X-Robots-Tag: noindex\r\nReferrer-Policy: no-referrer\r\n";
-            page(method, more, "text/html; charset=utf-8", JOIN_PAGE)
+            let headers = "X-Robots-Tag: noindex\r\nReferrer-Policy: no-referrer\r\n";
+            page(method, headers, "text/html; charset=utf-8", JOIN_PAGE)
         }
         _ => public_page_or_404(request, path, public),
     }
@@ -212,19 +215,22 @@ pub(crate) fn upgrade(
             Cause::WrongHttpMethod,
         );
     }
+
     let version = request
         .headers
         .iter()
         .find(|header| header.name.eq_ignore_ascii_case("sec-websocket-version"));
-    if request.version != Some(1) || version.is_some_and(|version| version.value != b"13") {
-        let more = "Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n";
-        let cause = if request.version == Some(1) {
+    let is_http_1_1 = request.version == Some(1);
+    if !is_http_1_1 || version.is_some_and(|version| version.value != b"13") {
+        let headers = "Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n";
+        let cause = if is_http_1_1 {
             Cause::WebsocketVersionUnsupported
         } else {
             Cause::HttpVersionTooOld
         };
-        return Verdict::Malformed(answer("426 Upgrade Required", more, TEXT, ""), cause);
+        return Verdict::Malformed(answer("426 Upgrade Required", headers, TEXT, ""), cause);
     }
+
     let has =
         |name, token: &[u8]| elements(request.headers, name).any(|item| item.eq_ignore_ascii_case(token));
     let asks_for_upgrade = has("connection", b"upgrade") && has("upgrade", b"websocket");
@@ -243,6 +249,7 @@ pub(crate) fn upgrade(
             cause,
         );
     };
+
     let accept = format!(
         "HTTP/1.1 101 Switching Protocols\r\nconnection: Upgrade\r\nupgrade: websocket\r\nsec-websocket-accept: {}\r\n\r\n",
         derive_accept_key(key)
@@ -295,30 +302,35 @@ pub(crate) fn source_or_peer(
     peer: SocketAddr,
     hops: usize,
 ) -> Option<Box<str>> {
-    match (1..=elements(headers, "x-forwarded-for").count()).contains(&hops) {
-        true => source(headers, peer, hops),
-        false => Some(crate::limits::source::of_address(peer.ip())),
+    let entries = elements(headers, "x-forwarded-for").count();
+    if (1..=entries).contains(&hops) {
+        source(headers, peer, hops)
+    } else {
+        Some(crate::limits::source::of_address(peer.ip()))
     }
 }
 
 /// The source of a request: the peer, or the `X-Forwarded-For` entry that `hops` trusted proxies vouch for. `None` if
 /// there are too few entries.
 pub(crate) fn source(headers: &[httparse::Header<'_>], peer: SocketAddr, hops: usize) -> Option<Box<str>> {
+    // Each of the two warnings about the setting is logged once per process.
     static TOO_LOW: Once = Once::new();
     static TOO_HIGH: Once = Once::new();
+
     let forwarded: Vec<_> = elements(headers, "x-forwarded-for").collect();
     let entries = forwarded.len();
     if hops == 0 {
         if entries > 0 {
             TOO_LOW.call_once(|| {
-            tracing::warn!(
-                "a request came with X-Forwarded-For, but WEALD_RELAY_TRUSTED_PROXY_HOPS is 0: all clients behind that \
-                 proxy count as one source"
-            );
-        });
+                tracing::warn!(
+                    "a request came with X-Forwarded-For, but WEALD_RELAY_TRUSTED_PROXY_HOPS is 0: all clients behind that \
+                     proxy count as one source"
+                );
+            });
         }
         return Some(crate::limits::source::of_address(peer.ip()));
     }
+
     if entries < hops {
         TOO_HIGH.call_once(|| {
             tracing::warn!(
@@ -329,6 +341,8 @@ pub(crate) fn source(headers: &[httparse::Header<'_>], peer: SocketAddr, hops: u
         });
         return None;
     }
+
+    // Each proxy appends an entry, so the trusted ones are counted from the end.
     Some(crate::limits::source::of_forwarded(forwarded[entries - hops]))
 }
 
@@ -354,11 +368,12 @@ pub(crate) fn stopping() -> Bytes {
 
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
-fn page(method: &str, more: &str, kind: &str, body: &str) -> Verdict {
-    page_with("200 OK", method, more, kind, body)
+fn page(method: &str, headers: &str, content_type: &str, body: &str) -> Verdict {
+    page_with("200 OK", method, headers, content_type, body)
 }
 
-fn page_with(status: &str, method: &str, more: &str, kind: &str, body: &str) -> Verdict {
+/// Answers a GET or HEAD request with a page, and any other method with 405.
+fn page_with(status: &str, method: &str, headers: &str, content_type: &str, body: &str) -> Verdict {
     let cause = match status.as_bytes() {
         [b'4', b'0', b'4', ..] => Cause::UnknownPage,
         [b'4', ..] => Cause::PageRefused,
@@ -366,9 +381,9 @@ fn page_with(status: &str, method: &str, more: &str, kind: &str, body: &str) -> 
     };
 
     match method {
-        "GET" => Verdict::Answer(answer(status, more, kind, body), cause),
+        "GET" => Verdict::Answer(answer(status, headers, content_type, body), cause),
         "HEAD" => {
-            let whole = answer(status, more, kind, body);
+            let whole = answer(status, headers, content_type, body);
             Verdict::Answer(whole.slice(..whole.len() - body.len()), cause)
         }
         _ => Verdict::Answer(
@@ -378,14 +393,15 @@ fn page_with(status: &str, method: &str, more: &str, kind: &str, body: &str) -> 
     }
 }
 
-pub(crate) fn answer(status: &str, more: &str, kind: &str, body: &str) -> Bytes {
+/// A whole response that closes the connection. Each line of `headers` ends with CRLF.
+pub(crate) fn answer(status: &str, headers: &str, content_type: &str, body: &str) -> Bytes {
     let last = match status.get(..3) {
         Some("401") => "WWW-Authenticate: Bearer\r\nConnection: close",
         Some("426") => "Connection: Upgrade, close",
         _ => "Connection: close",
     };
     format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n{more}{last}\r\n\r\n{body}",
+        "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n{headers}{last}\r\n\r\n{body}",
         body.len()
     )
     .into()

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 #[derive(Default)]
 pub struct InheritedSockets {
     unused: Mutex<Vec<(TcpListener, SocketAddr)>>,
-    /// Read-locked during each accept.
+    /// Whether accepting has stopped. Each accept holds the read lock, so [`Self::pause`] waits for those under way.
     is_paused: RwLock<bool>,
 }
 
@@ -26,11 +26,14 @@ impl InheritedSockets {
         let adopt = |descriptor: OwnedFd| -> io::Result<_> {
             let socket = SockRef::from(&descriptor);
             let is_listening = socket.r#type()? == Type::STREAM && socket.is_listener()?;
-            let address = socket.local_addr()?.as_socket().filter(|_| is_listening);
-            let address = address.ok_or_else(|| io::Error::other("not a listening TCP socket"))?;
+            let address = match socket.local_addr()?.as_socket() {
+                Some(address) if is_listening => address,
+                _ => return Err(io::Error::other("not a listening TCP socket")),
+            };
             listen::set_options(&socket)?;
             Ok((descriptor.into(), address))
         };
+
         Ok(Arc::new(Self {
             unused: Mutex::new(sockets.into_iter().map(adopt).collect::<io::Result<_>>()?),
             is_paused: RwLock::new(false),
@@ -58,8 +61,10 @@ impl InheritedSockets {
         if unused.is_empty() {
             return Ok(None);
         }
+
         let wanted = Vec::from_iter(listen::resolve(listen).into_iter().flatten());
-        let (mut sockets, mut first) = (Vec::new(), None);
+        let mut sockets = Vec::new();
+        let mut first = None;
         for (socket, address) in unused.extract_if(.., |(_, address)| wanted.contains(address)) {
             first.get_or_insert(address);
             for _ in 0..shards {
@@ -76,7 +81,7 @@ impl InheritedSockets {
 /// One shard's listening TCP socket.
 pub(super) struct Listening {
     pub(super) socket: TcpListener,
-    /// `None` if the relay has bound it.
+    /// The set that the socket was taken from. `None` if the relay has bound the socket itself.
     pub(super) inherited: Option<Arc<InheritedSockets>>,
 }
 
@@ -88,11 +93,15 @@ impl AsFd for Listening {
 
 impl Acceptor for Listening {
     fn accept(&mut self) -> io::Result<(OwnedFd, SocketAddr)> {
-        let lock = self.inherited.as_ref().map(|sockets| &sockets.is_paused);
-        let is_paused = lock.map(|lock| lock.read().unwrap_or_else(PoisonError::into_inner));
-        match is_paused.as_deref() {
-            Some(true) => Err(io::ErrorKind::WouldBlock.into()),
-            _ => Acceptor::accept(&mut self.socket),
+        let Some(inherited) = &self.inherited else {
+            return Acceptor::accept(&mut self.socket);
+        };
+
+        // The lock is held during the accept, so that none completes after `pause` has returned.
+        let is_paused = inherited.is_paused.read().unwrap_or_else(PoisonError::into_inner);
+        if *is_paused {
+            return Err(io::ErrorKind::WouldBlock.into());
         }
+        Acceptor::accept(&mut self.socket)
     }
 }

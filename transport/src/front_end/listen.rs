@@ -19,9 +19,10 @@ pub(crate) const BACK_OFF_MS: u64 = 100;
 /// How many waiting connections are closed with the spare descriptor before backing off.
 const REJECTED_MAX: usize = 64;
 
-/// Retries for a port that is in use, and the pause between them. A killed relay holds its port until the kernel has torn
+/// How often binding is retried for a port that is in use. A killed relay holds its port until the kernel has torn
 /// down its io_uring, which outlasts the process's exit: by 6 to 9 ms with 50 connections.
 const IN_USE_RETRIES: u32 = 100;
+/// The pause between two attempts to bind a port that is in use.
 const IN_USE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Binds one listener per shard to the same address. It fails if another process listens there, even though
@@ -38,7 +39,8 @@ pub(crate) fn bind_with<T>(listen: &str, open: impl Fn(SocketAddr) -> io::Result
 /// Binds the other addresses of a name such as `localhost`, as far as this machine has them, on the port of `first`.
 pub(crate) fn bind_other_addresses(listen: &str, first: SocketAddr, shards: usize) -> Vec<Vec<TcpListener>> {
     other_addresses(listen, first)
-        .filter_map(|address| Some(bind_all(address, shards).ok()?.0))
+        .filter_map(|address| bind_all(address, shards).ok())
+        .map(|(listeners, _)| listeners)
         .collect()
 }
 
@@ -67,6 +69,7 @@ fn bind_with_retries<T>(
         BindError::Listen { source, .. } => source.kind() == io::ErrorKind::AddrInUse,
         _ => false,
     };
+
     for _ in 0..IN_USE_RETRIES {
         match bind_once(listen, &open) {
             Err(error) if is_taken(&error) => pause(),
@@ -76,11 +79,13 @@ fn bind_with_retries<T>(
     bind_once(listen, &open)
 }
 
+/// Opens the first address of `listen` that works. If none does, the error is that of the last one.
 fn bind_once<T>(listen: &str, open: impl Fn(SocketAddr) -> io::Result<T>) -> Result<T, BindError> {
     let failed = |source| BindError::Listen {
         listen: listen.to_owned(),
         source,
     };
+
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for address in resolve(listen).map_err(failed)? {
         match open(address) {
@@ -96,6 +101,7 @@ fn bind_all(address: SocketAddr, shards: usize) -> io::Result<(Vec<TcpListener>,
     let probe = socket(address)?;
     probe.bind(&address.into())?;
     drop(probe);
+
     let mut address = address;
     let mut listeners = Vec::with_capacity(shards);
     for _ in 0..shards.max(1) {
@@ -151,19 +157,22 @@ impl SpareDescriptor {
         &mut self,
         mut reject_pending: impl FnMut() -> io::Result<Option<()>>,
     ) -> (u64, bool) {
-        let (mut turned_away, mut none_left) = (0, false);
+        // Free the reserve for the accepts, and take it back afterwards.
         self.0 = None;
+
+        let mut turned_away = 0;
+        let mut none_left = false;
         for _ in 0..REJECTED_MAX {
             match reject_pending() {
-                Ok(Some(())) => {}
+                Ok(Some(())) => turned_away += 1,
                 Ok(None) => {
                     none_left = true;
                     break;
                 }
                 Err(_) => break,
             }
-            turned_away += 1;
         }
+
         *self = Self::new();
         (turned_away, none_left)
     }

@@ -47,7 +47,7 @@ pub(crate) struct Joining {
 
 /// What can happen on a channel.
 pub(crate) enum Input {
-    /// Bytes of its stream.
+    /// Bytes of the channel's stream.
     Data(BytesMut),
     /// An item that arrived outside the stream.
     Datagram(Item),
@@ -79,21 +79,22 @@ pub(crate) struct Flushed {
     pub(crate) bytes: usize,
     /// Media frames dropped because they were too old.
     pub(crate) media_shed: usize,
-    /// The cost of what is still queued for its further streams.
+    /// The cost of what is still queued for the channel's further streams.
     pub(crate) queued_on_streams: usize,
-    /// Some of its output is waiting.
+    /// Some of the channel's output is waiting.
     pub(crate) has_backlog: bool,
 }
 
 /// One shard's part of a front end with its own I/O. No method blocks, and those that take a channel ignore an unknown one.
 pub(crate) trait Multiplexer: Any + Send {
-    /// Its UDP sockets, for the driver to watch. Called once, before the first turn.
+    /// The multiplexer's UDP sockets, for the driver to watch. Called once, before the first turn.
     fn descriptors(&self) -> io::Result<Vec<OwnedFd>>;
 
     /// The socket with this index among its descriptors has become readable.
     fn readable(&mut self, index: usize);
 
-    /// The driver has received from that socket instead. [`Self::begin_turn`] follows.
+    /// Hands over packets that the driver has itself received from the socket with this index, in place of
+    /// [`Self::readable`]. [`Self::begin_turn`] follows.
     fn received(&mut self, _index: usize, _burst: Burst) {}
 
     /// Handles a message from another thread. Events may follow.
@@ -113,10 +114,10 @@ pub(crate) trait Multiplexer: Any + Send {
         self.transmit(context);
     }
 
-    /// Its work since the last call, in units of one message. The loop derives the batching delay from it.
+    /// The multiplexer's work since the last call, in units of one message. The loop derives the batching delay from it.
     fn take_work(&mut self) -> u64;
 
-    /// When its next timer is due, in monotonic milliseconds.
+    /// When the multiplexer's next timer is due, in monotonic milliseconds.
     fn next_ms(&self) -> Option<u64>;
 
     /// Whether work is left for the next turn.
@@ -202,7 +203,8 @@ pub(crate) trait Multiplexer: Any + Send {
 
     // The rest is for channels whose client's socket is on another node.
 
-    /// Passes media to that node. Returns whether it was dropped, or `None` if the client is connected here.
+    /// Passes media to the node that has the client's socket. Returns whether it was dropped, or `None` if the client is
+    /// connected here.
     fn relay_media(&mut self, _channel: ChannelId, _message: &Bytes, _now_ms: u64) -> Option<bool> {
         None
     }

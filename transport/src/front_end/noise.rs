@@ -13,21 +13,38 @@ use std::sync::Arc;
 /// The framing for a [`FramedListener`](crate::FramedListener).
 pub fn framing(responder: Responder) -> NewFraming {
     let responder = Arc::new(responder);
-    Arc::new(move || Box::new(Noise::Accepting(responder.clone(), Acceptor::default(), None)))
+    Arc::new(move || {
+        Box::new(Noise::Accepting {
+            responder: responder.clone(),
+            acceptor: Acceptor::default(),
+            refusal: None,
+        })
+    })
 }
 
 enum Noise {
-    /// With the reason, once the handshake is refused.
-    Accepting(Arc<Responder>, Acceptor, Option<Cause>),
-    /// Receive sessions are mostly idle, and keep their cipher contexts only while blobs flow.
+    /// The handshake is under way, or has been refused.
+    Accepting {
+        responder: Arc<Responder>,
+        acceptor: Acceptor,
+        /// Why the handshake was refused, once it is.
+        refusal: Option<Cause>,
+    },
+    /// The handshake is complete. Receive sessions are mostly idle, and keep their cipher contexts only while blobs flow.
     Open(Channel, Port),
 }
 
 impl Framing for Noise {
     fn handshake(&mut self, data: &mut BytesMut, reply: &mut Vec<u8>) -> Handshake {
-        let Self::Accepting(responder, acceptor, refusal) = self else {
+        let Self::Accepting {
+            responder,
+            acceptor,
+            refusal,
+        } = self
+        else {
             return Handshake::Refused;
         };
+
         match acceptor.advance(responder, data, reply) {
             Ok(None) => Handshake::Partial,
             Ok(Some(accepted)) => {
@@ -59,6 +76,7 @@ impl Framing for Noise {
             }
             return Ok(None);
         };
+
         let mut record = data.split_to(size);
         channel.open(&mut record).map_err(|_| Failure::Protocol)?;
         record.truncate(size - TAG_BYTES);
@@ -69,6 +87,7 @@ impl Framing for Noise {
     fn write(&mut self, message: &[u8], wire: &mut Vec<u8>) {
         if let Self::Open(channel, port) = self {
             channel.seal(wire, |wire| wire.extend_from_slice(message));
+            // A bare header is no blob, so a receive session need not keep its cipher contexts for it.
             if *port == Port::Receive && message.len() == frame::HEADER_BYTES {
                 channel.shrink();
             }
@@ -77,12 +96,14 @@ impl Framing for Noise {
 
     fn internal_refusal(&self) -> Cause {
         match self {
-            Self::Accepting(.., Some(cause)) => *cause,
+            Self::Accepting {
+                refusal: Some(cause), ..
+            } => *cause,
             _ => Cause::HandshakeMalformed,
         }
     }
 
     fn linger_bytes(&self) -> Option<usize> {
-        matches!(self, Self::Accepting(..)).then_some(assigned::LINGER_BYTES)
+        matches!(self, Self::Accepting { .. }).then_some(assigned::LINGER_BYTES)
     }
 }

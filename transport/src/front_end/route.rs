@@ -34,7 +34,7 @@ pub struct Route {
     /// Swaps the two message kinds: text carries the protocol's messages, and binary is unexpected. The protocol must
     /// validate the UTF-8.
     pub text: bool,
-    /// Verdict for each well-formed upgrade, before the connection limit.
+    /// Decides on each well-formed upgrade, before the connection limit is applied.
     pub gate: Option<Gate>,
 }
 
@@ -77,10 +77,10 @@ impl Route {
         }
     }
 
-    /// Applies the route's conditions to an upgrade.
+    /// Applies the route's conditions to an upgrade. Any other verdict is returned as it is.
     fn admit(
         &self,
-        asked: Verdict,
+        verdict: Verdict,
         peer: SocketAddr,
         tls: bool,
         headers: &[httparse::Header<'_>],
@@ -89,9 +89,9 @@ impl Route {
             mut accept,
             source,
             head_bytes,
-        } = asked
+        } = verdict
         else {
-            return asked;
+            return verdict;
         };
         let upgrade = Upgrade {
             peer,
@@ -99,6 +99,7 @@ impl Route {
             source: &source,
             headers,
         };
+
         if let Some(name) = self.subprotocol {
             if !upgrade
                 .header("sec-websocket-protocol")
@@ -110,15 +111,17 @@ impl Route {
                     Cause::SubprotocolMissing,
                 );
             }
+
+            // The header goes before the blank line that ends the response.
             let header = format!("Sec-WebSocket-Protocol: {name}\r\n\r\n");
             accept = [&accept[..accept.len() - 2], header.as_bytes()].concat().into();
         }
-        match self
-            .gate
-            .as_ref()
-            .map(|gate| gate(&upgrade))
-            .unwrap_or(Ok(source))
-        {
+
+        let admitted = match &self.gate {
+            Some(gate) => gate(&upgrade),
+            None => Ok(source),
+        };
+        match admitted {
             Ok(source) => Verdict::Upgrade {
                 accept,
                 source,
@@ -146,7 +149,7 @@ pub(crate) struct Site {
     pub(crate) routes: Vec<Route>,
     pub(crate) pages: Option<Arc<dyn PublicPages>>,
     pub(crate) bulk: Option<(BulkServices, Arc<Pacer>)>,
-    /// It is the relay's public listener, which also has the built-in pages of [`http`].
+    /// Whether this is the relay's public listener, which also has the built-in pages of [`http`].
     pub(crate) is_public: bool,
     pub(crate) certificates: Option<Arc<Certificates>>,
     /// The connection limit of routes without their own.
@@ -163,30 +166,39 @@ impl Site {
         seen: usize,
         peer: SocketAddr,
     ) -> Result<(Verdict, Option<&Route>), TakeOver> {
-        let (mut route, mut bulk) = (None, None);
-        let asked = http::parse(bytes, seen, |request, path, head_bytes| {
+        let mut route = None;
+        let mut bulk = None;
+        let verdict = http::parse(bytes, seen, |request, path, head_bytes| {
             if let Some((services, pacer)) = &self.bulk
                 && let Some(service) = services.iter().rfind(|service| service.serves(path))
             {
                 bulk = Some(BulkRequest::new(service.clone(), request, head_bytes).take_over(pacer.clone()));
+                // This verdict is not used, since `bulk` is returned in its place.
                 return Verdict::Partial;
             }
+
             route = self.routes.iter().find(|route| route.path == path);
             match route {
                 Some(route) => {
-                    let source = match self.is_public || route.protocol == drover_engine::weald::PROTOCOL {
-                        true => http::source,
-                        false => http::source_or_peer,
-                    };
-                    let asked = http::upgrade(request, head_bytes, || {
-                        source(request.headers, peer, self.trusted_proxy_hops)
+                    let is_behind_proxies =
+                        self.is_public || route.protocol == drover_engine::weald::PROTOCOL;
+                    let verdict = http::upgrade(request, head_bytes, || {
+                        if is_behind_proxies {
+                            http::source(request.headers, peer, self.trusted_proxy_hops)
+                        } else {
+                            http::source_or_peer(request.headers, peer, self.trusted_proxy_hops)
+                        }
                     });
-                    route.admit(asked, peer, self.certificates.is_some(), request.headers)
+                    route.admit(verdict, peer, self.certificates.is_some(), request.headers)
                 }
                 None if self.is_public => http::public_page(request, path, self.pages.as_deref()),
                 None => http::public_page_or_404(request, path, self.pages.as_deref()),
             }
         });
-        bulk.map_or(Ok((asked, route)), Err)
+
+        match bulk {
+            Some(take_over) => Err(take_over),
+            None => Ok((verdict, route)),
+        }
     }
 }

@@ -64,11 +64,11 @@ impl Admission for PublicSite {
 pub struct WebSocketListener {
     /// Host and port.
     pub listen: String,
-    /// Its certificate.
+    /// The listener's certificate.
     pub tls: TlsSource,
-    /// Its WebSocket paths.
+    /// The listener's WebSocket paths.
     pub routes: Vec<Route>,
-    /// All its other pages, such as `/healthz`.
+    /// All the listener's other pages, such as `/healthz`.
     pub pages: Option<Arc<dyn PublicPages>>,
     /// Time from accept to a complete request.
     pub handshake_timeout_ms: u64,
@@ -79,6 +79,7 @@ impl Transport for WebSocketListener {
         let certificates = relay.certificates(&self.tls)?;
         let (sockets, address) = relay.bind_tcp(&self.listen)?;
         relay.add_limits(self.routes.iter().flat_map(|route| &route.limit));
+
         let site = Site {
             routes: self.routes,
             pages: self.pages,
@@ -110,12 +111,14 @@ impl Admission for Site {
                 Refusal::HalfOpen => metrics.refused_half_open(context.now_ms),
                 Refusal::Descriptors => metrics.refused_open_files(1, context.now_ms),
             })?;
+
         let tls = self.certificates.as_ref();
         let tls = tls.map(|certificates| TlsSession::new(certificates.for_new_connection(context.now_ms)));
-        let tls = tls.transpose().map_err(|_| {
+        let Ok(tls) = tls.transpose() else {
             metrics.accept_errors.add(1);
-            Cause::InternalError
-        })?;
+            return Err(Cause::InternalError);
+        };
+
         Ok(Admitted {
             peer,
             framer: Framer::WebSocket(Codec::default()),
@@ -133,14 +136,15 @@ impl Handshaker for Site {
     /// Only an accepted upgrade keeps the connection on the loop.
     fn advance(&self, attempt: Attempt<'_>, data: &mut BytesMut, context: &Context<'_>) -> Outcome {
         let metrics = context.metrics;
-        let (asked, route) = match self.ask(data, attempt.scanned_bytes, attempt.peer) {
-            Ok(asked) => asked,
+        let (verdict, route) = match self.ask(data, attempt.scanned_bytes, attempt.peer) {
+            Ok(parsed) => parsed,
             Err(take_over) => {
                 metrics.http_answers.add(1);
                 return Outcome::TakeOver(take_over);
             }
         };
-        let (answer, cause) = match asked {
+
+        let (answer, cause) = match verdict {
             Verdict::Partial => return Outcome::Partial,
             Verdict::Answer(answer, cause) => {
                 metrics.http_answers.add(1);
@@ -167,6 +171,8 @@ impl Handshaker for Site {
                     Ok(permit) => {
                         metrics.upgraded.add(1);
                         *attempt.framer = Framer::WebSocket(Codec::new(route.message_bytes_max, route.text));
+
+                        // The target is the second word of the request line.
                         let target = data[..].split(|byte| *byte == b' ').nth(1).unwrap_or_default();
                         let target = String::from_utf8_lossy(target).into();
                         data.advance(head_bytes);

@@ -14,8 +14,9 @@ const WINDOW: Duration = Duration::from_millis(100);
 /// upload's requests.
 const BUSY_PER_S: f64 = 40.0;
 
+/// The rate limit that all transfers of a relay share.
 pub(crate) struct Pacer {
-    /// 0 is unlimited.
+    /// The rate of all transfers together while the limit applies. 0 is unlimited.
     bytes_per_s: u64,
     shards: Vec<Arc<Metrics>>,
     /// The origin of the bucket's clock.
@@ -24,8 +25,11 @@ pub(crate) struct Pacer {
 }
 
 struct State {
+    /// When the message rate was last sampled.
     sampled: Instant,
+    /// The shards' total of received messages at that sample.
     messages: u64,
+    /// Whether the rate was at least [`BUSY_PER_S`] at the last sample.
     is_busy: bool,
     /// Charged with the bytes moved while the limit applies.
     bucket: TokenBucket,
@@ -47,14 +51,15 @@ impl Pacer {
         }
     }
 
-    /// The state, if the limit applies.
+    /// Samples the message rate if that is due. Returns the locked state if the limit applies.
     fn limiting(&self, now: Instant) -> Option<MutexGuard<'_, State>> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let window = now - state.sampled;
         if window >= WINDOW {
             let messages = self.shards.iter().map(|shard| shard.messages_in.get()).sum();
             state.is_busy = (messages - state.messages) as f64 >= BUSY_PER_S * window.as_secs_f64();
-            (state.sampled, state.messages) = (now, messages);
+            state.sampled = now;
+            state.messages = messages;
         }
         (state.is_busy && self.bytes_per_s > 0).then_some(state)
     }
@@ -74,14 +79,17 @@ impl Pacer {
         }
     }
 
+    /// Charges `bytes`, and returns how long to sleep until the bytes that were charged earlier are paid for.
     fn pause(&self, now: Instant, bytes: usize) -> Duration {
-        self.limiting(now).map_or(Duration::ZERO, |mut state| {
-            let now = now - self.started;
-            let pause = state.bucket.full_at().saturating_sub(now);
-            let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_s as f64);
-            state.bucket.spend(now, cost);
-            pause
-        })
+        let Some(mut state) = self.limiting(now) else {
+            return Duration::ZERO;
+        };
+
+        let now = now - self.started;
+        let pause = state.bucket.full_at().saturating_sub(now);
+        let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_s as f64);
+        state.bucket.spend(now, cost);
+        pause
     }
 }
 

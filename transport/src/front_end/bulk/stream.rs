@@ -19,9 +19,11 @@ const STALL: Duration = Duration::from_secs(60);
 const LINGER: Duration = Duration::from_secs(2);
 /// Bytes encrypted or decrypted at a time.
 const BUFFER_BYTES: usize = 64 << 10;
+/// Bytes that a transfer moves at a time while its rate is not limited.
+const UNPACED_PIECE_BYTES: usize = 2 << 20;
 
 pub(super) struct Stream {
-    /// Another thread may shut it down, to interrupt the transfer.
+    /// The socket. Another thread may shut it down, to interrupt the transfer.
     pub(super) socket: Arc<TcpStream>,
     tls: Option<Box<TlsSession>>,
     /// Plaintext that was received and not read yet.
@@ -61,11 +63,12 @@ impl Stream {
 
     /// How many of the `left` bytes to move in one call.
     pub(super) fn piece(&self, left: u64) -> usize {
-        left.min(if self.pacer.is_limiting() {
-            PIECE_BYTES as u64
+        let piece_bytes = if self.pacer.is_limiting() {
+            PIECE_BYTES
         } else {
-            2 << 20
-        }) as usize
+            UNPACED_PIECE_BYTES
+        };
+        left.min(piece_bytes as u64) as usize
     }
 
     pub(super) fn send_file(&mut self, file: &File, mut range: Range<u64>) -> io::Result<()> {
@@ -80,6 +83,7 @@ impl Stream {
                 Err(error) => return Err(error.into()),
             }
         }
+
         let mut buffer = Vec::new();
         while !range.is_empty() {
             buffer.resize((range.end - range.start).min(BUFFER_BYTES as u64) as usize, 0);
@@ -91,14 +95,17 @@ impl Stream {
         Ok(())
     }
 
+    /// Ends the output, and then discards input for up to [`LINGER`].
     pub(super) fn close(mut self) -> io::Result<()> {
         if let Some(tls) = &mut self.tls {
             tls.end();
             self.socket.as_ref().write_all(&tls.take_unsent())?;
         }
         self.socket.shutdown(Shutdown::Write)?;
+
         self.socket.set_read_timeout(Some(LINGER))?;
-        let (began, mut discarded) = (Instant::now(), [0; 16 << 10]);
+        let began = Instant::now();
+        let mut discarded = [0; 16 << 10];
         while began.elapsed() < LINGER && self.socket.as_ref().read(&mut discarded)? > 0 {}
         Ok(())
     }
@@ -110,7 +117,8 @@ impl Read for Stream {
             let Some(tls) = &mut self.tls else {
                 return receive(&self.socket, buffer);
             };
-            // Frees the buffer that it was a part of.
+
+            // An empty `plain` would keep the buffer alive that it was split from.
             self.plain = BytesMut::new();
             match tls
                 .open(&mut self.cipher_in)
@@ -147,6 +155,7 @@ impl Write for Stream {
             return self.socket.as_ref().write(bytes);
         };
         self.socket.as_ref().write_all(&tls.take_unsent())?;
+
         let overhead = BUFFER_BYTES / RECORD_BYTES * RECORD_OVERHEAD;
         self.cipher_out.resize(BUFFER_BYTES + overhead, 0);
         let sealed = tls
