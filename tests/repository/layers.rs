@@ -88,7 +88,7 @@ const CIRCLES: &[(&str, &str)] = &[
     ),
     (
         "transport/src/front_end/quic",
-        "listener, port and link hand packets to each other",
+        "a listener binds its ports and the multiplexer that serves them, and they and each link read its settings",
     ),
     (
         "transport/src/shard",

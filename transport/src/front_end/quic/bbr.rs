@@ -20,7 +20,7 @@ const BATCHING: Duration = Duration::from_millis(5);
 /// The bound is never below this many packets, which is BBR's smallest window.
 const PACKETS_MIN: u64 = 4;
 
-/// Makes controllers with this initial window.
+/// Makes bounded BBR controllers. The field is their initial window in bytes.
 pub(super) struct BoundedBbr(pub(super) u64);
 
 impl ControllerFactory for BoundedBbr {
@@ -38,6 +38,7 @@ impl ControllerFactory for BoundedBbr {
     }
 }
 
+/// A BBR controller whose window is bounded by what the path has delivered.
 struct Bounded {
     inner: Box<dyn Controller>,
     mtu: u16,
@@ -76,15 +77,19 @@ impl Controller for Bounded {
 
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
         self.inner.on_ack(now, sent, bytes, app_limited, rtt);
+
         let round = rtt.get() + BATCHING;
         if now >= self.round_began + round {
             // A round in which the sender had little to send shows nothing about the path, so it displaces no other.
             if !app_limited || self.delivered[0] == self.most_delivered() {
                 self.delivered.rotate_right(1);
             }
-            (self.delivered[0], self.round_began, self.round_bytes) = (0, now, 0);
+            self.delivered[0] = 0;
+            self.round_began = now;
+            self.round_bytes = 0;
             self.rounds_since_loss += 1;
         }
+
         self.round_bytes += bytes;
         let share = (rtt.min() + BATCHING).div_duration_f64(round);
         self.delivered[0] = (self.round_bytes as f64 * share) as u64;

@@ -14,8 +14,9 @@ const ACK_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) struct EcnFallback {
     /// The connection's statistics are read at most once per [`ACK_TIMEOUT`].
     next_sample: Instant,
-    /// ACK frames received, and frames sent that call for one, at the last sample.
+    /// The ACK frames that had been received at the last sample.
     acks: u64,
+    /// The frames that call for an ACK and had been sent at the last sample.
     ack_eliciting: u64,
     /// An ACK was outstanding at the last sample.
     awaits_ack: bool,
@@ -37,13 +38,18 @@ impl EcnFallback {
     pub(super) fn may_mark(&mut self, quic: &Connection, now: Instant) -> bool {
         if now >= self.next_sample && !self.has_stopped {
             let stats = quic.stats();
-            let (acks, sent) = (stats.frame_rx.acks, stats.frame_tx);
+            let acks = stats.frame_rx.acks;
+            let sent = stats.frame_tx;
             let ack_eliciting = sent.crypto + sent.stream + sent.datagram + sent.ping + sent.immediate_ack;
+
             let is_silent = acks == self.acks;
             self.has_stopped = is_silent && self.awaits_ack;
             // The first packet may be a mere ACK, but the handshake follows it at once.
             self.awaits_ack = is_silent && (acks == 0 || ack_eliciting > self.ack_eliciting);
-            (self.acks, self.ack_eliciting, self.next_sample) = (acks, ack_eliciting, now + ACK_TIMEOUT);
+
+            self.acks = acks;
+            self.ack_eliciting = ack_eliciting;
+            self.next_sample = now + ACK_TIMEOUT;
         }
         !self.has_stopped
     }

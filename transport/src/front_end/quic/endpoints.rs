@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 /// The average time between two stateless resets of all endpoints together. After a restart every former client needs one.
 const RESET_INTERVAL: Duration = Duration::from_micros(100);
 
-/// The endpoints. The handles that its methods take and return are unique among all of them.
+/// One shard's endpoints on a port. The handles that the methods take and return are unique among all of them.
 pub(super) struct Endpoints {
     endpoints: Vec<Endpoint>,
     key: EndpointKey,
@@ -25,7 +25,7 @@ pub(super) struct Endpoints {
     next_for_stand_in: usize,
 }
 
-/// The handle among all endpoints of a connection that has `handle` in its own.
+/// Converts a connection's `handle` within `endpoint` to one that is unique among all endpoints.
 fn common_handle(endpoint: usize, handle: ConnectionHandle) -> ConnectionHandle {
     ConnectionHandle(handle.0 * ENDPOINTS + endpoint)
 }
@@ -68,6 +68,7 @@ impl Endpoints {
         buffer: &mut Vec<u8>,
     ) -> Option<DatagramEvent> {
         let index = match packet.data.split_first() {
+            // A first byte below 0x80 marks a short header, which is used after the handshake.
             Some((0..0x80, id)) => self.key.endpoint_of_id(id)?,
             _ => self.key.endpoint_of_address(packet.from),
         };

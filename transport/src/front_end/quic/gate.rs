@@ -20,25 +20,29 @@ use std::time::{Duration, Instant};
 const HANDED_BYTES_MAX: usize = 2000;
 /// Streams of lower priority keep this fraction of a portion, so that media cannot starve them.
 const RESERVED_SHARE: usize = 8;
-/// A download that has used up what may be unconfirmed must not silence the call. So what ranks above it may exceed that
-/// limit by as much as the download has sent, up to this.
+/// A download that has used up the limit on unconfirmed bytes must not silence the call. So the classes above it may exceed
+/// that limit by as much as the download has sent, up to this many bytes.
 const CREDIT_BYTES_MAX: usize = 4096;
 
 /// Below this rate a path holds so few packets that a controller, which counts in full ones, keeps overflowing it. Media on
 /// a stream would then wait for one retransmission after another. The rate includes the packets that are lost.
 const SLOW_BYTES_PER_S: u64 = 40_000;
-/// Such a path has overflowed if two losses come within this time, while packets queue for [`SLOW_QUEUE_MS`].
+/// A slow path has overflowed if two losses come within this time, while packets queue for [`SLOW_QUEUE_MS`].
 const OVERFLOW_MS: u64 = 500;
-/// For this long after that, portions are small and so is what may be in flight before another packet: the path's rate for a
-/// round trip and [`SLOW_FLIGHT_MS`], which covers a delayed acknowledgement, and at least [`SLOW_FLIGHT_BYTES_MIN`].
+/// How long portions stay small, and the bytes in flight stay bounded, after a slow path has overflowed. The bound is what
+/// the path carries in a round trip and [`SLOW_FLIGHT_MS`], and at least [`SLOW_FLIGHT_BYTES_MIN`].
 const SLOW_FOR_MS: u64 = 5_000;
+/// The queueing delay from which a loss counts as an overflow of the path.
 const SLOW_QUEUE_MS: u64 = 40;
+/// The time beyond a round trip for which a slow path may have bytes in flight. It covers a delayed acknowledgement.
 const SLOW_FLIGHT_MS: u64 = 70;
+/// The lowest bound on the bytes in flight on a slow path.
 const SLOW_FLIGHT_BYTES_MIN: u64 = 700;
-/// Beyond this, enough packets are in flight to be acknowledged at once. [`SLOW_QUEUE_MS`] then takes the place of
+/// With more bytes than this in flight, the peer acknowledges at once. [`SLOW_QUEUE_MS`] then takes the place of
 /// [`SLOW_FLIGHT_MS`], which would overflow a short queue.
 const PROMPT_ACK_BYTES: u64 = 1600;
-/// That begins only after this time, in which the packets that the overflow has lost are sent again.
+/// The time after an overflow in which its lost packets are sent again. The tighter bound that [`PROMPT_ACK_BYTES`]
+/// describes begins only afterwards.
 const REPAIR_MS: u64 = 2_000;
 
 /// The streams that share an allowance, by priority.
@@ -49,10 +53,10 @@ pub(super) enum Class {
     Groups,
 }
 
-/// What a link keeps from its first datagram or MEDIA frame on.
+/// The limits on a link's output, and its waiting datagrams. A link has a gate from its first datagram or MEDIA frame on.
 pub(super) struct Gate {
     pub(super) limit: UnsentLimit,
-    /// With the time at which each was queued.
+    /// The datagrams that wait, each with the time at which it was queued.
     datagrams: VecDeque<(u64, Bytes)>,
     datagram_bytes: usize,
     /// The room of the library's buffer for datagrams when it is empty. It bounds `datagram_bytes` too.
@@ -63,7 +67,8 @@ pub(super) struct Gate {
     allowances: Option<[usize; 3]>,
     /// Media travels on a stream, where a lost packet delays the frames behind it.
     pub(super) has_stream_media: bool,
-    /// The library may still hold a download from before the streams were limited. So many classes overtake that.
+    /// The number of classes that overtake a download which the library may still hold from before the streams were limited.
+    /// `None` once the library has run empty.
     overtaking: Option<usize>,
     /// Stream data was handed over, and no packet has left since.
     awaits_packet: bool,
@@ -82,7 +87,7 @@ pub(super) struct Gate {
     credit_bytes: usize,
     /// When a packet was last lost while others queued.
     lost_at_ms: Option<u64>,
-    /// Until then the path is [slow](SLOW_BYTES_PER_S).
+    /// The time until which the path counts as [slow](SLOW_BYTES_PER_S).
     slow_until_ms: u64,
     slow_since_ms: u64,
 }
@@ -107,6 +112,7 @@ impl Counts {
     }
 }
 
+/// The memory that a waiting datagram takes.
 fn cost(datagram: &Bytes) -> usize {
     size_of::<(u64, Bytes)>() + datagram.len()
 }
@@ -139,14 +145,16 @@ impl Gate {
     /// Limits the streams from now on. The classes above `downloads` are sent before whatever the library holds already.
     pub(super) fn limit_streams(&mut self, downloads: Class) {
         if self.allowances.is_none() {
-            (self.allowances, self.overtaking) = (Some([0; 3]), Some(downloads as usize));
+            self.allowances = Some([0; 3]);
+            self.overtaking = Some(downloads as usize);
             self.downloads = downloads;
         }
     }
 
     /// Lets the streams hand over everything.
     pub(super) fn release_streams(&mut self) {
-        (self.allowances, self.overtaking) = (None, None);
+        self.allowances = None;
+        self.overtaking = None;
         self.limit.unconfirmed = Unconfirmed::default();
     }
 
@@ -171,6 +179,7 @@ impl Gate {
             .min(self.unconfirmed_allowance(class))
     }
 
+    /// The bytes that the limit on unconfirmed output leaves to this class.
     fn unconfirmed_allowance(&self, class: Class) -> usize {
         match self.limit.unconfirmed.allowance() {
             0 if class < self.downloads => self.credit_bytes,
@@ -191,6 +200,7 @@ impl Gate {
     /// Notes bytes that were handed over. They count against the lower classes too.
     pub(super) fn spend(&mut self, class: Class, bytes: usize) {
         self.note_unconfirmed(class, bytes);
+
         let reserved = self.limit.portion_bytes() / RESERVED_SHARE;
         if let Some([own, lower @ ..]) = self.allowances.as_mut().map(|all| &mut all[class as usize..]) {
             *own = own.saturating_sub(bytes);
@@ -208,6 +218,7 @@ impl Gate {
         while self.datagram_bytes > self.buffer_bytes && self.pop().is_some() {
             self.shed += 1;
         }
+
         self.expire(now_ms);
         self.probe_if_silent(quic);
     }
@@ -230,6 +241,7 @@ impl Gate {
         Some(datagram)
     }
 
+    /// Drops the datagrams that would be too old by the time they left.
     fn expire(&mut self, now_ms: u64) {
         let departure_ms = self.limit.departure_ms(now_ms);
         while self
@@ -249,10 +261,8 @@ impl Gate {
             return false;
         }
 
-        let (bytes_max, count) = (
-            self.limit.portion_bytes().min(HANDED_BYTES_MAX),
-            self.datagrams.len(),
-        );
+        let bytes_max = self.limit.portion_bytes().min(HANDED_BYTES_MAX);
+        let waiting_before = self.datagrams.len();
         while let Some((_, next)) = self.datagrams.front() {
             let held = self
                 .buffer_bytes
@@ -260,12 +270,15 @@ impl Gate {
             if held > 0 && held + next.len() > bytes_max {
                 break;
             }
+
             self.note_unconfirmed(Class::Media, next.len());
-            // It fails if the path's MTU has shrunk meanwhile.
-            let sent = self.pop().map(|next| quic.datagrams().send(next, true));
-            self.shed += usize::from(sent != Some(Ok(())));
+            let Some(datagram) = self.pop() else { break };
+            // Sending fails if the path's MTU has shrunk since the datagram was queued.
+            if quic.datagrams().send(datagram, true).is_err() {
+                self.shed += 1;
+            }
         }
-        self.datagrams.len() < count
+        self.datagrams.len() < waiting_before
     }
 
     /// Runs `handle`, which gives the library a packet.
@@ -305,11 +318,13 @@ impl Gate {
     ) -> Option<Transmit> {
         let now_ms = clock::mono_ms(now);
         self.ask_for_confirmation(quic, now_ms);
+
         // Streams that wait for the library to run empty would wait for ever behind a steady supply of datagrams.
         let do_streams_wait = self.is_spent() && self.overtaking.is_none() && !self.was_holding;
         if !self.is_silent && !do_streams_wait {
             self.hand_over(quic, now_ms);
         }
+
         loop {
             let window_max = self.window_max(quic, now_ms);
             let (transmit, seen) =
@@ -317,12 +332,16 @@ impl Gate {
             self.is_blocked = transmit.is_none() && seen.has_asked_window;
             let bytes = transmit.as_ref().map_or(0, |transmit| transmit.size);
             self.limit.sent(bytes, self.is_shut(), now_ms);
+
             if transmit.is_some() {
                 self.note_packets(quic, bytes, seen.has_asked_window, now_ms);
                 return transmit;
-            } else if self.is_shut() || self.awaits_packet {
+            }
+            if self.is_shut() || self.awaits_packet {
                 return None;
             }
+
+            // The library has sent everything, so every class gets a new portion.
             self.overtaking = None;
             self.renew(usize::MAX, usize::MAX);
             if !self.hand_over(quic, now_ms) {
@@ -331,11 +350,12 @@ impl Gate {
         }
     }
 
-    /// The bound on the congestion window.
+    /// The bound on the congestion window, which only a slow path has.
     fn window_max(&self, quic: &Connection, now_ms: u64) -> u64 {
         if now_ms >= self.slow_until_ms {
             return u64::MAX;
         }
+
         let round_trip_ms = quic.min_rtt().as_millis() as u64;
         let bytes_with = |extra_ms: u64| self.limit.bytes_per_s() * (round_trip_ms + extra_ms) / 1000;
         let least = bytes_with(SLOW_FLIGHT_MS).clamp(SLOW_FLIGHT_BYTES_MIN, PROMPT_ACK_BYTES);
@@ -346,15 +366,22 @@ impl Gate {
             SLOW_QUEUE_MS
         };
         let flight = bytes_with(extra_ms).max(least);
+
         // The library wants room for a full packet before it sends any.
         flight + u64::from(quic.current_mtu())
     }
 
+    /// Decides from the newly lost `packets` and the queueing delay whether the path counts as slow.
     fn note_losses(&mut self, quic: &Connection, packets: u64, now_ms: u64) {
         let is_slow = now_ms < self.slow_until_ms;
-        if (packets == 0 && !is_slow) || quic.rtt() < quic.min_rtt() + Duration::from_millis(SLOW_QUEUE_MS) {
+        if packets == 0 && !is_slow {
             return;
         }
+        let do_packets_queue = quic.rtt() >= quic.min_rtt() + Duration::from_millis(SLOW_QUEUE_MS);
+        if !do_packets_queue {
+            return;
+        }
+
         if is_slow && self.limit.bytes_per_s() < SLOW_BYTES_PER_S {
             // Packets still queue, so the path would overflow as soon as the bound ended.
             self.slow_until_ms = now_ms + SLOW_FOR_MS;
@@ -379,21 +406,26 @@ impl Gate {
         }
     }
 
+    /// Updates the gate after the library has built packets of `bytes` in all.
     fn note_packets(&mut self, quic: &Connection, bytes: usize, has_asked_window: bool, now_ms: u64) {
         let before = mem::replace(&mut self.counts, Counts::of(quic));
+
         // Only probes call for an acknowledgement whatever the window says.
         self.is_silent |= !has_asked_window
             && self.counts.eliciting_frames > before.eliciting_frames
             && self.counts.mtu_probes == before.mtu_probes;
         self.note_losses(quic, self.counts.lost_packets - before.lost_packets, now_ms);
         self.awaits_packet = false;
+
         if self.is_silent
             && let Some(allowances) = &mut self.allowances
         {
             *allowances = [0; 3];
         }
-        if let Some(classes) = self.overtaking.filter(|_| !self.is_silent) {
-            // Half of what leaves, so that they build no queue of their own.
+        if !self.is_silent
+            && let Some(classes) = self.overtaking
+        {
+            // The overtaking classes get half of what leaves, so that they build no queue of their own.
             self.renew(classes, bytes / 2);
         }
     }

@@ -103,8 +103,10 @@ pub(super) fn stand_in(
     tls: Arc<dyn crypto::ServerConfig>,
     now: Instant,
 ) -> Option<ConnectionHandle> {
-    let (config, nowhere) = (ClientConfig::new(Arc::new(Silent(tls))), (Ipv4Addr::LOCALHOST, 1));
-    Some(endpoint.connect(now, config, nowhere.into(), "").ok()?.0)
+    let config = ClientConfig::new(Arc::new(Silent(tls)));
+    let nowhere = (Ipv4Addr::LOCALHOST, 1);
+    let (handle, _unused) = endpoint.connect(now, config, nowhere.into(), "").ok()?;
+    Some(handle)
 }
 
 /// Raises Retire Prior To from 0 to 1 in the NEW_CONNECTION_ID frames of an outgoing packet. That is valid in every such
@@ -113,6 +115,7 @@ pub(super) fn retire_first(mut payload: &mut [u8]) {
     while let Some(rest) = skip_frame(payload).map(<[u8]>::len) {
         let (frame, after) = payload.split_at_mut(payload.len() - rest);
         if let [NEW_CONNECTION_ID, fields @ ..] = frame {
+            // Retire Prior To follows the sequence number, a varint whose top two bits give its length.
             let sequence_bytes = 1_usize << (fields[0] >> 6);
             fields[sequence_bytes] = fields[sequence_bytes].max(1);
         }

@@ -47,7 +47,7 @@ pub(super) enum Input {
     Data(BytesMut),
     /// A well-formed message in a datagram.
     Datagram(Bytes),
-    /// Another datagram, which was dropped.
+    /// A datagram without a well-formed message, which was dropped.
     Malformed,
     /// The peer has answered a probe.
     Activity,
@@ -97,17 +97,17 @@ pub(crate) struct Link {
     pub(super) web: Option<Box<WebTransport>>,
     /// The loop's connection. A link is not forgotten while it has one.
     pub(crate) conn: Option<ConnId>,
-    /// Its events for an endpoint, while it is open which one will issue its [ids](super::ids).
+    /// The link's events for an endpoint, held back until it is decided which endpoint will issue its [ids](super::ids).
     pub(super) withheld: Option<Vec<EndpointEvent>>,
-    /// Its stand-in, if that endpoint is not its home's.
+    /// The link's stand-in, if its ids are issued by another endpoint than that of its home shard.
     pub(super) stand_in: Option<LinkId>,
     /// The address that the handshake validated.
     pub(super) peer: SocketAddr,
-    /// Its number in reports and qlog file names.
+    /// The link's number in reports and qlog file names.
     pub(super) serial: u64,
     pub(super) began: Instant,
     pub(super) trace: Option<Trace>,
-    /// Held until the peer is authenticated.
+    /// The link's place among the half-open connections, held until the peer is authenticated.
     pub(crate) half_open: Option<HalfOpenPermit>,
     /// Counts the handshake at first, and the connection while it closes.
     pub(super) permit: Option<Permit>,
@@ -117,9 +117,9 @@ pub(crate) struct Link {
     pub(super) has_received: bool,
     /// The library has panicked.
     pub(super) broken: bool,
-    /// The code it will close with.
+    /// The code that the link will close with.
     pub(super) code: u32,
-    /// The loop has said why it closes. Violations no longer matter then.
+    /// The loop has said why the link closes. Violations no longer matter then.
     pub(super) has_close_reason: bool,
     /// The cause to report if the link ends now. `None` once its handshake is complete: the loop reports its end then.
     pub(super) handshake_failure: Option<Cause>,
@@ -131,6 +131,7 @@ pub(crate) struct Link {
     ecn: EcnFallback,
     pacer: Option<Box<Pacer>>,
     due: Due,
+    /// The number of malformed datagrams since the last well-formed one.
     malformed: u8,
     bytes_read: u64,
     /// While a probe is unanswered: the ACK and PING frames received before it.
@@ -148,6 +149,7 @@ pub(super) fn read(
     let Ok(mut chunks) = stream.read(true) else {
         return true;
     };
+
     while bytes_max > 0 {
         match chunks.next(bytes_max) {
             Ok(Some(chunk)) => {
@@ -207,6 +209,7 @@ impl Link {
             Some(gate) => gate.receive(handle),
             None => handle(),
         }
+
         self.has_received = true;
         self.due.writable |= self.output.has_backlog();
     }
@@ -226,14 +229,19 @@ impl Link {
             Some(pacer) => pacer.transmit(&mut self.quic, now, segments, poll),
             None => poll(&mut self.quic, segments),
         }?;
-        transmit.ecn = transmit.ecn.filter(|_| self.ecn.may_mark(&self.quic, now));
+
+        if transmit.ecn.is_some() && !self.ecn.may_mark(&self.quic, now) {
+            transmit.ecn = None;
+        }
         Some(transmit)
     }
 
     /// Called after sending. Returns whether that has made room for streams that wait; [`Self::poll`] must then follow.
     pub(super) fn has_made_room(&mut self) -> bool {
-        let gate = self.output.gate.as_mut();
-        let is_renewed = gate.is_some_and(|gate| mem::take(&mut gate.is_renewed));
+        let Some(gate) = &mut self.output.gate else {
+            return false;
+        };
+        let is_renewed = mem::take(&mut gate.is_renewed);
         self.due.writable |= is_renewed;
         is_renewed
     }
@@ -254,7 +262,7 @@ impl Link {
         frames.acks + frames.ping
     }
 
-    /// The next input.
+    /// Handles the library's events, and returns the next input for the loop.
     pub(super) fn poll(&mut self) -> Option<Input> {
         while let Some(event) = self.quic.poll() {
             match event {
@@ -266,7 +274,8 @@ impl Link {
                         *cause = causes::of_handshake_error(&reason);
                     }
                     self.due.ended |= matches!(reason, ConnectionError::ApplicationClosed(_));
-                    (self.due.lost, self.state) = (true, State::Gone);
+                    self.due.lost = true;
+                    self.state = State::Gone;
                     // Output that waits must fail, or the protocol might never resume the input.
                     self.due.writable = true;
                 }
@@ -283,6 +292,8 @@ impl Link {
                 _ => {}
             }
         }
+
+        // The remaining inputs are for the loop's connection, so they wait until the link has one.
         self.conn?;
         if !self.paused
             && !self.due.violation
@@ -290,25 +301,42 @@ impl Link {
         {
             return Some(input);
         }
+
         if self.probe.is_some_and(|before| self.received_count() > before) {
             self.probe = None;
             return Some(Input::Activity);
         }
-        let is_read = !self.due.data || self.due.violation;
-        Some(match () {
-            () if mem::take(&mut self.due.unknown_path) => Input::UnknownPath,
-            () if is_read && mem::take(&mut self.due.ended) => Input::Ended,
-            () if is_read && mem::take(&mut self.due.lost) => Input::Lost,
-            () if mem::take(&mut self.due.violation) => Input::Violation,
-            () if mem::take(&mut self.due.writable) => Input::Writable,
-            () => return None,
-        })
+        self.take_due()
     }
 
+    /// Takes the most urgent of the inputs that carry no data.
+    fn take_due(&mut self) -> Option<Input> {
+        let due = &mut self.due;
+        // What has arrived is served before the end is reported. After a violation nothing more is read.
+        let is_read = !due.data || due.violation;
+
+        if mem::take(&mut due.unknown_path) {
+            Some(Input::UnknownPath)
+        } else if is_read && mem::take(&mut due.ended) {
+            Some(Input::Ended)
+        } else if is_read && mem::take(&mut due.lost) {
+            Some(Input::Lost)
+        } else if mem::take(&mut due.violation) {
+            Some(Input::Violation)
+        } else if mem::take(&mut due.writable) {
+            Some(Input::Writable)
+        } else {
+            None
+        }
+    }
+
+    /// Opens the link at the end of the TLS handshake, and starts HTTP/3 if the client has chosen it.
     fn connected(&mut self) -> Input {
-        (self.state, self.permit) = (State::Open, None);
+        self.state = State::Open;
+        self.permit = None;
         self.handshake_failure = None;
         window_floor::set_handshaking(&self.quic, false);
+
         let data = self.quic.crypto_session().handshake_data();
         let alpn = data.and_then(|data| data.downcast::<HandshakeData>().ok()?.protocol);
         if let Some(path) = self.config.webtransport
@@ -321,11 +349,11 @@ impl Link {
 
     /// Finds the control stream and refuses all others.
     fn accept_streams(&mut self) {
-        let progress = self.web.as_mut().map(|web| web.advance(&mut self.quic));
-        self.due.unknown_path |= self
-            .web
-            .as_mut()
-            .is_some_and(|web| mem::take(&mut web.has_refused_path));
+        let mut progress = None;
+        if let Some(web) = &mut self.web {
+            progress = Some(web.advance(&mut self.quic));
+            self.due.unknown_path |= mem::take(&mut web.has_refused_path);
+        }
 
         let control = match progress {
             None if self.output.control.id.is_none() => self.quic.streams().accept(Dir::Bi),
@@ -334,21 +362,32 @@ impl Link {
                 self.output.session = Some(session);
                 Some(stream)
             }
-            Some(Progress::Violation) => return self.due.violation = true,
+            Some(Progress::Violation) => {
+                self.due.violation = true;
+                return;
+            }
             Some(Progress::Ended) => {
                 self.code = CloseCode::Bye.code();
                 self.output.abort(&mut self.quic, self.code);
-                return (self.due.ended, self.due.lost) = (true, true);
+                self.due.ended = true;
+                self.due.lost = true;
+                return;
             }
         };
         if let Some(id) = control {
             self.output.set_control(&mut self.quic, id);
             self.due.data = true;
         }
+
+        if self.web.is_none() {
+            self.refuse_streams();
+        }
+    }
+
+    /// Stops and resets every stream that the client has opened besides the control stream.
+    fn refuse_streams(&mut self) {
         for dir in [Dir::Bi, Dir::Uni] {
-            while self.web.is_none()
-                && let Some(id) = self.quic.streams().accept(dir)
-            {
+            while let Some(id) = self.quic.streams().accept(dir) {
                 let code = self.config.error_code.into();
                 let _ = self.quic.recv_stream(id).stop(code);
                 if dir == Dir::Bi {
@@ -359,8 +398,13 @@ impl Link {
         }
     }
 
+    /// Reads the next bytes of the control stream.
     fn data(&mut self) -> Option<Input> {
-        let id = self.output.control.id.filter(|_| self.due.data)?;
+        if !self.due.data {
+            return None;
+        }
+        let id = self.output.control.id?;
+
         let mut data = BytesMut::new();
         self.due.ended |= read(&mut self.quic, id, READ_BYTES, |bytes| {
             data.extend_from_slice(bytes)
@@ -370,9 +414,11 @@ impl Link {
         (!data.is_empty()).then_some(Input::Data(data))
     }
 
+    /// Reads and checks the next datagram.
     fn datagram(&mut self) -> Option<Input> {
         let datagram = self.quic.datagrams().recv()?;
         self.datagrams_read += 1;
+
         let message = match self.output.session {
             Some(session) => webtransport::open_datagram(session, &datagram),
             None => Some(datagram),
@@ -383,6 +429,7 @@ impl Link {
             self.malformed = 0;
             return Some(Input::Datagram(message));
         }
+
         self.malformed = self.malformed.saturating_add(1);
         self.due.violation |= self.malformed == MALFORMED_MAX;
         Some(Input::Malformed)
@@ -396,9 +443,12 @@ impl Link {
         }
     }
 
+    /// Sends CONNECTION_CLOSE without waiting for the streams to be delivered.
     pub(super) fn close_now(&mut self, now: Instant, code: u32) {
         self.quic.close(now, code.into(), Bytes::new());
-        (self.state, self.permit, self.due.lost) = (State::Closed(now + LINGER), None, true);
+        self.state = State::Closed(now + LINGER);
+        self.permit = None;
+        self.due.lost = true;
     }
 
     pub(super) fn is_closing(&self) -> bool {
@@ -417,11 +467,19 @@ impl Link {
                 if !is_delivered && now < until {
                     return;
                 }
-                match self.web.as_mut().map(|web| web.close(&mut self.quic, self.code)) {
-                    Some(true) => (self.state, self.permit) = (State::SessionClosed(now + LINGER), None),
-                    // A browser that is turned away can learn the code only on a session.
-                    Some(false) if now < until && self.code != self.config.error_code => {}
-                    _ => self.close_now(now, self.code),
+
+                let Some(web) = &self.web else {
+                    self.close_now(now, self.code);
+                    return;
+                };
+                let had_session = web.close(&mut self.quic, self.code);
+                // A browser that is turned away can learn the code only on a session.
+                let awaits_session = now < until && self.code != self.config.error_code;
+                if had_session {
+                    self.state = State::SessionClosed(now + LINGER);
+                    self.permit = None;
+                } else if !awaits_session {
+                    self.close_now(now, self.code);
                 }
             }
             State::SessionClosed(until) if now >= until => self.close_now(now, webtransport::NO_ERROR),
@@ -429,6 +487,7 @@ impl Link {
         }
     }
 
+    /// Whether an unauthenticated peer has sent more than [`UNREADABLE_BYTES_MAX`] that could not be read.
     fn buffers_too_much(&self) -> bool {
         // A peer may send ahead while the relay is not reading, so only flow control bounds that.
         let is_waiting_for_us = self.due.data || self.paused;

@@ -5,7 +5,7 @@
 //! batch per turn. Where the kernel does not steer by id, all ids are the home's, and it forwards every packet.
 
 use super::link::Link;
-use super::port::Port;
+use super::port::{Port, Route};
 use super::stats::Count;
 use super::udp::{LARGE_BYTES, Packet};
 use crate::clock;
@@ -20,7 +20,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-/// Unread notes per port and shard above which packets for that shard are dropped.
+/// Unread [`ShardMessage`]s per port and shard above which packets for that shard are dropped.
 ///
 /// Packets are still encrypted here, so they have no workspace. A sender whose packets are dropped slows down and repeats
 /// them, as on any congested path.
@@ -30,7 +30,7 @@ const SENDS_MAX: usize = 8;
 /// The least time per turn for the links whose output [may wait](super::output::Output::may_wait). A large fan-out takes
 /// many turns: acknowledgements find their link still cached, and new commits join the bursts of the links that wait.
 const QUEUE_TIME_MIN: Duration = Duration::from_micros(100);
-/// The most time per turn for those links.
+/// The most time per turn for the links whose output may wait.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(2);
 /// Time per turn for sending, after which links with [little output](super::output::Output::is_small) are postponed.
 const SEND_TIME: Duration = Duration::from_micros(1500);
@@ -38,7 +38,7 @@ const SEND_TIME: Duration = Duration::from_micros(1500);
 const TIMERS_MAX: usize = 256;
 /// Time per port and turn for starting handshakes.
 const ACCEPT_TIME: Duration = Duration::from_micros(500);
-/// Endpoint events that are withheld. A handshake causes two or three; with more, the home issues the ids after all.
+/// The most endpoint events that a link withholds. A handshake causes two or three; with more, the home issues the ids after all.
 const WITHHELD_MAX: usize = 8;
 /// How long the answer to a packet below [`LARGE_BYTES`] may wait for a datagram to travel with: one audio frame. Peers are promised 25 ms.
 const ANSWER_MS: u64 = 20;
@@ -71,7 +71,7 @@ impl From<ChannelId> for LinkId {
 pub(crate) enum ShardMessage {
     /// To the home: a packet that the kernel gave to another shard's socket of this port.
     Packet(u16, Packet),
-    /// To the owner, with whether the answer may wait.
+    /// To the owner: an event for the connection, and whether the answer to it may wait.
     ForConnection(LinkId, ConnectionEvent, bool),
     /// To the shard whose endpoint issues the ids.
     ForEndpoint(LinkId, EndpointEvent),
@@ -88,15 +88,16 @@ impl ShardMessage {
     }
 }
 
+/// A link, and where it stands in the lists of [`Links`].
 struct Entry {
     link: Box<Link>,
-    /// Its entry in `Links::timers`.
+    /// The time under which the link is listed in `Links::timers`.
     timer_ms: Option<u64>,
-    /// It is in `Links::dirty` or `Links::postponed`.
+    /// The link is in `Links::dirty` or `Links::postponed`.
     dirty: bool,
-    /// It waits in `Links::queue`.
+    /// The link waits in `Links::queue`.
     is_queued: bool,
-    /// It last sent datagrams, in small packets. So more will follow soon, and no transfer waits for it.
+    /// The link last sent datagrams, in small packets. So more will follow soon, and no transfer waits for it.
     is_in_call: bool,
 }
 
@@ -106,7 +107,9 @@ impl Entry {
             if let Some(at_ms) = mem::replace(&mut self.timer_ms, timer_ms) {
                 timers.remove(&(at_ms, id));
             }
-            timers.extend(timer_ms.map(|at_ms| (at_ms, id)));
+            if let Some(at_ms) = timer_ms {
+                timers.insert((at_ms, id));
+            }
         }
     }
 }
@@ -114,21 +117,22 @@ impl Entry {
 /// The QUIC connections of a shard.
 #[derive(Default)]
 pub(crate) struct Links {
+    /// The index of this shard.
     pub(super) me: usize,
     pub(super) ports: Vec<Port>,
     entries: HashMap<LinkId, Entry>,
     timers: BTreeSet<(u64, LinkId)>,
-    /// They may have input.
+    /// The links that may have input.
     pub(crate) ready: VecDeque<LinkId>,
-    /// They may have packets to send.
+    /// The links that may have packets to send.
     dirty: VecDeque<LinkId>,
-    /// They were dirty when an earlier turn ran out of time, and send first in the next.
+    /// The links that were dirty when an earlier turn ran out of time. They send first in the next.
     postponed: VecDeque<LinkId>,
-    /// They wait for their turn to send. An id stays if its link sends earlier.
+    /// The links that wait for their turn to send. An id stays here if its link sends earlier.
     queue: VecDeque<LinkId>,
     /// When the last turn left links in the queue.
     queue_left_at: Option<Instant>,
-    /// By shard: to be posted at the end of the turn.
+    /// For each shard, the messages that are posted to it at the end of the turn.
     messages: Vec<Vec<ShardMessage>>,
     /// The time of this turn.
     pub(super) now_ms: u64,
@@ -188,6 +192,7 @@ impl Links {
         } else if !mem::replace(&mut entry.dirty, true) {
             self.dirty.push_back(id);
         }
+
         let result = catch_panic(|| work(&mut entry.link));
         if result.is_none() {
             self.panicked(id);
@@ -200,7 +205,7 @@ impl Links {
         self.entries.get_mut(&id).map(|entry| &mut *entry.link)
     }
 
-    /// The link is not used again. Its peer gets a stateless reset at its next packet.
+    /// Marks a link as broken after a panic, so that it is not used again. Its peer gets a stateless reset at its next packet.
     #[cold]
     fn panicked(&mut self, id: LinkId) {
         if let Some(link) = self.get(id) {
@@ -210,6 +215,7 @@ impl Links {
         self.ready.push_back(id);
     }
 
+    /// Works on a port. A panic is counted, and gives `None`.
     fn with_port<R>(&mut self, port: usize, work: impl FnOnce(&mut Port) -> Option<R>) -> Option<R> {
         let port = &mut self.ports[port];
         catch_panic(|| work(port)).unwrap_or_else(|| {
@@ -250,11 +256,12 @@ impl Links {
         }
     }
 
-    /// The link stays on this shard, whose endpoint issues its ids from now on.
+    /// Settles a link on this shard, whose endpoint issues its ids from now on.
     pub(super) fn settle(&mut self, id: LinkId) {
         let Some(events) = self.get(id).and_then(|link| link.withheld.take()) else {
             return;
         };
+
         let port = usize::from(id.port);
         if usize::from(id.home) != self.me
             && let Some(handle) = self.with_port(port, Port::stand_in)
@@ -263,18 +270,22 @@ impl Links {
             let stand_in = self.id(port, handle);
             self.with(id, |link| link.stand_in = Some(stand_in));
         }
-        events.into_iter().for_each(|event| self.tell_endpoint(id, event));
+
+        for event in events {
+            self.tell_endpoint(id, event);
+        }
     }
 
+    /// Passes a link's event to the endpoint that issues its ids, or withholds it while that endpoint is not chosen yet.
     fn tell_endpoint(&mut self, id: LinkId, event: EndpointEvent) {
         let Some(link) = self.get(id) else { return };
-        if let Some(events) = link
-            .withheld
-            .as_mut()
-            .filter(|events| events.len() < WITHHELD_MAX)
+        if let Some(events) = &mut link.withheld
+            && events.len() < WITHHELD_MAX
         {
-            return events.push(event);
+            events.push(event);
+            return;
         }
+
         let to = link.stand_in.unwrap_or(id);
         for event in link.withheld.take().into_iter().flatten().chain([event]) {
             self.send_to_shard(to.home.into(), ShardMessage::ForEndpoint(to, event));
@@ -290,6 +301,7 @@ impl Links {
             let stats = self.ports[usize::from(id.port)].stats();
             let stand_in = link.stand_in;
             catch_panic(move || stats.sample_last(&mut link));
+
             for id in stand_in.into_iter().chain([id]) {
                 self.send_to_shard(
                     id.home.into(),
@@ -322,37 +334,40 @@ impl Links {
         let (shard, message) = if home != self.me {
             (home, ShardMessage::Packet(port as u16, packet))
         } else if let Some((handle, event)) = self.with_port(port, |port| port.handle(now, packet)) {
-            let Some(&(id, owner)) = self.ports[port].routes.get(handle.0) else {
+            let Some(&Route { link: id, owner }) = self.ports[port].routes.get(handle.0) else {
                 return;
             };
             (owner.into(), ShardMessage::ForConnection(id, event, is_small))
         } else {
             return;
         };
+
         if shard != self.me {
             let port = &self.ports[port];
             if port.profile.forwarded[shard].load(Relaxed) >= FORWARDED_MAX {
-                return port.stats()[Count::PacketsDropped].add(1);
+                port.stats()[Count::PacketsDropped].add(1);
+                return;
             }
             port.stats()[Count::PacketsForwarded].add(1);
         }
         self.send_to_shard(shard, message);
     }
 
-    /// How many notes wait for the end of the turn.
+    /// How many messages for other shards wait for the end of the turn.
     pub(super) fn forwarding(&self) -> usize {
         self.messages.iter().map(Vec::len).sum()
     }
 
     fn send_to_shard(&mut self, shard: usize, message: ShardMessage) {
         if shard == self.me {
-            return self.apply(message);
+            self.apply(message);
+            return;
         }
         self.ports[message.port()].profile.forwarded[shard].fetch_add(1, Relaxed);
         self.messages[shard].push(message);
     }
 
-    /// A note from another shard.
+    /// Applies a message that another shard has posted.
     pub(super) fn posted(&mut self, message: ShardMessage) {
         self.ports[message.port()].profile.forwarded[self.me].fetch_sub(1, Relaxed);
         self.apply(message);
@@ -371,11 +386,11 @@ impl Links {
             ShardMessage::ForEndpoint(id, event) => {
                 let handle = ConnectionHandle(id.handle as usize);
                 if let Some(event) = self.with_port(port, |port| port.endpoints.handle_event(handle, event)) {
-                    let (id, owner) = self.ports[port].routes[handle.0];
+                    let Route { link: id, owner } = self.ports[port].routes[handle.0];
                     self.send_to_shard(owner.into(), ShardMessage::ForConnection(id, event, false));
                 }
             }
-            ShardMessage::Moved(id, owner) => self.ports[port].routes[id.handle as usize].1 = owner,
+            ShardMessage::Moved(id, owner) => self.ports[port].routes[id.handle as usize].owner = owner,
         }
     }
 
@@ -387,6 +402,7 @@ impl Links {
             if now > *until.get_or_insert(now + ACCEPT_TIME) {
                 return;
             }
+
             let tls = self.ports[port]
                 .profile
                 .certificates
@@ -412,7 +428,7 @@ impl Links {
         }
     }
 
-    /// Ends the turn: sends packets, sets timers, and passes the notes for each other shard to `post`.
+    /// Ends the turn: sends packets, sets timers, and passes the messages for each other shard to `post`.
     pub(crate) fn transmit(
         &mut self,
         mut sender: Option<&mut (dyn PacketSender + '_)>,
@@ -425,9 +441,12 @@ impl Links {
             self.transmit_queued(sender.as_deref_mut());
         }
         if let Some(sender) = sender {
-            self.ports.iter_mut().for_each(|port| port.send_batch(sender));
+            for port in &mut self.ports {
+                port.send_batch(sender);
+            }
         }
         self.queue_left_at = self.queue.front().map(|_| Instant::now());
+
         for (shard, messages) in self.messages.iter_mut().enumerate() {
             if !messages.is_empty() {
                 post(shard, mem::take(messages));
@@ -451,6 +470,7 @@ impl Links {
             let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.dirty) else {
                 continue;
             };
+
             let is_open = !entry.link.quic.is_closed();
             if is_open && entry.link.output.may_wait() {
                 entry.dirty = false;
@@ -481,6 +501,7 @@ impl Links {
         }
     }
 
+    /// Lets one link send, and marks it as broken if the library panics.
     fn transmit_or_fail(&mut self, id: LinkId, sender: Option<&mut (dyn PacketSender + '_)>) {
         if catch_panic(|| self.transmit_one(id, sender)).is_none() {
             self.send_buffer.clear();
@@ -488,6 +509,7 @@ impl Links {
         }
     }
 
+    /// Sends one link's packets. Then forgets the link if it has finished, and otherwise sets its timer.
     fn transmit_one(&mut self, id: LinkId, mut sender: Option<&mut (dyn PacketSender + '_)>) {
         while let Some(event) = self.with(id, |link| link.quic.poll_endpoint_events()).flatten() {
             // The handle must stay taken until the link is forgotten.
@@ -495,38 +517,45 @@ impl Links {
                 self.tell_endpoint(id, event);
             }
         }
+
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| !entry.link.broken) else {
             return;
         };
-        let (link, port, now) = (
-            &mut entry.link,
-            &mut self.ports[usize::from(id.port)],
-            Instant::now(),
-        );
+        let link = &mut entry.link;
+        let port = &mut self.ports[usize::from(id.port)];
+        let now = Instant::now();
         link.advance(now);
-        let (mut sends, mut bytes) = (0, 0);
+
+        let mut sends = 0;
+        let mut bytes = 0;
         while sends < SENDS_MAX
             && let Some(transmit) = link.transmit(now, port.udp.segments_max(), &mut self.send_buffer)
         {
-            (sends, bytes) = (sends + 1, bytes + transmit.size);
+            sends += 1;
+            bytes += transmit.size;
             match &mut sender {
                 Some(sender) => port.send_through(*sender, transmit, &mut self.send_buffer),
                 None => port.send(&transmit, &mut self.send_buffer),
             }
         }
+
         if link.has_made_room() {
             self.ready.push_back(id);
         }
         let is_shut = link.output.gate.as_ref().is_some_and(|gate| gate.is_shut());
         entry.is_in_call =
             mem::take(&mut link.output.has_datagram) && (1..LARGE_BYTES).contains(&bytes) && !is_shut;
-        (entry.is_queued, link.output.new_bytes) = (false, 0);
+        entry.is_queued = false;
+        link.output.new_bytes = 0;
+        // A link that has used all its sends may have more packets, and goes on in the next turn.
         entry.dirty = sends == SENDS_MAX;
         if entry.dirty {
             self.dirty.push_back(id);
         }
+
         if link.is_finished(now) {
-            return self.forget(id);
+            self.forget(id);
+            return;
         }
         port.stats().sample(link, now);
         let timer_ms = link.timeout().map(|at| clock::mono_ms(at) + 1);

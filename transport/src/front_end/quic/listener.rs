@@ -32,7 +32,7 @@ pub struct Application {
     pub protocol: Protocol,
     /// Creates the framing of that stream.
     pub framing: NewFraming,
-    /// Its own connection limit. `None`: the relay's.
+    /// The application's own connection limit. With `None`, the relay's limit applies.
     pub limit: Option<Arc<ConnectionLimit>>,
     /// Further streams of each kind that a client may open, which are reset. With 0, opening one is a protocol error.
     pub spare_streams: u32,
@@ -43,21 +43,21 @@ pub struct Application {
 pub struct QuicListener {
     /// Host and port.
     pub listen: String,
-    /// Its certificate. [`TlsSource::Off`] is an error.
+    /// The listener's certificate. [`TlsSource::Off`] is an error.
     pub tls: TlsSource,
-    /// What it serves.
+    /// The application that the listener serves.
     pub application: Application,
     /// The profile's name in metrics and reports.
     pub name: String,
     /// The profile's settings.
     pub tuning: Tuning,
-    /// The path on which it also serves the application over WebTransport.
+    /// The path on which the listener also serves the application over WebTransport.
     pub webtransport: Option<&'static str>,
     /// Which connections are traced.
     pub qlog: Option<QlogFilter>,
     /// Time from the first packet to the end of the framing's handshake.
     pub handshake_timeout_ms: u64,
-    /// The close code for missing that deadline, and for other errors that the protocol does not see.
+    /// The close code for missing the handshake's deadline, and for other errors that the protocol does not see.
     pub error_code: u32,
     /// The protocol's idle timeout.
     pub idle_timeout_ms: u64,
@@ -85,6 +85,7 @@ impl QuicListener {
         let (bidi, uni) = self.webtransport.map_or((1, 0), |_| webtransport::CLIENT_STREAMS);
         let spare = self.application.spare_streams;
         let idle = VarInt::from_u64(self.idle_timeout_ms.saturating_add(IDLE_MARGIN_MS));
+
         let mut config = self.tuning.transport();
         config
             .max_concurrent_bidi_streams((bidi + spare).into())
@@ -103,12 +104,12 @@ impl Transport for QuicListener {
         let certificates = relay.certificates(&self.tls)?;
         let certificates =
             certificates.ok_or_else(|| failed(io::Error::other("QUIC needs a certificate")))?;
+
         let shards = relay.shards();
         let bind = |address| Udp::bind(address, shards, self.tuning.packet_bytes_max());
-        let first = listen::bind_with(&self.listen, bind)?;
-        let address = first.1;
+        let (sockets, address) = listen::bind_with(&self.listen, bind)?;
         let other_addresses = listen::other_addresses(&self.listen, address).flat_map(bind);
-        let keyed = [first]
+        let keyed = [(sockets, address)]
             .into_iter()
             .chain(other_addresses)
             .map(|(sockets, address)| {
@@ -118,6 +119,7 @@ impl Transport for QuicListener {
                 ))
             });
         let bound = keyed.collect::<io::Result<Vec<_>>>().map_err(failed)?;
+
         let Application {
             protocol,
             framing,
@@ -142,6 +144,7 @@ impl Transport for QuicListener {
             forwarded: (0..shards).map(|_| AtomicUsize::new(0)).collect(),
             config: Arc::new(self),
         });
+
         for (sockets, key) in bound {
             for (shard, udp) in sockets.into_iter().enumerate() {
                 let quic = relay.multiplexer(shard, |index| Quic::new(index, shard, shards));
@@ -165,8 +168,8 @@ pub(crate) struct Profile {
     pub(super) half_open: Arc<HalfOpenLimit>,
     /// Counts TLS handshakes in progress.
     pub(super) handshakes: Arc<ConnectionLimit>,
-    /// By shard.
+    /// The counters of each shard.
     pub(super) stats: Box<[Stats]>,
-    /// By shard: notes sent to it that it has not read yet.
+    /// For each shard, the number of messages that were sent to it and that it has not read yet.
     pub(super) forwarded: Box<[AtomicUsize]>,
 }

@@ -24,10 +24,13 @@ use std::sync::Arc;
 const CHUNK_BYTES: usize = 4096;
 /// The largest run of live messages that becomes one chunk.
 const RUN_BYTES_MAX: usize = 64 << 10;
-/// What the library may buffer beyond what is in flight, and the same while outbound memory is short.
-const BURST_BYTES: [u64; 2] = [1 << 20, 32 << 10];
-/// Stream priorities. Group streams have 0.
+/// What the library may buffer beyond what is in flight.
+const BURST_BYTES: u64 = 1 << 20;
+/// Takes the place of [`BURST_BYTES`] while outbound memory is short.
+const SHORT_MEMORY_BURST_BYTES: u64 = 32 << 10;
+/// The priority of the control stream. Group streams have 0.
 const CONTROL_PRIORITY: i32 = 1;
+/// The priority of the media stream, which is the highest.
 const MEDIA_PRIORITY: i32 = 2;
 
 /// The sending half of a stream.
@@ -49,6 +52,7 @@ impl Sender {
         let Some(id) = quic.streams().open(Dir::Uni) else {
             return Self::default();
         };
+
         let mut unsent = session.map(webtransport::stream_header).unwrap_or_default();
         header.encode(&mut unsent);
         if let Some(first) = first {
@@ -60,8 +64,8 @@ impl Sender {
         }
     }
 
-    /// Writes chunks until the stream is blocked, the gate allows no more, or `next` returns an empty one. That is told the
-    /// allowance. Returns the bytes written.
+    /// Writes chunks until the stream is blocked, the gate allows no more, or `next` returns an empty one. `next` is given the
+    /// gate's allowance. Returns the bytes written.
     fn write(
         &mut self,
         quic: &mut Connection,
@@ -79,6 +83,7 @@ impl Sender {
             if self.unsent.is_empty() || allowance == 0 {
                 return bytes;
             }
+
             // The last frame of a chunk may exceed the allowance.
             let excess_max = if let Class::Groups = class {
                 0
@@ -86,12 +91,16 @@ impl Sender {
                 WHOLE_BYTES_MAX
             };
             let mut stream = quic.send_stream(id);
-            let written = match self.unsent.len() <= allowance.saturating_add(excess_max) {
-                true => stream.write_chunks(std::slice::from_mut(&mut self.unsent)),
-                false => stream
-                    .write_chunks(&mut [self.unsent.slice(..allowance)])
-                    .inspect(|written| self.unsent.advance(written.bytes)),
+            let written = if self.unsent.len() <= allowance.saturating_add(excess_max) {
+                stream.write_chunks(std::slice::from_mut(&mut self.unsent))
+            } else {
+                let written = stream.write_chunks(&mut [self.unsent.slice(..allowance)]);
+                if let Ok(written) = &written {
+                    self.unsent.advance(written.bytes);
+                }
+                written
             };
+
             match written {
                 Ok(written) => {
                     bytes += written.bytes;
@@ -119,6 +128,7 @@ impl Sender {
 /// hold a clone, and the library drops a chunk when it is acknowledged.
 type Fence = Arc<()>;
 
+/// A chunk that keeps its fences raised until the library drops it.
 struct FencedChunk {
     bytes: Vec<u8>,
     _fences: Vec<Fence>,
@@ -134,7 +144,7 @@ impl AsRef<[u8]> for FencedChunk {
 /// that chunk until it is acknowledged.
 #[derive(Default)]
 pub(super) struct SharedChunk {
-    /// Kept so that no other run has its address.
+    /// The run that `chunk` was made from. It is kept so that no other run gets its address.
     run: Bytes,
     chunk: Bytes,
 }
@@ -142,13 +152,15 @@ pub(super) struct SharedChunk {
 impl SharedChunk {
     fn of(&mut self, run: Bytes) -> Bytes {
         if !std::ptr::eq(&run[..], &self.run[..]) {
-            let (mut chunk, mut rest) = (Vec::with_capacity(run.len()), &run[..]);
+            let mut chunk = Vec::with_capacity(run.len());
+            let mut rest = &run[..];
             while !rest.is_empty() {
                 let (message, after) = rest.split_at(ws::message_len(rest));
                 put_frame(payload(message), &mut chunk);
                 rest = after;
             }
-            (self.run, self.chunk) = (run, chunk.into());
+            self.run = run;
+            self.chunk = chunk.into();
         }
         self.chunk.clone()
     }
@@ -165,17 +177,20 @@ struct Group {
     /// Shared with each chunk that holds an essential message, until the peer has acknowledged it.
     essentials_sent: Fence,
     fence: Fence,
-    /// It is in `Output::active`.
+    /// The group is in `Output::active`.
     active: bool,
 }
 
 impl Group {
     fn write(&mut self, quic: &mut Connection, gate: &mut Option<Box<Gate>>, shared: &mut usize) -> usize {
+        // Messages of this group on the control stream are not acknowledged yet, and must not be overtaken.
         if Arc::strong_count(&self.fence) > 1 {
             return 0;
         }
+
         self.sender.write(quic, gate, Class::Groups, |_| {
-            let (mut chunk, mut is_essential) = (Vec::new(), false);
+            let mut chunk = Vec::new();
+            let mut is_essential = false;
             while chunk.len() < CHUNK_BYTES
                 && !is_essential
                 && let Some((message, lane)) = self.queue.pop(shared)
@@ -183,12 +198,14 @@ impl Group {
                 put_frame(payload(&message), &mut chunk);
                 is_essential = lane == Lane::Essential;
             }
-            match is_essential {
-                true => Bytes::from_owner(FencedChunk {
+
+            if is_essential {
+                Bytes::from_owner(FencedChunk {
                     bytes: chunk,
                     _fences: vec![self.essentials_sent.clone()],
-                }),
-                false => chunk.into(),
+                })
+            } else {
+                chunk.into()
             }
         })
     }
@@ -205,12 +222,19 @@ impl Group {
         }
     }
 
-    /// One of its messages was queued for the control stream.
+    /// Holds back the group's stream, because one of its messages was queued for the control stream.
     fn raise_fence(&self, fences: &mut Vec<Fence>) {
         if !fences.iter().any(|fence| Arc::ptr_eq(fence, &self.fence)) {
             fences.push(self.fence.clone());
         }
     }
+}
+
+/// The stream for media that is too large for datagrams.
+struct MediaStream {
+    sender: Sender,
+    /// The frames that wait. Only the media lane of this outbox is used.
+    queue: Outbox,
 }
 
 /// The outbound queues of a QUIC connection. `outbox` is always the connection's own, which feeds the control stream.
@@ -220,11 +244,11 @@ pub(crate) struct Output {
     /// The WebTransport session that streams and datagrams belong to.
     pub(super) session: Option<StreamId>,
     pub(super) control: Sender,
-    /// Set by the first datagram or MEDIA frame.
+    /// The gate, which the first datagram or MEDIA frame creates.
     pub(super) gate: Option<Box<Gate>>,
     /// A datagram was queued since the link last sent.
     pub(super) has_datagram: bool,
-    /// Stream data that the library was handed since then.
+    /// The bytes of stream data that the library was handed since the link last sent.
     pub(super) new_bytes: usize,
     send_window: u64,
     groups: HashMap<StreamNumber, Group>,
@@ -234,10 +258,9 @@ pub(crate) struct Output {
     pub(super) shared: usize,
     /// Bytes that were written to make room, which the next write reports.
     unreported: usize,
-    /// Of groups with messages in the outbox.
+    /// The fences of the groups that have messages in the outbox.
     fences: Vec<Fence>,
-    /// Only the media lane of this outbox is used.
-    media: Option<Box<(Sender, Outbox)>>,
+    media: Option<Box<MediaStream>>,
 }
 
 impl Output {
@@ -256,7 +279,7 @@ impl Output {
     fn senders(&mut self) -> impl Iterator<Item = &mut Sender> {
         let groups = self.groups.values_mut().map(|group| &mut group.sender);
         groups
-            .chain(self.media.as_mut().map(|media| &mut media.0))
+            .chain(self.media.as_mut().map(|media| &mut media.sender))
             .chain([&mut self.control])
     }
 
@@ -272,7 +295,7 @@ impl Output {
             || self
                 .media
                 .as_ref()
-                .is_some_and(|media| !media.0.unsent.is_empty())
+                .is_some_and(|media| !media.sender.unsent.is_empty())
     }
 
     /// Whether the link may wait behind others, so that its next messages leave in the same burst. Short answers and calls
@@ -283,7 +306,7 @@ impl Output {
             && !self.gate.as_ref().is_some_and(|gate| gate.limits_streams())
     }
 
-    /// Whether its new output is less than a full send, with no backlog. Its queues are then far from full, so it may be left
+    /// Whether the new output is less than a full send, with no backlog. The queues are then far from full, so the link may be left
     /// for the next turn.
     pub(super) fn is_small(&self) -> bool {
         self.new_bytes < SEND_BYTES && !self.has_backlog()
@@ -297,6 +320,7 @@ impl Output {
         gate.has_stream_media = true;
     }
 
+    /// The class of the streams that carry downloads on this connection.
     fn download_class(&self) -> Class {
         if self.features.contains(Features::GROUP_STREAMS) {
             Class::Groups
@@ -316,6 +340,7 @@ impl Output {
         if !self.features.contains(Features::GROUP_STREAMS) {
             return;
         }
+
         let group = self.groups.entry(stream).or_insert_with(|| Group {
             header: StreamHeader::Group(GroupId(name)),
             first: Bytes::new(),
@@ -325,6 +350,7 @@ impl Output {
             fence: Fence::default(),
             active: false,
         });
+
         group.first = first.bytes.clone();
         match group.sender.id {
             Some(_) => drop(group.queue.push(first, Lane::Essential, &mut self.shared)),
@@ -358,6 +384,7 @@ impl Output {
         let Some(group) = self.groups.get_mut(&stream) else {
             return outbox.push(out);
         };
+
         if group.sender.id.is_none() && lane == Lane::Live {
             group.sender = Sender::open(quic, self.session, group.header, Some(&group.first));
         }
@@ -365,12 +392,14 @@ impl Output {
             group.raise_fence(&mut self.fences);
             return outbox.push(out);
         }
+
         group.activate(stream, &mut self.active);
         let keeps_up = group.sender.unsent.is_empty() && group.queue.front().is_none();
         if lane == Lane::Live && keeps_up && out.bytes.len() <= RUN_BYTES_MAX {
             group.sender.unsent = last.of(out.bytes);
             return true;
         }
+
         if lane == Lane::Essential && !group.queue.room(self.shared).is_half() {
             group.write(quic, &mut self.gate, &mut self.shared);
         }
@@ -392,14 +421,18 @@ impl Output {
         else {
             return false;
         };
+
         let fresh = Sender::open(quic, self.session, group.header, Some(&first.bytes));
         if fresh.id.is_none() && !outbox.push(first.clone()) {
             return false;
         }
+
         mem::replace(&mut group.sender, fresh).reset(quic, self.session, 0);
         group.queue.restart(&mut self.shared);
         group.first = first.bytes;
         group.activate(stream, &mut self.active);
+
+        // There was no credit for a new stream, so the group falls back to the control stream.
         if group.sender.id.is_none() {
             group.raise_fence(&mut self.fences);
             while let Some((bytes, _)) = group.queue.pop(&mut self.shared) {
@@ -415,7 +448,10 @@ impl Output {
 
     /// Sends a message as a datagram if that was granted and it fits. Returns how many were dropped since the last.
     pub(super) fn datagram(&mut self, quic: &mut Connection, message: &Bytes, now_ms: u64) -> Option<usize> {
-        let frame = Some(payload(message)).filter(|frame| self.features.is_datagram(frame))?;
+        let frame = payload(message);
+        if !self.features.is_datagram(frame) {
+            return None;
+        }
         let datagram = match self.session {
             Some(session) => webtransport::datagram(session, frame),
             // A copy: it may wait for long, and must not pin the buffer that it was read into.
@@ -424,6 +460,7 @@ impl Output {
         if datagram.len() > quic.datagrams().max_size()? {
             return None;
         }
+
         self.has_datagram = true;
         let downloads = self.download_class();
         let gate = self.gate.get_or_insert_with(|| Gate::new(quic, now_ms));
@@ -441,10 +478,13 @@ impl Output {
         if self.media.is_none() && self.features.contains(Features::MEDIA_DATAGRAMS) {
             let sender = Sender::open(quic, self.session, StreamHeader::Media, None);
             let _ = quic.send_stream(sender.id?).set_priority(MEDIA_PRIORITY);
-            self.media = Some(Box::new((sender, Outbox::default())));
+            self.media = Some(Box::new(MediaStream {
+                sender,
+                queue: Outbox::default(),
+            }));
             self.carry_media(quic, now_ms);
         }
-        self.media.as_mut().map(|media| &mut media.1)
+        self.media.as_mut().map(|media| &mut media.queue)
     }
 
     /// Drops media that is too old to send, and [writes](Self::write). Returns the bytes written and the frames dropped.
@@ -459,7 +499,7 @@ impl Output {
         let mut shed = 0;
         if let Some(gate) = &mut self.gate {
             shed += gate.limit.before_write(outbox, now_ms);
-            if let Some((_, queue)) = self.media.as_deref_mut()
+            if let Some(MediaStream { queue, .. }) = self.media.as_deref_mut()
                 && !queue.is_empty()
             {
                 gate.limit.unconfirmed.note_media(now_ms);
@@ -470,6 +510,7 @@ impl Output {
                 gate.probe_if_silent(quic);
             }
         }
+
         let bytes = self.write(quic, outbox, framed, is_memory_short);
         if let Some(gate) = &mut self.gate {
             gate.limit.after_write(outbox, now_ms);
@@ -485,34 +526,43 @@ impl Output {
         framed: &mut Framed,
         is_memory_short: bool,
     ) -> usize {
-        // Like a TCP send buffer, it grows with the path: a peer that acknowledges nothing holds little.
+        // Like a TCP send buffer, the send window grows with the path: a peer that acknowledges nothing holds little.
         let in_flight = quic.congestion_state().window().min(self.send_window);
-        let window = 2 * in_flight + BURST_BYTES[usize::from(is_memory_short)];
+        let burst_bytes = if is_memory_short {
+            SHORT_MEMORY_BURST_BYTES
+        } else {
+            BURST_BYTES
+        };
+        let window = 2 * in_flight + burst_bytes;
         quic.set_send_window(window.min(self.send_window));
+
         let mut bytes = 0;
-        if let Some((sender, queue)) = self.media.as_deref_mut() {
+        if let Some(MediaStream { sender, queue }) = self.media.as_deref_mut() {
             bytes += sender.write(quic, &mut self.gate, Class::Media, |allowance| {
                 let mut frame = Vec::new();
                 framed.write(queue, &mut frame, allowance.min(1));
                 frame.into()
             });
         }
+
         bytes += self
             .control
             .write(quic, &mut self.gate, Class::Control, |allowance| {
                 let mut bytes = mem::take(&mut framed.unsent);
                 framed.write(outbox, &mut bytes, allowance.min(CHUNK_BYTES));
-                match self.fences.is_empty() || bytes.is_empty() {
-                    true => bytes.into(),
-                    false => Bytes::from_owner(FencedChunk {
+                if self.fences.is_empty() || bytes.is_empty() {
+                    bytes.into()
+                } else {
+                    Bytes::from_owner(FencedChunk {
                         bytes,
                         _fences: self.fences.clone(),
-                    }),
+                    })
                 }
             });
         if outbox.is_empty() {
             self.fences.clear();
         }
+
         bytes += self.write_groups(quic) + mem::take(&mut self.unreported);
         self.new_bytes += bytes;
         bytes
@@ -521,44 +571,49 @@ impl Output {
     fn write_groups(&mut self, quic: &mut Connection) -> usize {
         let mut bytes = 0;
         self.active.retain(|stream| {
-            self.groups.get_mut(stream).is_some_and(|group| {
-                bytes += group.write(quic, &mut self.gate, &mut self.shared);
-                group.active = !group.sender.unsent.is_empty();
-                group.active
-            })
+            let Some(group) = self.groups.get_mut(stream) else {
+                return false;
+            };
+            bytes += group.write(quic, &mut self.gate, &mut self.shared);
+            group.active = !group.sender.unsent.is_empty();
+            group.active
         });
+
         // The groups take turns at a scarce send window.
-        self.active.rotate_left(self.active.len().min(bytes).min(1));
+        if bytes > 0 && !self.active.is_empty() {
+            self.active.rotate_left(1);
+        }
         bytes
     }
 
     /// Writes what is left and then ends every stream. Returns whether that is done.
     pub(super) fn finish(&mut self, quic: &mut Connection) -> bool {
         if let Some(mut media) = self.media.take() {
-            media.0.reset(quic, self.session, 0);
+            media.sender.reset(quic, self.session, 0);
         }
         if let Some(gate) = &mut self.gate {
             gate.release_streams();
         }
+
         self.control
             .write(quic, &mut None, Class::Control, |_| Bytes::new());
         self.write_groups(quic);
-        let is_written = !self.has_backlog();
-        for id in self
-            .senders()
-            .filter_map(|sender| sender.id)
-            .filter(|_| is_written)
-        {
+        if self.has_backlog() {
+            return false;
+        }
+
+        for id in self.senders().filter_map(|sender| sender.id) {
             let _ = quic.send_stream(id).finish();
         }
-        is_written
+        true
     }
 
     /// Resets every stream: nothing more is sent or retransmitted.
     pub(super) fn abort(&mut self, quic: &mut Connection, code: u32) {
         let session = self.session;
-        self.senders()
-            .for_each(|sender| sender.reset(quic, session, code));
+        for sender in self.senders() {
+            sender.reset(quic, session, code);
+        }
         self.groups.clear();
         self.shared = 0;
     }

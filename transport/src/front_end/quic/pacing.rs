@@ -51,10 +51,11 @@ pub struct Pacer {
     counted_at: Option<Instant>,
     /// While the connection is ahead, when it may send again.
     resume_at: Option<Instant>,
-    /// The ACK frames sent, and the [frames to acknowledge](frames_to_acknowledge) that had arrived before the last one.
+    /// The number of ACK frames sent.
     acks_sent: u64,
+    /// The [frames to acknowledge](frames_to_acknowledge) that had arrived before the last ACK frame was sent.
     frames_acknowledged: u64,
-    /// When the frames that arrived after it have to be acknowledged.
+    /// When the frames that arrived after the last ACK frame have to be acknowledged.
     ack_due_at: Option<Instant>,
 }
 
@@ -119,7 +120,8 @@ impl Pacer {
     }
 
     fn earn_credit(&mut self, now: Instant, bytes_per_s: f64) {
-        let elapsed = now.saturating_duration_since(self.counted_at.replace(now).unwrap_or(now));
+        let last_counted_at = self.counted_at.replace(now).unwrap_or(now);
+        let elapsed = now.saturating_duration_since(last_counted_at);
         let earned_bytes = bytes_per_s * elapsed.as_secs_f64();
         self.credit_bytes = (self.credit_bytes + earned_bytes).min(bytes_per_s * BURST.as_secs_f64());
     }

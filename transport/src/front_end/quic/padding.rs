@@ -33,7 +33,7 @@ const HANDSHAKE_DONE: u8 = 0x1e;
 const IMMEDIATE_ACK: u8 = 0x1f;
 const ACK_FREQUENCY: u64 = 0xaf;
 
-/// `TLS13_AES_128_GCM_SHA256` with that behaviour. Over TCP it is unchanged.
+/// `TLS13_AES_128_GCM_SHA256` with QUIC packet keys that drop padding and apply [`retire_first`]. Over TCP it is unchanged.
 pub(crate) fn aes_128_gcm() -> SupportedCipherSuite {
     static SUITE: LazyLock<Tls13CipherSuite> = LazyLock::new(|| {
         let suite = TLS13_AES_128_GCM_SHA256.tls13().expect("a TLS 1.3 suite");
@@ -56,6 +56,7 @@ fn unpadded(payload: &[u8]) -> &[u8] {
     {
         rest = after;
     }
+
     let is_padding = rest.len() < payload.len() && rest.iter().fold(0, |bits, byte| bits | byte) == 0;
     if is_padding {
         &payload[..payload.len() - rest.len()]
@@ -68,13 +69,15 @@ fn unpadded(payload: &[u8]) -> &[u8] {
 /// ahead of NEW_CONNECTION_ID.
 pub(super) fn skip_frame(bytes: &[u8]) -> Option<&[u8]> {
     let mut rest = bytes;
-    // Reads so many varints and returns the last.
+    // Reads `count` varints and returns the last.
     let mut varints =
         |count: u64| (0..count).try_fold(0, |_, _| Some(VarInt::decode(&mut rest).ok()?.into_inner()));
+
     let kind = varints(1)?;
     if kind == ACK_FREQUENCY {
         return varints(4).map(|_| rest);
     }
+
     let kind = u8::try_from(kind).ok()?;
     let data_bytes = match kind {
         PING | IMMEDIATE_ACK | HANDSHAKE_DONE => 0,
@@ -84,11 +87,14 @@ pub(super) fn skip_frame(bytes: &[u8]) -> Option<&[u8]> {
         PATH_CHALLENGE | PATH_RESPONSE => 8,
         ACK | ACK_ECN => {
             let ranges = varints(3)?;
-            varints(1 + 2 * ranges + 3 * u64::from(kind == ACK_ECN)).map(|_| 0)?
+            let ecn_counts = if kind == ACK_ECN { 3 } else { 0 };
+            // The first range has one number, and each further one a gap and a length.
+            varints(1 + 2 * ranges + ecn_counts).map(|_| 0)?
         }
         CRYPTO | FIRST_STREAM => varints(2)?,
         NEW_CONNECTION_ID => {
             varints(2)?;
+            // The id's length byte, the id, and the stateless reset token.
             1 + u64::from(*rest.first()?) + 16
         }
         _ => return None,
@@ -96,6 +102,7 @@ pub(super) fn skip_frame(bytes: &[u8]) -> Option<&[u8]> {
     rest.get(usize::try_from(data_bytes).ok()?..)
 }
 
+/// Wraps a QUIC cipher, or one of its packet keys, to edit packets as they are encrypted and decrypted.
 struct Unpadded<T>(T);
 
 impl Algorithm for Unpadded<&'static dyn Algorithm> {

@@ -31,9 +31,28 @@ const UNVALIDATED_MAX: u64 = 128;
 const WAITING_BYTES_MAX: u64 = 8 << 10;
 /// Packets that the driver has received and that wait for a later turn. The socket's buffer holds about as many.
 const RECEIVED_MAX: usize = 4096;
-/// A batch is sent when it has this many sends or bytes, so that the bytes are still cached.
+/// A batch is sent when it has this many sends.
 const BATCH_SENDS: usize = 128;
+/// A batch is also sent when it has this many bytes, so that they are still cached.
 const BATCH_BYTES: usize = 128 << 10;
+
+/// Where the packets of a connection handle go.
+#[derive(Clone, Copy)]
+pub(super) struct Route {
+    pub(super) link: LinkId,
+    /// The shard that the link lives on.
+    pub(super) owner: u16,
+}
+
+/// An admitted handshake for which no TLS work was done yet.
+pub(super) struct WaitingHandshake {
+    incoming: Incoming,
+    half_open: HalfOpenPermit,
+    /// The handshake's place in `Profile::handshakes`.
+    permit: Permit,
+    began: Instant,
+    first_datagram_bytes: u64,
+}
 
 /// A shard's endpoint on one UDP port.
 pub(crate) struct Port {
@@ -48,13 +67,13 @@ pub(crate) struct Port {
     batch: Vec<Transmit>,
     batch_bytes: Vec<u8>,
     pub(super) endpoints: Endpoints,
-    /// By connection handle: the link, and the shard that it lives on.
-    pub(super) routes: Vec<(LinkId, u16)>,
-    /// Admitted handshakes for which no TLS work was done yet.
-    pub(super) waiting: VecDeque<(Incoming, HalfOpenPermit, Permit, Instant, u64)>,
+    /// The route of each connection handle.
+    pub(super) routes: Vec<Route>,
+    /// The handshakes that wait for [`Self::accept`], oldest first.
+    pub(super) waiting: VecDeque<WaitingHandshake>,
     /// Why handshakes have failed, until the end of the turn reports them.
     pub(super) failed_handshakes: Vec<Cause>,
-    /// What `server` was made from.
+    /// The TLS configuration that `server` was made from.
     tls: Arc<rustls::ServerConfig>,
     server: Arc<ServerConfig>,
 }
@@ -74,12 +93,14 @@ impl Port {
         config
             .max_udp_payload_size(profile.config.tuning.packet_bytes_max())
             .expect("a size that QUIC allows");
+
         let tls = profile.certificates.current();
         let mut server = ServerConfig::with_crypto(crypto(&profile.config, &tls));
         server
             .transport_config(Arc::new(profile.config.transport()))
             .incoming_buffer_size(WAITING_BYTES_MAX);
         let server = Arc::new(server);
+
         Self {
             endpoints: Endpoints::new(&config, &server, udp.can_probe_mtu(), shard, profile.stats.len()),
             profile,
@@ -118,6 +139,7 @@ impl Port {
     /// The shard whose endpoint must see a packet. During the handshake the kernel chooses by address, which is fixed.
     pub(super) fn home_of(&self, packet: &Packet) -> usize {
         match packet.data.split_first() {
+            // A first byte below 0x80 marks a short header, which is used after the handshake.
             Some((0..0x80, id)) => shard_of(id, self.profile.stats.len()).unwrap_or(self.shard),
             _ => self.shard,
         }
@@ -144,6 +166,7 @@ impl Port {
         }
     }
 
+    /// Sends the packets that [`Self::send_through`] has collected.
     pub(super) fn send_batch(&mut self, sender: &mut dyn PacketSender) {
         let mut rest = &self.batch_bytes[..];
         let sends = Vec::from_iter(self.batch.iter().map(|transmit| {
@@ -152,9 +175,10 @@ impl Port {
         }));
         let mut outcomes = Vec::with_capacity(sends.len());
         sender.send_packets(&sends, &mut outcomes);
+
         for ((transmit, (_, sent)), outcome) in self.batch.iter().zip(&sends).zip(outcomes) {
             let outcome = match outcome {
-                // A network device without GSO, for one. The plain call learns from that what to leave out.
+                // This happens on a network device without GSO, for example. A plain send learns from the error what to leave out.
                 Err(error) if matches!(error.raw_os_error(), Some(libc::EIO | libc::EINVAL)) => {
                     self.udp.send(transmit, sent.contents)
                 }
@@ -162,6 +186,7 @@ impl Port {
             };
             self.count_send(transmit, outcome);
         }
+
         self.batch.clear();
         self.batch_bytes.clear();
     }
@@ -179,9 +204,12 @@ impl Port {
         }
     }
 
-    /// The packets of `handle` are for this link, which lives on this shard.
+    /// Routes the packets of `handle` to the link `id`, which lives on this shard.
     pub(super) fn add_route(&mut self, handle: ConnectionHandle, id: LinkId) {
-        let route = (id, self.shard as u16);
+        let route = Route {
+            link: id,
+            owner: self.shard as u16,
+        };
         self.routes.resize(self.routes.len().max(handle.0 + 1), route);
         self.routes[handle.0] = route;
     }
@@ -197,9 +225,11 @@ impl Port {
         now: Instant,
         packet: Packet,
     ) -> Option<(ConnectionHandle, ConnectionEvent)> {
+        let bytes = packet.data.len() as u64;
         self.stats()[Count::PacketsReceived].add(1);
-        self.stats()[Count::BytesReceived].add(packet.data.len() as u64);
-        let (buffer, bytes) = (&mut Vec::new(), packet.data.len() as u64);
+        self.stats()[Count::BytesReceived].add(bytes);
+
+        let buffer = &mut Vec::new();
         let response = match self.endpoints.handle(now, packet, buffer)? {
             DatagramEvent::ConnectionEvent(handle, event) => return Some((handle, event)),
             DatagramEvent::NewConnection(incoming) => self.admit(now, incoming, bytes, buffer)?,
@@ -231,16 +261,25 @@ impl Port {
             || limit
                 .ceiling()
                 .is_some_and(|ceiling| unauthenticated > ceiling / 4);
+
+        // Under load, a client first has to prove its address, so that spoofed packets take no places.
         if is_crowded && !incoming.remote_address_validated() {
             self.stats()[Count::Retries].add(1);
             return self.endpoints.of(&incoming).retry(incoming, buffer).ok();
         }
+
         let (Ok(permit), Ok(counted)) = (permit, handshakes.enter("")) else {
             self.stats()[Count::HandshakesRefused].add(1);
             self.failed_handshakes.push(Cause::TooManyHandshakes);
             return Some(self.endpoints.of(&incoming).refuse(incoming, buffer));
         };
-        self.waiting.push_back((incoming, permit, counted, now, bytes));
+        self.waiting.push_back(WaitingHandshake {
+            incoming,
+            half_open: permit,
+            permit: counted,
+            began: now,
+            first_datagram_bytes: bytes,
+        });
         None
     }
 
@@ -250,32 +289,48 @@ impl Port {
         now: Instant,
         tls: Arc<rustls::ServerConfig>,
     ) -> Option<(ConnectionHandle, Box<Link>)> {
-        let (incoming, half_open, counted, began, bytes) = self.waiting.pop_front()?;
+        let WaitingHandshake {
+            incoming,
+            half_open,
+            permit,
+            began,
+            first_datagram_bytes,
+        } = self.waiting.pop_front()?;
         let config = &self.profile.config;
         if !Arc::ptr_eq(&tls, &self.tls) {
             Arc::make_mut(&mut self.server).crypto = crypto(config, &tls);
             self.tls = tls;
         }
+
+        // The shards' numbers interleave, so that each is unique within the listener.
         let serial =
             self.stats()[Count::Handshakes].get() * self.profile.stats.len() as u64 + self.shard as u64;
         self.stats()[Count::Handshakes].add(1);
-        let (mut server, source) = (self.server.clone(), incoming.remote_address().ip());
-        let chosen = config.qlog.as_ref().filter(|qlog| qlog.chooses(source));
-        let trace = chosen.map(|qlog| {
+
+        let mut server = self.server.clone();
+        let mut trace = None;
+        if let Some(qlog) = &config.qlog
+            && qlog.chooses(incoming.remote_address().ip())
+        {
             let mut transport = config.transport();
-            let trace = qlog.trace(Side::Server, &config.name, serial, began, &mut transport);
-            trace.identify(incoming.orig_dst_cid());
+            let started = qlog.trace(Side::Server, &config.name, serial, began, &mut transport);
+            started.identify(incoming.orig_dst_cid());
             Arc::make_mut(&mut server).transport = Arc::new(transport);
-            trace
-        });
+            trace = Some(started);
+        }
+
         let buffer = &mut Vec::new();
         match self.endpoints.accept(incoming, now, buffer, server) {
             Ok((handle, quic)) => {
                 let mut link = Link::new(quic, config.clone(), serial, began);
-                // The first datagram is not in quinn's count.
-                link.trace = trace.inspect(|trace| trace.received(bytes + link.quic.stats().udp_rx.bytes));
+                if let Some(trace) = &trace {
+                    // The first datagram is not in quinn's count.
+                    trace.received(first_datagram_bytes + link.quic.stats().udp_rx.bytes);
+                }
+                link.trace = trace;
                 link.withheld = self.udp.is_steered.then(Vec::new);
-                (link.half_open, link.permit) = (Some(half_open), Some(counted));
+                link.half_open = Some(half_open);
+                link.permit = Some(permit);
                 Some((handle, link))
             }
             Err(error) => {
@@ -290,8 +345,8 @@ impl Port {
 
 impl Drop for Port {
     fn drop(&mut self) {
-        self.waiting
-            .drain(..)
-            .for_each(|(incoming, ..)| self.endpoints.of(&incoming).ignore(incoming));
+        for WaitingHandshake { incoming, .. } in self.waiting.drain(..) {
+            self.endpoints.of(&incoming).ignore(incoming);
+        }
     }
 }

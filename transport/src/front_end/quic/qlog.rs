@@ -16,8 +16,11 @@ use std::{fs, mem};
 
 const PREFIX: &str = "drover-";
 const SUFFIX: &str = ".sqlog";
-/// A trace is handed to the thread at this size or age.
-const BATCH: (usize, Duration) = (16 << 10, Duration::from_secs(1));
+/// A trace's events are handed to the thread once they have this size.
+const BATCH_BYTES: usize = 16 << 10;
+/// A trace's events are also handed to the thread once the last batch is this old.
+const BATCH_AGE: Duration = Duration::from_secs(1);
+/// The most batches that wait for the thread. Further ones are dropped.
 const BATCHES_MAX: usize = 512;
 
 /// Whole events of one trace.
@@ -32,7 +35,7 @@ type Job = (Batch, Arc<Mutex<Corrector>>);
 
 /// A directory of traces with a size limit. The oldest traces are deleted to keep it.
 pub struct Qlog {
-    /// `None` ends the thread.
+    /// The queue of the writing thread. Sending `None` ends the thread.
     batches: Sender<Option<Job>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -66,13 +69,16 @@ impl Qlog {
 impl Drop for Qlog {
     fn drop(&mut self) {
         let _ = self.batches.send(None);
-        let _ = self.thread.take().map(JoinHandle::join);
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
     }
 }
 
+/// The trace files on disk, as the writing thread keeps them.
 struct Directory {
     path: PathBuf,
-    /// Names begin with the time, so the first is the oldest.
+    /// The size of each file by its name. Names begin with the time, so the first is the oldest.
     sizes: BTreeMap<Arc<str>, u64>,
     bytes: u64,
     bytes_max: u64,
@@ -104,6 +110,7 @@ impl Directory {
         if batch.is_first {
             self.sizes.insert(batch.name.clone(), 0);
         }
+
         // A trace that was deleted, or that fills the directory alone, is not continued.
         let Some(size) = self
             .sizes
@@ -114,6 +121,7 @@ impl Directory {
         };
         *size += len;
         self.bytes += len;
+
         while self.bytes > self.bytes_max
             && let Some((name, size)) = self.sizes.pop_first()
         {
@@ -123,6 +131,7 @@ impl Directory {
         if !self.sizes.contains_key(&batch.name) {
             return Ok(());
         }
+
         let file = fs::File::options()
             .append(true)
             .create(batch.is_first)
@@ -172,6 +181,7 @@ impl QlogFilter {
             // A server's connection begins with a received packet.
             awaits_size: side.is_server(),
         })));
+
         let mut config = QlogConfig::default();
         config
             .writer(Box::new(Writer(trace.0.clone())))
@@ -186,7 +196,7 @@ impl QlogFilter {
 pub struct Trace(Arc<Mutex<Events>>);
 
 impl Trace {
-    /// Use this in place of [`Connection::handle_event`].
+    /// Calls [`Connection::handle_event`], and notes the size of the packets received. Use it in place of that method.
     pub fn handle_event(&self, connection: &mut Connection, event: ConnectionEvent) {
         let before = connection.stats().udp_rx.bytes;
         lock(&self.0).awaits_size = true;
@@ -218,7 +228,7 @@ struct Events {
     corrector: Arc<Mutex<Corrector>>,
     bytes: Vec<u8>,
     flushed: Option<Instant>,
-    /// Keeps received packets in one batch with their size.
+    /// Set until the size of the received packets is stated, to keep them in one batch with it.
     awaits_size: bool,
 }
 
@@ -227,7 +237,7 @@ impl Events {
         self.bytes.extend(bytes);
         if bytes.ends_with(b"\n")
             && !self.awaits_size
-            && (self.bytes.len() >= BATCH.0 || self.flushed.is_none_or(|at| at.elapsed() >= BATCH.1))
+            && (self.bytes.len() >= BATCH_BYTES || self.flushed.is_none_or(|at| at.elapsed() >= BATCH_AGE))
         {
             self.flush();
         }
@@ -250,7 +260,7 @@ impl Drop for Events {
     }
 }
 
-/// Where quinn writes.
+/// The sink to which quinn writes a connection's events.
 struct Writer(Arc<Mutex<Events>>);
 
 impl Write for Writer {

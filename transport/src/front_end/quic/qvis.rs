@@ -18,7 +18,7 @@ const ROUND_TRIP_TIMES: [&str; 4] = ["min_rtt", "smoothed_rtt", "latest_rtt", "r
 /// The state of one trace.
 pub(super) struct Corrector {
     side: Side,
-    /// Unix time.
+    /// When the connection began, in Unix milliseconds.
     began_ms: u64,
     latest_ms: f64,
     /// The destination connection id of the client's first packet, in hexadecimal. It matches the traces of the two ends.
@@ -38,11 +38,15 @@ impl Corrector {
     /// Corrects whole JSON-SEQ records. A record that is only a number is the size of the packets received since the last
     /// such record. Packets that shared a datagram get equal parts of it.
     pub(super) fn correct(&mut self, bytes: &[u8]) -> Vec<u8> {
-        let (mut records, mut without_size) = (Vec::<Value>::new(), Vec::<usize>::new());
+        let mut records = Vec::<Value>::new();
+        // The positions in `records` of the received packets whose size is not known yet.
+        let mut without_size = Vec::<usize>::new();
         for record in bytes.split(|byte| *byte == SEPARATOR) {
             match serde_json::from_slice::<Value>(record) {
                 Ok(Value::Number(size)) => {
-                    let (size, packets) = (size.as_u64().unwrap_or(0), without_size.len() as u64);
+                    let size = size.as_u64().unwrap_or(0);
+                    let packets = without_size.len() as u64;
+                    // Adding `part` spreads the remainder, so that the lengths add up to `size`.
                     for (part, at) in (0..).zip(without_size.drain(..)) {
                         records[at]["data"]["raw"] = json!({ "length": (size + part) / packets });
                     }
@@ -60,6 +64,7 @@ impl Corrector {
                 _ => {}
             }
         }
+
         let mut corrected = Vec::with_capacity(bytes.len());
         for record in records {
             corrected.push(SEPARATOR);
@@ -84,11 +89,13 @@ impl Corrector {
         self.latest_ms = self.latest_ms.max(event["time"].as_f64().unwrap_or(0.0));
         event["time"] = self.latest_ms.into();
         take(event, "group_id");
+
         let data = &mut event["data"];
         take(data, "trigger");
         if let Some(length) = data.get_mut("header").and_then(|header| take(header, "length")) {
             data["raw"] = json!({ "length": length });
         }
+
         for name in ROUND_TRIP_TIMES {
             if let Some(seconds) = data[name].as_f64() {
                 data[name] = ((seconds * 1e6).round() / 1e3).into();

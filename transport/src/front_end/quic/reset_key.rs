@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::{fs, io};
 
-/// Holds the secret, in the relay's state folder.
+/// The name of the file that holds the secret, in the relay's state folder.
 const FILE: &str = "quic-reset.key";
 
 /// The key of the port with this address. It differs by host and address, because another holder of the key could hand out
@@ -29,13 +29,16 @@ fn secret(tls: &TlsSource, state_dir: Option<&Path>) -> io::Result<[u8; 32]> {
     {
         return Ok(stored);
     }
+
     let tls_key = match tls {
         TlsSource::File { key, .. } => fs::read(key)?,
         TlsSource::Dev { dir } => fs::read(dir.join(dev::KEY_FILE))?,
         TlsSource::Off => return Err(io::ErrorKind::NotFound.into()),
     };
     let secret = blake3::derive_key("drover QUIC stateless reset secret", &tls_key);
-    if let Some(Err(error)) = path.map(|path| dev::replace_file(&path, &secret, 0o600)) {
+    if let Some(path) = path
+        && let Err(error) = dev::replace_file(&path, &secret, 0o600)
+    {
         tracing::warn!(%error, "cannot store the QUIC reset key: after a TLS key renewal and a crash, clients will have to time out");
     }
     Ok(secret)

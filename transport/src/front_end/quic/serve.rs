@@ -34,9 +34,9 @@ const PACKETS_MAX: usize = 256;
 const READ_TIME: Duration = Duration::from_micros(1500);
 /// A datagram sent counts as this many messages for the length of a turn. It costs about twice a TCP write.
 const DATAGRAM_WEIGHT: u64 = 2;
-/// The same for a packet forwarded to another shard. Alone in its turn, it costs a wake-up of both.
+/// A packet forwarded to another shard counts as this many messages. Alone in its turn, it costs a wake-up of both shards.
 const FORWARDED_WEIGHT: u64 = 16;
-/// The same for a packet of a peer that is not authenticated yet, so that a storm of reconnects is batched.
+/// A packet of a peer that is not authenticated yet counts as this many messages, so that a storm of reconnects is batched.
 const HANDSHAKE_WEIGHT: u64 = 16;
 
 /// What other threads send to a shard's [`Quic`].
@@ -50,11 +50,11 @@ pub(crate) enum Posted {
 /// How far a turn has read the ports.
 struct Reading {
     port: usize,
-    /// Packets read from that port in this turn.
+    /// Packets read from the current port in this turn.
     packets: usize,
     /// When the last batch was read.
     at: Instant,
-    /// When that port's remaining packets are left for the next turn.
+    /// When the current port's remaining packets are left for the next turn.
     until: Instant,
 }
 
@@ -73,7 +73,7 @@ impl Reading {
 /// All QUIC listeners on one shard.
 pub(crate) struct Quic {
     pub(super) links: Links,
-    /// Its index among the shard's multiplexers.
+    /// This multiplexer's index among those of the shard.
     index: u8,
     /// The link whose input is being reported.
     serving: Option<LinkId>,
@@ -83,6 +83,7 @@ pub(crate) struct Quic {
     /// The operator's requests, of which the first advances in each turn.
     listings: VecDeque<Listing>,
     last_run: SharedChunk,
+    /// The weighted work since [`Multiplexer::take_work`] was last called.
     work: u64,
 }
 
@@ -119,6 +120,7 @@ impl Quic {
         self.links.with(channel.into(), work)
     }
 
+    /// Sends the turn's packets and messages for other shards, and reports the handshakes that have failed.
     fn send(&mut self, context: &Context<'_>, sender: Option<&mut dyn PacketSender>) {
         self.last_run = SharedChunk::default();
         self.links.transmit(sender, |shard, messages| {
@@ -137,7 +139,8 @@ impl Quic {
     /// Takes one step through the turn's input: a packet, a port's new handshakes, or at last the timers. `false` when all
     /// is done.
     fn read(&mut self, now_ms: u64) -> bool {
-        let (Some(reading), links) = (&mut self.reading, &mut self.links) else {
+        let links = &mut self.links;
+        let Some(reading) = &mut self.reading else {
             return false;
         };
         if reading.port == links.ports.len() {
@@ -187,11 +190,15 @@ impl Quic {
         }
     }
 
-    /// A link has no more input.
+    /// The event that follows a link's last input: that the link has failed, or that its peer is alive.
     fn last_event(&mut self, id: LinkId) -> Option<Event> {
         let link = self.links.get(id)?;
-        self.work += HANDSHAKE_WEIGHT * u64::from(link.half_open.is_some());
-        let (conn, has_received) = (link.conn, mem::take(&mut link.has_received));
+        if link.half_open.is_some() {
+            self.work += HANDSHAKE_WEIGHT;
+        }
+
+        let conn = link.conn;
+        let has_received = mem::take(&mut link.has_received);
         if link.broken {
             self.links.forget(id);
             return Some(Event::Input(conn?, Input::Failed));
@@ -199,6 +206,7 @@ impl Quic {
         has_received.then_some(Event::Input(conn?, Input::Alive))
     }
 
+    /// Counts a link's input, and converts it to the multiplexer's. `None` if the loop need not see it.
     fn input(&mut self, id: LinkId, input: link::Input) -> Option<Input> {
         Some(match input {
             link::Input::Connected => return None,
@@ -226,12 +234,12 @@ impl Quic {
 
     /// The TLS handshake is complete: applies the connection limit.
     fn admit(&mut self, id: LinkId, context: &Context<'_>) -> Option<Event> {
-        let (profile, shard) = (
-            self.links.ports[usize::from(id.port)].profile.clone(),
-            self.links.me,
-        );
-        let (link, service) = (self.links.get(id)?, &profile.service);
+        let profile = self.links.ports[usize::from(id.port)].profile.clone();
+        let shard = self.links.me;
+        let link = self.links.get(id)?;
+        let service = &profile.service;
         profile.stats[shard].connected(link);
+
         let (code, cause) = match service.limit.enter(&source::of_address(link.peer.ip())) {
             _ if context.draining => {
                 context.metrics.refused_stopping.add(1);
@@ -249,6 +257,7 @@ impl Quic {
                 return Some(Event::Admitted(id.into(), admitted));
             }
         };
+
         context.metrics.causes.turned_away(ConnPhase::Handshake, cause);
         link.code = code.code();
         link.close(Instant::now());
@@ -416,7 +425,7 @@ impl Multiplexer for Quic {
     fn close(&mut self, channel: ChannelId, permit: Option<Permit>) {
         self.with(channel, |link| {
             link.close(Instant::now());
-            link.permit = permit.filter(|_| link.is_closing());
+            link.permit = if link.is_closing() { permit } else { None };
         });
     }
 

@@ -29,9 +29,12 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 const STEP: Duration = Duration::from_millis(5);
+/// The two ends, as positions in `Pair::endpoints` and as the receivers of `Pair::packets`.
+const CLIENT: usize = 0;
+const SERVER: usize = 1;
 const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
 
-/// Ed25519, because its signatures and so all packets have the same length in every run.
+/// The server's certificate and key. They use Ed25519, whose signatures, and so all packets, have the same length in every run.
 static IDENTITY: LazyLock<(CertificateDer<'static>, PrivateKeyDer<'static>)> = LazyLock::new(|| {
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).expect("a key");
     let cert = rcgen::CertificateParams::new(["localhost".into()])
@@ -61,12 +64,14 @@ fn server_tls(chain: Vec<CertificateDer<'static>>) -> rustls::ServerConfig {
 struct Script<'a>(&'a [u8]);
 
 impl<'a> Script<'a> {
+    /// Takes the next byte as a number below `end`.
     fn below(&mut self, end: usize) -> usize {
         self.0
             .split_off_first()
             .map_or(0, |byte| usize::from(*byte) % end)
     }
 
+    /// Takes a length, and then up to that many bytes.
     fn bytes(&mut self) -> &'a [u8] {
         let len = self.below(256).min(self.0.len());
         self.0.split_off(..len).unwrap_or_default()
@@ -78,9 +83,9 @@ struct Pair {
     now: Instant,
     link: Box<Link>,
     client: Connection,
-    /// The client's, then the server's.
+    /// The client's endpoint, then the server's.
     endpoints: [Endpoint; 2],
-    /// Arrival time, receiving side, ECN mark and bytes.
+    /// The packets on their way, each with its arrival time, receiving side, ECN mark and bytes.
     packets: Vec<(Instant, usize, Option<EcnCodepoint>, BytesMut)>,
     /// Whether the path drops a packet of the server.
     drops: Box<dyn FnMut(&Transmit) -> bool>,
@@ -92,12 +97,12 @@ struct Pair {
 impl Pair {
     fn connect(alpn: &[u8], transport: TransportConfig) -> Self {
         let mut pair = Self::start(alpn, transport, &TLS.0);
-        (0..10).for_each(|_| pair.step(&mut Script(&[])));
+        pair.run_undisturbed(10);
         assert_eq!(pair.inputs.pop(), Some(Input::Connected));
         pair
     }
 
-    /// The server has accepted the client's first packet.
+    /// Starts a handshake, up to the point where the server has accepted the client's first packet.
     fn start(alpn: &[u8], transport: TransportConfig, server_tls: &rustls::ServerConfig) -> Self {
         Self::start_tuned(alpn, transport, server_tls, Tuning::default())
     }
@@ -109,30 +114,34 @@ impl Pair {
         tuning: Tuning,
     ) -> Self {
         let mut listener = QuicListener::new("", TlsSource::Off, Application::weald());
-        (listener.webtransport, listener.tuning) = (Some("/v1"), tuning);
+        listener.webtransport = Some("/v1");
+        listener.tuning = tuning;
         let mut server = ServerConfig::with_crypto(port::crypto(&listener, server_tls));
         server.transport_config(Arc::new(listener.transport()));
+
         let mut tls = TLS.1.clone();
         tls.alpn_protocols = vec![alpn.to_vec()];
         let mut config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).expect("TLS 1.3")));
         transport.max_idle_timeout(None);
         config.transport_config(Arc::new(transport));
 
-        let (now, buffer) = (Instant::now(), &mut Vec::new());
+        let now = Instant::now();
+        let buffer = &mut Vec::new();
         let mut endpoints = [None, Some(Arc::new(server))]
             .map(|server| Endpoint::new(Arc::default(), server, false, Some([0; 32])));
-        let (_, mut client) = endpoints[0]
+        let (_, mut client) = endpoints[CLIENT]
             .connect(now, config, ADDRESS, "localhost")
             .expect("a client");
         let _ = client.poll_transmit(now, 1, buffer).expect("an Initial packet");
         let Some(DatagramEvent::NewConnection(incoming)) =
-            endpoints[1].handle(now, ADDRESS, None, None, buffer[..].into(), buffer)
+            endpoints[SERVER].handle(now, ADDRESS, None, None, buffer[..].into(), buffer)
         else {
             panic!("no new connection");
         };
-        let (_, quic) = endpoints[1]
+        let (_, quic) = endpoints[SERVER]
             .accept(incoming, now, buffer, None)
             .expect("accepted");
+
         let mut link = Link::new(quic, Arc::new(listener), 0, now);
         link.conn = Some(ConnId {
             slot: 0,
@@ -150,6 +159,13 @@ impl Pair {
         }
     }
 
+    /// Takes `steps` steps in which no script drops, duplicates or delays a packet.
+    fn run_undisturbed(&mut self, steps: usize) {
+        for _ in 0..steps {
+            self.step(&mut Script(&[]));
+        }
+    }
+
     /// Sends, lets time pass and receives. The script drops, duplicates and delays packets.
     fn step(&mut self, script: &mut Script<'_>) {
         self.step_by(STEP, script);
@@ -160,13 +176,15 @@ impl Pair {
         self.link.advance(self.now);
         self.link.quic.handle_timeout(self.now);
         self.client.handle_timeout(self.now);
-        for to in [0, 1] {
+
+        for to in [CLIENT, SERVER] {
             while let Some(transmit) = match to {
-                0 => self.link.transmit(self.now, 1, buffer),
+                CLIENT => self.link.transmit(self.now, 1, buffer),
                 _ => self.client.poll_transmit(self.now, 1, buffer),
             } {
+                // One copy of the packet arrives after each of these numbers of steps.
                 let delays: &[u32] = match script.below(16) {
-                    _ if to == 0 && (self.drops)(&transmit) => &[],
+                    _ if to == CLIENT && (self.drops)(&transmit) => &[],
                     1 => &[],
                     2 => &[1, 4],
                     3 => &[7],
@@ -180,6 +198,7 @@ impl Pair {
                 buffer.clear();
             }
         }
+
         self.link.has_made_room();
         self.now += step;
         self.deliver();
@@ -190,11 +209,14 @@ impl Pair {
         let buffer = &mut Vec::new();
         for (_, to, ecn, packet) in self.packets.extract_if(.., |(at, ..)| *at <= self.now) {
             match self.endpoints[to].handle(self.now, ADDRESS, None, ecn, packet, buffer) {
-                Some(DatagramEvent::ConnectionEvent(_, event)) if to == 0 => self.client.handle_event(event),
+                Some(DatagramEvent::ConnectionEvent(_, event)) if to == CLIENT => {
+                    self.client.handle_event(event)
+                }
                 Some(DatagramEvent::ConnectionEvent(_, event)) => self.link.handle(event),
                 _ => panic!("a packet of no connection"),
             }
         }
+
         self.inputs.extend(std::iter::from_fn(|| self.link.poll()));
         while let Some(event) = self.client.poll() {
             if let Event::ConnectionLost { reason } = event {

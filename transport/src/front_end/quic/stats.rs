@@ -122,7 +122,9 @@ impl Stats {
 
     pub(super) fn connected(&self, link: &mut Link) {
         self.observe(Measure::Handshake, link.began.elapsed().as_micros() as u64);
-        self[Count::WebTransport].add(link.web.is_some().into());
+        if link.web.is_some() {
+            self[Count::WebTransport].add(1);
+        }
         link.sampled.next = Some(link.began);
     }
 
@@ -136,22 +138,20 @@ impl Stats {
         }
     }
 
+    /// Counts the last losses and the unread datagrams of a link that ends.
     pub(super) fn sample_last(&self, link: &mut Link) {
         self.count_losses(link);
-        self[Count::DatagramsUnread].add(
-            link.quic
-                .stats()
-                .frame_rx
-                .datagram
-                .saturating_sub(link.datagrams_read),
-        );
+        let datagrams_received = link.quic.stats().frame_rx.datagram;
+        self[Count::DatagramsUnread].add(datagrams_received.saturating_sub(link.datagrams_read));
     }
 
     fn count_losses(&self, link: &mut Link) {
-        let (path, last) = (link.quic.stats().path, &mut link.sampled);
+        let path = link.quic.stats().path;
+        let last = &mut link.sampled;
         self[Count::PacketsLost].add(path.lost_packets - last.lost_packets);
         self[Count::CongestionEvents].add(path.congestion_events - last.congestion_events);
-        (last.lost_packets, last.congestion_events) = (path.lost_packets, path.congestion_events);
+        last.lost_packets = path.lost_packets;
+        last.congestion_events = path.congestion_events;
     }
 }
 
@@ -161,13 +161,13 @@ impl Stats {
 pub struct ProfileReport {
     /// The profile's name.
     pub name: String,
-    /// Where it listens.
+    /// The address that the listener is bound to.
     pub address: SocketAddr,
     /// Connections in any state, from handshake to closing.
     pub connections: u64,
-    /// In the order of [`COUNTERS`].
+    /// The counters' values, in the order of [`COUNTERS`].
     pub counters: Vec<u64>,
-    /// In the order of [`HISTOGRAMS`].
+    /// The histograms, in the order of [`HISTOGRAMS`].
     pub histograms: Vec<Histogram>,
 }
 
@@ -197,13 +197,13 @@ pub struct PathReport {
     pub profile: String,
     /// The connection's number within the profile, as in the name of its qlog file.
     pub id: u64,
-    /// The shard it lives on.
+    /// The shard that the connection lives on.
     pub shard: usize,
-    /// Whether it is a WebTransport session.
+    /// Whether the connection is a WebTransport session.
     pub webtransport: bool,
     /// The feature bits granted in the hello.
     pub features: u8,
-    /// Time since its first packet.
+    /// The time since the connection's first packet.
     pub age: Duration,
     /// The smoothed round-trip time.
     pub rtt: Duration,

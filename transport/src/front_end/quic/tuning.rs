@@ -23,13 +23,13 @@ pub enum Congestion {
     /// BBR version 1, which quinn marks as experimental. Its window is bounded by what the path delivers.
     Bbr,
     // No variant has a field, so that callers can cast the enum to an integer.
-    /// The first that [`Congestion::register`] added.
+    /// The first controller that [`Congestion::register`] added.
     Custom1,
-    /// The second.
+    /// The second registered controller.
     Custom2,
-    /// The third.
+    /// The third registered controller.
     Custom3,
-    /// The fourth.
+    /// The fourth registered controller.
     Custom4,
 }
 
@@ -88,18 +88,21 @@ impl Congestion {
         found.map(|(_, congestion)| congestion)
     }
 
-    /// Whether [`Self::register`] added it.
+    /// Whether [`Self::register`] added this controller.
     pub(super) fn is_registered(self) -> bool {
         CUSTOM.contains(&self)
     }
 }
 
-/// Makes a registered controller with this initial window.
-struct Factory(NewController, u64);
+/// Makes the controllers of a registered kind.
+struct Factory {
+    new_controller: NewController,
+    initial_window_bytes: u64,
+}
 
 impl ControllerFactory for Factory {
     fn build(self: Arc<Self>, _: Instant, mtu: u16) -> Box<dyn Controller> {
-        (self.0)(self.1, mtu)
+        (self.new_controller)(self.initial_window_bytes, mtu)
     }
 }
 
@@ -116,7 +119,7 @@ pub struct Tuning {
     pub min_window_bytes: u32,
     /// A packet is lost once one that was sent so many packets later is acknowledged. RFC 9002 recommends 3, and no less.
     pub packet_threshold: u32,
-    /// It is also lost once any later one is acknowledged and it is this old, in thousandths of the round-trip time.
+    /// A packet is also lost once any later one is acknowledged and it is this old, in thousandths of the round-trip time.
     /// RFC 9002 recommends 1125.
     pub time_threshold_permille: u32,
     /// Whether to probe for packets larger than 1200 bytes.
@@ -184,9 +187,14 @@ impl Tuning {
             | Congestion::Custom3
             | Congestion::Custom4) => {
                 let found = registered().get(custom as usize - BUILT_IN.len()).copied();
-                Arc::new(Factory(found.expect("the controller is registered").1, window))
+                let (_, new_controller) = found.expect("the controller is registered");
+                Arc::new(Factory {
+                    new_controller,
+                    initial_window_bytes: window,
+                })
             }
         };
+
         let acks = |threshold: u32| {
             AckFrequencyConfig::default()
                 .ack_eliciting_threshold(threshold.into())
@@ -198,6 +206,7 @@ impl Tuning {
         discovery
             .minimum_change(MTU_STEP)
             .upper_bound(self.mtu_max.min(Self::MTU_LIMIT));
+
         let mut config = TransportConfig::default();
         config
             .congestion_controller_factory(Arc::new(Floor {

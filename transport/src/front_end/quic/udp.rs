@@ -29,7 +29,7 @@ pub(crate) struct Packet {
     pub(super) to: Option<IpAddr>,
     pub(super) ecn: Option<EcnCodepoint>,
     pub(super) data: BytesMut,
-    /// It is not the last of a burst that GRO joined.
+    /// More packets follow in the burst that GRO joined this one into.
     pub(super) more: bool,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct Packet {
 pub(super) struct Udp {
     pub(super) socket: UdpSocket,
     state: UdpSocketState,
-    /// It is bound to all addresses, so a send must name its source.
+    /// The socket is bound to all addresses, so a send must name its source.
     is_wildcard: bool,
     /// The kernel chooses among the shards' sockets by connection id. Otherwise it does by the client's address.
     pub(super) is_steered: bool,
@@ -57,9 +57,15 @@ impl Udp {
         let mut sockets = (0..shards)
             .map(|_| Self::open(address, packet_bytes_max))
             .collect::<io::Result<Vec<_>>>()?;
+
+        // A single socket needs no steering.
         if let [first, _, ..] = &sockets[..] {
             match steer::by_prefix(&first.socket, shards as u32) {
-                Ok(()) => sockets.iter_mut().for_each(|udp| udp.is_steered = true),
+                Ok(()) => {
+                    for udp in &mut sockets {
+                        udp.is_steered = true;
+                    }
+                }
                 Err(error) => {
                     tracing::warn!(%error, "the kernel does not steer QUIC packets, so shards forward them")
                 }
@@ -92,6 +98,7 @@ impl Udp {
         let mut parts = buffer.chunks_mut(RECEIVE_BYTES);
         let mut slices = [(); BATCH].map(|()| IoSliceMut::new(parts.next().unwrap_or_default()));
         let mut metas = [RecvMeta::default(); BATCH];
+
         let count = match self.state.recv((&self.socket).into(), &mut slices, &mut metas) {
             Ok(count) => count,
             Err(error) => return error.kind() != io::ErrorKind::WouldBlock,
@@ -99,6 +106,8 @@ impl Udp {
         for (meta, slice) in metas[..count].iter().zip(&slices) {
             self.split(meta, slice, packets);
         }
+
+        // A full batch may have left packets behind.
         count == BATCH.min(quinn_udp::BATCH_SIZE)
     }
 
@@ -128,14 +137,14 @@ impl Udp {
                 .and_then(|ecn| quinn_udp::EcnCodepoint::from_bits(ecn as u8)),
             contents: &buffer[..transmit.size],
             segment_size: transmit.segment_size,
-            src_ip: transmit.src_ip.filter(|_| self.is_wildcard),
+            src_ip: if self.is_wildcard { transmit.src_ip } else { None },
         };
         (self.socket.as_fd(), transmit)
     }
 
     pub(super) fn send(&self, transmit: &Transmit, buffer: &[u8]) -> io::Result<()> {
-        self.state
-            .try_send((&self.socket).into(), &self.outgoing(transmit, buffer).1)
+        let (_, outgoing) = self.outgoing(transmit, buffer);
+        self.state.try_send((&self.socket).into(), &outgoing)
     }
 
     /// Packets per send.

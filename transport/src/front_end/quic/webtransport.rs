@@ -51,7 +51,7 @@ pub(super) struct WebTransport {
     others: Vec<(StreamId, Vec<u8>)>,
 }
 
-/// Two varints and their length.
+/// Decodes the two varints at the start of `bytes`. Returns them, and the number of bytes that they take together.
 fn pair(bytes: &[u8]) -> Option<(u64, u64, usize)> {
     let (first, at) = varint(bytes)?;
     let (second, len) = varint(&bytes[at..])?;
@@ -72,21 +72,24 @@ fn headers_frame(mut bytes: &[u8]) -> Option<&[u8]> {
 impl WebTransport {
     /// Sends the server's settings. A client that has no credit for these few bytes runs into the handshake deadline.
     pub(super) fn start(quic: &mut Connection, path: &'static str) -> Box<Self> {
-        let (mut settings, mut bytes) = (Settings::default(), Vec::new());
+        let mut settings = Settings::default();
         settings.enable_webtransport(1);
+        let mut bytes = Vec::new();
         settings.encode(&mut bytes);
         if let Some(id) = quic.streams().open(Dir::Uni) {
             let _ = quic.send_stream(id).write(&bytes);
         }
+
         Box::new(Self {
             path,
             ..Self::default()
         })
     }
 
-    /// Our streams that stay open while the application's are finished.
+    /// The number of our HTTP/3 streams, which stay open while the application's are finished.
     pub(super) fn open_streams(&self) -> usize {
-        1 + usize::from(self.session.is_some()) + usize::from(self.pending.is_some())
+        let settings_streams = 1;
+        settings_streams + [self.session, self.pending].iter().flatten().count()
     }
 
     /// Reads every stream but the control stream.
@@ -94,36 +97,38 @@ impl WebTransport {
         if !self.read_others(quic) {
             return Progress::Violation;
         }
+
         loop {
             // A close capsule is always followed by the end of the stream, so capsules need no parsing.
-            if self
-                .session
-                .is_some_and(|session| read(quic, session, usize::MAX, |_| {}))
+            if let Some(session) = self.session
+                && read(quic, session, usize::MAX, |_| {})
             {
                 return Progress::Ended;
             }
+
             self.pending = self.pending.or_else(|| quic.streams().accept(Dir::Bi));
             let Some(stream) = self.pending else {
                 return Progress::Nothing;
             };
+
             // The control stream's header is read byte by byte, to leave what follows it in the stream.
             let had = self.buffer.len();
             let wanted = self.session.map_or(REQUEST_BYTES_MAX - had, |_| 1);
             let ended = read(quic, stream, wanted, |bytes| self.buffer.extend(bytes));
+
             if let Some(session) = self.session
                 && let Some((kind, id, _)) = pair(&self.buffer)
             {
-                (self.pending, self.buffer) = (None, Vec::new());
-                if (kind, id) != (BIDI_STREAM, session.into())
-                    || std::mem::replace(&mut self.has_control, true)
-                {
+                self.clear_pending();
+                if (kind, id) != (BIDI_STREAM, session.into()) || self.has_control {
                     return Progress::Violation;
                 }
+                self.has_control = true;
                 return Progress::Control { session, stream };
             } else if let Some(request) = headers_frame(&self.buffer) {
                 self.session = self.respond(quic, stream, request).then_some(stream);
                 self.has_refused_path |= self.session.is_none();
-                (self.pending, self.buffer) = (None, Vec::new());
+                self.clear_pending();
             } else if ended || wanted == 0 {
                 return Progress::Violation;
             } else if self.buffer.len() == had {
@@ -132,13 +137,21 @@ impl WebTransport {
         }
     }
 
+    /// Forgets the stream whose beginning was being collected.
+    fn clear_pending(&mut self) {
+        self.pending = None;
+        self.buffer = Vec::new();
+    }
+
     /// Discards what the client's unidirectional streams carry. `false` if the application opened one.
     fn read_others(&mut self, quic: &mut Connection) -> bool {
-        self.others.extend(std::iter::from_fn(|| {
-            Some((quic.streams().accept(Dir::Uni)?, Vec::new()))
-        }));
+        while let Some(id) = quic.streams().accept(Dir::Uni) {
+            self.others.push((id, Vec::new()));
+        }
+
         let mut allowed = true;
         self.others.retain_mut(|(id, kind)| {
+            // A stream's type is a varint, which has at most 8 bytes.
             let ended = read(quic, *id, usize::MAX, |bytes| {
                 kind.extend(bytes.iter().take(8 - kind.len()))
             });
@@ -156,6 +169,7 @@ impl WebTransport {
         } else {
             StatusCode::NOT_FOUND
         };
+
         let mut response = Vec::new();
         let _ = ConnectResponse::new(status).encode(&mut response);
         let _ = quic.send_stream(stream).write(&response);
@@ -169,11 +183,14 @@ impl WebTransport {
     /// Ends the session with a close code. `false` if there is no session.
     pub(super) fn close(&self, quic: &mut Connection, code: u32) -> bool {
         let Some(session) = self.session else { return false };
-        let (mut capsule, mut frame) = (Vec::new(), Vec::new());
+
+        let mut capsule = Vec::new();
         put_varint(CLOSE_CAPSULE, &mut capsule);
         put_frame(&code.to_be_bytes(), &mut capsule);
+        let mut frame = Vec::new();
         put_varint(DATA_FRAME, &mut frame);
         put_frame(&capsule, &mut frame);
+
         let _ = quic.send_stream(session).write(&frame);
         let _ = quic.send_stream(session).finish();
         true

@@ -22,11 +22,12 @@ const HANDSHAKE_BYTES: u64 = 256 << 10;
 /// What the library has asked of a controller.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Observed {
-    /// While it builds packets, it asks exactly if it has something to send that the window or pacing may hold back.
+    /// The library has asked for the window. While it builds packets, it does so exactly if it has something to send that the
+    /// window or pacing may hold back.
     pub(super) has_asked_window: bool,
     /// A packet was newly acknowledged.
     pub(super) has_acknowledged: bool,
-    /// The last of those that called for it.
+    /// The last newly acknowledged packet that called for an acknowledgement.
     pub(super) acknowledged: Option<Acknowledged>,
 }
 
@@ -44,7 +45,8 @@ thread_local! {
     static HAS_ACKNOWLEDGED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Makes a call into the library, which has no other way to tell whether it holds unsent data.
+/// Makes a call into the library and reports what it asked of the controller. The library has no other way to tell whether
+/// it holds unsent data.
 pub(super) fn observe<R>(call: impl FnOnce() -> R) -> (R, Observed) {
     HAS_ASKED_WINDOW.set(false);
     HAS_ACKNOWLEDGED.set(false);
@@ -93,6 +95,7 @@ impl ControllerFactory for Floor {
     }
 }
 
+/// A controller with a lower bound on its window.
 struct Floored {
     inner: Box<dyn Controller>,
     bytes: u64,
@@ -100,7 +103,7 @@ struct Floored {
     /// What is left of `bytes` at the present queueing delay.
     floor_bytes: u64,
     has_lost: bool,
-    /// Shared with clones, since a connection gives out only a clone of its controller.
+    /// Whether the handshake is in progress. It is shared with clones, since a connection gives out only a clone of its controller.
     is_handshaking: Arc<AtomicBool>,
 }
 

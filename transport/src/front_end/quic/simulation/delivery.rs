@@ -18,8 +18,9 @@ use std::collections::BTreeSet;
 
 const GROUPS: usize = 3;
 const CODE: u32 = 3;
-/// Kinds of message. A notice carries the number of the last message before it.
+/// The kind of an ordinary message.
 const DATA: u8 = 0;
+/// The kind of a downgrade notice, which carries the number of the last message before it.
 const NOTICE: u8 = 1;
 
 /// How often the interesting things happened.
@@ -57,7 +58,7 @@ struct World<'a> {
     outbox: Outbox,
     framed: Box<Framed>,
     groups: [Group; GROUPS],
-    /// The control stream first.
+    /// The client's streams, beginning with the control stream.
     streams: Vec<Incoming>,
     coverage: &'a mut Coverage,
 }
@@ -74,10 +75,12 @@ fn message(kind: u8, group: usize, number: u32) -> Outbound {
 }
 
 impl World<'_> {
-    /// What the engine does with a new message.
+    /// Sends a new message as the engine does: if the group's queue is full, its stream is restarted with a notice.
     fn publish(&mut self, link: &mut Link, at: usize, lane: Lane) {
-        let (group, stream) = (&mut self.groups[at], StreamNumber(at as u32));
+        let group = &mut self.groups[at];
+        let stream = StreamNumber(at as u32);
         link.output.room(&mut link.quic, stream);
+
         if link.output.send(
             &mut link.quic,
             stream,
@@ -87,9 +90,9 @@ impl World<'_> {
             &mut Default::default(),
         ) {
             group.sent += 1;
-            group
-                .essentials
-                .extend((lane == Lane::Essential).then_some(group.sent));
+            if lane == Lane::Essential {
+                group.essentials.push(group.sent);
+            }
         } else if link.output.restart(
             &mut link.quic,
             stream,
@@ -121,6 +124,7 @@ impl World<'_> {
                 buffer: Vec::new(),
             });
         }
+
         for stream in &mut self.streams {
             if stream.group.is_some_and(|at| self.groups[at].stalled) {
                 continue;
@@ -133,11 +137,10 @@ impl World<'_> {
                 stream.group = Some(id.0[0].into());
                 stream.buffer.drain(..len);
             }
+
             while let Some((frame, len)) = quic::frame(&stream.buffer, 200).expect("a frame") {
-                let (at, number) = (
-                    usize::from(frame[1]),
-                    u32::from_be_bytes([frame[2], frame[3], frame[4], frame[5]]),
-                );
+                let at = usize::from(frame[1]);
+                let number = u32::from_be_bytes([frame[2], frame[3], frame[4], frame[5]]);
                 assert!(
                     stream.group.is_none_or(|own| own == at),
                     "a message on another group's stream"
@@ -152,17 +155,26 @@ impl World<'_> {
 impl Group {
     fn receive(&mut self, kind: u8, number: u32, on_control: bool, coverage: &mut Coverage) {
         if kind == NOTICE {
-            return self.noticed = self.noticed.max(number);
+            self.noticed = self.noticed.max(number);
+            return;
         }
+
         assert!(self.received.insert(number), "{number} came twice");
         let restarted = self.restarts.last().copied().unwrap_or(0);
         assert!(
             number <= restarted + 1 || self.received.contains(&(number - 1)),
             "{number} overtook another"
         );
-        coverage.moves += usize::from(std::mem::replace(&mut self.on_control, on_control) && !on_control);
-        coverage.on_control += usize::from(on_control);
-        coverage.on_streams += usize::from(!on_control);
+
+        if on_control {
+            coverage.on_control += 1;
+        } else {
+            coverage.on_streams += 1;
+            if self.on_control {
+                coverage.moves += 1;
+            }
+        }
+        self.on_control = on_control;
     }
 }
 
@@ -179,7 +191,8 @@ pub fn delivery(script: &[u8], coverage: &mut Coverage) {
     let mut pair = Pair::connect(quic::ALPN, transport);
     let control = pair.client.streams().open(Dir::Bi).expect("credit");
     pair.client.send_stream(control).write(&[1]).expect("room");
-    (0..3).for_each(|_| pair.step(&mut Script(&[])));
+    pair.run_undisturbed(3);
+
     let Framer::Other(framed) = Framer::other((Application::weald().framing)()) else {
         unreachable!()
     };
@@ -207,9 +220,14 @@ pub fn delivery(script: &[u8], coverage: &mut Coverage) {
     world.write(&mut pair.link);
 
     while !script.0.is_empty() || !world.outbox.is_empty() {
-        let (action, at) = (script.below(12), script.below(GROUPS));
+        let action = script.below(12);
+        let at = script.below(GROUPS);
         match action {
-            1..=3 => (0..script.below(100)).for_each(|_| world.publish(&mut pair.link, at, Lane::Live)),
+            1..=3 => {
+                for _ in 0..script.below(100) {
+                    world.publish(&mut pair.link, at, Lane::Live);
+                }
+            }
             4 => world.publish(&mut pair.link, at, Lane::Essential),
             5 => world.publish(&mut pair.link, at, Lane::Replay),
             6 => world.groups[at].stalled ^= true,
@@ -218,7 +236,8 @@ pub fn delivery(script: &[u8], coverage: &mut Coverage) {
                 .set_max_concurrent_streams(Dir::Uni, (script.below(5) as u32).into()),
             _ => {}
         }
-        // As in the loop: only after a send, or when the link asks for it.
+
+        // As in the loop, output is written only after a send, or when the link asks for it.
         if pair.inputs.drain(..).any(|input| input == Input::Writable) || (1..=5).contains(&action) {
             world.write(&mut pair.link);
         }
@@ -227,8 +246,11 @@ pub fn delivery(script: &[u8], coverage: &mut Coverage) {
         assert!(pair.closed.is_none(), "stalled until the idle timeout");
     }
 
-    world.groups.iter_mut().for_each(|group| group.stalled = false);
-    (pair.link.code, pair.link.grace) = (CODE, Duration::from_secs(100));
+    for group in &mut world.groups {
+        group.stalled = false;
+    }
+    pair.link.code = CODE;
+    pair.link.grace = Duration::from_secs(100);
     pair.close(|pair| world.read(&mut pair.client));
     assert!(
         matches!(&pair.closed, Some(ConnectionError::ApplicationClosed(close)) if close.error_code == CODE.into()),

@@ -24,9 +24,11 @@ pub fn hostile(script: &[u8]) {
     pair.link.output.features = Features::ALL;
     let mut streams = [Dir::Bi, Dir::Bi, Dir::Uni, Dir::Uni, Dir::Uni]
         .map(|dir| (pair.client.streams().open(dir).expect("credit"), Vec::new()));
+
     while !script.0.is_empty() {
-        let (action, (id, written), bytes) =
-            (script.below(16), &mut streams[script.below(5)], script.bytes());
+        let action = script.below(16);
+        let (id, written) = &mut streams[script.below(5)];
+        let bytes = script.bytes();
         match action {
             1 | 2 => drop(pair.client.datagrams().send(bytes.to_vec().into(), true)),
             3 => drop(pair.client.send_stream(*id).finish()),
@@ -43,10 +45,12 @@ pub fn hostile(script: &[u8]) {
         pair.step(&mut Script(&[]));
     }
     pair.link.paused = false;
-    (0..20).for_each(|_| pair.step(&mut Script(&[])));
+    pair.run_undisturbed(20);
 
-    let (mut framing, mut is_open) = ((Application::weald().framing)(), false);
-    let (mut read, mut unparsed) = (Vec::<u8>::new(), BytesMut::new());
+    let mut framing = (Application::weald().framing)();
+    let mut is_open = false;
+    let mut read = Vec::<u8>::new();
+    let mut unparsed = BytesMut::new();
     for input in &pair.inputs {
         match input {
             Input::Datagram(frame) => assert!(matches!(
@@ -66,11 +70,17 @@ pub fn hostile(script: &[u8]) {
             _ => {}
         }
     }
-    let mut control: &[u8] = &streams[usize::from(is_web)].1;
-    for _header_field in 0..2 * usize::from(is_web) {
+
+    // Over WebTransport the first stream is the request, and the control stream begins with a header of two varints.
+    let control_stream = if is_web { 1 } else { 0 };
+    let header_fields = if is_web { 2 } else { 0 };
+    let (_, written) = &streams[control_stream];
+    let mut control: &[u8] = written;
+    for _ in 0..header_fields {
         control = quic::varint(control).map_or(&[], |(_, len)| &control[len..]);
     }
     assert!(control.starts_with(&read), "read what was not written");
+
     if !is_web && streams[1..].iter().any(|(_, written)| !written.is_empty()) {
         assert!(
             pair.inputs.contains(&Input::Violation),
