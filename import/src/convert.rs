@@ -22,8 +22,8 @@ pub struct Converted {
     report: Report,
 }
 
-/// Checks and converts a file of a deployed relay; `None` if it is none. `path` is where the file lies, if it does, since
-/// SQLite keeps a journal beside it. Neither is changed.
+/// Checks and converts a file of a deployed relay. Returns `None` for any other file. `path` is the file's path, if it has
+/// one, since SQLite keeps a journal beside it. Neither file is changed.
 ///
 /// # Errors
 /// See [`Error`].
@@ -36,6 +36,7 @@ pub fn convert(
     let Some(format) = form::recognise(file).map_err(|error| form::explain_refusal(file, 0, error))? else {
         return Ok(None);
     };
+
     let mut job = Job {
         options,
         progress,
@@ -43,6 +44,7 @@ pub fn convert(
         report: Report::default(),
         object_bytes: 0,
     };
+
     // The limit only counts what was read.
     let mut content = source::content(file, progress)
         .map_err(Error::input)?
@@ -60,12 +62,14 @@ pub fn convert(
             ))
         }
     };
+
     let dump_bytes = if format == Format::Dump {
         u64::MAX - content.limit()
     } else {
         0
     };
     let objects = objects.map_err(|error| form::explain_refusal(file, dump_bytes, error))?;
+
     let chunks = job.spool.finish()?;
     Ok(Some(Converted {
         bytes: chunks.bytes + job.object_bytes,

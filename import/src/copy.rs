@@ -4,17 +4,18 @@
 /// A cell without a value.
 pub const NULL: &[u8] = b"\\N";
 
-/// A `text`.
+/// Parses a `text`.
 pub fn text(cell: &[u8]) -> Option<String> {
-    let (mut bytes, mut text) = (cell.iter(), Vec::with_capacity(cell.len()));
+    let mut bytes = cell.iter();
+    let mut text = Vec::with_capacity(cell.len());
     while let Some(&byte) = bytes.next() {
         text.push(match byte {
             b'\\' => match bytes.next()? {
-                b'b' => 8,
+                b'b' => 8, // backspace
                 b't' => b'\t',
                 b'n' => b'\n',
-                b'v' => 11,
-                b'f' => 12,
+                b'v' => 11, // vertical tab
+                b'f' => 12, // form feed
                 b'r' => b'\r',
                 b'\\' => b'\\',
                 _ => return None,
@@ -25,12 +26,12 @@ pub fn text(cell: &[u8]) -> Option<String> {
     String::from_utf8(text).ok()
 }
 
-/// An integer of up to 64 bits.
+/// Parses an integer of up to 64 bits.
 pub fn integer(cell: &[u8]) -> Option<i64> {
     str::from_utf8(cell).ok()?.parse().ok()
 }
 
-/// A `boolean`.
+/// Parses a `boolean`.
 pub fn boolean(cell: &[u8]) -> Option<bool> {
     matches!(cell, b"t" | b"f").then_some(cell == b"t")
 }
@@ -43,26 +44,36 @@ fn digits(cell: &[u8]) -> Option<&[u8]> {
 /// Decodes lower-case hex into exactly `out`. Most of a backup passes through it, so it works on blocks and without
 /// branches, for which the compiler uses vector instructions.
 fn unhex(digits: &[u8], out: &mut [u8]) -> Option<()> {
+    /// Decodes 32 digits. A byte of `invalid` becomes non-zero where its digit is not lower-case hex.
     fn block(digits: &[u8; 32], out: &mut [u8; 16], invalid: &mut [u8; 32]) {
         for (invalid, digit) in invalid.iter_mut().zip(digits) {
             let beyond = |first: u8, count: u8| digit.wrapping_sub(first).saturating_sub(count - 1);
             *invalid |= beyond(b'0', 10).min(beyond(b'a', 6));
         }
+
         *out = std::array::from_fn(|at| {
             let pair = u16::from_le_bytes([digits[2 * at], digits[2 * at + 1]]);
+            // A digit's value is its low four bits, plus 9 for a letter, which has bit 6 set.
             let values = (pair & 0x0f0f) + 9 * (pair >> 6 & 0x0101);
             (values << 4 | values >> 8) as u8
         });
     }
+
     if digits.len() != 2 * out.len() {
         return None;
     }
-    let ((blocks, rest), (out, out_rest), mut invalid) = (digits.as_chunks(), out.as_chunks_mut(), [0; 32]);
+
+    let (blocks, rest) = digits.as_chunks();
+    let (out, out_rest) = out.as_chunks_mut();
+    let mut invalid = [0; 32];
     for (digits, out) in blocks.iter().zip(out) {
         block(digits, out, &mut invalid);
     }
+
+    // The last digits are padded with zeros to a whole block.
     if !rest.is_empty() {
-        let (mut digits, mut out) = ([b'0'; 32], [0; 16]);
+        let mut digits = [b'0'; 32];
+        let mut out = [0; 16];
         digits[..rest.len()].copy_from_slice(rest);
         block(&digits, &mut out, &mut invalid);
         out_rest.copy_from_slice(&out[..out_rest.len()]);
@@ -70,20 +81,20 @@ fn unhex(digits: &[u8], out: &mut [u8]) -> Option<()> {
     (invalid == [0; 32]).then_some(())
 }
 
-/// A `bytea`.
+/// Parses a `bytea`.
 pub fn bytes(cell: &[u8]) -> Option<Vec<u8>> {
     let digits = digits(cell)?;
     let mut bytes = vec![0; digits.len() / 2];
     unhex(digits, &mut bytes).map(|()| bytes)
 }
 
-/// A `bytea` of `N` bytes.
+/// Parses a `bytea` of `N` bytes.
 pub fn fixed<const N: usize>(cell: &[u8]) -> Option<[u8; N]> {
     let mut bytes = [0; N];
     unhex(digits(cell)?, &mut bytes).map(|()| bytes)
 }
 
-/// A `bytea[]` whose elements have 32 bytes.
+/// Parses a `bytea[]` whose elements have 32 bytes.
 pub fn ids(cell: &[u8]) -> Option<Vec<[u8; 32]>> {
     let elements = cell.strip_prefix(b"{")?.strip_suffix(b"}")?;
     if elements.is_empty() {
@@ -93,7 +104,7 @@ pub fn ids(cell: &[u8]) -> Option<Vec<[u8; 32]>> {
     elements.split(|byte| *byte == b',').map(id).collect()
 }
 
-/// A `timestamptz` in the ISO style, as Unix milliseconds, rounded down. The infinities are the ends of the range.
+/// Parses a `timestamptz` in the ISO style, as Unix milliseconds, rounded down. The infinities are the ends of the range.
 pub fn time_ms(cell: &[u8]) -> Option<i64> {
     later_ms(cell, 0)
 }
@@ -110,31 +121,47 @@ fn later_ms(cell: &[u8], added_us: i64) -> Option<i64> {
         "-infinity" => return Some(i64::MIN),
         text => text,
     };
+
+    // The form is `2024-03-01 05:30:00.25+05:30`, which ` BC` may follow.
     let (text, is_before_era) = text
         .strip_suffix(" BC")
         .map_or((text, false), |text| (text, true));
     let (date, rest) = text.split_once(' ')?;
     let (clock, zone) = rest.split_at(rest.find(['+', '-'])?);
     let (clock, fraction) = clock.split_once('.').unwrap_or((clock, "0"));
+
     let mut date = date.splitn(3, '-').map(number);
-    let (year, month, day) = (date.next()??, date.next()??, date.next()??);
+    let year = date.next()??;
+    let month = date.next()??;
+    let day = date.next()??;
     let days = days(if is_before_era { 1 - year } else { year }, month, day)?;
+
     let east_s = seconds(&zone[1..])? * if zone.starts_with('-') { -1 } else { 1 };
-    let ms = (number(fraction)? * 1_000_000 / 10_i64.pow(fraction.len() as u32) + added_us) / 1000;
-    (clock.len() == 8).then_some((days * 86_400 + seconds(clock)? - east_s) * 1000 + ms)
+    let fraction_us = number(fraction)? * 1_000_000 / 10_i64.pow(fraction.len() as u32);
+    let utc_s = days * 86_400 + seconds(clock)? - east_s;
+    let unix_ms = utc_s * 1000 + (fraction_us + added_us) / 1000;
+    (clock.len() == "HH:MM:SS".len()).then_some(unix_ms)
 }
 
-/// One to six decimal digits.
+/// Parses one to six decimal digits.
 fn number(text: &str) -> Option<i64> {
-    (text.len() <= 6 && text.bytes().all(|byte| byte.is_ascii_digit())).then(|| text.parse().ok())?
+    if text.len() > 6 || !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok()
 }
 
-/// `HH`, `HH:MM` or `HH:MM:SS`.
+/// Parses `HH`, `HH:MM` or `HH:MM:SS`, as seconds.
 fn seconds(text: &str) -> Option<i64> {
-    let parts = text.splitn(3, ':').zip([(3600, 24), (60, 60), (1, 60)]);
-    parts
-        .map(|(part, (unit_s, end))| Some(number(part).filter(|n| part.len() == 2 && *n < end)? * unit_s))
-        .sum()
+    let mut total_s = 0;
+    for (part, (unit_s, end)) in text.splitn(3, ':').zip([(3600, 24), (60, 60), (1, 60)]) {
+        let count = number(part)?;
+        if part.len() != 2 || count >= end {
+            return None;
+        }
+        total_s += count * unit_s;
+    }
+    Some(total_s)
 }
 
 /// Days since 1970-01-01, in the Gregorian calendar.

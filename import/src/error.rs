@@ -23,10 +23,12 @@ pub enum Error {
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
+    /// A refusal of the file as a whole.
     pub(crate) fn file(cause: impl Display) -> Self {
         Self::Refused(cause.to_string())
     }
 
+    /// A refusal of one row of a table.
     pub(crate) fn row(table: &str, row: impl Display, cause: impl Display) -> Self {
         Self::Refused(format!("table {table}, row {row}: {cause}"))
     }

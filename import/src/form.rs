@@ -46,7 +46,7 @@ pub(crate) const COMPRESSORS: [Compressor; 9] = {
 
 /// The start of an SQLite rollback journal.
 pub(crate) const JOURNAL_MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7];
-/// That of a write-ahead log, without the byte that gives its byte order.
+/// The start of an SQLite write-ahead log, without the byte that gives its byte order.
 pub(crate) const LOG_MAGIC: [u8; 3] = [0x37, 0x7f, 0x06];
 const SQLITE_MAGIC: &[u8] = b"SQLite format 3\0";
 
@@ -55,7 +55,7 @@ const THROUGH_A_TERMINAL: &str = "this binary file went through a terminal or a 
 const TAKEN_FOR_TEXT: &str = "this binary file was re-encoded as text, as PowerShell's > does, and cannot be repaired. Write \
      it with --out or --file, and copy it with docker cp or scp";
 
-/// What is converted.
+/// The kinds of file that are converted.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Format {
     Backup,
@@ -63,7 +63,7 @@ pub(crate) enum Format {
     Sqlite,
 }
 
-/// What was read before an error decides. The reader of that format meets the error again.
+/// Reads the start of `content`. After an error it returns what it has: the reader of the format meets that error again.
 fn head(content: impl Read) -> Vec<u8> {
     let mut head = Vec::new();
     let _ = content.take(HEAD_BYTES).read_to_end(&mut head);
@@ -91,10 +91,11 @@ fn compressor(head: &[u8]) -> Option<&'static Compressor> {
     COMPRESSORS.iter().find(|it| head.starts_with(it.magic))
 }
 
-/// `None` for anything but a file of a deployed relay.
+/// Finds a file's format from its first bytes. Returns `None` for anything but a file of a deployed relay.
 pub(crate) fn recognise(file: &File) -> Result<Option<Format>> {
     let head = decompressed_head(file);
     let starts = |prefixes: &[&[u8]]| prefixes.iter().any(|prefix| head.starts_with(prefix));
+
     if starts(&[b"manifest.json\0"]) {
         // One of our archives begins like this if it was packed again. Its manifest names the relay in its first bytes.
         let is_ours = head
@@ -120,17 +121,17 @@ pub(crate) fn recognise(file: &File) -> Result<Option<Format>> {
     }
 }
 
-/// A terminal puts a carriage return before every line feed.
+/// Whether a binary file has a carriage return before every line feed, as a terminal puts them.
 fn went_through_a_terminal(file: &File) -> bool {
-    let head = head(Section(file, 0..u64::MAX));
+    let head = head(Section::whole(file));
     let line_ends = || memchr_iter(b'\n', &head);
     !head.iter().copied().all(is_text)
         && line_ends().count() >= LINE_ENDS_MIN
         && line_ends().all(|at| head[..at].ends_with(b"\r"))
 }
 
-/// Adds the cause to the refusal of a deployed relay's file, if that is how it was copied. `dump_bytes` is how much of a
-/// dump had been read.
+/// Adds advice to the refusal of a deployed relay's file, if it was damaged while it was copied or dumped. `dump_bytes` is
+/// how much of a dump had been read.
 pub(crate) fn explain_refusal(file: &File, dump_bytes: u64, error: Error) -> Error {
     let Error::Refused(refusal) = &error else {
         return error;
@@ -138,6 +139,7 @@ pub(crate) fn explain_refusal(file: &File, dump_bytes: u64, error: Error) -> Err
     if went_through_a_terminal(file) {
         return Error::file(THROUGH_A_TERMINAL);
     }
+
     let content = source::content(file, &|_, _, _| {}).ok();
     match content.and_then(|content| weald::interrupted_line(content.take(dump_bytes))) {
         Some(line) => Error::file(format!(
@@ -147,14 +149,16 @@ pub(crate) fn explain_refusal(file: &File, dump_bytes: u64, error: Error) -> Err
     }
 }
 
-/// Why a file that could not be read as an archive of Drover is none, and what helps. `None` if its form does not tell:
-/// it is then a damaged or encrypted archive, or a file of a deployed relay.
+/// Recognises common wrong formats of a file that could not be imported, such as a zip file, and says how to convert them.
+/// Returns `None` if the form does not tell: the file is then a damaged or encrypted archive, or a file of a deployed relay.
 pub fn explain_form(file: &File) -> Option<String> {
-    let (metadata, head) = (file.metadata().ok()?, decompressed_head(file));
+    let metadata = file.metadata().ok()?;
+    let head = decompressed_head(file);
     let starts = |prefixes: &[&[u8]]| prefixes.iter().any(|prefix| head.starts_with(prefix));
     if !matches!(recognise(file), Ok(None)) || starts(&[b"age-encryption.org/", b"-----BEGIN AGE "]) {
         return None;
     }
+
     Some(if metadata.is_dir() {
         format!(
             "this is a folder. If export --chain wrote it, import it with --chain. If pg_dump did, import the output of: \
@@ -168,14 +172,13 @@ pub fn explain_form(file: &File) -> Option<String> {
         extension, command, ..
     }) = compressor(&head)
     {
-        match source::is_gzip(file) {
-            true => format!(
-                "the file is compressed twice. Import the output of: gzip -dc FILE > inner.{extension}"
-            ),
-            false => format!(
+        if source::is_gzip(file) {
+            format!("the file is compressed twice. Import the output of: gzip -dc FILE > inner.{extension}")
+        } else {
+            format!(
                 "this is a .{extension} file, and only gzip is read. Decompress it, and a -journal or -wal file that belongs \
                  to it: {command} FILE"
-            ),
+            )
         }
     } else if starts(&[&JOURNAL_MAGIC, &LOG_MAGIC]) {
         "this is the journal or log of an SQLite database. Import the database, with this file beside it"
@@ -191,33 +194,39 @@ pub fn explain_form(file: &File) -> Option<String> {
     })
 }
 
+/// Advice for a file that was re-encoded as UTF-16. It has a byte order mark, or begins with the `--` of a dump.
 fn explain_utf16(head: &[u8]) -> Option<String> {
     let (order, unit): (_, fn([u8; 2]) -> u16) = match head {
         [0xff, 0xfe, ..] | [b'-', 0, b'-', 0, ..] => ("LE", u16::from_le_bytes),
         [0xfe, 0xff, ..] | [0, b'-', 0, b'-', ..] => ("BE", u16::from_be_bytes),
         _ => return None,
     };
-    Some(match head.as_chunks().0.iter().copied().map(unit).all(is_text) {
-        true => format!(
-            "this text is in UTF-16, as PowerShell's > writes it. Take the dump again with pg_dump --file, or convert it: \
-             gzip -dcf FILE | iconv -f UTF-16{order} -t UTF-8 > dump.sql"
-        ),
-        false => TAKEN_FOR_TEXT.into(),
-    })
+
+    let (units, _) = head.as_chunks();
+    if !units.iter().copied().map(unit).all(is_text) {
+        return Some(TAKEN_FOR_TEXT.into());
+    }
+    Some(format!(
+        "this text is in UTF-16, as PowerShell's > writes it. Take the dump again with pg_dump --file, or convert it: \
+         gzip -dcf FILE | iconv -f UTF-16{order} -t UTF-8 > dump.sql"
+    ))
 }
 
-/// For a tar file that neither relay wrote.
+/// Advice for a tar file that neither relay wrote.
 fn explain_tar(head: &[u8]) -> Option<String> {
     let header = tar::Header::from_byte_slice(head.get(..512)?);
     let mut summed = header.clone();
     summed.set_cksum();
+
     let name = header.path_bytes();
     let is_in_place = name.starts_with(b"database/") && name.ends_with(b".cbor");
     // The relays write only regular files, which have no owner.
     let is_by_hand = header.username_bytes().is_some_and(|owner| !owner.is_empty())
         || header.uid().is_ok_and(|uid| uid > 0)
         || !header.entry_type().is_file();
-    (header.cksum().ok()? == summed.cksum().ok()? && is_by_hand && !is_in_place).then(|| {
+
+    let is_tar = header.cksum().ok()? == summed.cksum().ok()?;
+    (is_tar && is_by_hand && !is_in_place).then(|| {
         format!(
             "this tar file was packed by another program, and begins with \"{}\". Unpack it with tar -xf FILE, and import \
              the dump, database or archive in it. {REPACKED}",
@@ -226,6 +235,7 @@ fn explain_tar(head: &[u8]) -> Option<String> {
     })
 }
 
+/// Advice for a file that begins with text, but not as a dump of `pg_dump` does.
 fn explain_text(head: &[u8]) -> Option<String> {
     let text = leading_text(head);
     let is_binary_file = |rest: &[u8]| {
@@ -234,6 +244,7 @@ fn explain_text(head: &[u8]) -> Option<String> {
             || magics.iter().any(|magic| rest.starts_with(magic))
             || rest.get(257..262) == Some(b"ustar")
     };
+
     if text.len() < head.len() {
         let start = memchr_iter(b'\n', text).find(|end| is_binary_file(&head[end + 1..]))? + 1;
         Some(format!(

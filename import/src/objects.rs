@@ -15,7 +15,7 @@ impl List {
         Ok(Self(BufWriter::new(tempfile::tempfile_in(folder)?)))
     }
 
-    /// `offset` counts decompressed bytes.
+    /// Adds an object to the list. Its `offset` in the backup counts decompressed bytes.
     pub(crate) fn push(
         &mut self,
         name: &ObjectName,
@@ -42,16 +42,19 @@ impl List {
 /// The backup, which is read forwards only.
 struct Backup<'a> {
     file: &'a File,
-    /// If the file is gzipped.
+    /// The decompressed content, if the file is gzipped.
     inflated: Option<Box<dyn Read + 'a>>,
+    /// How much of `inflated` has been read.
     position: u64,
 }
 
 impl Backup<'_> {
     fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let Some(inflated) = &mut self.inflated else {
-            return Section(self.file, offset..u64::MAX).read(buffer);
+            return Section::new(self.file, offset..u64::MAX).read(buffer);
         };
+
+        // A gzipped file cannot seek, so what lies before `offset` is read and discarded.
         self.position += io::copy(&mut inflated.take(offset - self.position), &mut io::sink())?;
         let read = inflated.read(buffer)?;
         self.position += read as u64;
@@ -74,9 +77,12 @@ impl Read for Content<'_, '_> {
         if wanted == 0 {
             return Ok(0);
         }
+
         let read = self.backup.read_at(self.offset, &mut buffer[..wanted])?;
         self.hasher.update(&buffer[..read]);
-        (self.offset, self.left) = (self.offset + read as u64, self.left - read as u64);
+        self.offset += read as u64;
+        self.left -= read as u64;
+
         if read == 0 || (self.left == 0 && self.hasher.finalize() != self.digest) {
             return Err(io::Error::other("the backup changed while it was imported"));
         }
@@ -84,6 +90,7 @@ impl Read for Content<'_, '_> {
     }
 }
 
+/// Visits the name, length and content of each object in `list`. The contents are read from the backup, `file`.
 pub(crate) fn each(
     list: &File,
     file: &File,
@@ -97,34 +104,40 @@ pub(crate) fn each(
         inflated,
         position: 0,
     };
-    let (mut list, mut entry) = (BufReader::new(Section(list, 0..u64::MAX)), Vec::new());
+
+    let mut list = BufReader::new(Section::whole(list));
+    let mut entry = Vec::new();
     while read_framed(&mut list, &mut entry)? {
-        let (offset, left, digest, name) = parse(&entry).ok_or(ErrorKind::InvalidData)?;
-        let hasher = blake3::Hasher::new();
-        visit(
-            name,
-            left,
-            &mut Content {
-                backup: &mut backup,
-                offset,
-                left,
-                hasher,
-                digest,
-            },
-        )?;
+        let object = parse(&entry).ok_or(ErrorKind::InvalidData)?;
+        let mut content = Content {
+            backup: &mut backup,
+            offset: object.offset,
+            left: object.bytes,
+            hasher: blake3::Hasher::new(),
+            digest: object.digest,
+        };
+        visit(object.name, object.bytes, &mut content)?;
     }
     Ok(())
 }
 
-fn parse(entry: &[u8]) -> Option<(u64, u64, [u8; 32], ObjectName)> {
+/// An entry of the list, as [`List::push`] was given it.
+struct ListedObject {
+    name: ObjectName,
+    offset: u64,
+    bytes: u64,
+    digest: [u8; 32],
+}
+
+fn parse(entry: &[u8]) -> Option<ListedObject> {
     let (offset, rest) = entry.split_first_chunk()?;
     let (bytes, rest) = rest.split_first_chunk()?;
     let (digest, name) = rest.split_first_chunk()?;
     let name = ObjectName::parse(str::from_utf8(name).ok()?)?;
-    Some((
-        u64::from_be_bytes(*offset),
-        u64::from_be_bytes(*bytes),
-        *digest,
+    Some(ListedObject {
         name,
-    ))
+        offset: u64::from_be_bytes(*offset),
+        bytes: u64::from_be_bytes(*bytes),
+        digest: *digest,
+    })
 }

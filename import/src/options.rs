@@ -10,7 +10,7 @@ use std::path::PathBuf;
 pub struct Options {
     /// A folder with room for about twice the converted data, objects aside.
     pub scratch: PathBuf,
-    /// Whether a relay may be serving from that disk. See [`Scratch`].
+    /// Whether a relay may be serving from the disk of the scratch folder. See [`Scratch`].
     pub is_gentle: bool,
     /// The workspace of this name becomes the relay's first; without one, the oldest does.
     pub hostname: String,

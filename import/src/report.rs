@@ -3,7 +3,7 @@
 use drover_storage::blob::ObjectName;
 use std::fmt;
 
-/// Further notes are only counted.
+/// The most notes that are kept. Further ones are only counted.
 const NOTES_MAX: usize = 1000;
 /// The size of the sample of claimed objects.
 const CLAIMED_MAX: usize = 100;
@@ -38,9 +38,11 @@ impl Report {
         &self.claimed
     }
 
+    /// Adds an object to the sample of claimed ones, while that has room.
     pub(crate) fn claim(&mut self, name: Option<ObjectName>) {
-        self.claimed
-            .extend(name.filter(|_| self.claimed.len() < CLAIMED_MAX));
+        if self.claimed.len() < CLAIMED_MAX {
+            self.claimed.extend(name);
+        }
     }
 
     /// Whether the file holds any object.
@@ -55,14 +57,16 @@ impl Report {
         add(&mut self.taken, what, count);
     }
 
+    /// Counts one thing that is not imported.
     pub(crate) fn leave(&mut self, what: &'static str) {
         add(&mut self.left_out, what, 1);
     }
 
     pub(crate) fn note(&mut self, note: String) {
-        match self.notes.len() < NOTES_MAX {
-            true => self.notes.push(note),
-            false => self.further_notes += 1,
+        if self.notes.len() < NOTES_MAX {
+            self.notes.push(note);
+        } else {
+            self.further_notes += 1;
         }
     }
 }
@@ -76,6 +80,7 @@ impl fmt::Display for Report {
                 writeln!(f, "{count:>10} {what}")?;
             }
         }
+
         for note in &self.notes {
             writeln!(f, "note: {note}")?;
         }

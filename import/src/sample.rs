@@ -28,7 +28,7 @@ pub const HANDSHAKE: &[u8] = b"a handshake";
 pub struct Tenant(pub u64);
 
 impl Tenant {
-    /// Its name, without `ws:`.
+    /// The workspace's name, without `ws:`.
     pub fn name(self) -> String {
         format!("t{}.example", self.0)
     }
@@ -39,14 +39,15 @@ impl Tenant {
         Hash::of(&[what.as_bytes(), &self.0.to_be_bytes()]).0
     }
 
-    /// The token of its live invite.
+    /// The token of the workspace's live invite.
     pub fn token(self) -> Token {
         Token(self.id("token").as_chunks().0[0])
     }
 
     /// The envelope with this number and ciphertext. Its epoch is negative in the database.
     pub fn envelope(self, seq: u64, ct: &[u8]) -> Envelope<'_> {
-        let (group, hash) = (GroupId(self.id("group")), Hash([0; 32]));
+        let group = GroupId(self.id("group"));
+        let hash = Hash([0; 32]);
         let envelope = Envelope {
             v: 1,
             enc: 1,
@@ -112,20 +113,23 @@ impl Tenant {
         record.signed(&self.key("founder"))
     }
 
-    /// Its rows of a table other than the envelopes, with `|` between the cells.
+    /// The workspace's rows of a table other than the envelopes, with `|` between the cells.
     fn rows(self, table: &str, sample: &Sample<'_>) -> Vec<String> {
-        let (ws, id, token) = (
-            workspace_id(&self.name()).0.to_string(),
-            |what| x(&self.id(what)),
-            x(&self.token().0),
-        );
-        let (g, group, sig) = (id("group"), GroupId(self.id("group")), Signature([0; 64]));
+        let ws = workspace_id(&self.name()).0.to_string();
+        let id = |what| x(&self.id(what));
+        let token = x(&self.token().0);
+        let g = id("group");
+        let group = GroupId(self.id("group"));
+        let sig = Signature([0; 64]);
+
         let row = match table.trim_start_matches("relay_") {
             "workspace" => format!("{ws}|{}|{PAST}", id("salt")),
             "access_set" => {
                 let first = self.access_set(None, "removed");
                 let row = |set: AccessSet| {
-                    let (digest, prev, signer) = (x(&set.digest().0), x(&set.prev_hash.0), x(&set.signer.0));
+                    let digest = x(&set.digest().0);
+                    let prev = x(&set.prev_hash.0);
+                    let signer = x(&set.signer.0);
                     format!(
                         "{ws}|{}|{digest}|{prev}|{}|{signer}|authorizer|{}|{PAST}",
                         set.version,
@@ -153,7 +157,8 @@ impl Tenant {
             ),
             "quota" => format!("{ws}|{}|0|5000|{PAST}", OBJECT.len()),
             "invite" => {
-                let (issuer, body) = (x(&self.public("founder").0), x(&self.invite().encode()));
+                let issuer = x(&self.public("founder").0);
+                let body = x(&self.invite().encode());
                 format!(
                     "{token}|{ws}|{g}|{issuer}|{FUTURE}|2|1|{}|{}|live|f|{body}|{PAST}",
                     id("code"),
@@ -242,13 +247,14 @@ fn x(bytes: &[u8]) -> String {
 pub struct Sample<'a> {
     /// The number of workspaces.
     pub workspaces: u64,
-    /// Envelopes in each. They are written newest first, one of each workspace in turn.
+    /// The number of envelopes in each workspace. They are written newest first, one of each workspace in turn.
     pub envelopes: u64,
     /// The length of each ciphertext. Its bytes are the [`Tenant::id`] of `ct`, repeated.
     pub ct_bytes: usize,
     /// The release that a backup names.
     pub version: &'a str,
-    /// Is given the name of a table and one of its rows, and returns what is written instead; nothing if that is empty.
+    /// A function that is given the name of a table and one of its rows, and returns what is written instead. An empty string
+    /// leaves the row out.
     pub edit: &'a dyn Fn(&str, String) -> String,
 }
 
@@ -268,11 +274,13 @@ impl Sample<'_> {
         (0..self.workspaces).map(Tenant)
     }
 
+    /// Writes the rows of a table, and its end mark.
     fn table(&self, table: &str, out: &mut dyn Write) -> io::Result<()> {
         let mut write = |row: String| match (self.edit)(table, row) {
             row if row.is_empty() => Ok(()),
             row => writeln!(out, "{row}"),
         };
+
         if table == "relay_envelope" {
             // The text of each workspace's group and ciphertext is made once.
             let same = Vec::from_iter(self.tenants().map(|tenant| {
@@ -292,12 +300,13 @@ impl Sample<'_> {
                 }
             }
         } else if table == "relay_migration" {
-            MIGRATIONS
-                .iter()
-                .try_for_each(|step| write(format!("{step}\tfnv1a:0\t{PAST}")))?;
+            for step in MIGRATIONS {
+                write(format!("{step}\tfnv1a:0\t{PAST}"))?;
+            }
         } else {
-            let mut rows = self.tenants().flat_map(|tenant| tenant.rows(table, self));
-            rows.try_for_each(|row| write(row.replace('|', "\t")))?;
+            for row in self.tenants().flat_map(|tenant| tenant.rows(table, self)) {
+                write(row.replace('|', "\t"))?;
+            }
         }
         writeln!(out, "\\.")
     }
@@ -333,15 +342,19 @@ impl Sample<'_> {
                 None,
             )
         };
-        let members =
-            Vec::from_iter(table_members.chain(self.tenants().filter(|_| with_objects).map(object_name)));
+        let mut members = Vec::from_iter(table_members);
+        if with_objects {
+            members.extend(self.tenants().map(object_name));
+        }
         let content = |table: Option<&str>, out: &mut dyn Write| match table {
             Some(table) => {
                 writeln!(out, "copy public.\"{table}\" from stdin;").and_then(|()| self.table(table, out))
             }
             None => out.write_all(OBJECT),
         };
-        let (mut entries, mut lengths) = (Vec::new(), Vec::new());
+
+        let mut entries = Vec::new();
+        let mut lengths = Vec::new();
         for (name, table) in &members {
             let mut hasher = blake3::Hasher::new();
             content(*table, &mut BufWriter::new(&mut hasher))?;
@@ -356,13 +369,16 @@ impl Sample<'_> {
             "entries": entries, "hash": "blake3", "manifest_version": 1, "migrations": steps, "relay": "wealdrelay",
             "relay_version": self.version,
         });
-        let (manifest, mut tar) = (manifest.to_string(), tar::Builder::new(out));
+        let manifest = manifest.to_string();
+
+        let mut tar = tar::Builder::new(out);
         tar.append_data(
             &mut header(manifest.len() as u64),
             "manifest.json",
             manifest.as_bytes(),
         )?;
         for ((name, table), bytes) in members.iter().zip(lengths) {
+            // The builder writes only the header. The content follows it, padded to a whole block.
             tar.append_data(&mut header(bytes), name, io::empty())?;
             content(*table, tar.get_mut())?;
             tar.get_mut()

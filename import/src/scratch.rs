@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
-/// What a gentle file frees with one sync.
+/// The bytes that a gentle file frees with one sync.
 const FREED_BYTES: u64 = 1 << 20;
 /// A gentle file leaves the disk to others half of the time.
 const PACE: Pace = Pace::pausing(1);
@@ -20,7 +20,7 @@ pub struct Scratch {
 }
 
 impl Scratch {
-    /// What a gentle file writes with one sync. Syncing this much takes hardly longer than a small commit does.
+    /// The bytes that a gentle file writes with one sync. Syncing this much takes hardly longer than a small commit does.
     pub const SYNCED_BYTES: usize = 32 << 10;
 
     /// An unnamed file in this folder.
@@ -47,9 +47,10 @@ impl Scratch {
 
 impl Write for Scratch {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self.is_gentle {
-            true => self.paced.write(bytes, Self::SYNCED_BYTES, PACE),
-            false => self.paced.file.write(bytes),
+        if self.is_gentle {
+            self.paced.write(bytes, Self::SYNCED_BYTES, PACE)
+        } else {
+            self.paced.file.write(bytes)
         }
     }
 

@@ -13,27 +13,35 @@ use std::ops::Range;
 
 /// A run ends with the entry that takes its memory past this size. The buffers of a merge share as much.
 const RUN_BYTES: usize = if cfg!(test) { 256 } else { 4 << 20 };
-/// Runs that are merged at once. More take another pass.
+/// The most runs that are merged at once. More take another pass.
 const MERGED_MAX: usize = if cfg!(test) { 4 } else { 1024 };
 
 /// Sorted runs in a file.
-struct Runs(BufWriter<Scratch>, Vec<Range<u64>>);
+struct Runs {
+    writer: BufWriter<Scratch>,
+    /// Where each finished run lies in the file.
+    ranges: Vec<Range<u64>>,
+}
 
 impl Runs {
     fn new(options: &Options) -> io::Result<Self> {
         let file = options.scratch_file()?;
-        Ok(Self(BufWriter::with_capacity(BUFFER_BYTES, file), Vec::new()))
+        Ok(Self {
+            writer: BufWriter::with_capacity(BUFFER_BYTES, file),
+            ranges: Vec::new(),
+        })
     }
 
     fn end_run(&mut self) -> io::Result<()> {
-        let start = self.1.last().map_or(0, |last| last.end);
-        self.0.flush()?;
-        self.1.push(start..self.file().stream_position()?);
+        let start = self.ranges.last().map_or(0, |last| last.end);
+        self.writer.flush()?;
+        let end = self.file().stream_position()?;
+        self.ranges.push(start..end);
         Ok(())
     }
 
     fn file(&self) -> &File {
-        self.0.get_ref().file()
+        self.writer.get_ref().file()
     }
 }
 
@@ -43,9 +51,31 @@ fn prefix(key: &[u8]) -> u128 {
     u128::from_be_bytes(key.first_chunk().copied().unwrap_or_else(padded))
 }
 
-/// A key's [`prefix`], where the key starts and ends in the buffer, and where its value ends.
-type Entry = (u128, [u32; 3]);
+/// Where a key and its value lie in the sorter's buffer.
+struct Entry {
+    /// The key's [`prefix`].
+    prefix: u128,
+    key_start: u32,
+    key_end: u32,
+    value_end: u32,
+}
 
+impl Entry {
+    fn key<'a>(&self, buffer: &'a [u8]) -> &'a [u8] {
+        &buffer[self.key_start as usize..self.key_end as usize]
+    }
+
+    fn value<'a>(&self, buffer: &'a [u8]) -> &'a [u8] {
+        &buffer[self.key_end as usize + FRAME..self.value_end as usize]
+    }
+
+    /// The key and the value with their lengths, as they are written to a run.
+    fn framed<'a>(&self, buffer: &'a [u8]) -> &'a [u8] {
+        &buffer[self.key_start as usize - FRAME..self.value_end as usize]
+    }
+}
+
+/// Collects keys with values, and gives them back in order.
 pub(crate) struct Sorter {
     options: Options,
     /// Framed keys and values, as they are in a run.
@@ -55,7 +85,7 @@ pub(crate) struct Sorter {
     bytes: u64,
 }
 
-/// The length of what frames a key or value.
+/// The bytes of the length that precedes each key and each value.
 const FRAME: usize = 4;
 
 impl Sorter {
@@ -75,10 +105,15 @@ impl Sorter {
         write_framed(&mut self.buffer, key)?;
         let key_end = self.buffer.len();
         write_framed(&mut self.buffer, value)?;
-        let places = [start + FRAME, key_end, self.buffer.len()].map(|at| at as u32);
-        self.entries
-            .push((prefix(&self.buffer[start + FRAME..key_end]), places));
+
+        self.entries.push(Entry {
+            prefix: prefix(&self.buffer[start + FRAME..key_end]),
+            key_start: (start + FRAME) as u32,
+            key_end: key_end as u32,
+            value_end: self.buffer.len() as u32,
+        });
         self.bytes += (self.buffer.len() - start) as u64;
+
         if self.buffer.len() + self.entries.len() * size_of::<Entry>() >= RUN_BYTES {
             self.spill()
         } else {
@@ -87,20 +122,21 @@ impl Sorter {
     }
 
     fn sort(&mut self) {
-        let key = |[start, end, _]: [u32; 3]| (&self.buffer[start as usize..end as usize], start);
+        // The position in the buffer breaks ties, so that equal keys keep the order in which they were added.
+        let key = |entry: &Entry| (entry.key(&self.buffer), entry.key_start);
         self.entries
-            .sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| key(a.1).cmp(&key(b.1))));
+            .sort_unstable_by(|a, b| a.prefix.cmp(&b.prefix).then_with(|| key(a).cmp(&key(b))));
     }
 
+    /// Writes the entries in memory to the file, as a sorted run.
     fn spill(&mut self) -> io::Result<()> {
         self.sort();
         let runs = match &mut self.runs {
             Some(runs) => runs,
             none => none.insert(Runs::new(&self.options)?),
         };
-        for (_, [start, _, end]) in self.entries.drain(..) {
-            runs.0
-                .write_all(&self.buffer[start as usize - FRAME..end as usize])?;
+        for entry in self.entries.drain(..) {
+            runs.writer.write_all(entry.framed(&self.buffer))?;
         }
         self.buffer.clear();
         runs.end_run()
@@ -116,26 +152,30 @@ impl Sorter {
             self.spill()?;
         }
         let Some(mut runs) = self.runs.take() else {
+            // Everything has fitted into memory.
             self.sort();
-            return self.entries.iter().try_for_each(|(_, places)| {
-                let [start, key_end, end] = places.map(|at| at as usize);
-                visit(&self.buffer[start..key_end], &self.buffer[key_end + FRAME..end])
-            });
+            for entry in &self.entries {
+                visit(entry.key(&self.buffer), entry.value(&self.buffer))?;
+            }
+            return Ok(());
         };
         drop((self.buffer, self.entries));
-        while runs.1.len() > MERGED_MAX {
+
+        while runs.ranges.len() > MERGED_MAX {
             let mut longer = Runs::new(&self.options)?;
-            for some in runs.1.chunks(MERGED_MAX) {
+            for some in runs.ranges.chunks(MERGED_MAX) {
                 merge(runs.file(), some, |key, value| {
-                    write_framed(&mut longer.0, &[key])?;
-                    Ok(write_framed(&mut longer.0, &[value])?)
+                    write_framed(&mut longer.writer, &[key])?;
+                    Ok(write_framed(&mut longer.writer, &[value])?)
                 })?;
                 longer.end_run()?;
             }
             runs = longer;
         }
-        let (mut done, mut shown) = (0, 0);
-        merge(runs.file(), &runs.1, |key, value| {
+
+        let mut done = 0;
+        let mut shown = 0;
+        merge(runs.file(), &runs.ranges, |key, value| {
             done += (2 * FRAME + key.len() + value.len()) as u64;
             if done - shown >= BUFFER_BYTES as u64 || done == self.bytes {
                 shown = done;
@@ -146,17 +186,21 @@ impl Sorter {
     }
 }
 
-/// Holds the next key of each run, and one value.
+/// Visits the entries of `runs` in order. Only the next key of each run, and one value, are in memory at a time.
 fn merge(file: &File, runs: &[Range<u64>], mut visit: impl FnMut(&[u8], &[u8]) -> Result<()>) -> Result<()> {
-    let (mut readers, mut keys, mut value) = (Vec::new(), BinaryHeap::new(), Vec::new());
+    let mut readers = Vec::new();
+    // The run's index comes last in each tuple, so that of equal keys the earlier one is visited first.
+    let mut keys = BinaryHeap::new();
     for run in runs {
-        let mut reader = BufReader::with_capacity(RUN_BYTES / runs.len(), Section(file, run.clone()));
+        let mut reader = BufReader::with_capacity(RUN_BYTES / runs.len(), Section::new(file, run.clone()));
         let mut key = Vec::new();
         if read_framed(&mut reader, &mut key)? {
             keys.push(Reverse((prefix(&key), key, readers.len())));
             readers.push(reader);
         }
     }
+
+    let mut value = Vec::new();
     while let Some(mut least) = keys.peek_mut() {
         let Reverse((start, key, run)) = &mut *least;
         read_framed(&mut readers[*run], &mut value)?;

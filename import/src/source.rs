@@ -8,27 +8,46 @@ use std::os::unix::fs::FileExt as _;
 
 pub(crate) const BUFFER_BYTES: usize = 128 << 10;
 
-/// Is told the name of a step, and how many of its bytes are done of how many.
+/// A callback that is given the name of a step, the bytes that are done, and the step's bytes in all.
 pub type Progress<'a> = &'a dyn Fn(&'static str, u64, u64);
 
 /// The part of a file that is still to be read.
-pub(crate) struct Section<'a>(pub(crate) &'a File, pub(crate) Range<u64>);
+pub(crate) struct Section<'a> {
+    file: &'a File,
+    range: Range<u64>,
+}
+
+impl<'a> Section<'a> {
+    pub(crate) fn new(file: &'a File, range: Range<u64>) -> Self {
+        Self { file, range }
+    }
+
+    /// The file from its start to its end.
+    pub(crate) fn whole(file: &'a File) -> Self {
+        Self::new(file, 0..u64::MAX)
+    }
+}
 
 impl Read for Section<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let wanted = self.1.end.saturating_sub(self.1.start).min(buffer.len() as u64);
-        let read = self.0.read_at(&mut buffer[..wanted as usize], self.1.start)?;
-        self.1.start += read as u64;
+        let left = self.range.end.saturating_sub(self.range.start);
+        let wanted = left.min(buffer.len() as u64) as usize;
+        let read = self.file.read_at(&mut buffer[..wanted], self.range.start)?;
+        self.range.start += read as u64;
         Ok(read)
     }
 }
 
-struct Shown<'a>(Section<'a>, Progress<'a>);
+/// Reads a section, and reports how far it has come.
+struct ProgressReader<'a> {
+    section: Section<'a>,
+    progress: Progress<'a>,
+}
 
-impl Read for Shown<'_> {
+impl Read for ProgressReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.0.read(buffer)?;
-        (self.1)("reading", self.0.1.start, self.0.1.end);
+        let read = self.section.read(buffer)?;
+        (self.progress)("reading", self.section.range.start, self.section.range.end);
         Ok(read)
     }
 }
@@ -40,11 +59,14 @@ pub(crate) fn is_gzip(file: &File) -> bool {
 
 /// The file's content, decompressed if it is gzipped.
 pub(crate) fn content<'a>(file: &'a File, progress: Progress<'a>) -> io::Result<Box<dyn Read + 'a>> {
-    let raw = Shown(Section(file, 0..file.metadata()?.len()), progress);
-    Ok(match is_gzip(file) {
-        true => Box::new(MultiGzDecoder::new(BufReader::with_capacity(BUFFER_BYTES, raw))),
-        false => Box::new(raw),
-    })
+    let section = Section::new(file, 0..file.metadata()?.len());
+    let raw = ProgressReader { section, progress };
+    if is_gzip(file) {
+        let buffered = BufReader::with_capacity(BUFFER_BYTES, raw);
+        Ok(Box::new(MultiGzDecoder::new(buffered)))
+    } else {
+        Ok(Box::new(raw))
+    }
 }
 
 /// Reads the big-endian length of what follows in a scratch file; `None` at its end.
@@ -57,7 +79,7 @@ fn length(input: &mut impl io::BufRead) -> io::Result<Option<usize>> {
     Ok(Some(u32::from_be_bytes(bytes) as usize))
 }
 
-/// Replaces `bytes` with the next that [`write_framed`] wrote. Returns false at the end.
+/// Replaces `bytes` with the next string that [`write_framed`] wrote. Returns false at the end.
 pub(crate) fn read_framed(input: &mut impl io::BufRead, bytes: &mut Vec<u8>) -> io::Result<bool> {
     let Some(length) = length(input)? else {
         return Ok(false);

@@ -15,6 +15,7 @@ const CHUNK_BYTES: u64 = 2 << 20;
 /// An extent ends with the item that takes it past this size.
 pub(crate) const EXTENT_BYTES: u64 = 64 << 10;
 
+/// The converted items while they are written.
 pub(crate) struct Spool {
     items: BufWriter<Scratch>,
     bytes: u64,
@@ -59,7 +60,7 @@ impl Spool {
         self.list(extent);
     }
 
-    /// Writes an encoded item, and returns where it lies. It is left out unless that is [listed](Self::list).
+    /// Writes an encoded item, and returns where it lies. The item is left out unless that range is [listed](Self::list).
     pub(crate) fn keep(&mut self, item: &[u8]) -> Range<u64> {
         if self.failure.is_none() {
             self.failure = self.items.write_all(item).err();
@@ -83,17 +84,22 @@ impl Spool {
         if start == end || self.failure.is_some() {
             return;
         }
+
         if self.last_chunk_bytes >= CHUNK_BYTES {
-            (self.chunks, self.last_chunk_bytes) = (self.chunks + 1, 0);
+            self.chunks += 1;
+            self.last_chunk_bytes = 0;
         }
         self.last_chunk_bytes += end - start;
+
         let ends = [start, end].map(u64::to_be_bytes);
         self.failure = self.extents.write_all(ends.as_flattened()).err();
     }
 
     pub(crate) fn finish(mut self) -> io::Result<Chunks> {
         self.end_extent();
-        self.failure.map_or(Ok(()), Err)?;
+        if let Some(error) = self.failure {
+            return Err(error);
+        }
         Ok(Chunks {
             items: self.items.into_inner()?,
             extents: self.extents.into_inner()?,
@@ -113,13 +119,15 @@ pub(crate) struct Chunks {
 
 impl Chunks {
     pub(crate) fn read(&self) -> impl Iterator<Item = io::Result<Vec<u8>>> {
-        let mut extents = BufReader::new(Section(self.extents.file(), 0..u64::MAX));
+        let mut extents = BufReader::new(Section::whole(self.extents.file()));
         (0..self.count).map(move |_| {
             let mut chunk = Vec::with_capacity((CHUNK_BYTES + 2 * EXTENT_BYTES) as usize);
             while (chunk.len() as u64) < CHUNK_BYTES && !extents.fill_buf()?.is_empty() {
                 let mut ends = [[0; 8]; 2];
                 extents.read_exact(ends.as_flattened_mut())?;
-                let ([start, end], at) = (ends.map(u64::from_be_bytes), chunk.len());
+                let [start, end] = ends.map(u64::from_be_bytes);
+
+                let at = chunk.len();
                 chunk.resize(at + (end - start) as usize, 0);
                 self.items.file().read_exact_at(&mut chunk[at..], start)?;
             }

@@ -24,6 +24,7 @@ pub(super) fn copy_beside(path: &Path, folder: &Path, job: &mut Job<'_>) -> Resu
             }
             file => file.map_err(unreadable)?,
         };
+
         let bytes = file.metadata().map_err(unreadable)?.len();
         let read = |offset| {
             let mut word = [0; 8];
@@ -42,6 +43,7 @@ pub(super) fn copy_beside(path: &Path, folder: &Path, job: &mut Job<'_>) -> Resu
                 "its journal is of a commit to several databases, which neither relay makes",
             ));
         }
+
         copy(
             &mut file,
             &mut File::create_new(folder.join(format!("db{suffix}")))?,
@@ -65,6 +67,7 @@ fn refuse_other_names(path: &Path, suffix: &str) -> Result<()> {
         _ => path.into(),
     };
     let journal = with_suffix(&plain, suffix);
+
     let compressed = COMPRESSORS
         .iter()
         .map(|it| (with_suffix(&journal, &format!(".{}", it.extension)), it.command));

@@ -22,10 +22,11 @@ use std::sync::Once;
 
 /// The smallest page size, of which every other is a multiple.
 const PAGE_BYTES_MIN: u64 = 512;
-/// The heap limit bounds what one huge value can claim.
+/// The pragmas under which a database is read. The heap limit bounds what one huge value can claim.
 const SETTINGS: &str = "PRAGMA hard_heap_limit = 67108864; PRAGMA trusted_schema = OFF; PRAGMA cell_size_check = ON; \
                         PRAGMA synchronous = OFF";
 
+/// Copies the database in `content` and the journal beside `path`, checks the copy, and converts it.
 pub(crate) fn convert(content: &mut dyn Read, path: Option<&Path>, job: &mut Job<'_>) -> Result<()> {
     let folder = tempfile::Builder::new()
         .prefix("import-")
@@ -34,18 +35,20 @@ pub(crate) fn convert(content: &mut dyn Read, path: Option<&Path>, job: &mut Job
     // An absolute path cannot be taken for a URI.
     let copied = std::path::absolute(folder.path().join("db"))?;
     let mut file = Scratch::of(File::create_new(&copied)?, job.options.is_gentle);
-    // Not random, because an interrupted `import --add` is continued only with the same items.
+    // The seed is not random, because an interrupted `import --add` is continued only with the same items.
     let seed = copy(content, &mut file)?;
     // Bytes that were inserted into the last page would change values, and pass SQLite's check.
     if !file.file().metadata()?.len().is_multiple_of(PAGE_BYTES_MIN) {
         return Err(damaged("its length is not a whole number of pages"));
     }
+
     match path {
         Some(path) => journal::copy_beside(path, folder.path(), job)?,
         None => job
             .report
             .note("a journal or log beside the database is read only if FILE is a path".into()),
     }
+
     keep_owners();
     let database = Connection::open_with_flags(copied, OpenFlags::SQLITE_OPEN_READ_WRITE).map_err(damaged)?;
     database.execute_batch(SETTINGS).map_err(damaged)?;
@@ -55,14 +58,13 @@ pub(crate) fn convert(content: &mut dyn Read, path: Option<&Path>, job: &mut Job
     if verdict != "ok" {
         return Err(damaged(verdict.lines().last().unwrap_or_default()));
     }
+
     let version: i64 = database
         .query_row("PRAGMA user_version", [], |row| row.get(0))
         .map_err(damaged)?;
-    match (
-        has_table(&database, "namespaces")?,
-        has_table(&database, "inbox")?,
-        version,
-    ) {
+    let is_skald = has_table(&database, "namespaces")?;
+    let is_trueseal = has_table(&database, "inbox")?;
+    match (is_skald, is_trueseal, version) {
         (true, false, 0) => skald::convert(&database, seed.into(), job),
         (false, true, 0 | 1) => trueseal::convert(&database, job),
         (true, false, _) | (false, true, _) => Err(Error::file(format!(
@@ -93,9 +95,10 @@ fn keep_owners() {
     });
 }
 
-/// Returns the hash of what it has copied.
+/// Copies everything, and returns its hash.
 fn copy(from: &mut dyn Read, to: &mut dyn Write) -> Result<blake3::Hash> {
-    let (mut hasher, mut buffer) = (blake3::Hasher::new(), vec![0; BUFFER_BYTES]);
+    let mut hasher = blake3::Hasher::new();
+    let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let read = from.read(&mut buffer).map_err(Error::input)?;
         if read == 0 {

@@ -12,7 +12,7 @@ pub(super) fn damaged(cause: impl Display) -> Error {
     ))
 }
 
-/// Whether it is an ordinary table. A view could compute for ever.
+/// Whether the database has an ordinary table of this name. A view does not count, since it could compute for ever.
 pub(super) fn has_table(database: &Connection, name: &str) -> Result<bool> {
     let query = "SELECT count(*) > 0 FROM pragma_table_list WHERE type = 'table' AND name = ?1";
     database
@@ -23,11 +23,12 @@ pub(super) fn has_table(database: &Connection, name: &str) -> Result<bool> {
 pub(super) struct Row<'a> {
     table: &'a str,
     columns: &'a [&'a str],
-    /// Its rowid, by which messages name it.
+    /// The rowid, by which messages name the row.
     pub(super) id: i64,
     values: &'a rusqlite::Row<'a>,
 }
 
+/// Visits each row of `table`, with the values of these columns.
 pub(super) fn scan(
     database: &Connection,
     table: &str,
@@ -35,16 +36,20 @@ pub(super) fn scan(
     mut visit: impl FnMut(&Row<'_>) -> Result<()>,
 ) -> Result<()> {
     let query = format!("SELECT {}, rowid FROM {table} NOT INDEXED", columns.join(", "));
-    let statement = has_table(database, table)?
-        .then(|| database.prepare(&query).ok())
-        .flatten();
+    let statement = if has_table(database, table)? {
+        database.prepare(&query).ok()
+    } else {
+        None
+    };
     let mut statement = statement.ok_or_else(|| {
         Error::file(format!(
             "unknown schema version: there is no table {table} with the columns {}",
             columns.join(", ")
         ))
     })?;
-    let (mut rows, mut id) = (statement.query([]).map_err(damaged)?, 0);
+
+    let mut rows = statement.query([]).map_err(damaged)?;
+    let mut id = 0;
     while let Some(values) = rows.next().map_err(|error| {
         let cause = format!(
             "it is damaged or too large ({})",
@@ -78,7 +83,7 @@ impl Row<'_> {
         self.value(column) != ValueRef::Null
     }
 
-    /// An integer; 0 for a negative one.
+    /// Reads an integer. A negative one gives 0.
     pub(super) fn number(&self, column: &str) -> Result<u64> {
         match self.value(column) {
             ValueRef::Integer(number) => Ok(number.max(0).cast_unsigned()),
@@ -86,7 +91,7 @@ impl Row<'_> {
         }
     }
 
-    /// A blob or a text.
+    /// Reads a blob or a text.
     pub(super) fn bytes(&self, column: &str, bytes_max: usize) -> Result<&[u8]> {
         match self.value(column) {
             ValueRef::Blob(bytes) | ValueRef::Text(bytes) if bytes.len() <= bytes_max => Ok(bytes),

@@ -17,10 +17,33 @@ use std::io;
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// A login with a longer push token is refused, and no gateway issues one.
 const TOKEN_BYTES_MAX: usize = 4096;
+/// The tables' names. [`NAMESPACE`], [`CLIENT`] and [`MESSAGE`] are their positions, which also order a member's rows.
 const TABLES: [&str; 3] = ["namespaces", "clients", "queue"];
 const NAMESPACE: u8 = 0;
 const CLIENT: u8 = 1;
 const MESSAGE: u8 = 2;
+
+/// The parts of the key under which [`push`] sorts a row.
+struct SortKey {
+    namespace: [u8; 32],
+    member: PublicKey,
+    table: u8,
+    row_id: i64,
+}
+
+impl SortKey {
+    fn decode(key: &[u8]) -> Self {
+        let (namespace, rest) = key.split_first_chunk().expect("a namespace");
+        let (member, rest) = rest.split_first_chunk().expect("a member");
+        let (table, row_id) = rest.split_first().expect("a table");
+        Self {
+            namespace: *namespace,
+            member: PublicKey(*member),
+            table: *table,
+            row_id: i64::from_be_bytes(row_id.try_into().expect("a rowid")),
+        }
+    }
+}
 
 /// Sorts a row by namespace, member, table and rowid. `write` encodes its other values.
 fn push(
@@ -55,8 +78,16 @@ fn is_second(row: &Row<'_>, column: &str, [first, second]: [&str; 2]) -> Result<
     }
 }
 
+/// Checks the rows of all three tables, and sorts them.
 fn sort(database: &Connection, job: &mut Job<'_>) -> Result<Sorter> {
     let mut sorter = job.sorter();
+    sort_namespaces(database, &mut sorter)?;
+    sort_clients(database, &mut sorter, job)?;
+    sort_messages(database, &mut sorter)?;
+    Ok(sorter)
+}
+
+fn sort_namespaces(database: &Connection, sorter: &mut Sorter) -> Result<()> {
     let columns = [
         "namespace_id",
         "agent_ed25519_pub",
@@ -70,7 +101,9 @@ fn sort(database: &Connection, job: &mut Job<'_>) -> Result<Sorter> {
         if NamespaceId::of(&agent) != namespace_id(row)? {
             return Err(row.refuse("namespace_id is not that of agent_ed25519_pub"));
         }
-        push(&mut sorter, row, [0; 32], NAMESPACE, |out| {
+
+        // A member key of zeros sorts the namespace's own row before those of its members.
+        push(sorter, row, [0; 32], NAMESPACE, |out| {
             out.bytes(agent).uint(row.number("created_at")?);
             if row.is_set("pairing_token")
                 && row.is_set("pairing_expiry")
@@ -81,7 +114,10 @@ fn sort(database: &Connection, job: &mut Job<'_>) -> Result<Sorter> {
             }
             Ok(())
         })
-    })?;
+    })
+}
+
+fn sort_clients(database: &Connection, sorter: &mut Sorter, job: &mut Job<'_>) -> Result<()> {
     let columns = [
         "namespace_id",
         "client_ed25519_pub",
@@ -101,24 +137,22 @@ fn sort(database: &Connection, job: &mut Job<'_>) -> Result<Sorter> {
             job.report.leave("push tokens that no gateway can have issued");
             token = &[];
         }
-        push(
-            &mut sorter,
-            row,
-            row.fixed("client_ed25519_pub")?,
-            CLIENT,
-            |out| {
-                out.bytes(row.fixed::<32>("client_x25519_pub")?).bytes(token);
-                out.bool(is_second(row, "platform", ["ios", "android"])?);
-                out.bool(is_second(row, "state", ["pending", "authorized"])?);
-                out.uint(if row.is_set("last_seen") {
-                    row.number("last_seen")?
-                } else {
-                    0
-                });
-                Ok(())
-            },
-        )
-    })?;
+
+        push(sorter, row, row.fixed("client_ed25519_pub")?, CLIENT, |out| {
+            out.bytes(row.fixed::<32>("client_x25519_pub")?).bytes(token);
+            out.bool(is_second(row, "platform", ["ios", "android"])?);
+            out.bool(is_second(row, "state", ["pending", "authorized"])?);
+            out.uint(if row.is_set("last_seen") {
+                row.number("last_seen")?
+            } else {
+                0
+            });
+            Ok(())
+        })
+    })
+}
+
+fn sort_messages(database: &Connection, sorter: &mut Sorter) -> Result<()> {
     let columns = [
         "namespace_id",
         "to_pub",
@@ -128,47 +162,57 @@ fn sort(database: &Connection, job: &mut Job<'_>) -> Result<Sorter> {
         "created_at",
     ];
     scan(database, "queue", &columns, |row| {
-        push(&mut sorter, row, row.fixed("to_pub")?, MESSAGE, |out| {
+        push(sorter, row, row.fixed("to_pub")?, MESSAGE, |out| {
             out.bytes(row.bytes("ciphertext", MESSAGE_BYTES_MAX)?)
                 .bytes(row.fixed::<12>("nonce")?);
             out.bytes(row.fixed::<32>("from_pub")?)
                 .uint(row.number("created_at")?);
             Ok(())
         })
-    })?;
-    Ok(sorter)
+    })
 }
 
 /// The member whose rows are being converted.
 struct Member {
     key: PublicKey,
+    /// The member has a row in `clients`.
     has_row: bool,
+    /// The member is the agent or an authorized phone, so its messages are taken.
     has_queue: bool,
     messages: u64,
 }
 
-/// `seed` names the queues.
+/// Converts a Skald database. The names of the queues are derived from `seed`.
 pub(super) fn convert(database: &Connection, seed: [u8; 32], job: &mut Job<'_>) -> Result<()> {
     job.report.source = "a database of skald-relay-server".into();
     for what in ["namespaces", "phones", "messages"] {
         job.report.take(what, 0);
     }
-    let (progress, mut current, mut member) = (job.progress, None::<([u8; 32], Namespace)>, None::<Member>);
+
+    let progress = job.progress;
+    let mut current: Option<([u8; 32], Namespace)> = None;
+    let mut member: Option<Member> = None;
     sort(database, job)?.drain(
         |done, total| progress("converting", done, total),
         |key, value| {
-            let (id, member_key, table) = (key.as_chunks().0[0], PublicKey(key.as_chunks().0[1]), key[64]);
-            let refuse = |cause: &str| {
-                Error::row(
-                    TABLES[usize::from(table)],
-                    i64::from_be_bytes(key[65..].as_chunks().0[0]),
-                    cause,
-                )
-            };
+            let SortKey {
+                namespace: id,
+                member: member_key,
+                table,
+                row_id,
+            } = SortKey::decode(key);
+            let refuse = |cause: &str| Error::row(TABLES[usize::from(table)], row_id, cause);
+
             let mut values = Reader::new(value);
             let converted = match (current.as_ref().filter(|(known, _)| *known == id), table) {
-                (None, NAMESPACE) => namespace(&mut values, seed, job)
-                    .map(|namespace| (current, member) = (Some((id, namespace)), None)),
+                (None, NAMESPACE) => match namespace(&mut values, seed, job) {
+                    Ok(namespace) => {
+                        current = Some((id, namespace));
+                        member = None;
+                        Ok(())
+                    }
+                    Err(error) => Err(error),
+                },
                 (Some(_), NAMESPACE) => return Err(refuse("namespace_id is not unique")),
                 (None, _) => return Err(refuse("it refers to no row of namespaces")),
                 (Some((_, namespace)), _) => {
@@ -189,6 +233,8 @@ pub(super) fn convert(database: &Connection, seed: [u8; 32], job: &mut Job<'_>) 
                     }
                 }
             };
+
+            // `push` has encoded these values, so an error means that the scratch file is damaged.
             converted.map_err(|_| io::Error::from(io::ErrorKind::InvalidData).into())
         },
     )
@@ -197,7 +243,9 @@ pub(super) fn convert(database: &Connection, seed: [u8; 32], job: &mut Job<'_>) 
 type Decoded<T> = std::result::Result<T, cbor::Error>;
 
 fn namespace(values: &mut Reader<'_>, seed: [u8; 32], job: &mut Job<'_>) -> Decoded<Namespace> {
-    let (agent, created_ms) = (PublicKey(*values.fixed()?), values.uint()?);
+    let agent = PublicKey(*values.fixed()?);
+    let created_ms = values.uint()?;
+    // The pairing window follows only if it was open.
     let window = if values.rest().is_empty() {
         None
     } else {
@@ -218,13 +266,16 @@ fn client(
         job.report.leave("phones that have their agent's key");
         return Ok(());
     }
-    let (x25519, token) = (*values.fixed()?, String::from_utf8_lossy(values.bytes()?).into());
+
+    let x25519 = *values.fixed()?;
+    let token = String::from_utf8_lossy(values.bytes()?).into();
     let platform = if values.bool()? {
         Platform::Android
     } else {
         Platform::Ios
     };
     member.has_queue = values.bool()?;
+
     namespace.device(
         &mut job.spool,
         member.key,
@@ -247,6 +298,7 @@ fn message(
         job.report.leave("messages for phones that are not authorized");
         return Ok(());
     }
+
     let message = Sealed {
         ciphertext: values.bytes()?,
         nonce: *values.fixed()?,

@@ -32,22 +32,23 @@ impl<R: Read> Read for Member<R> {
     }
 }
 
-/// Returns the list of the objects.
+/// Reads a backup's tables into `rows`, and checks every member against the manifest. Returns the list of the objects.
 pub(super) fn read(content: &mut dyn Read, rows: &mut Rows, job: &mut Job<'_>) -> Result<File> {
     let mut archive = Archive::new(content);
-    let (mut members, mut objects, mut count) = (None, List::new(&job.options.scratch)?, 0);
+    let mut members = None;
+    let mut objects = List::new(&job.options.scratch)?;
+    let mut object_count = 0;
     let mut long_name = None;
-    // Raw, because the library would read a long name of any length into memory.
+
+    // The entries are read raw, because the library would read a long name of any length into memory.
     for entry in archive.entries().map_err(Error::input)?.raw(true) {
         let entry = entry.map_err(|error| match error.kind() {
             ErrorKind::Other => Error::file("the file is truncated, or a tar header was altered"),
             _ => Error::input(error),
         })?;
-        let (kind, bytes, offset) = (
-            entry.header().entry_type(),
-            entry.size(),
-            entry.raw_file_position(),
-        );
+        let kind = entry.header().entry_type();
+        let bytes = entry.size();
+        let offset = entry.raw_file_position();
         let name = long_name
             .take()
             .unwrap_or_else(|| entry.header().path_bytes().into_owned());
@@ -59,6 +60,8 @@ pub(super) fn read(content: &mut dyn Read, rows: &mut Rows, job: &mut Job<'_>) -
             hasher: blake3::Hasher::new(),
         };
         let mut member = BufReader::with_capacity(bytes.clamp(1, BUFFER_BYTES as u64) as usize, member);
+
+        // An entry of this kind holds the name of the next one.
         if kind == EntryType::GNULongName && bytes <= NAME_BYTES_MAX {
             member
                 .read_to_end(long_name.insert(Vec::new()))
@@ -69,12 +72,16 @@ pub(super) fn read(content: &mut dyn Read, rows: &mut Rows, job: &mut Job<'_>) -
                 "{name:?} is not a regular file: the backup was packed again. {REPACKED}"
             )));
         }
+
+        // The first member is the manifest.
         let Some(members) = &mut members else {
             let (listed, version) = Members::new(member, job.sorter())?;
             job.report.source = format!("a backup of wealdrelay {version}");
-            (members, job.report.relay_version) = (Some(listed), version);
+            job.report.relay_version = version;
+            members = Some(listed);
             continue;
         };
+
         let object = name.strip_prefix("blobs/").and_then(ObjectName::parse);
         if let Some(table) = name
             .strip_prefix("database/")
@@ -93,18 +100,20 @@ pub(super) fn read(content: &mut dyn Read, rows: &mut Rows, job: &mut Job<'_>) -
         } else {
             return Err(Error::file(format!("{name:?} does not belong in a backup")));
         }
+
         let digest = member.get_ref().hasher.finalize().into();
         members.found(name, bytes, &digest)?;
         match object {
             Some(object) if object.split().is_some() => {
                 objects.push(&object, offset, bytes, &digest)?;
-                count += 1;
+                object_count += 1;
                 job.object_bytes += bytes;
             }
             Some(_) => job.report.leave("files that are not finished objects"),
             None => {}
         }
     }
+
     // The library stops after the first of the two empty blocks. Reading on also checks gzip's checksum.
     let is_zero = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
     if skip(&mut BufReader::new(archive.into_inner()), is_zero)? < BLOCK_BYTES {
@@ -113,15 +122,16 @@ pub(super) fn read(content: &mut dyn Read, rows: &mut Rows, job: &mut Job<'_>) -
     members
         .ok_or_else(|| Error::file("manifest.json is missing"))?
         .verify()?;
-    job.report.take("objects", count);
-    if count == 0 {
+
+    job.report.take("objects", object_count);
+    if object_count == 0 {
         job.report
             .note("this backup holds no objects: any must be at WEALD_RELAY_STORAGE_URL".into());
     }
     Ok(objects.finish()?)
 }
 
-/// Reads to the end, and counts the bytes.
+/// Reads to the end, and counts the bytes. Fails at bytes that `is_allowed` refuses.
 fn skip(input: &mut impl BufRead, is_allowed: impl Fn(&[u8]) -> bool) -> Result<u64> {
     let mut count = 0;
     loop {

@@ -7,14 +7,17 @@ use crate::job::Job;
 use crate::source::BUFFER_BYTES;
 use std::io::{BufReader, Read};
 
+/// Reads a dump's tables into `rows`, and checks that the dump is complete and of the known schema.
 pub(super) fn read(content: &mut dyn Read, rows: &mut Rows, job: &mut Job<'_>) -> Result<()> {
-    let (mut input, mut line) = (BufReader::with_capacity(BUFFER_BYTES, content), Vec::new());
+    let mut input = BufReader::with_capacity(BUFFER_BYTES, content);
+    let mut line = Vec::new();
     let mut is_complete = false;
     while read_line(&mut input, &mut line).map_err(Error::input)? {
         let line = String::from_utf8_lossy(&line);
         if let Some((name, columns)) = copy_statement(&line) {
             let table = TABLES.iter().find(|table| table.name == name);
             let positions = table.map(|table| positions(table, columns)).transpose()?;
+            // Columns that are in the table's order already need no rearranging.
             let positions = positions.filter(|positions| !positions.is_sorted());
             rows.read(&mut input, name, positions.as_deref(), job)?;
             is_complete = false;
@@ -37,6 +40,7 @@ pub(super) fn read(content: &mut dyn Read, rows: &mut Rows, job: &mut Job<'_>) -
             is_complete |= line == "-- PostgreSQL database dump complete";
         }
     }
+
     if !is_complete {
         return Err(Error::file("the file is truncated"));
     }
@@ -47,6 +51,7 @@ pub(super) fn read(content: &mut dyn Read, rows: &mut Rows, job: &mut Job<'_>) -
     }
     rows.migrations.sort();
     check_migrations(&rows.migrations)?;
+
     job.report.source = "a dump of wealdrelay's database".into();
     job.report
         .note("a dump holds no objects: they must be at WEALD_RELAY_STORAGE_URL".into());
@@ -56,10 +61,13 @@ pub(super) fn read(content: &mut dyn Read, rows: &mut Rows, job: &mut Job<'_>) -
 /// The number of the first line that has a message of `pg_dump` in its middle. That happens when standard error goes to
 /// the same file as the buffered output.
 pub(crate) fn interrupted_line(content: impl Read) -> Option<u64> {
-    let (mut input, mut line) = (BufReader::with_capacity(BUFFER_BYTES, content), Vec::new());
+    let mut input = BufReader::with_capacity(BUFFER_BYTES, content);
+    let mut line = Vec::new();
     let finders = MESSAGES.map(memchr::memmem::Finder::new);
     for number in 1.. {
-        read_line(&mut input, &mut line).ok().filter(|is_read| *is_read)?;
+        if !read_line(&mut input, &mut line).ok()? {
+            return None;
+        }
         if !is_message(&line) && finders.iter().any(|finder| finder.find(&line).is_some()) {
             return Some(number);
         }
@@ -67,7 +75,7 @@ pub(crate) fn interrupted_line(content: impl Read) -> Option<u64> {
     None
 }
 
-/// The table without its schema, and the list of columns.
+/// Parses a `COPY` statement. Returns the table's name without its schema, and the list of columns.
 fn copy_statement(line: &str) -> Option<(&str, &str)> {
     let (name, columns) = line
         .strip_prefix("COPY ")?
@@ -87,7 +95,8 @@ fn positions(table: &Table, columns: &str) -> Result<Vec<usize>> {
         .collect::<Option<Vec<_>>>()
         .filter(|found| found.len() == listed().count());
     positions.ok_or_else(|| {
-        let (name, columns) = (table.name, table.columns.join(", "));
+        let name = table.name;
+        let columns = table.columns.join(", ");
         Error::file(format!(
             "unknown schema version: table {name} does not have exactly the columns {columns}. If the database is older, \
              start a current wealdrelay on it once and take the dump again"

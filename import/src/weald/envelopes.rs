@@ -16,16 +16,17 @@ const BATCH_BYTES: usize = 2 << 20;
 pub(super) struct Span {
     pub(super) first_seq: u64,
     pub(super) last_seq: u64,
-    /// The row of the last.
+    /// The row of the last envelope.
     pub(super) last_place: Place,
     pub(super) ct_bytes: u64,
-    /// Their items in the spool.
+    /// Where the envelopes' items lie in the spool.
     pub(super) extent: Range<u64>,
 }
 
 impl Span {
     pub(super) fn encode(&self) -> [[u8; 8]; 6] {
-        let (Range { start, end }, row) = (self.extent.clone(), self.last_place.number);
+        let Range { start, end } = self.extent;
+        let row = self.last_place.number;
         [self.first_seq, self.last_seq, row, self.ct_bytes, start, end].map(u64::to_be_bytes)
     }
 
@@ -49,8 +50,9 @@ fn place(number: u64) -> Place {
     }
 }
 
+/// An envelope of a batch.
 struct Entry {
-    /// In big-endian halves, which compare faster than bytes.
+    /// The group's id in big-endian halves, which compare faster than bytes.
     group: [u128; 2],
     seq: u64,
     row: u64,
@@ -58,6 +60,7 @@ struct Entry {
     item: Range<u32>,
 }
 
+/// Converted envelopes that are not ordered yet.
 #[derive(Default)]
 pub(super) struct Batch {
     items: Vec<u8>,
@@ -66,9 +69,9 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// Checks and takes a row. Returns its hash.
+    /// Checks and takes a row. Returns the envelope's hash.
     pub(super) fn push(&mut self, row: &Row<'_>) -> Result<Hash> {
-        // By position, since names would be looked up for each row.
+        // The columns are read by position, since names would be looked up for each row.
         let [group, hash, v, enc, epoch, seq, ts, ct] = std::array::from_fn(|at| at);
         let envelope = Envelope {
             hash: Hash(row.fixed(hash)?),
@@ -85,6 +88,7 @@ impl Batch {
             "hash is not that of the envelope",
         )?;
         row.place.require(envelope.enc <= 1, "enc is neither 0 nor 1")?;
+
         if self.items.capacity() == 0 {
             self.items.reserve(BATCH_BYTES + EXTENT_BYTES as usize);
         }
@@ -106,7 +110,7 @@ impl Batch {
         self.items.len() >= BATCH_BYTES
     }
 
-    /// Empties it into the spool. Visits each span, with its group and the row of its first envelope.
+    /// Empties the batch into the spool. Visits each span, with its group and the row of its first envelope.
     pub(super) fn drain(
         &mut self,
         spool: &mut Spool,
@@ -128,10 +132,12 @@ impl Batch {
                 && let Some(next) =
                     entries.next_if(|it| (it.group, it.seq) == (first.group, span.last_seq + 1))
             {
-                (span.last_seq, span.last_place) = (next.seq, place(next.row));
+                span.last_seq = next.seq;
+                span.last_place = place(next.row);
                 span.ct_bytes += u64::from(next.ct_bytes);
                 span.extent.end = keep(next.item).end;
             }
+
             visit(
                 first.group.map(u128::to_be_bytes).as_flattened(),
                 place(first.row),

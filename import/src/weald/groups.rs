@@ -11,9 +11,21 @@ use drover_wire::weald::frame::FRAME_BYTES_MAX;
 use drover_wire::weald::retention::{Control, Destruction, Manifest, Policy};
 use drover_wire::weald::wrap;
 
-/// A superseded wrap: its epoch, ciphertext and expiry.
-type Prior = (u64, Vec<u8>, u64);
+/// A superseded wrap, which waits for the row of its successor.
+struct PriorWrap {
+    tag: WrapTag,
+    epoch: u64,
+    ct: Vec<u8>,
+    expires_ms: u64,
+}
 
+/// How the report counts a row, and under which name.
+enum Outcome {
+    Taken(&'static str),
+    LeftOut(&'static str),
+}
+
+/// The group whose rows are being converted.
 pub(super) struct Group {
     place: Place,
     realm: RealmId,
@@ -25,7 +37,7 @@ pub(super) struct Group {
     envelopes: u64,
     handshakes: u64,
     log_bytes: u64,
-    prior: Option<(WrapTag, Prior)>,
+    prior: Option<PriorWrap>,
     chain: Chain,
     last_anchor: Option<Hash>,
 }
@@ -51,7 +63,7 @@ impl Group {
         Ok(group)
     }
 
-    /// `place` is the row of the span's first envelope.
+    /// Checks the numbers of a span of envelopes, and adds it to the output. `place` is the row of its first envelope.
     pub(super) fn envelopes(&mut self, place: Place, span: Span, out: &mut Deferred<'_, '_>) -> Result<()> {
         for (place, seq) in [(place, span.first_seq), (span.last_place, span.last_seq)] {
             place.require(
@@ -63,6 +75,7 @@ impl Group {
             span.first_seq > self.last_seq,
             "it repeats the seq of another envelope of its group",
         )?;
+
         self.last_seq = span.last_seq;
         self.envelopes += span.last_seq - span.first_seq + 1;
         self.log_bytes += span.ct_bytes;
@@ -80,11 +93,13 @@ impl Group {
         })
     }
 
+    /// Converts a row of the group other than an envelope.
     pub(super) fn row(&mut self, row: &Row<'_>, out: &mut Deferred<'_, '_>) -> Result<()> {
-        let (group, place) = (self.id, row.place);
+        let group = self.id;
+        let place = row.place;
         let mut workspace = Workspace::new(&self.realm, out);
-        // The name under which the row is taken, or left out.
-        let counted = match place.id {
+
+        let outcome = match place.id {
             Id::Handshake => {
                 place.require(
                     row.cast("seq")? == self.handshakes,
@@ -97,29 +112,25 @@ impl Group {
                 return place.require(hash.0 == row.fixed("hash")?, "hash is not that of the message");
             }
             Id::PriorWrap => {
-                let prior = (
-                    row.cast("epoch")?,
-                    row.bytes("ct", wrap::CT_BYTES_MAX)?,
-                    row.time_ms("expires_at")?,
-                );
-                self.prior = Some((WrapTag(row.fixed("tag")?), prior));
+                self.prior = Some(PriorWrap {
+                    epoch: row.cast("epoch")?,
+                    ct: row.bytes("ct", wrap::CT_BYTES_MAX)?,
+                    expires_ms: row.time_ms("expires_at")?,
+                    tag: WrapTag(row.fixed("tag")?),
+                });
                 return Ok(());
             }
             Id::Wrap => {
-                let (tag, epoch) = (WrapTag(row.fixed("tag")?), row.cast("epoch")?);
+                let tag = WrapTag(row.fixed("tag")?);
+                let epoch = row.cast("epoch")?;
                 // A prior that is not older was superseded after this row had been read.
                 let prior = self
                     .prior
                     .take()
-                    .filter(|(of, prior)| *of == tag && prior.0 < epoch);
-                workspace.wrap(
-                    &group,
-                    &tag,
-                    epoch,
-                    row.bytes("ct", wrap::CT_BYTES_MAX)?,
-                    prior.map(|it| it.1),
-                );
-                Ok("recovery wraps")
+                    .filter(|prior| prior.tag == tag && prior.epoch < epoch)
+                    .map(|prior| (prior.epoch, prior.ct, prior.expires_ms));
+                workspace.wrap(&group, &tag, epoch, row.bytes("ct", wrap::CT_BYTES_MAX)?, prior);
+                Outcome::Taken("recovery wraps")
             }
             Id::Control => {
                 let control = self.control(row)?;
@@ -128,13 +139,13 @@ impl Group {
                 });
                 place.require(follows, "it does not follow the control of the epoch before")?;
                 workspace.control(&mut self.chain, control);
-                Ok("retention controls")
+                Outcome::Taken("retention controls")
             }
             Id::Conflict => {
                 let control = self.control(row)?;
                 self.chain.conflict(&control, row.time_ms("received_at")?);
                 self.has_conflict = true;
-                Ok("conflicting retention controls")
+                Outcome::Taken("conflicting retention controls")
             }
             Id::Manifest => {
                 let manifest = Manifest {
@@ -150,13 +161,13 @@ impl Group {
                     "digest is not that of the manifest",
                 )?;
                 if self.chain.manifest(manifest) {
-                    Err("superseded manifests")
+                    Outcome::LeftOut("superseded manifests")
                 } else {
-                    Ok("manifests")
+                    Outcome::Taken("manifests")
                 }
             }
             Id::Policy | Id::Destruction if row.is_set("cancelled_at") => {
-                Err("cancelled policies and destructions")
+                Outcome::LeftOut("cancelled policies and destructions")
             }
             Id::Policy => {
                 let policy = Policy {
@@ -169,9 +180,9 @@ impl Group {
                     sigs: Vec::new(),
                 };
                 if self.chain.policy(policy) {
-                    Err("superseded policies")
+                    Outcome::LeftOut("superseded policies")
                 } else {
-                    Ok("policies")
+                    Outcome::Taken("policies")
                 }
             }
             Id::Destruction => {
@@ -185,7 +196,7 @@ impl Group {
                     sigs: Vec::new(),
                 };
                 workspace.destruction(&destruction, row.time_ms("created_at")?);
-                Ok("destructions")
+                Outcome::Taken("destructions")
             }
             Id::Checkpoint => {
                 let barrier = row.number("barrier_seq")?;
@@ -199,8 +210,9 @@ impl Group {
                     barrier,
                     row.cast("epoch")?,
                 );
-                Ok("checkpoints")
+                Outcome::Taken("checkpoints")
             }
+            // Only `Id::Anchor` is left. Several checkpoints may name one anchor, and those rows are adjacent.
             _ => {
                 let anchor = Hash(row.fixed("hash")?);
                 if self.last_anchor.replace(anchor) != Some(anchor) {
@@ -209,23 +221,27 @@ impl Group {
                 return Ok(());
             }
         };
-        match counted {
-            Ok(what) => out.job.report.take(what, 1),
-            Err(what) => out.job.report.leave(what),
+
+        match outcome {
+            Outcome::Taken(what) => out.job.report.take(what, 1),
+            Outcome::LeftOut(what) => out.job.report.leave(what),
         }
         Ok(())
     }
 
+    /// Writes the records that depend on all of the group's rows.
     pub(super) fn finish(self, out: &mut Deferred<'_, '_>) -> Result<()> {
         self.place.require(
             self.has_conflict || !self.is_frozen,
             "the group is frozen without a conflicting control",
         )?;
+
         let mut workspace = Workspace::new(&self.realm, out);
         if self.last_seq + 1 < self.next_seq {
             workspace.last_seq(&self.id, self.next_seq - 1);
         }
         workspace.chain(&self.id, self.chain, self.is_frozen);
+
         for (what, count) in [
             ("groups", 1),
             ("envelopes", self.envelopes),

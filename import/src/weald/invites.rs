@@ -9,6 +9,7 @@ use drover_wire::id::{EntryHash, GroupId, Nonce};
 use drover_wire::weald::frame::FRAME_BYTES_MAX;
 use drover_wire::weald::invite::{BUNDLE_BYTES_MAX, Record};
 
+/// The invite whose rows are being converted.
 pub(super) struct Invite {
     realm: RealmId,
     invite: import::Invite,
@@ -21,14 +22,17 @@ impl Invite {
         let agrees = record.token.0 == row.fixed("token")? && record.code_hash.0 == row.fixed("code_hash")?;
         row.place
             .require(agrees, "token or code_hash is not that of the body")?;
+
         let ended = row.parse("state", "live, spent or revoked", |cell| match cell {
             b"live" => Some(None),
             b"spent" => Some(Some(Ended::Otherwise)),
             b"revoked" => Some(Some(Ended::Revoked)),
             _ => None,
         })?;
-        // Rounded as the old relay lists it.
-        let (remaining, stored_ms) = (row.number("remaining")?, row.nearest_ms("created_at")?);
+        let remaining = row.number("remaining")?;
+        // The time is rounded as the old relay lists it.
+        let stored_ms = row.nearest_ms("created_at")?;
+
         let mut invite = import::Invite::new(&record, body, remaining, row.flag("bootstrap")?, stored_ms);
         if let Some(how) = ended {
             invite.end(how);
@@ -39,31 +43,27 @@ impl Invite {
         })
     }
 
+    /// Converts a row that belongs to the invite.
     pub(super) fn row(&mut self, row: &Row<'_>, out: &mut Deferred<'_, '_>) -> Result<()> {
-        let (mut workspace, invite) = (Workspace::new(&self.realm, out), &mut self.invite);
+        let mut workspace = Workspace::new(&self.realm, out);
+        let invite = &mut self.invite;
+
         match row.place.id {
-            // It can be newer than the invite's own row.
+            // A tombstone can be newer than the invite's own row.
             Id::Tombstone if row.cell("terminal") == b"revoked" => invite.end(Ended::Revoked),
             Id::Tombstone => invite.end(Ended::Otherwise),
-            // It is part of the record.
+            // A bundle that was issued with the invite is part of its record.
             Id::Bundle if row.flag("issued")? => {}
             Id::Bundle => {
-                let (group, ct) = (
-                    GroupId(row.fixed("group_id")?),
-                    row.bytes("ct", BUNDLE_BYTES_MAX)?,
-                );
-                match invite.takes_bundle(&group) {
-                    true => {
-                        // Rounded like the invite's time, with which it is compared.
-                        workspace.bundle(
-                            invite,
-                            group,
-                            row.cast("epoch")?,
-                            ct,
-                            row.nearest_ms("uploaded_at")?,
-                        )
-                    }
-                    false => out.job.report.leave("superseded bundles of invites"),
+                let group = GroupId(row.fixed("group_id")?);
+                let ct = row.bytes("ct", BUNDLE_BYTES_MAX)?;
+                if invite.takes_bundle(&group) {
+                    let epoch = row.cast("epoch")?;
+                    // The time is rounded like the invite's, with which it is compared.
+                    let uploaded_ms = row.nearest_ms("uploaded_at")?;
+                    workspace.bundle(invite, group, epoch, ct, uploaded_ms);
+                } else {
+                    out.job.report.leave("superseded bundles of invites");
                 }
             }
             Id::Seat => {
@@ -72,10 +72,8 @@ impl Invite {
                     released: row.is_set("released_at"),
                     extended: row.flag("extended")?,
                 };
-                let (nonce, device) = (
-                    Nonce(row.fixed("join_nonce")?),
-                    EntryHash(row.fixed("device_hash")?),
-                );
+                let nonce = Nonce(row.fixed("join_nonce")?);
+                let device = EntryHash(row.fixed("device_hash")?);
                 workspace.seat(invite, &nonce, device, row.time_ms("expires_at")?, state);
             }
             Id::ScopeCommit => workspace.scope_commit(
@@ -83,6 +81,7 @@ impl Invite {
                 &Nonce(row.fixed("join_nonce")?),
                 &GroupId(row.fixed("group_id")?),
             ),
+            // Only `Id::Attempt` is left.
             _ => {
                 // The engine adds the counts of all sources.
                 let failures = row.number::<u32>("failures")?.min(u8::MAX.into());

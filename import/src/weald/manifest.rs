@@ -12,7 +12,9 @@ use std::io::{self, BufReader, Read};
 
 /// The most that may be read between two entries. It bounds the parser's memory.
 const VALUE_BYTES_MAX: usize = 64 << 10;
+/// Ends the sort key of a member that the manifest lists. It sorts directly before the same name with [`FOUND`].
 const LISTED: &[u8] = b"\0a";
+/// Ends the sort key of a member that the backup has.
 const FOUND: &[u8] = b"\0b";
 
 /// The members that the manifest lists, and those that the backup has.
@@ -21,8 +23,13 @@ pub(super) struct Members(Sorter);
 impl Members {
     /// Reads the manifest and checks its versions. Also returns the version of the relay that wrote it.
     pub(super) fn new(manifest: impl Read, sorter: Sorter) -> Result<(Self, String)> {
-        let (allowance, mut members) = (Cell::new(VALUE_BYTES_MAX), Self(sorter));
-        let mut json = serde_json::Deserializer::from_reader(BufReader::new(Limited(manifest, &allowance)));
+        let allowance = Cell::new(VALUE_BYTES_MAX);
+        let mut members = Self(sorter);
+        let limited = Limited {
+            inner: manifest,
+            allowance: &allowance,
+        };
+        let mut json = serde_json::Deserializer::from_reader(BufReader::new(limited));
         let mut parser = Parser {
             members: &mut members,
             allowance: &allowance,
@@ -31,13 +38,15 @@ impl Members {
         let head = json
             .deserialize_map(&mut parser)
             .and_then(|head| json.end().map(|()| head));
+
         if let Some(error) = parser.failure {
             return Err(error.into());
         }
         let head = head.map_err(|error| {
-            match error.is_eof() || error.io_error_kind() == Some(io::ErrorKind::UnexpectedEof) {
-                true => Error::file("the file is truncated"),
-                false => Error::file(format!("manifest.json is damaged at line {}", error.line())),
+            if error.is_eof() || error.io_error_kind() == Some(io::ErrorKind::UnexpectedEof) {
+                Error::file("the file is truncated")
+            } else {
+                Error::file(format!("manifest.json is damaged at line {}", error.line()))
             }
         })?;
         if head.version != 1 || head.hash != "blake3" {
@@ -46,16 +55,18 @@ impl Members {
             ));
         }
         check_migrations(&head.migrations)?;
-        Ok((
-            members,
-            head.relay_version
-                .chars()
-                .filter(char::is_ascii_graphic)
-                .take(40)
-                .collect(),
-        ))
+
+        let printable = head.relay_version.chars().filter(char::is_ascii_graphic);
+        Ok((members, printable.take(40).collect()))
     }
 
+    /// Notes a member that the manifest lists.
+    fn listed(&mut self, name: &str, bytes: u64, digest: &[u8; 32]) -> io::Result<()> {
+        self.0
+            .push(&[name.as_bytes(), LISTED], &[&bytes.to_be_bytes(), digest])
+    }
+
+    /// Notes a member that the backup has.
     pub(super) fn found(&mut self, name: &str, bytes: u64, digest: &[u8; 32]) -> io::Result<()> {
         self.0
             .push(&[name.as_bytes(), FOUND], &[&bytes.to_be_bytes(), digest])
@@ -64,6 +75,7 @@ impl Members {
     /// Fails unless exactly the listed members were found.
     pub(super) fn verify(self) -> Result<()> {
         let refuse = |name: &[u8], cause| Error::file(format!("{} {cause}", name.escape_ascii()));
+        // The name, and the length with the digest, of a listed member that has to be found next.
         let mut listed: Option<(Vec<u8>, Vec<u8>)> = None;
         self.0.drain(
             |_, _| {},
@@ -86,17 +98,21 @@ impl Members {
 }
 
 /// Fails once the allowance is used up.
-struct Limited<'a, R>(R, &'a Cell<usize>);
+struct Limited<'a, R> {
+    inner: R,
+    allowance: &'a Cell<usize>,
+}
 
 impl<R: Read> Read for Limited<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.0.read(buffer)?;
-        self.1
-            .set(self.1.get().checked_sub(read).ok_or(io::ErrorKind::InvalidData)?);
+        let read = self.inner.read(buffer)?;
+        let left = self.allowance.get().checked_sub(read);
+        self.allowance.set(left.ok_or(io::ErrorKind::InvalidData)?);
         Ok(read)
     }
 }
 
+/// The manifest without its list of members.
 #[derive(Default)]
 struct Head {
     version: u64,
@@ -112,6 +128,7 @@ struct Entry {
     blake3: String,
 }
 
+/// Parses the manifest, and passes each listed member on without keeping the list.
 struct Parser<'a> {
     members: &'a mut Members,
     allowance: &'a Cell<usize>,
@@ -162,17 +179,10 @@ impl<'de> Visitor<'de> for Entries<'_, '_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> std::result::Result<(), A::Error> {
         while let Some(Entry { name, bytes, blake3 }) = list.next_element()? {
             let digest = blake3::Hash::from_hex(blake3).map_err(de::Error::custom)?;
-            self.0.allowance.set(VALUE_BYTES_MAX);
-            self.0.failure = self
-                .0
-                .members
-                .0
-                .push(
-                    &[name.as_bytes(), LISTED],
-                    &[&bytes.to_be_bytes(), digest.as_bytes()],
-                )
-                .err();
-            if self.0.failure.is_some() {
+            let parser = &mut *self.0;
+            parser.allowance.set(VALUE_BYTES_MAX);
+            if let Err(error) = parser.members.listed(&name, bytes, digest.as_bytes()) {
+                parser.failure = Some(error);
                 return Err(de::Error::custom("no scratch space"));
             }
         }

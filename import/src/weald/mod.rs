@@ -6,8 +6,8 @@
 //! | `schema` | the tables, and the cells of a row |
 //! | `rows` | sorts each row under its group, invite or workspace |
 //! | `envelopes` | converts the envelopes, of which only spans are sorted |
-//! | `groups`, `invites` | convert those; streams are final, and control records join the rows of their workspace |
-//! | `workspaces` | converts those |
+//! | `groups`, `invites` | convert the rows of a group or an invite; streams are final, and control records join the rows of their workspace |
+//! | `workspaces` | converts the rows of each workspace |
 
 mod backup;
 mod dump;
@@ -25,7 +25,7 @@ pub(crate) use dump::interrupted_line;
 use envelopes::Span;
 use groups::Group;
 use invites::Invite;
-use rows::{Deferred, Rows};
+use rows::{Deferred, Rows, SortedRows};
 use schema::{Id, Row, Use};
 use std::fs::File;
 use std::io::Read;
@@ -44,7 +44,7 @@ pub(crate) fn from_dump(content: &mut dyn Read, job: &mut Job<'_>) -> Result<()>
     convert(rows, true, job)
 }
 
-/// What rows are being converted for.
+/// The group or invite whose rows are being converted.
 enum Owner {
     /// The row that the others refer to is missing.
     None,
@@ -62,11 +62,18 @@ impl Owner {
     }
 }
 
-/// Unless the file `is_snapshot`, its tables were read in the order of their names while the relay was serving.
+/// Converts the rows of groups and invites, and then those of workspaces. Unless the file `is_snapshot`, its tables were read
+/// in the order of their names while the relay was serving.
 fn convert(rows: Rows, is_snapshot: bool, job: &mut Job<'_>) -> Result<()> {
-    let (owned, mut by_workspace, first) = rows.finish()?;
+    let SortedRows {
+        owned,
+        mut by_workspace,
+        first_workspace,
+    } = rows.finish()?;
+
     let progress = job.progress;
-    let (mut owner, mut out) = (Owner::None, Deferred::new(&mut by_workspace, job));
+    let mut owner = Owner::None;
+    let mut out = Deferred::new(&mut by_workspace, job);
     rows::walk(
         owned,
         |done, total| progress("converting groups", done, total),
@@ -74,6 +81,7 @@ fn convert(rows: Rows, is_snapshot: bool, job: &mut Job<'_>) -> Result<()> {
             if is_new {
                 owner.finish(&mut out)?;
             }
+
             match (&mut owner, place.id) {
                 // An entry that only claims a unique name.
                 _ if payload.is_empty() => {}
@@ -94,9 +102,9 @@ fn convert(rows: Rows, is_snapshot: bool, job: &mut Job<'_>) -> Result<()> {
                         Id::Group
                     } else {
                         Id::Invite
-                    }
-                    .table()
-                    .name;
+                    };
+                    let parent = parent.table().name;
+                    // During a backup, a new parent's row is missed only if its table was read before this one.
                     if is_snapshot || id.table().name < parent {
                         return Err(place.refuse(format_args!("it refers to no row of {parent}")));
                     }
@@ -109,5 +117,6 @@ fn convert(rows: Rows, is_snapshot: bool, job: &mut Job<'_>) -> Result<()> {
         },
     )?;
     owner.finish(&mut out)?;
-    workspaces::convert(by_workspace, first.as_deref(), is_snapshot, job)
+
+    workspaces::convert(by_workspace, first_workspace.as_deref(), is_snapshot, job)
 }

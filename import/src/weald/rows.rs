@@ -20,12 +20,13 @@ use std::io::{self, BufRead};
 const LINE_BYTES_MAX: usize = 4 << 20;
 /// A longer cell is represented by its hash in a key.
 const KEY_CELL_BYTES_MAX: usize = 80;
-/// The id of a workspace: `ws:` and a host name.
+/// The longest id of a workspace, which is `ws:` and a host name.
 const WORKSPACE_BYTES_MAX: usize = 256;
 /// Bounds the memory for the steps of an unknown schema.
 const MIGRATIONS_MAX: usize = 256;
-/// Sorts a workspace's groups and invites after its own rows, and their records last.
+/// Takes the table's place in the key of a [`Part::Bytes`], so that groups and invites sort after a workspace's own rows.
 const PART: u8 = 254;
+/// Takes the table's place in the key of a [`Part::Item`], so that the records of groups and invites sort last.
 const ITEM: u8 = 255;
 
 /// How the lines begin that `pg_dump` and its library write to standard error.
@@ -48,11 +49,12 @@ pub(super) fn read_line(input: &mut dyn BufRead, line: &mut Vec<u8>) -> io::Resu
                 "the line exceeds the limit of {LINE_BYTES_MAX} bytes"
             )));
         }
+
         line.extend_from_slice(&buffered[..taken]);
-        input.consume(taken + usize::from(end.is_some()));
+        input.consume(end.map_or(taken, |end| end + 1));
         if end.is_some() || taken == 0 {
             let is_read = end.is_some() || !line.is_empty();
-            // Each terminal on the way adds one. A value's own carriage returns are escaped.
+            // Each terminal on the way adds a carriage return. A value's own carriage returns are escaped.
             while line.pop_if(|last| *last == b'\r').is_some() {}
             return Ok(is_read);
         }
@@ -73,6 +75,7 @@ pub(super) fn workspace(row: &Row<'_>) -> Result<RealmId> {
     Ok(RealmId(id.into()))
 }
 
+/// Replaces `key` with the part that names an owner: two bytes with that part's length, the owner's class, and its name.
 fn owner_key(key: &mut Vec<u8>, class: u8, name: &[u8]) {
     key.clear();
     key.extend((3 + name.len() as u16).to_be_bytes());
@@ -80,6 +83,17 @@ fn owner_key(key: &mut Vec<u8>, class: u8, name: &[u8]) {
     key.extend(name);
 }
 
+/// The rows of a whole file, ready to be walked in order.
+pub(super) struct SortedRows {
+    /// The rows of groups and invites.
+    pub(super) owned: Sorter,
+    /// The rows of workspaces.
+    pub(super) by_workspace: Sorter,
+    /// The id of the workspace that is to be the relay's first.
+    pub(super) first_workspace: Option<String>,
+}
+
+/// The rows that have been read so far.
 pub(super) struct Rows {
     /// The rows of groups and invites, and the names that must be unique.
     owned: Sorter,
@@ -108,7 +122,7 @@ impl Rows {
         }
     }
 
-    /// Reads the lines of a table through its end mark. `positions` has, for each of its columns, the cell that holds it.
+    /// Reads the lines of a table through its end mark. For each of the table's columns, `positions` has the cell that holds it.
     pub(super) fn read(
         &mut self,
         input: &mut dyn BufRead,
@@ -116,12 +130,18 @@ impl Rows {
         positions: Option<&[usize]>,
         job: &mut Job<'_>,
     ) -> Result<()> {
-        let (report, mut envelopes) = (&mut job.report, Batch::default());
         let table = TABLES.iter().find(|table| table.name == name);
-        if table.is_some_and(|table| std::mem::replace(&mut self.is_read[table.id as usize], true)) {
-            return Err(Error::file(format!("table {name} occurs twice")));
+        if let Some(table) = table {
+            if self.is_read[table.id as usize] {
+                return Err(Error::file(format!("table {name} occurs twice")));
+            }
+            self.is_read[table.id as usize] = true;
         }
-        let (name, mut line) = (format!("{:.80}", name.escape_debug().to_string()), Vec::new());
+
+        let name = format!("{:.80}", name.escape_debug().to_string());
+        let report = &mut job.report;
+        let mut envelopes = Batch::default();
+        let mut line = Vec::new();
         for number in 1.. {
             let is_read = loop {
                 let is_read = read_line(input, &mut line)
@@ -130,6 +150,8 @@ impl Rows {
                     break is_read;
                 }
             };
+
+            // The end mark must follow every row, so a row that ends the input is not complete.
             let is_cut = |input: &mut dyn BufRead| input.fill_buf().is_ok_and(<[u8]>::is_empty);
             match table {
                 _ if line == b"\\." => break,
@@ -153,7 +175,9 @@ impl Rows {
                         self.push(&row)?;
                         continue;
                     }
-                    self.claim(row.place, &envelopes.push(&row)?.0)?;
+
+                    let hash = envelopes.push(&row)?;
+                    self.claim(row.place, &hash.0)?;
                     if envelopes.is_full() {
                         self.push_spans(&mut envelopes, &mut job.spool)?;
                     }
@@ -169,6 +193,7 @@ impl Rows {
         Ok(self.owned.push(&[&self.key], &[&place.encode()])?)
     }
 
+    /// Empties a batch of envelopes into the spool, and sorts each of its spans under its group.
     fn push_spans(&mut self, envelopes: &mut Batch, spool: &mut Spool) -> Result<()> {
         envelopes.drain(spool, |group, place, span| {
             owner_key(&mut self.key, Id::Group as u8, group);
@@ -179,14 +204,18 @@ impl Rows {
         })
     }
 
+    /// Sorts a row other than an envelope under its owner.
     fn push(&mut self, row: &Row<'_>) -> Result<()> {
-        let (table, place) = (row.place.id.table(), row.place.encode());
+        let table = row.place.id.table();
+        let place = row.place.encode();
+
         match table.id {
             Id::Handshake => self.claim(row.place, &row.fixed::<32>("hash")?)?,
             Id::Wrap => self.claim(row.place, &row.fixed::<32>("tag")?)?,
             Id::PushHandle => self.claim(row.place, &row.fixed::<16>("handle")?)?,
             _ => {}
         }
+
         let key = &mut self.key;
         let sorter = match table.used {
             Use::Group => {
@@ -206,6 +235,7 @@ impl Rows {
                 }
                 &mut self.by_workspace
             }
+            // Only `Use::Migration` is left, since `read` passes on no other rows.
             _ => {
                 row.place
                     .require(self.migrations.len() < MIGRATIONS_MAX, "unknown schema version")?;
@@ -213,17 +243,21 @@ impl Rows {
                 return Ok(());
             }
         };
+
         // A wrap directly follows the one that it superseded.
-        key.push(if table.id == Id::Wrap {
+        let sorted_as = if table.id == Id::Wrap {
             Id::PriorWrap
         } else {
             table.id
-        } as u8);
+        };
+        key.push(sorted_as as u8);
         for &column in table.order {
             if let Some(column) = column.strip_prefix('#') {
                 key.extend(row.cast(column)?.to_be_bytes());
             } else if let Some(column) = column.strip_prefix('<') {
-                key.extend((!row.optional(column, Row::time_ms)?.unwrap_or(0)).to_be_bytes());
+                // The bits are inverted, so that later times sort first.
+                let time_ms = row.optional(column, Row::time_ms)?.unwrap_or(0);
+                key.extend((!time_ms).to_be_bytes());
             } else {
                 match row.cell(column) {
                     cell if cell.len() <= KEY_CELL_BYTES_MAX => key.extend(cell),
@@ -237,11 +271,12 @@ impl Rows {
         if table.id == Id::Rotation {
             key.extend(place);
         }
+
         Ok(sorter.push(&[key], &[&place, &row.cells.join(&b'\t')])?)
     }
 
-    /// The rows of groups and invites, those of workspaces, and the first workspace.
-    pub(super) fn finish(self) -> Result<(Sorter, Sorter, Option<String>)> {
+    /// Ends the reading. Fails if a table whose rows are converted is missing.
+    pub(super) fn finish(self) -> Result<SortedRows> {
         let is_needed = |table: &&Table| matches!(table.used, Use::Workspace | Use::Group | Use::Invite);
         if let Some(table) = TABLES
             .iter()
@@ -250,21 +285,24 @@ impl Rows {
         {
             return Err(Error::file(format!("table {} is missing", table.name)));
         }
-        Ok((
-            self.owned,
-            self.by_workspace,
-            self.first.map(|(_, realm)| realm.0.to_string()),
-        ))
+
+        Ok(SortedRows {
+            owned: self.owned,
+            by_workspace: self.by_workspace,
+            first_workspace: self.first.map(|(_, realm)| realm.0.to_string()),
+        })
     }
 }
 
-/// Visits sorted entries: whether it is its owner's first, the row's place, and the rest of the value.
+/// Visits the entries in order, and refuses a repeated key. `visit` is given whether the entry is its owner's first, the
+/// row's place, and the rest of the value.
 pub(super) fn walk(
     sorter: Sorter,
     progress: impl Fn(u64, u64),
     mut visit: impl FnMut(bool, Place, &[u8]) -> Result<()>,
 ) -> Result<()> {
-    let (mut last_key, mut last_number) = (Vec::new(), 0);
+    let mut last_key = Vec::new();
+    let mut last_number = 0;
     sorter.drain(progress, |key, value| {
         let (place, payload) = Place::decode(value);
         if key == last_key {
@@ -272,7 +310,9 @@ pub(super) fn walk(
                 "it repeats a value of row {last_number} that must be unique"
             )));
         }
-        let is_new = !last_key.starts_with(&key[..usize::from(u16::from_be_bytes([key[0], key[1]]))]);
+
+        let owner_bytes = usize::from(u16::from_be_bytes([key[0], key[1]]));
+        let is_new = !last_key.starts_with(&key[..owner_bytes]);
         key.clone_into(&mut last_key);
         last_number = place.number;
         visit(is_new, place, payload)
@@ -281,9 +321,9 @@ pub(super) fn walk(
 
 /// What a group or an invite leaves among the rows of its workspace. Its entries have the place of its own row.
 pub(super) enum Part<'a> {
-    /// It exists, and counts this many bytes in the log budget.
+    /// The group or invite exists, and counts this many bytes in the log budget.
     Bytes(u64),
-    /// One of its control records or names.
+    /// A control record or a name of the group or invite.
     Item(&'a [u8]),
 }
 
@@ -304,8 +344,9 @@ impl<'a> Part<'a> {
 pub(super) struct Deferred<'a, 'b> {
     pub(super) job: &'a mut Job<'b>,
     by_workspace: &'a mut Sorter,
-    /// The key of the current workspace, and the place of the current group or invite.
+    /// The key of the current workspace.
     owner: Vec<u8>,
+    /// The encoded place of the current group or invite.
     place: [u8; 8],
     entries: u64,
     failure: Option<io::Error>,
@@ -331,7 +372,7 @@ impl<'a, 'b> Deferred<'a, 'b> {
         Ok(realm)
     }
 
-    /// Ends it. Fails if one of its items could not be kept.
+    /// Ends the current group or invite. Fails if one of its items could not be kept.
     pub(super) fn end(&mut self, log_bytes: u64) -> Result<()> {
         self.push(PART, &[&[PART][..], &log_bytes.to_be_bytes()].concat());
         self.failure.take().map_or(Ok(()), |error| Err(error.into()))
@@ -349,8 +390,10 @@ impl<'a, 'b> Deferred<'a, 'b> {
 impl Sink for Deferred<'_, '_> {
     fn item(&mut self, item: Item<'_>) {
         if matches!(item, Item::Record { .. } | Item::Head(..)) {
-            return self.job.spool.item(item);
+            self.job.spool.item(item);
+            return;
         }
+
         let mut encoded = Vec::new();
         item.write(&mut encoded);
         self.push(ITEM, &encoded);

@@ -30,11 +30,12 @@ pub(super) fn check_migrations(steps: &[String]) -> Result<()> {
     if steps == MIGRATIONS {
         return Ok(());
     }
-    let advice = match MIGRATIONS.starts_with(&Vec::from_iter(steps.iter().map(String::as_str))) {
-        true => {
-            "Start a current wealdrelay on that database once, which upgrades it, and take the backup again"
-        }
-        false => "It is newer than this drover, or not of wealdrelay",
+
+    let is_older = MIGRATIONS.starts_with(&Vec::from_iter(steps.iter().map(String::as_str)));
+    let advice = if is_older {
+        "Start a current wealdrelay on that database once, which upgrades it, and take the backup again"
+    } else {
+        "It is newer than this drover, or not of wealdrelay"
     };
     let last = steps.last().map_or("none", String::as_str);
     let known = MIGRATIONS[MIGRATIONS.len() - 1];
@@ -46,17 +47,17 @@ pub(super) fn check_migrations(steps: &[String]) -> Result<()> {
 /// What becomes of a table's rows.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Use {
-    /// They are converted with the other rows of their workspace,
+    /// The rows are converted with the other rows of their workspace.
     Workspace,
-    /// of their group,
+    /// The rows are converted with the other rows of their group.
     Group,
-    /// or of their invite.
+    /// The rows are converted with the other rows of their invite.
     Invite,
-    /// They repeat what a signed record says.
+    /// The rows are skipped, because they repeat what a signed record says.
     Derived,
-    /// They are counted under this name.
+    /// The rows are left out, and the report counts them under this name.
     LeftOut(&'static str),
-    /// They name the schema's steps.
+    /// The rows name the schema's steps.
     Migration,
 }
 
@@ -75,7 +76,7 @@ macro_rules! tables {
         #[derive(Clone, Copy, PartialEq)]
         pub(super) enum Id { $($id),* }
 
-        /// In the order in which an owner's rows are converted.
+        /// All tables, in the order in which an owner's rows are converted.
         pub(crate) const TABLES: &[Table] = &[$(Table {
             id: Id::$id,
             name: concat!("relay_", $name),
@@ -171,17 +172,16 @@ impl Place {
         if holds { Ok(()) } else { Err(self.refuse(cause)) }
     }
 
+    /// The table in one byte, followed by the row's number in seven.
     pub(super) fn encode(self) -> [u8; 8] {
         ((self.id as u64) << 56 | self.number).to_be_bytes()
     }
 
-    /// Splits what starts with [`Self::encode`].
+    /// Decodes the place that [`Self::encode`] has put at the start of `bytes`. Also returns the bytes after it.
     pub(super) fn decode(bytes: &[u8]) -> (Self, &[u8]) {
         let (head, rest) = bytes.split_first_chunk().expect("an encoded place");
-        let (id, number) = (
-            TABLES[usize::from(head[0])].id,
-            u64::from_be_bytes(*head) << 8 >> 8,
-        );
+        let id = TABLES[usize::from(head[0])].id;
+        let number = u64::from_be_bytes(*head) & (u64::MAX >> 8);
         (Self { id, number }, rest)
     }
 }
@@ -213,7 +213,9 @@ pub(super) struct Row<'a> {
 impl<'a> Row<'a> {
     pub(super) fn split(place: Place, line: &'a [u8]) -> Result<Self> {
         let count = place.id.table().columns.len();
-        let (mut cells, mut start) = (Vec::with_capacity(count + 1), 0);
+        // One cell more than expected is enough to show that there are too many.
+        let mut cells = Vec::with_capacity(count + 1);
+        let mut start = 0;
         for end in memchr::memchr_iter(b'\t', line)
             .chain([line.len()])
             .take(count + 1)
@@ -221,10 +223,11 @@ impl<'a> Row<'a> {
             cells.push(&line[start..end]);
             start = end + 1;
         }
-        match cells.len() == count {
-            true => Ok(Self { place, cells }),
-            false => Err(place.refuse(format_args!("it does not have {count} columns"))),
+
+        if cells.len() != count {
+            return Err(place.refuse(format_args!("it does not have {count} columns")));
         }
+        Ok(Self { place, cells })
     }
 
     pub(super) fn cell(&self, column: impl Column) -> &'a [u8] {
@@ -242,7 +245,7 @@ impl<'a> Row<'a> {
         self.cell(column) != copy::NULL
     }
 
-    /// Reads a column that may be null with one of the methods below.
+    /// Reads a column that may be null. `read` is the method for its type, such as [`Self::time_ms`].
     pub(super) fn optional<'c, T>(
         &self,
         column: &'c str,
@@ -268,15 +271,17 @@ impl<'a> Row<'a> {
         parse: impl FnOnce(&[u8]) -> Option<T>,
     ) -> Result<T> {
         let is_octal = |text: &[u8]| matches!(text, [b'\\', b'\\', b'0'..=b'3', b'0'..=b'7', b'0'..=b'7']);
-        self.parse(column, expected, parse)
-            .map_err(|error| match self.cell(column).windows(5).any(is_octal) {
-                true => self.refuse(
+        self.parse(column, expected, parse).map_err(|error| {
+            if self.cell(column).windows(5).any(is_octal) {
+                self.refuse(
                     column,
                     "was written with bytea_output=escape. Run ALTER ROLE CURRENT_USER SET bytea_output = hex, \
                      and take the dump or backup again",
-                ),
-                false => error,
-            })
+                )
+            } else {
+                error
+            }
+        })
     }
 
     pub(super) fn text(&self, column: &str) -> Result<String> {
@@ -287,24 +292,24 @@ impl<'a> Row<'a> {
         self.parse(column, "a boolean", copy::boolean)
     }
 
-    /// A number that the old relay never cast.
+    /// Reads a number that the old relay stored without a cast, and checks that it fits `T`.
     pub(super) fn number<T: TryFrom<i64>>(&self, column: impl Column) -> Result<T> {
         self.parse(column, "a number in its range", |cell| {
             copy::integer(cell)?.try_into().ok()
         })
     }
 
-    /// An unsigned number that was cast to a signed column of 64 bits.
+    /// Reads an unsigned number that the old relay cast to a signed column of 64 bits.
     pub(super) fn cast(&self, column: impl Column) -> Result<u64> {
         self.number(column).map(i64::cast_unsigned)
     }
 
     pub(super) fn bytes(&self, column: impl Column, bytes_max: usize) -> Result<Vec<u8>> {
         let bytes = self.bytea(column, "a byte string in hex", copy::bytes)?;
-        match bytes.len() <= bytes_max {
-            true => Ok(bytes),
-            false => Err(self.refuse(column, format_args!("exceeds the limit of {bytes_max} bytes"))),
+        if bytes.len() > bytes_max {
+            return Err(self.refuse(column, format_args!("exceeds the limit of {bytes_max} bytes")));
         }
+        Ok(bytes)
     }
 
     pub(super) fn fixed<const N: usize>(&self, column: impl Column) -> Result<[u8; N]> {
@@ -312,34 +317,25 @@ impl<'a> Row<'a> {
     }
 
     pub(super) fn ids<T>(&self, column: &str, id: fn([u8; 32]) -> T) -> Result<Vec<T>> {
-        Ok(self
-            .bytea(column, "an array of 32-byte strings", copy::ids)?
-            .into_iter()
-            .map(id)
-            .collect())
+        let ids = self.bytea(column, "an array of 32-byte strings", copy::ids)?;
+        Ok(ids.into_iter().map(id).collect())
     }
 
-    /// Unix milliseconds; 0 for what is earlier.
+    /// Reads a time as Unix milliseconds. A time before 1970 gives 0.
     pub(super) fn time_ms(&self, column: &str) -> Result<u64> {
-        Ok(self
-            .parse(column, "a time with a zone", copy::time_ms)?
-            .max(0)
-            .cast_unsigned())
+        let ms = self.parse(column, "a time with a zone", copy::time_ms)?;
+        Ok(ms.max(0).cast_unsigned())
     }
 
     /// As [`Self::time_ms`], but rounded to the nearest millisecond.
     pub(super) fn nearest_ms(&self, column: &str) -> Result<u64> {
-        Ok(self
-            .parse(column, "a time with a zone", copy::nearest_ms)?
-            .max(0)
-            .cast_unsigned())
+        let ms = self.parse(column, "a time with a zone", copy::nearest_ms)?;
+        Ok(ms.max(0).cast_unsigned())
     }
 
-    /// Unsigned Unix seconds that a client signed, and that were cast to a time.
+    /// Reads unsigned Unix seconds that a client signed, and that the old relay cast to a time.
     pub(super) fn cast_time_s(&self, column: &str) -> Result<u64> {
-        Ok(self
-            .parse(column, "a time with a zone", copy::time_ms)?
-            .div_euclid(1000)
-            .cast_unsigned())
+        let ms = self.parse(column, "a time with a zone", copy::time_ms)?;
+        Ok(ms.div_euclid(1000).cast_unsigned())
     }
 }

@@ -17,42 +17,49 @@ use drover_wire::weald::access::AccessSet;
 use drover_wire::weald::frame::FRAME_BYTES_MAX;
 use ed25519_dalek::{Signature, Verifier as _, VerifyingKey};
 
-/// Key packages on one shelf, expired ones included. A shelf is one record.
+/// The most key packages on one shelf, expired ones included. A shelf is one record.
 const SHELF_PACKAGES_MAX: usize = 16_384;
 /// Up to this release, a workspace's media limit was only a copy of the setting.
 const LAST_WITHOUT_OWN_LIMITS: [u64; 3] = [0, 1, 34];
 
+/// The workspace whose rows are being converted.
 struct Workspace {
     place: Place,
     realm: RealmId,
+    /// The latest access set so far.
     head: Option<AccessSet>,
     /// The fingerprint of a genesis key that is not redeemed.
     unredeemed: Option<Hash>,
-    /// The next number and the last hash of the transparency log.
-    log: (u64, Hash),
+    /// The number of the transparency log's next entry.
+    next_log_seq: u64,
+    /// The hash of the transparency log's last entry.
+    last_log_hash: Hash,
     /// The shelf that is being filled, with the id and expiry of each package.
     shelf: Option<(Hash, Vec<(u64, u64)>)>,
     last_rotation: Option<PublicKey>,
     last_object: Option<(GroupId, Hash)>,
-    /// The old relay's count of `log_bytes`.
+    /// The old relay's count of `log_bytes`, with the row that states it.
     counted: Option<(Place, u64)>,
     log_bytes: u64,
 }
 
+/// Converts the `sorted` rows of all workspaces. `first` is the id of the one that becomes the relay's first.
 pub(super) fn convert(
     sorted: Sorter,
     first: Option<&str>,
     is_snapshot: bool,
     job: &mut Job<'_>,
 ) -> Result<()> {
-    let (progress, mut current) = (job.progress, None::<Workspace>);
+    let progress = job.progress;
+    let mut current: Option<Workspace> = None;
     rows::walk(
         sorted,
         |done, total| progress("converting workspaces", done, total),
         |is_new, place, payload| {
-            if let Some(done) = current.take_if(|_| is_new) {
+            if is_new && let Some(done) = current.take() {
                 done.finish(is_snapshot, job)?;
             }
+
             match (&mut current, place.id) {
                 (_, Id::Workspace) => {
                     current = Some(Workspace::new(&Row::split(place, payload)?, first, job)?)
@@ -80,7 +87,8 @@ impl Workspace {
             realm,
             head: None,
             unredeemed: None,
-            log: (0, Hash([0; 32])),
+            next_log_seq: 0,
+            last_log_hash: Hash([0; 32]),
             shelf: None,
             last_rotation: None,
             last_object: None,
@@ -89,9 +97,12 @@ impl Workspace {
         })
     }
 
+    /// Converts a row that belongs to the workspace itself.
     fn row(&mut self, row: &Row<'_>, job: &mut Job<'_>) -> Result<()> {
-        let (place, report) = (row.place, &mut job.report);
+        let place = row.place;
+        let report = &mut job.report;
         let mut out = Writer::new(&self.realm, &mut job.spool);
+
         match place.id {
             Id::AccessSet => {
                 let body = row.bytes("body", FRAME_BYTES_MAX)?;
@@ -100,13 +111,12 @@ impl Workspace {
                 report.take("access sets", 1);
             }
             Id::Genesis => {
-                let (key, redeemed_ms) = (
-                    row.fixed("public_key")?,
-                    row.optional("redeemed_at", Row::time_ms)?,
-                );
-                // Anybody could publish the first set of such a workspace.
+                let key = row.fixed("public_key")?;
+                let redeemed_ms = row.optional("redeemed_at", Row::time_ms)?;
+                // With a redeemed key and no access set, anybody could publish the workspace's first set.
                 let cause = "the key is redeemed, but the workspace has no access set. Take the backup again";
                 place.require(redeemed_ms.is_none() || self.head.is_some(), cause)?;
+
                 out.genesis(key, Token(row.fixed("token")?), redeemed_ms);
                 self.unredeemed = redeemed_ms.is_none().then(|| genesis_fingerprint(&key));
                 if row.is_set("secret_key") {
@@ -130,10 +140,8 @@ impl Workspace {
                 (None, _) => report.leave("sealed handoffs of founded workspaces"),
             },
             Id::Probation => {
-                let (device, cleared) = (
-                    PublicKey(row.fixed("device")?),
-                    row.optional("cleared_version", Row::cast)?,
-                );
+                let device = PublicKey(row.fixed("device")?);
+                let cleared = row.optional("cleared_version", Row::cast)?;
                 out.probation(
                     &device,
                     row.cast("introduced_at")?,
@@ -142,6 +150,7 @@ impl Workspace {
                 );
             }
             Id::Rotation => {
+                // Only a key's latest attempt is kept, and that sorts first.
                 let key = PublicKey(row.fixed("recovery_key")?);
                 if self.last_rotation.replace(key) != Some(key) {
                     out.rotation(&key, row.time_ms("attempted_at")?);
@@ -153,10 +162,8 @@ impl Workspace {
                 } else {
                     Ended::Otherwise
                 };
-                let (device, seen) = (
-                    EntryHash(row.fixed("device_hash")?),
-                    row.optional("seen_version", Row::cast)?,
-                );
+                let device = EntryHash(row.fixed("device_hash")?);
+                let seen = row.optional("seen_version", Row::cast)?;
                 out.grant(
                     &device,
                     row.time_ms("expires_at")?,
@@ -166,28 +173,32 @@ impl Workspace {
                 report.take("provisional grants", 1);
             }
             Id::Transparency => {
-                let (seq, prev) = self.log;
+                let seq = self.next_log_seq;
+                let prev = self.last_log_hash;
                 place.require(
                     row.cast("seq")? == seq && row.fixed("prev_hash")? == prev.0,
                     "it does not follow the entry before",
                 )?;
+
                 let body = row.bytes("body", FRAME_BYTES_MAX)?;
-                self.log = (
-                    seq + 1,
-                    out.transparency(seq, row.text("kind")?, body, prev, row.time_ms("recorded_at")?),
-                );
+                let hash = out.transparency(seq, row.text("kind")?, body, prev, row.time_ms("recorded_at")?);
+                self.next_log_seq = seq + 1;
+                self.last_log_hash = hash;
                 place.require(
-                    self.log.1.0 == row.fixed("entry_hash")?,
+                    hash.0 == row.fixed("entry_hash")?,
                     "entry_hash is not that of the entry",
                 )?;
                 report.take("transparency log entries", 1);
             }
             Id::KeyPackage if row.is_set("consumed_at") => report.leave("used key packages"),
             Id::KeyPackage => {
-                let (shelf, id) = (Hash(row.fixed("device_hash")?), row.number("id")?);
+                let shelf = Hash(row.fixed("device_hash")?);
+                let id = row.number("id")?;
+                // The rows are sorted by device, so another device's package ends the open shelf.
                 if let Some((full, packages)) = self.shelf.take_if(|(open, _)| *open != shelf) {
                     out.shelf(&full, &packages);
                 }
+
                 let (_, packages) = self.shelf.get_or_insert((shelf, Vec::new()));
                 if packages.len() == SHELF_PACKAGES_MAX {
                     return Err(place.refuse(format_args!(
@@ -199,7 +210,8 @@ impl Workspace {
                 report.take("key packages", 1);
             }
             Id::PushHandle => {
-                let (entry, handle) = (EntryHash(row.fixed("entry_hash")?), row.fixed("handle")?);
+                let entry = EntryHash(row.fixed("entry_hash")?);
+                let handle = row.fixed("handle")?;
                 out.wake(
                     &entry,
                     handle,
@@ -211,13 +223,14 @@ impl Workspace {
             }
             Id::Quota => {
                 let limit = row.optional("limit_bytes", |row, column| row.number::<u64>(column))?;
-                if let Some(bytes) = limit.filter(|_| limit != job.options.media_limit_bytes) {
-                    let verdict = match has_own_limits(report.relay_version()) {
-                        true => {
-                            out.quota(bytes);
-                            "and keeps it as its own"
-                        }
-                        false => "and now has that of WEALD_RELAY_MAX_STORAGE_GB",
+                if let Some(bytes) = limit
+                    && limit != job.options.media_limit_bytes
+                {
+                    let verdict = if has_own_limits(report.relay_version()) {
+                        out.quota(bytes);
+                        "and keeps it as its own"
+                    } else {
+                        "and now has that of WEALD_RELAY_MAX_STORAGE_GB"
                     };
                     report.note(format!(
                         "{} had a media limit of {bytes} bytes, {verdict}",
@@ -226,26 +239,31 @@ impl Workspace {
                 }
             }
             Id::LogBudget => self.counted = Some((place, row.cast("used_bytes")?)),
+            // Only `Id::Object` is left.
             _ => {
                 // Of an object's rows, a claim sorts first, and else the latest reservation.
-                let key = (GroupId(row.fixed("group_id")?), Hash(row.fixed("blob_hash")?));
+                let group = GroupId(row.fixed("group_id")?);
+                let hash = Hash(row.fixed("blob_hash")?);
+                let key = (group, hash);
                 if self.last_object.replace(key) == Some(key) {
                     report.leave("repeated reservations of objects");
                     return Ok(());
                 }
+
                 let bytes = row.number::<u32>("bytes")?.into();
-                let (expires_ms, claimed_ms) = (
-                    row.time_ms("expires_at")?,
-                    row.optional("finalized_at", Row::time_ms)?,
-                );
+                let expires_ms = row.time_ms("expires_at")?;
+                let claimed_ms = row.optional("finalized_at", Row::time_ms)?;
                 out.object(key, bytes, expires_ms, claimed_ms);
-                report.claim(claimed_ms.and_then(|_| ObjectName::new(&self.realm, &key.0.0, &key.1.0)));
+                if claimed_ms.is_some() {
+                    report.claim(ObjectName::new(&self.realm, &group.0, &hash.0));
+                }
                 report.take("claims and reservations of objects", 1);
             }
         }
         Ok(())
     }
 
+    /// Writes the records that depend on all of the workspace's rows, and checks its log budget.
     fn finish(self, is_snapshot: bool, job: &mut Job<'_>) -> Result<()> {
         let mut out = Writer::new(&self.realm, &mut job.spool);
         if let Some(head) = &self.head {
@@ -257,6 +275,7 @@ impl Workspace {
         if self.log_bytes > 0 {
             out.log_bytes(self.log_bytes);
         }
+
         let (place, counted) = self.counted.unwrap_or((self.place, 0));
         if counted != self.log_bytes {
             let cause = format!(
@@ -278,14 +297,16 @@ fn next_set(row: &Row<'_>, body: &[u8], prior: Option<&AccessSet>) -> Result<Acc
     let set = AccessSet::decode(body).map_err(|_| place.refuse("body is not an access set"))?;
     let agrees = set.version == row.cast("version")? && set.digest().0 == row.fixed("digest")?;
     place.require(agrees, "version or digest is not that of the body")?;
+
     let expected = prior.map_or((0, Hash([0; 32])), |prior| (prior.version + 1, prior.digest()));
     place.require(
         (set.version, set.prev_hash) == expected,
         "it does not follow the set of the version before",
     )?;
+
     let signers = prior.unwrap_or(&set);
     let may_sign = signers.authorizers.contains(&set.signer) || signers.recovery.contains(&set.signer);
-    // Not strictly, because older releases accepted weak keys.
+    // The verification is not strict, because older releases accepted weak keys.
     let verified = VerifyingKey::from_bytes(&set.signer.0)
         .and_then(|key| key.verify(&set.signing_input(), &Signature::from_bytes(&set.sig.0)));
     place.require(
@@ -303,6 +324,7 @@ fn sealed(row: &Row<'_>, column: &str) -> Result<String> {
     }
 }
 
+/// Whether a workspace could have a media limit of its own in this release of `wealdrelay`.
 fn has_own_limits(version: &str) -> bool {
     let numbers = version
         .split(['.', '-', '+'])
