@@ -4,7 +4,7 @@
 use drover_wire::weald::error::Code;
 use std::io;
 
-/// For an ERROR frame of Weald.
+/// Advice for the code of a Weald ERROR frame.
 pub fn for_code(code: Code) -> &'static str {
     match code {
         Code::Backpressure | Code::LockTimeout | Code::PushBackpressure => {
@@ -58,7 +58,7 @@ pub fn for_code(code: Code) -> &'static str {
     }
 }
 
-/// For the HTTP status with which a WebSocket upgrade was refused.
+/// Advice for the HTTP status with which a WebSocket upgrade was refused.
 pub fn for_upgrade(status: u16) -> &'static str {
     match status {
         200..=399 => {
@@ -81,7 +81,7 @@ pub fn for_upgrade(status: u16) -> &'static str {
     }
 }
 
-/// For the HTTP status with which an upload or a download was refused.
+/// Advice for the HTTP status with which an upload or a download was refused.
 pub(crate) fn for_transfer(status: u16) -> &'static str {
     match status {
         403 => "the URL has expired or the workspace is suspended, so start again and check the clocks",
@@ -92,7 +92,7 @@ pub(crate) fn for_transfer(status: u16) -> &'static str {
     }
 }
 
-/// For a failure of the network, if its kind suggests something.
+/// Advice for a failure of the network, if its kind suggests something.
 pub fn for_io(error: &io::Error) -> Option<&'static str> {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => Some("check the host and port, and that the relay is running"),
@@ -106,7 +106,7 @@ pub fn for_io(error: &io::Error) -> Option<&'static str> {
     }
 }
 
-/// For a failure of TLS. It takes the text of rustls, because QUIC reports nothing else.
+/// Advice for a failure of TLS. `reason` is the error text of rustls, because QUIC reports nothing else.
 pub(crate) fn for_tls(reason: &str) -> Option<&'static str> {
     if reason.contains("not valid for name") || reason.contains("NotValidForName") {
         Some("connect with a hostname that the certificate lists")
@@ -119,7 +119,7 @@ pub(crate) fn for_tls(reason: &str) -> Option<&'static str> {
     }
 }
 
-/// For the code with which a Skald relay has refused a login.
+/// Advice for the code with which a Skald relay has refused a login.
 pub(crate) fn for_skald_login(code: &str) -> &'static str {
     match code {
         "unauthorized" => {

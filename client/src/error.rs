@@ -1,6 +1,5 @@
 //! Errors: refusals by the relay, connection failures and misuse.
 
-use crate::advice;
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -9,6 +8,9 @@ use bytes::Bytes;
 use drover_wire::id::Hash;
 use drover_wire::weald::error::{Class, Code};
 use tokio_tungstenite::tungstenite;
+
+use crate::advice;
+use crate::limits::CONNECT_GROUPS_MAX;
 
 /// An ERROR frame as received.
 #[derive(Clone, PartialEq, Eq)]
@@ -40,6 +42,11 @@ impl Refusal {
     /// The relay's highest protocol version: a 2-byte detail, on a refused CONNECT.
     pub fn version(&self) -> Option<u16> {
         Some(u16::from_be_bytes(self.detail.as_ref().try_into().ok()?))
+    }
+
+    /// Whether the limit that the relay named is the number of groups on one connection, which waiting does not free.
+    pub(crate) fn names_group_limit(&self) -> bool {
+        self.limit() == Some(CONNECT_GROUPS_MAX as u64)
     }
 }
 
@@ -76,7 +83,7 @@ pub enum Error {
     Unavailable {
         /// HTTP status.
         status: u16,
-        /// Seconds of its `Retry-After`, if it named any.
+        /// The seconds in the response's `Retry-After` header, if it had one.
         retry_after_s: Option<u32>,
     },
     /// The socket ended. `code` is the WebSocket close code, if a close frame carried one; 1012 means a restart.
@@ -150,7 +157,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// What the user can do about it.
+    /// What the user can do about this error.
     fn advice(&self) -> Option<&'static str> {
         match self {
             Error::Refused(refusal) => Some(advice::for_code(refusal.code)),
@@ -176,7 +183,7 @@ impl Error {
         }
     }
 
-    /// The advice as it ends the error's text.
+    /// The advice with its separator, to be appended to the error's text. Empty if there is no advice.
     fn advice_after_text(&self) -> String {
         self.advice()
             .map(|advice| format!("; {advice}"))
@@ -224,7 +231,7 @@ impl Error {
         match self {
             Error::Refused(refusal) => {
                 matches!(refusal.class(), Class::Retry | Class::Quota | Class::Limit)
-                    && refusal.limit() != Some(256)
+                    && !refusal.names_group_limit()
             }
             Error::Unavailable { status, .. } => *status >= 500 || matches!(status, 408 | 429),
             Error::Closed { .. } | Error::Lost | Error::Timeout | Error::Io(_) | Error::WebSocket(_) => true,

@@ -25,7 +25,8 @@ pub const KEY_FETCH_MAX: u8 = 8;
 
 /// Reliable writes waiting or in flight at once; further calls of `send` wait.
 pub const OUTBOX_WRITES_MAX: usize = 1024;
-/// Total bytes of those writes. They are kept until acknowledged, since a resend must be byte-identical.
+/// Total bytes of the reliable writes that are waiting or in flight. They are kept until acknowledged, since a resend
+/// must be byte-identical.
 pub const OUTBOX_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Writes in flight at once. The relay answers in order, so one refusal causes at most this many resends.
 pub const WINDOW_WRITES_MAX: usize = 64;
@@ -35,14 +36,14 @@ pub const WINDOW_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Events a subscription holds for a slow reader. A replay or a reconciliation round is at most 255 envelopes
 /// and starts only below half, so it always fits.
 pub const QUEUE_EVENTS_MAX: usize = 512;
-/// Total cost of those events: 256 + payload bytes each, as the relay counts.
+/// Total cost of the events that a subscription holds: 256 + payload bytes each, as the relay counts.
 pub const QUEUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// How long reading the socket waits for a full subscription before its events are skipped and reconciled later.
 pub const QUEUE_GRACE: Duration = Duration::from_millis(250);
 
 /// Frames set aside by `Connection` while it waits for one answer.
 pub const INBOX_FRAMES_MAX: usize = 4096;
-/// Total bytes of those frames.
+/// Total bytes of the frames that `Connection` sets aside while it waits for one answer.
 pub const INBOX_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Commands waiting for the client's task.
 pub const COMMANDS_MAX: usize = 64;
@@ -67,7 +68,7 @@ pub const HTTP_RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Silence after which the client pings. Below the idle timeouts of common proxies (60 s).
 pub const PING_AFTER: Duration = Duration::from_secs(45);
-/// Further silence after which the connection counts as dead.
+/// Silence after a ping after which the connection counts as dead.
 pub const PONG_WITHIN: Duration = Duration::from_secs(20);
 /// First wait between two connection attempts, before jitter.
 pub const BACKOFF_FIRST: Duration = Duration::from_millis(250);

@@ -11,15 +11,21 @@ use std::time::Duration;
 /// A free loopback address, for TCP and UDP. The port is left in TIME_WAIT, so that the kernel does not hand it out
 /// again meanwhile.
 pub fn free_address() -> io::Result<String> {
-    let attempt = || {
+    let attempt = || -> io::Result<String> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?;
         let _client = TcpStream::connect(address)?;
         drop(listener.accept()?);
         UdpSocket::bind(address).map(|_| address.to_string())
     };
+
     // A free TCP port may be taken for UDP.
-    (0..16).fold(attempt(), |found, _| found.or_else(|_| attempt()))
+    for _ in 0..16 {
+        if let Ok(address) = attempt() {
+            return Ok(address);
+        }
+    }
+    attempt()
 }
 
 /// Gives a command of the program its data folder, and the addresses of its public and private listeners.
@@ -41,7 +47,7 @@ pub fn is_listening(lines: &[String]) -> bool {
 pub struct Banner {
     /// The invite link.
     pub link: String,
-    /// Its one-time code.
+    /// The invite's one-time code.
     pub code: String,
 }
 
@@ -82,17 +88,26 @@ impl Process {
     ) -> Result<Vec<String>, Vec<String>> {
         let output = BufReader::new(self.0.stdout.take().ok_or_else(Vec::new)?);
         let (sender, receiver) = mpsc::channel();
+
         std::thread::spawn(move || {
             let lines = output.split(b'\n').map_while(Result::ok);
             let mut lines = lines.map(|line| String::from_utf8_lossy(&line).into_owned());
+
             let mut first = Vec::new();
-            let is_done = lines.any(|line| {
+            let result = loop {
+                let Some(line) = lines.next() else {
+                    break Err(first);
+                };
                 first.push(line);
-                is_complete(&first)
-            });
-            let _ = sender.send(if is_done { Ok(first) } else { Err(first) });
+                if is_complete(&first) {
+                    break Ok(first);
+                }
+            };
+            let _ = sender.send(result);
+
             lines.for_each(later);
         });
+
         receiver.recv_timeout(timeout).unwrap_or(Err(Vec::new()))
     }
 

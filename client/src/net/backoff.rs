@@ -35,16 +35,18 @@ impl Backoff {
             .saturating_mul(1 << self.attempt.min(16))
             .min(BACKOFF_MAX);
         self.attempt = self.attempt.saturating_add(1);
+
         match retry_after_s {
             Some(seconds) => {
                 let asked = Duration::from_secs(seconds.into());
-                asked + self.part((asked / 8).min(Duration::from_secs(2)))
+                let jitter_max = (asked / 8).min(Duration::from_secs(2));
+                asked + self.part(jitter_max)
             }
             None => doubled / 2 + self.part(doubled / 2),
         }
     }
 
-    /// An attempt succeeded: the next wait is short again.
+    /// Makes the next wait short again. Call it after an attempt has succeeded.
     pub fn reset(&mut self) {
         self.attempt = 0;
     }
@@ -57,7 +59,10 @@ impl Backoff {
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         z ^= z >> 31;
-        whole.mul_f64((z >> 11) as f64 / (1u64 << 53) as f64)
+
+        // The top 53 bits fill the mantissa of an `f64`.
+        let fraction = (z >> 11) as f64 / (1u64 << 53) as f64;
+        whole.mul_f64(fraction)
     }
 }
 

@@ -29,11 +29,13 @@ fn alternate(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let (preferred, other): (Vec<SocketAddr>, Vec<_>) = addresses
         .iter()
         .partition(|address| address.is_ipv6() == addresses[0].is_ipv6());
-    (0..addresses.len())
-        .flat_map(|at| [preferred.get(at), other.get(at)])
-        .flatten()
-        .copied()
-        .collect()
+
+    let mut ordered = Vec::with_capacity(addresses.len());
+    for at in 0..addresses.len() {
+        ordered.extend(preferred.get(at).copied());
+        ordered.extend(other.get(at).copied());
+    }
+    ordered
 }
 
 /// Returns the first attempt that succeeds, or the last error. The next one starts after a failure or a delay.
@@ -44,12 +46,17 @@ pub(crate) async fn first<T, E: From<io::Error>, F: Future<Output = Result<T, E>
     let mut addresses = addresses.into_iter();
     let mut attempts = FuturesUnordered::new();
     let mut error = io::Error::new(io::ErrorKind::NotFound, "the host has no address").into();
+
     loop {
-        attempts.extend(addresses.next().map(&connect));
+        if let Some(address) = addresses.next() {
+            attempts.push(connect(address));
+        }
+
         match tokio::time::timeout(ATTEMPT_DELAY, attempts.next()).await {
             Ok(Some(Ok(connected))) => return Ok(connected),
             Ok(Some(Err(failure))) => error = failure,
             Ok(None) => return Err(error),
+            // The running attempts are slow. They go on beside the next one.
             Err(_) => {}
         }
     }

@@ -45,8 +45,10 @@ pub struct Dialer {
     memory: Arc<Mutex<Memory>>,
 }
 
+/// What a dialer and its clones remember of their latest attempt.
 #[derive(Debug, Default)]
 struct Memory {
+    /// The transport of the latest connection that succeeded.
     chosen: Option<Transport>,
     server_text: Option<String>,
 }
@@ -100,7 +102,8 @@ impl Dialer {
     /// # Errors
     /// The last failure, or at once a [final](Error::is_final) one or a refusal outside the class `retry`.
     pub async fn retry<T>(mut attempt: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
-        let (mut backoff, mut retries) = (Backoff::default(), 0..3);
+        let mut backoff = Backoff::default();
+        let mut retries_left = 3_u32;
         let may_pass = |error: &Error| {
             !error.is_final()
                 && error
@@ -111,17 +114,26 @@ impl Dialer {
         let is_restarting = |error: &Error| {
             matches!(error, Error::Unavailable { .. } | Error::Refused(_)) && began.elapsed() < RESTART
         };
+
         loop {
-            match attempt().await {
-                Err(error) if may_pass(&error) && (retries.next().is_some() || is_restarting(&error)) => {
-                    tokio::time::sleep(backoff.next(error.retry_after_s()).min(RESTART / 2)).await;
-                }
+            let error = match attempt().await {
+                Err(error) if may_pass(&error) => error,
                 result => return result,
+            };
+
+            if retries_left > 0 {
+                retries_left -= 1;
+            } else if !is_restarting(&error) {
+                return Err(error);
             }
+
+            let wait = backoff.next(error.retry_after_s()).min(RESTART / 2);
+            tokio::time::sleep(wait).await;
         }
     }
 
-    /// [`transport::payload`] for one of its connections. Keeps what a Close says.
+    /// Calls [`transport::payload`] on a message of one of this dialer's connections. Keeps the code and reason of a
+    /// close frame for [`Dialer::server_text`].
     pub(crate) fn payload(
         &self,
         message: Option<Result<Message, tungstenite::Error>>,
@@ -146,25 +158,34 @@ impl Dialer {
         let dialed = timeout(CONNECT_TIMEOUT, Box::pin(self.choose(features)))
             .await
             .map_err(|_| Error::Timeout)??;
-        let chosen = Some(dialed.1.map_or(Transport::WebSocket, |_| Transport::Quic));
+
+        let chosen = match dialed.quic_features {
+            Some(_) => Transport::Quic,
+            None => Transport::WebSocket,
+        };
         *self.memory() = Memory {
-            chosen,
+            chosen: Some(chosen),
             server_text: None,
         };
         Ok(dialed)
     }
 
+    /// Connects over the forced transport, or else races QUIC against WebSocket.
     async fn choose(&self, features: Features) -> Result<Dialed, Error> {
-        let (mut quic, websocket) = (pin!(quic::open(&self.endpoint, features)), pin!(self.websocket()));
+        let mut quic = pin!(quic::open(&self.endpoint, features));
+        let websocket = pin!(self.websocket());
         match self.forced {
             Some(Transport::Quic) => return quic.await,
             Some(Transport::WebSocket) => return websocket.await,
             None => {}
         }
+
+        // `Left` means that QUIC has finished first, and `Right` that WebSocket has. Each holds the other attempt.
         let first = match timeout(self.head_start(), &mut quic).await {
             Ok(result) => Either::Left((result, websocket)),
             Err(_) => select(quic, websocket).await,
         };
+
         match first {
             Either::Left((Ok(dialed), _)) | Either::Right((Ok(dialed), _)) => Ok(dialed),
             Either::Left((Err(full @ Error::Unavailable { .. }), _)) => Err(full),
@@ -174,10 +195,15 @@ impl Dialer {
     }
 
     async fn websocket(&self) -> Result<Dialed, Error> {
-        let (url, mut text) = (self.endpoint.url.websocket(), None);
+        let url = self.endpoint.url.websocket();
+        let mut text = None;
         let socket = upgrade::open(&self.endpoint, url, transport::limits(), &mut text).await;
         self.memory().server_text = text;
-        Ok((Box::new(socket?), None))
+
+        Ok(Dialed {
+            socket: Box::new(socket?),
+            quic_features: None,
+        })
     }
 
     fn memory(&self) -> MutexGuard<'_, Memory> {

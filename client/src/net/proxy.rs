@@ -41,41 +41,49 @@ impl Proxy {
             let mut values = names.into_iter().filter_map(&variable);
             values.find(|value| !value.trim().is_empty())
         };
+
         let exempt = either(["NO_PROXY", "no_proxy"]).unwrap_or_default();
         // The matcher applies `*` to names, but not to addresses.
         let is_off = exempt.split(',').any(|entry| entry.trim() == "*");
-        let Some(url) = either(["HTTPS_PROXY", "https_proxy"]).filter(|_| !is_off) else {
-            return Ok(None);
+        let url = match either(["HTTPS_PROXY", "https_proxy"]) {
+            Some(url) if !is_off => url,
+            _ => return Ok(None),
         };
+
         let builder = || Matcher::builder().https(url.trim());
         let proxy = builder().build().intercept(&Uri::from_static("https://any/"));
         let is_usable = proxy.is_some_and(|proxy| {
             // A reserved character in a password would make a part of the credentials the proxy's name.
-            let separators = usize::from(proxy.basic_auth().is_some());
+            let separators = if proxy.basic_auth().is_some() { 1 } else { 0 };
             proxy.uri().scheme_str() == Some("http") && url.matches('@').count() == separators
         });
-        match is_usable {
-            true => Ok(Some(Self(Arc::new(builder().no(exempt).build())))),
-            false => Err(UnusableProxy),
+        if !is_usable {
+            return Err(UnusableProxy);
         }
+
+        let matcher = builder().no(exempt).build();
+        Ok(Some(Self(Arc::new(matcher))))
     }
 
     /// Opens a tunnel to a name or an address. `None` if that host is reached directly.
     pub async fn tunnel(&self, host: &str, port: u16) -> Option<io::Result<TcpStream>> {
         let (target, proxy) = self.route(host, port)?;
+
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
         tcp.set_keepalive(Some(KEEP_ALIVE));
+
         let mut tunnel = Tunnel::new(proxy.uri().clone(), tcp);
         if let Some(credentials) = proxy.basic_auth() {
             tunnel = tunnel.with_auth(credentials.clone());
         }
+
         Some(match tunnel.call(target).await {
             Ok(stream) => Ok(stream.into_inner()),
             Err(error) => {
-                let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last();
-                let cause = cause.map_or_else(|| error.to_string(), ToString::to_string);
+                let root_cause = std::iter::successors(error.source(), |cause| (*cause).source()).last();
+                let cause = root_cause.map_or_else(|| error.to_string(), ToString::to_string);
                 Err(io::Error::other(format!(
                     "the proxy in HTTPS_PROXY failed: {cause}"
                 )))
@@ -83,7 +91,8 @@ impl Proxy {
         })
     }
 
-    /// The target of the tunnel, and its proxy. Loopback has none, since it would be the proxy's own.
+    /// The target of the tunnel to a host, and the proxy to use. A loopback host is never tunnelled, since the proxy would
+    /// connect to its own machine.
     fn route(&self, host: &str, port: u16) -> Option<(Uri, Intercept)> {
         let host = host.trim_matches(['[', ']']);
         let target = match host.parse::<IpAddr>() {
@@ -92,6 +101,7 @@ impl Proxy {
             _ if host.eq_ignore_ascii_case("localhost") => return None,
             _ => format!("https://{host}:{port}/"),
         };
+
         let target = target.parse().ok()?;
         let proxy = self.0.intercept(&target)?;
         Some((target, proxy))

@@ -35,7 +35,7 @@ use crate::net::transport::{Endpoint, Messages};
 const STREAMS_MAX: u32 = 2 * CONNECT_GROUPS_MAX as u32;
 /// Unread bytes of all streams together.
 const RECEIVE_WINDOW_BYTES: u32 = 8 << 20;
-/// Unsent MEDIA. Beyond it the oldest frames are dropped, since late audio is useless.
+/// The most bytes of unsent MEDIA. Beyond that the oldest frames are dropped, since late audio is useless.
 const DATAGRAM_BUFFER_BYTES: usize = 64 << 10;
 /// How long the close code may follow the end of the control stream.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,10 +46,12 @@ pub(crate) async fn connect(endpoint: &Endpoint, alpn: &[u8]) -> Result<quinn::C
     if !url.is_tls() {
         return Err(Error::Invalid("QUIC needs a quic:// or wss:// URL"));
     }
+
     let mut tls = Arc::unwrap_or_clone(endpoint.tls_config()?);
     tls.alpn_protocols = vec![alpn.to_vec()];
     // The session cache is shared with TCP, whose tickets are not valid for QUIC.
     tls.resumption = rustls::client::Resumption::disabled();
+
     let mut transport = quinn::TransportConfig::default();
     transport
         .keep_alive_interval(Some(QUIC_KEEP_ALIVE))
@@ -58,22 +60,22 @@ pub(crate) async fn connect(endpoint: &Endpoint, alpn: &[u8]) -> Result<quinn::C
         .max_concurrent_uni_streams(STREAMS_MAX.into())
         .receive_window(RECEIVE_WINDOW_BYTES.into())
         .datagram_send_buffer_size(DATAGRAM_BUFFER_BYTES);
+
     let mut config = quinn::ClientConfig::new(Arc::new(
         QuicClientConfig::try_from(tls).map_err(io::Error::other)?,
     ));
     config.transport_config(Arc::new(transport));
+
     let config = &config;
-    dial::first(
-        dial::resolve(url.host(), url.port()).await?,
-        |address| async move {
-            let local = match address {
-                SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
-                SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
-            };
-            let connecting = socket::endpoint(local)?.connect_with(config.clone(), address, url.host());
-            connecting.map_err(io::Error::other)?.await.map_err(failure)
-        },
-    )
+    let addresses = dial::resolve(url.host(), url.port()).await?;
+    dial::first(addresses, |address| async move {
+        let local = match address {
+            SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
+            SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
+        };
+        let connecting = socket::endpoint(local)?.connect_with(config.clone(), address, url.host());
+        connecting.map_err(io::Error::other)?.await.map_err(failure)
+    })
     .await
 }
 
@@ -81,27 +83,30 @@ pub(crate) async fn connect(endpoint: &Endpoint, alpn: &[u8]) -> Result<quinn::C
 pub(crate) async fn open(endpoint: &Endpoint, requested: Features) -> Result<Dialed, Error> {
     let connection = connect(endpoint, mapping::ALPN).await?;
     let (mut send, recv) = connection.open_bi().await.map_err(failure)?;
+
     let mut hello = Vec::new();
     mapping::put_hello(requested, &mut hello);
     // If this fails, reading reports why.
     let _ = send.write_all(&hello).await;
+
     let mut control = Reader::new(recv, LastRead::new());
     match control.take(mapping::hello).await {
-        Ok(Some(granted)) if requested.contains(granted) => Ok((
-            Box::new(Socket::new(connection, send, control, granted)),
-            Some(granted),
-        )),
+        Ok(Some(granted)) if requested.contains(granted) => Ok(Dialed {
+            socket: Box::new(Socket::new(connection, send, control, granted)),
+            quic_features: Some(granted),
+        }),
         Ok(None) => Err(failure(connection.closed().await)),
         _ => Err(Error::Protocol("invalid QUIC hello")),
     }
 }
 
-/// The error that the same event causes over WebSocket.
+/// Converts the end of a QUIC connection into the error that the same event causes over WebSocket.
 fn failure(error: ConnectionError) -> Error {
     let full = Error::Unavailable {
         status: 503,
         retry_after_s: Some(5),
     };
+
     match error {
         ConnectionError::ApplicationClosed(close) => match CloseCode::from_code(close.error_code.into()) {
             Some(CloseCode::AtCapacity) => full,
@@ -149,6 +154,7 @@ impl Reader {
                 self.buffer.advance(len);
                 return Ok(Some(item));
             }
+
             match self.stream.read_chunk(usize::MAX, true).await {
                 Ok(Some(chunk)) => {
                     self.last_read.note(chunk.bytes.len());
@@ -180,17 +186,22 @@ impl Reader {
     }
 }
 
+/// An item from one of the sources that a [`Socket`] merges.
 enum Event {
     Frame(Bytes),
+    /// The local answer to a ping, which never goes to the relay.
     Pong(Bytes),
+    /// The relay has opened a stream, of which nothing is read yet.
     Accepted(RecvStream),
     /// A stream's first frame; `None` if it was reset before that.
     Begun(Option<Bytes>, Reader),
     Closed(Error),
 }
 
+/// A QUIC connection that sends and receives WebSocket messages.
 struct Socket {
     connection: quinn::Connection,
+    /// The control stream, the relay's streams and the datagrams, merged. Empty once the connection has ended.
     events: SelectAll<BoxStream<'static, Result<Event, Violation>>>,
     writer: Pin<Box<dyn Sink<Message, Error = WsError> + Send>>,
     /// Groups that have had a stream. A second stream announces a downgrade.
@@ -203,6 +214,7 @@ struct Socket {
 
 impl Socket {
     fn new(connection: quinn::Connection, send: SendStream, control: Reader, features: Features) -> Self {
+        // This follows the control stream, so that the end is reported after that stream's last frame.
         let closing = connection.clone();
         let closed = stream::once(async move {
             let reason = tokio::time::timeout(CLOSE_TIMEOUT, closing.closed()).await;
@@ -210,6 +222,7 @@ impl Socket {
                 reason.map_or(Error::Closed { code: None }, failure),
             ))
         });
+
         let streams = stream::unfold(connection.clone(), |connection| async {
             let stream = connection.accept_uni().await.ok()?;
             Some((Ok(Event::Accepted(stream)), connection))
@@ -218,6 +231,7 @@ impl Socket {
             let frame = connection.read_datagram().await.ok()?;
             Some((Ok(Event::Frame(frame)), connection))
         });
+
         let writer = sink::unfold(
             (connection.clone(), send),
             move |(connection, mut send), message| async move {
@@ -225,6 +239,7 @@ impl Socket {
                 Ok((connection, send))
             },
         );
+
         Self {
             connection,
             last_read: control.last_read.clone(),
@@ -245,23 +260,30 @@ impl Socket {
         let Ok(Frame::SubAck { group, head_seq }) = Frame::decode(frame) else {
             return false;
         };
-        (self.groups.insert(group) && !self.missed_stream) || head_seq > 0
+
+        let is_new_group = self.groups.insert(group);
+        let is_first_stream = is_new_group && !self.missed_stream;
+        is_first_stream || head_seq > 0
     }
 }
 
+/// Sends a binary message as a datagram or on the control stream. Any other message closes the connection.
+///
 /// Failures are left to the reading side, which reports them after the frames that arrived before.
 async fn write(connection: &quinn::Connection, send: &mut SendStream, features: Features, message: Message) {
     let Message::Binary(frame) = message else {
         // Closing discards unacknowledged data.
         let _ = send.finish();
         let _ = send.stopped().await;
-        return connection.close(CloseCode::Bye.code().into(), b"");
+        connection.close(CloseCode::Bye.code().into(), b"");
+        return;
     };
-    if (features & Features::MEDIA_DATAGRAMS).is_datagram(&frame)
-        && connection.send_datagram(frame.clone()).is_ok()
-    {
+
+    let is_datagram = (features & Features::MEDIA_DATAGRAMS).is_datagram(&frame);
+    if is_datagram && connection.send_datagram(frame.clone()).is_ok() {
         return;
     }
+
     let mut length = Vec::new();
     mapping::put_varint(frame.len() as u64, &mut length);
     let _ = send.write_all_chunks(&mut [length.into(), frame]).await;
@@ -277,6 +299,7 @@ impl Stream for Socket {
     type Item = Result<Message, WsError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        // The loop returns each message, and breaks only with the last item of the stream.
         let end = loop {
             match ready!(self.events.poll_next_unpin(cx)) {
                 None => return Poll::Ready(None),
@@ -306,6 +329,7 @@ impl Stream for Socket {
                 }
             }
         };
+
         self.events.clear();
         Poll::Ready(Some(end.map_err(WsError::Io)))
     }
@@ -337,7 +361,8 @@ impl Sink<Message> for Socket {
 
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), WsError>> {
         ready!(self.as_mut().poll_ready(cx))?;
-        if !std::mem::replace(&mut self.is_closing, true) {
+        if !self.is_closing {
+            self.is_closing = true;
             self.as_mut().start_send(Message::Close(None))?;
         }
         self.poll_flush(cx)

@@ -47,7 +47,7 @@ impl RawConnection {
         Self::open_explained(endpoint).await.map_err(|(error, _)| error)
     }
 
-    /// Like [`RawConnection::open`].
+    /// Like [`RawConnection::open`], but a failure comes with a text for people to read.
     ///
     /// # Errors
     /// The error, and [`Dialer::explain`] of it.
@@ -58,8 +58,9 @@ impl RawConnection {
             Transport::WebSocket
         };
         let dialer = Dialer::new(endpoint.clone()).force(transport);
+
         match dialer.dial(Features::NONE).await {
-            Ok((socket, _)) => Ok(Self(socket)),
+            Ok(dialed) => Ok(Self(dialed.socket)),
             Err(error) => Err((error.clone(), dialer.explain(&error))),
         }
     }
@@ -76,6 +77,7 @@ impl RawConnection {
             Outgoing::Ping(payload) => Message::Ping(payload),
             Outgoing::Close => Message::Close(None),
         };
+
         match self.0.send(message).await.map_err(Error::from) {
             Err(Error::Io(_) | Error::Closed { .. }) | Ok(()) => Ok(()),
             Err(error) => Err(error),
@@ -88,7 +90,7 @@ impl RawConnection {
     /// A breach of the WebSocket protocol by the relay.
     pub async fn receive(&mut self) -> Result<Received, Error> {
         loop {
-            return Ok(match self.0.next().await {
+            let received = match self.0.next().await {
                 Some(Ok(Message::Binary(bytes))) => Received::Binary(bytes),
                 Some(Ok(Message::Text(_))) => Received::Text,
                 Some(Ok(Message::Pong(payload))) => Received::Pong(payload),
@@ -99,7 +101,8 @@ impl RawConnection {
                     Error::Io(_) | Error::Closed { .. } => Received::Closed(None),
                     error => return Err(error),
                 },
-            });
+            };
+            return Ok(received);
         }
     }
 }

@@ -15,7 +15,7 @@ pub(crate) fn upload_time(bytes: usize) -> Duration {
     Duration::from_secs(bytes as u64 / UPLOAD_BYTES_PER_S_MIN)
 }
 
-/// When a part of a message last arrived. Clones share it.
+/// The time at which a part of a message last arrived. Clones share that time.
 #[derive(Clone, Debug)]
 pub(crate) struct LastRead(Arc<Mutex<Instant>>);
 
@@ -41,7 +41,8 @@ impl LastRead {
         patience: Duration,
         answer: impl Future<Output = T>,
     ) -> Result<T, Error> {
-        let (mut answer, mut since) = (std::pin::pin!(answer), Instant::now());
+        let mut answer = std::pin::pin!(answer);
+        let mut since = Instant::now();
         loop {
             match tokio::time::timeout_at((since + patience).into(), &mut answer).await {
                 Ok(answer) => return Ok(answer),

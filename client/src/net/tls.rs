@@ -29,6 +29,7 @@ impl Tls {
         if let Some(tls) = SYSTEM.get() {
             return Ok(tls.clone());
         }
+
         let roots = roots(rustls_native_certs::load_native_certs().certs)?;
         let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
@@ -49,7 +50,7 @@ impl Tls {
             .map_err(text)?;
         let roots = Arc::new(roots(certs.clone())?);
         let chains = WebPkiServerVerifier::builder_with_provider(roots, provider());
-        Self::verified_by(Named {
+        Self::verified_by(NamedCertificates {
             chains: chains.build().map_err(text)?,
             certs,
         })
@@ -58,7 +59,7 @@ impl Tls {
     /// Trusts only the certificate whose DER form has this SHA-256, ignoring name and expiry. Meant for
     /// `WEALD_RELAY_TLS=dev` on a developer's machine: a renewed certificate is refused, and a stolen one is accepted.
     pub fn dangerous_dev_fingerprint(sha256: [u8; 32]) -> Result<Self, Error> {
-        Self::verified_by(Pinned {
+        Self::verified_by(PinnedCertificate {
             sha256,
             provider: provider(),
         })
@@ -105,12 +106,12 @@ fn text(error: impl fmt::Display) -> Error {
 
 /// Accepts what the named certificates sign, and the named certificates themselves.
 #[derive(Debug)]
-struct Named {
+struct NamedCertificates {
     chains: Arc<WebPkiServerVerifier>,
     certs: Vec<CertificateDer<'static>>,
 }
 
-impl ServerCertVerifier for Named {
+impl ServerCertVerifier for NamedCertificates {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -169,12 +170,12 @@ fn concerns_the_issuer(error: &rustls::Error) -> bool {
 
 /// Accepts one certificate, whatever it says; the handshake signature is still verified against its key.
 #[derive(Debug)]
-struct Pinned {
+struct PinnedCertificate {
     sha256: [u8; 32],
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedCertificate {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,

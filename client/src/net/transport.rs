@@ -23,7 +23,7 @@ use crate::net::url::RelayUrl;
 pub struct Endpoint {
     /// The address.
     pub url: RelayUrl,
-    /// For `wss` and `quic`; `None` means [`Tls::system`].
+    /// How the certificate is verified for `wss` and `quic`; `None` means [`Tls::system`].
     pub tls: Option<Tls>,
 }
 
@@ -45,12 +45,19 @@ pub(crate) trait Messages:
 
 pub(crate) type Socket = Box<dyn Messages>;
 
-/// An open connection, and the QUIC features that were granted if it is QUIC.
-pub(crate) type Dialed = (Socket, Option<Features>);
+/// An open connection.
+pub(crate) struct Dialed {
+    pub(crate) socket: Socket,
+    /// The features that the relay granted, if the transport is QUIC.
+    pub(crate) quic_features: Option<Features>,
+}
 
 impl Endpoint {
     pub(crate) fn tls_config(&self) -> Result<Arc<rustls::ClientConfig>, Error> {
-        Ok(self.tls.clone().map_or_else(Tls::system, Ok)?.config())
+        match &self.tls {
+            Some(tls) => Ok(tls.config()),
+            None => Ok(Tls::system()?.config()),
+        }
     }
 }
 
@@ -68,6 +75,7 @@ pub(crate) async fn connect(endpoint: &Endpoint) -> Result<Box<dyn Duplex>, Erro
     if !url.is_tls() {
         return Ok(Box::new(tcp));
     }
+
     let name = ServerName::try_from(url.host().to_owned())
         .map_err(|_| Error::Tls("host is no valid server name".into()))?;
     let connector = tokio_rustls::TlsConnector::from(endpoint.tls_config()?);

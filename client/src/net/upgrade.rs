@@ -17,7 +17,7 @@ use crate::error::Error;
 use crate::net::slow_link::LastRead;
 use crate::net::transport::{self, Duplex, Endpoint, Messages};
 
-pub(crate) type WebSocket = WebSocketStream<Lent>;
+pub(crate) type WebSocket = WebSocketStream<LentStream>;
 
 impl Messages for WebSocket {
     fn last_read(&self) -> LastRead {
@@ -25,8 +25,9 @@ impl Messages for WebSocket {
     }
 }
 
-/// How much of a refusal's body is kept, and how long it is waited for.
+/// How much of a refusal's body is kept.
 pub(crate) const BODY_BYTES_MAX: usize = 512;
+/// How long to wait for the body of a refusal.
 pub(crate) const BODY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Connects and upgrades. The text of a refusal is left in `server_text`, because [`Error::Unavailable`] has no field for it.
@@ -37,19 +38,22 @@ pub(crate) async fn open(
     server_text: &mut Option<String>,
 ) -> Result<WebSocket, Error> {
     let (owner, returned) = oneshot::channel();
-    let stream = Lent {
+    let stream = LentStream {
         stream: transport::connect(endpoint).await?,
         owner: Some(owner),
         has_read: false,
         last_read: LastRead::new(),
     };
+
     let error = match tokio_tungstenite::client_async_with_config(request, stream, Some(config)).await {
         Ok((socket, _)) => return Ok(socket),
         Err(error) => error,
     };
+
+    // The failed handshake has dropped the stream, which gives it back, so the rest of the response can be read.
     match (&error, returned.await) {
         (tungstenite::Error::Http(response), Ok(stream)) => *server_text = text(response, stream).await,
-        // This is how a TLS listener reacts.
+        // A TLS listener answers a plain request with nothing, or with bytes that are not HTTP.
         (tungstenite::Error::Protocol(HandshakeIncomplete | HttparseError(_)), _)
             if !endpoint.url.is_tls() =>
         {
@@ -61,11 +65,12 @@ pub(crate) async fn open(
     Err(error.into())
 }
 
-/// A failure for people to read.
+/// The text of an error, followed by what the server said about it.
 pub(crate) fn explain(error: impl std::fmt::Display, server_text: Option<String>) -> String {
     server_text.map_or_else(|| error.to_string(), |text| format!("{error}: {text}"))
 }
 
+/// Reads the start of a refusal's body, and returns it as one line.
 async fn text(response: &Response, stream: Box<dyn Duplex>) -> Option<String> {
     let mut body = response.body().clone().unwrap_or_default();
     let length = response
@@ -73,9 +78,12 @@ async fn text(response: &Response, stream: Box<dyn Duplex>) -> Option<String> {
         .get("content-length")
         .and_then(|value| value.to_str().ok()?.parse().ok());
     let length = length.unwrap_or(BODY_BYTES_MAX).min(BODY_BYTES_MAX);
+
     let mut rest = stream.take(length.saturating_sub(body.len()) as u64);
     let _ = tokio::time::timeout(BODY_TIMEOUT, rest.read_to_end(&mut body)).await;
     body.truncate(length);
+
+    // In a chunked body, a line that is a hexadecimal number gives the size of a chunk.
     let is_chunked = response.headers().contains_key("transfer-encoding");
     let body = String::from_utf8_lossy(&body);
     let lines: Vec<_> = body
@@ -91,14 +99,14 @@ pub(crate) fn one_line(text: &str) -> Option<String> {
 }
 
 /// A stream that returns to its owner when a failed handshake drops it.
-pub(crate) struct Lent {
+pub(crate) struct LentStream {
     stream: Box<dyn Duplex>,
     owner: Option<oneshot::Sender<Box<dyn Duplex>>>,
     has_read: bool,
     pub(crate) last_read: LastRead,
 }
 
-impl Drop for Lent {
+impl Drop for LentStream {
     fn drop(&mut self) {
         if let Some(owner) = self.owner.take() {
             let _ = owner.send(std::mem::replace(&mut self.stream, Box::new(tokio::io::empty())));
@@ -106,7 +114,7 @@ impl Drop for Lent {
     }
 }
 
-impl AsyncRead for Lent {
+impl AsyncRead for LentStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -114,15 +122,19 @@ impl AsyncRead for Lent {
     ) -> Poll<io::Result<()>> {
         std::task::ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
         self.last_read.note(buffer.filled().len());
+
         // Captive portals answer in HTTP/1.0, for which the handshake would report only the version.
-        if !std::mem::replace(&mut self.has_read, true) && buffer.filled().starts_with(b"HTTP/1.0") {
-            buffer.filled_mut()[7] = b'1';
+        let is_first_read = !self.has_read;
+        self.has_read = true;
+        if is_first_read && buffer.filled().starts_with(b"HTTP/1.0") {
+            let minor_version_at = "HTTP/1.".len();
+            buffer.filled_mut()[minor_version_at] = b'1';
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl AsyncWrite for Lent {
+impl AsyncWrite for LentStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }

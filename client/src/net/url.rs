@@ -13,7 +13,7 @@ use crate::error::Error;
 pub struct RelayUrl {
     tls: bool,
     quic: bool,
-    /// Without the brackets of an IPv6 literal.
+    /// The host name or address, without the brackets of an IPv6 literal.
     host: String,
     port: u16,
     path: String,
@@ -51,19 +51,16 @@ impl RelayUrl {
 
     /// The URL of the upgrade request.
     pub(crate) fn websocket(&self) -> String {
-        format!(
-            "{}://{}{}",
-            if self.tls { "wss" } else { "ws" },
-            self.host_header(),
-            self.path
-        )
+        let scheme = if self.tls { "wss" } else { "ws" };
+        format!("{scheme}://{}{}", self.host_header(), self.path)
     }
 
     /// Host and port.
     pub(crate) fn authority(&self) -> String {
-        match self.host.contains(':') {
-            true => format!("[{}]:{}", self.host, self.port),
-            false => format!("{}:{}", self.host, self.port),
+        if self.host.contains(':') {
+            format!("[{}]:{}", self.host, self.port)
+        } else {
+            format!("{}:{}", self.host, self.port)
         }
     }
 }
@@ -81,33 +78,13 @@ impl FromStr for RelayUrl {
                 ));
             }
         };
+
         let (authority, path) = match rest.find('/') {
             Some(at) if &rest[at..] != "/" => (&rest[..at], rest[at..].to_owned()),
             Some(at) => (&rest[..at], "/relay".to_owned()),
             None => (rest, "/relay".to_owned()),
         };
-        let (host, port) = match authority.strip_prefix('[') {
-            Some(literal) => {
-                let (host, after) = literal
-                    .split_once(']')
-                    .ok_or(Error::Invalid("relay URL has an unclosed bracket"))?;
-                match after {
-                    "" => (host, None),
-                    _ => (
-                        host,
-                        Some(
-                            after
-                                .strip_prefix(':')
-                                .ok_or(Error::Invalid("relay URL has a bad port"))?,
-                        ),
-                    ),
-                }
-            }
-            None => match authority.split_once(':') {
-                Some((host, port)) => (host, Some(port)),
-                None => (authority, None),
-            },
-        };
+        let (host, port) = split_authority(authority)?;
         let port = match port {
             Some(text) => text
                 .parse()
@@ -115,6 +92,7 @@ impl FromStr for RelayUrl {
             None if tls => 443,
             None => 80,
         };
+
         let visible = |text: &str| text.bytes().all(|b| b.is_ascii_graphic());
         // An address may name its zone: fe80::1%eth0.
         let is_literal = host
@@ -132,6 +110,7 @@ impl FromStr for RelayUrl {
         if path.contains('#') || !visible(&path) {
             return Err(Error::Invalid("relay URL has no proper path"));
         }
+
         Ok(Self {
             tls,
             quic: text.starts_with("quic:"),
@@ -142,19 +121,38 @@ impl FromStr for RelayUrl {
     }
 }
 
+/// Splits `host[:port]` or `[host][:port]` into the host, without brackets, and the port's text.
+fn split_authority(authority: &str) -> Result<(&str, Option<&str>), Error> {
+    let Some(literal) = authority.strip_prefix('[') else {
+        return Ok(match authority.split_once(':') {
+            Some((host, port)) => (host, Some(port)),
+            None => (authority, None),
+        });
+    };
+
+    let (host, after) = literal
+        .split_once(']')
+        .ok_or(Error::Invalid("relay URL has an unclosed bracket"))?;
+    if after.is_empty() {
+        return Ok((host, None));
+    }
+
+    let port = after
+        .strip_prefix(':')
+        .ok_or(Error::Invalid("relay URL has a bad port"))?;
+    Ok((host, Some(port)))
+}
+
 impl fmt::Display for RelayUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}://{}{}",
-            match (self.quic, self.tls) {
-                (true, _) => "quic",
-                (_, true) => "wss",
-                _ => "ws",
-            },
-            self.authority(),
-            self.path
-        )
+        let scheme = if self.quic {
+            "quic"
+        } else if self.tls {
+            "wss"
+        } else {
+            "ws"
+        };
+        write!(f, "{scheme}://{}{}", self.authority(), self.path)
     }
 }
 

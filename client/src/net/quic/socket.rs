@@ -12,7 +12,7 @@ use quinn::{AsyncUdpSocket, Runtime as _, TokioRuntime, UdpPoller};
 
 /// A client endpoint on a new socket.
 pub(crate) fn endpoint(local: SocketAddr) -> io::Result<quinn::Endpoint> {
-    let socket = Unmarked(TokioRuntime.wrap_udp_socket(UdpSocket::bind(local)?)?);
+    let socket = UnmarkedSocket(TokioRuntime.wrap_udp_socket(UdpSocket::bind(local)?)?);
     quinn::Endpoint::new_with_abstract_socket(
         Default::default(),
         None,
@@ -21,10 +21,11 @@ pub(crate) fn endpoint(local: SocketAddr) -> io::Result<quinn::Endpoint> {
     )
 }
 
+/// A UDP socket that removes the ECN mark from every packet that it sends.
 #[derive(Debug)]
-struct Unmarked(Arc<dyn AsyncUdpSocket>);
+struct UnmarkedSocket(Arc<dyn AsyncUdpSocket>);
 
-impl AsyncUdpSocket for Unmarked {
+impl AsyncUdpSocket for UnmarkedSocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         self.0.try_send(&Transmit {
             ecn: None,
