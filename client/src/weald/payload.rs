@@ -126,6 +126,7 @@ impl Header {
         if fields.required(1)?.uint()? != 1 {
             return Err(Malformed::Unsupported("version"));
         }
+
         let header = Self {
             encrypted: match fields.required(2)?.uint()? {
                 0 => false,
@@ -247,7 +248,8 @@ impl Payload {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let mut w = Writer::new(&mut out);
-        self.write_fields(&mut w, 1);
+        w.map(self.signed_field_count() + 1);
+        self.write_signed_fields(&mut w);
         w.uint(9u8).bytes(self.sig);
         out
     }
@@ -255,7 +257,9 @@ impl Payload {
     /// What is signed: the map of every field before the signature.
     pub fn signing_input(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        self.write_fields(&mut Writer::new(&mut out), 0);
+        let mut w = Writer::new(&mut out);
+        w.map(self.signed_field_count());
+        self.write_signed_fields(&mut w);
         out
     }
 
@@ -295,9 +299,13 @@ impl Payload {
         self.cert.as_ref().map(|cert| cert.issuer)
     }
 
-    /// Writes the map's head and the signed fields. The head counts `more` further fields.
-    fn write_fields(&self, w: &mut Writer<&mut Vec<u8>>, more: usize) {
-        w.map(7 + usize::from(self.cert.is_some()) + more);
+    /// The number of fields before the signature.
+    fn signed_field_count(&self) -> usize {
+        if self.cert.is_some() { 8 } else { 7 }
+    }
+
+    /// Writes the fields before the signature, without the map's head.
+    fn write_signed_fields(&self, w: &mut Writer<&mut Vec<u8>>) {
         self.header.write(w.uint(1u8));
         w.uint(2u8).uint(self.kind.0);
         w.uint(3u8).bytes(self.author);

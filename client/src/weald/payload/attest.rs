@@ -41,10 +41,10 @@ pub enum Warning {
     Disagreement {
         /// Who attested to another history than ours.
         attester: PublicKey,
-        /// Whose history it is.
+        /// The author whose history differs.
         author: PublicKey,
     },
-    /// Its envelopes, or those of agents it issued, arrive and its attestations do not. Names the device.
+    /// A device's envelopes, or those of agents that it issued, arrive, but its attestations do not. Names the device.
     Silent {
         /// The device.
         device: PublicKey,
@@ -53,14 +53,14 @@ pub enum Warning {
     UnproxiedAgent {
         /// The agent.
         agent: PublicKey,
-        /// The device that issued it.
+        /// The device that issued the agent.
         issuer: PublicKey,
     },
     /// Envelopes arrive and no attestation at all. Names the relay.
     TotalSilence,
     /// The relay named fewer attesters than the ratchet tree has. Names the relay.
     ShrunkenSet {
-        /// Devices it left out.
+        /// The devices that the relay left out.
         omitted: BTreeSet<PublicKey>,
     },
 }
@@ -70,11 +70,11 @@ pub enum Warning {
 pub struct Agreement {
     /// Device leaves, ourselves included.
     pub expected: usize,
-    /// Those that attested in this round or the one before and agree; we agree with ourselves.
+    /// The number of devices that attested in this round or the one before and agree. We agree with ourselves.
     pub agreeing: usize,
-    /// Those that did not attest. No warning by itself.
+    /// The devices that did not attest. That is no warning by itself.
     pub unheard: BTreeSet<PublicKey>,
-    /// Those whose attestations have differed from our view for longer than catching up takes.
+    /// The devices whose attestations have differed from our view for longer than catching up takes.
     pub disagreeing: BTreeSet<PublicKey>,
 }
 
@@ -94,18 +94,21 @@ enum Claim {
     Differs { ctr: u64, hash: Hash },
     /// The attester is behind us. `ours` is our counter when it first said so.
     Behind { ours: u64 },
-    /// About an author we know nothing of, in a group whose history we cannot read.
+    /// The claim is about an author we know nothing of, in a group whose history we cannot read.
     Unreadable { ctr: u64 },
 }
 
+/// A claim that differs from our view and is not resolved yet.
 #[derive(Clone, Copy, Debug)]
 struct Pending {
     claim: Claim,
+    /// The round in which the attester first made the claim.
     since: u64,
-    /// The last round in which the attester repeated it.
+    /// The last round in which the attester repeated the claim.
     said: u64,
 }
 
+/// What has arrived in one round.
 #[derive(Debug, Default)]
 struct Round {
     /// Devices that wrote, themselves or by an agent.
@@ -131,6 +134,7 @@ pub struct Monitor {
     before: Round,
     /// Every agent that ever wrote, with its issuer.
     agents: BTreeSet<(PublicKey, PublicKey)>,
+    /// The unresolved claims, by attester and author.
     pending: BTreeMap<(PublicKey, PublicKey), Pending>,
     /// When a peer last attested, or when monitoring started.
     heard_ms: u64,
@@ -177,15 +181,18 @@ impl Monitor {
 
     /// Records a payload by its author and, for an agent, the issuing device.
     pub fn wrote(&mut self, author: PublicKey, issuer: Option<PublicKey>, now_ms: u64) {
-        if issuer.unwrap_or(author) == self.me {
+        // An agent's envelopes are sent through its device, so they prove that the device is online.
+        let device = issuer.unwrap_or(author);
+        if device == self.me {
             return;
         }
-        // An agent's envelopes are sent through its device, so they prove that the device is online.
-        self.now.wrote.insert(issuer.unwrap_or(author));
+
+        self.now.wrote.insert(device);
         if let Some(issuer) = issuer {
             self.agents.insert((author, issuer));
             self.now.agents.insert((author, issuer));
         }
+
         // The sender was connected, so it had to attest within one period. Earlier envelopes prove nothing.
         if now_ms.saturating_sub(self.heard_ms) > ATTEST_PERIOD_MS {
             self.unattested_ms.get_or_insert(now_ms);
@@ -198,6 +205,7 @@ impl Monitor {
         if attester == self.me || !self.devices.contains(&attester) {
             return;
         }
+
         self.heard_ms = now_ms;
         self.unattested_ms = None;
         self.now.attested.insert(attester);
@@ -209,8 +217,9 @@ impl Monitor {
             let author = head.subject(&attester);
             self.now.covered.insert((author, attester));
             named.insert(author);
-            self.compare((attester, author), head.ctr, head.hash, view);
+            self.compare(attester, author, head.ctr, head.hash, view);
         }
+
         // An attestation lists every author that the attester has seen, so omitted claims are withdrawn.
         self.pending
             .retain(|(from, author), _| *from != attester || named.contains(author));
@@ -222,6 +231,7 @@ impl Monitor {
         if rounds == 0 {
             return None;
         }
+
         let mut warnings = Vec::new();
         let mut agreement = Agreement {
             expected: self.devices.len(),
@@ -239,18 +249,20 @@ impl Monitor {
                 });
             }
         }
+
         for device in self.now.wrote.intersection(&self.before.wrote) {
-            let spoke = self.now.attested.contains(device) || self.before.attested.contains(device);
-            if self.devices.contains(device) && !spoke {
+            if self.devices.contains(device) && !self.has_attested_lately(device) {
                 warnings.push(Warning::Silent { device: *device });
             }
         }
+
         for pair in self.now.agents.intersection(&self.now.owed) {
             if !self.now.covered.contains(pair) {
                 let (agent, issuer) = *pair;
                 warnings.push(Warning::UnproxiedAgent { agent, issuer });
             }
         }
+
         let silent = now_ms.saturating_sub(self.heard_ms) >= SILENCE_MS_MAX;
         let owed_for = self.unattested_ms.map_or(0, |since| now_ms.saturating_sub(since));
         if silent && owed_for >= ATTEST_PERIOD_MS {
@@ -258,8 +270,7 @@ impl Monitor {
         }
 
         for device in &self.devices {
-            let heard = self.now.attested.contains(device) || self.before.attested.contains(device);
-            if *device != self.me && !heard {
+            if *device != self.me && !self.has_attested_lately(device) {
                 agreement.unheard.insert(*device);
             } else if !agreement.disagreeing.contains(device) {
                 agreement.agreeing += 1;
@@ -274,48 +285,38 @@ impl Monitor {
         Some(Report { warnings, agreement })
     }
 
-    fn compare(&mut self, key: (PublicKey, PublicKey), ctr: u64, hash: Hash, view: &GroupChains) {
-        let claim = claim(&key.1, ctr, hash, view);
-        let old = self.pending.get(&key).copied();
-        let Some(claim) = claim else {
+    /// Whether the device has attested in this round or the one before.
+    fn has_attested_lately(&self, device: &PublicKey) -> bool {
+        self.now.attested.contains(device) || self.before.attested.contains(device)
+    }
+
+    /// Compares one attested head with our view, and records, renews or withdraws the attester's claim about the author.
+    fn compare(&mut self, attester: PublicKey, author: PublicKey, ctr: u64, hash: Hash, view: &GroupChains) {
+        let key = (attester, author);
+        let Some(claim) = claim(&author, ctr, hash, view) else {
             self.pending.remove(&key);
             return;
         };
-        let kept = match (old.map(|old| old.claim), claim) {
-            // The oldest difference has to resolve; newer ones only follow from it.
-            (Some(old @ Claim::Differs { .. }), Claim::Differs { .. }) if !resolved(old, view, &key.1) => {
-                true
-            }
-            (Some(Claim::Behind { ours }), Claim::Behind { .. }) => ctr < ours,
-            (Some(Claim::Unreadable { ctr: first }), Claim::Unreadable { .. }) => ctr <= first,
-            _ => false,
+        let Some(old) = self.pending.get(&key).copied() else {
+            self.pending.insert(key, Pending::new(claim, self.number));
+            return;
         };
-        let pending = match (old, claim) {
-            (Some(old), _) if kept => Pending {
-                said: self.number,
-                ..old
-            },
+
+        let repeated = Pending {
+            said: self.number,
+            ..old
+        };
+        let pending = match (old.claim, claim) {
+            // The oldest difference has to resolve; newer ones only follow from it.
+            (Claim::Differs { .. }, Claim::Differs { .. }) if !resolved(old.claim, view, &author) => repeated,
+            (Claim::Behind { ours }, Claim::Behind { .. }) if ctr < ours => repeated,
+            (Claim::Unreadable { ctr: first }, Claim::Unreadable { .. }) if ctr <= first => repeated,
             // The author is writing now, so its payloads should reach us.
-            (
-                Some(Pending {
-                    claim: Claim::Unreadable { .. },
-                    ..
-                }),
-                Claim::Unreadable { .. },
-            ) => Pending::new(Claim::Differs { ctr, hash }, self.number),
+            (Claim::Unreadable { .. }, Claim::Unreadable { .. }) => {
+                Pending::new(Claim::Differs { ctr, hash }, self.number)
+            }
             // The chain is still growing, and we still see none of it.
-            (
-                Some(
-                    old @ Pending {
-                        claim: Claim::Differs { .. },
-                        ..
-                    },
-                ),
-                Claim::Unreadable { .. },
-            ) => Pending {
-                said: self.number,
-                ..old
-            },
+            (Claim::Differs { .. }, Claim::Unreadable { .. }) => repeated,
             _ => Pending::new(claim, self.number),
         };
         self.pending.insert(key, pending);
@@ -331,6 +332,7 @@ impl Pending {
         }
     }
 
+    /// Whether the claim has stood for long enough, by the round with this number, to be reported.
     fn overdue(&self, number: u64) -> bool {
         match self.claim {
             Claim::Differs { .. } => number - self.since >= DISAGREEMENT_ROUNDS_MAX,
@@ -351,6 +353,7 @@ fn claim(author: &PublicKey, ctr: u64, hash: Hash, view: &GroupChains) -> Option
     let Some(base) = base else {
         return Some(Claim::Unreadable { ctr });
     };
+
     let head = chain.and_then(|chain| chain.head());
     match chain.and_then(|chain| chain.at(ctr)) {
         Some(ours) if ours != hash => Some(Claim::Differs { ctr, hash }),

@@ -29,7 +29,7 @@ const ID_BYTES: usize = 34;
 /// [`ATTEST_PERIOD_MS`](super::attest::ATTEST_PERIOD_MS) while connected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeadAttest {
-    /// At least one.
+    /// The heads of each group. There is at least one group.
     pub groups: Vec<GroupHeads>,
 }
 
@@ -38,7 +38,8 @@ pub struct HeadAttest {
 pub struct GroupHeads {
     /// The group.
     pub group: GroupId,
-    /// At least one: every author the attester has seen, itself and the agents whose keys it holds included.
+    /// The head of every author that the attester has seen, including itself and the agents whose keys it holds. There is
+    /// at least one.
     pub heads: Vec<AuthorHead>,
 }
 
@@ -91,7 +92,7 @@ impl Body for HeadAttest {
             w.map(2).uint(1u8).bytes(group.group);
             w.uint(2u8).array(group.heads.len());
             for head in &group.heads {
-                w.map(3 + usize::from(head.proxied_for.is_some()));
+                w.map(if head.proxied_for.is_some() { 4 } else { 3 });
                 w.uint(1u8).bytes(head.author);
                 w.uint(2u8).uint(head.ctr);
                 w.uint(3u8).bytes(head.hash);
@@ -139,9 +140,9 @@ impl AuthorHead {
 pub struct ChainReset {
     /// The last link the author can prove.
     pub last_ctr: u64,
-    /// Its content address.
+    /// The content address of the last link that the author can prove.
     pub last_hash: Hash,
-    /// The counter it resumes at.
+    /// The counter at which the author resumes.
     pub resumes_at: u64,
     /// Milliseconds since the Unix epoch by the author's clock.
     pub declared_at_ms: u64,
@@ -183,7 +184,7 @@ pub struct RecoveryWrap {
     pub epoch_secret: Bytes,
     /// The sealed current GroupInfo.
     pub group_info: Bytes,
-    /// Blinded anew in each epoch; never the recovery key.
+    /// The wrap's tag. It is blinded anew in each epoch, and is never the recovery key.
     pub tag: WrapTag,
 }
 
@@ -217,7 +218,7 @@ impl Body for RecoveryWrap {
 /// group, so that other members do not learn which pair opened a conversation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DmWelcome {
-    /// [`DmWelcome::tag_for`] the key package it is for.
+    /// The tag of the key package that the Welcome is for; see [`DmWelcome::tag_for`].
     pub tag: Hash,
     /// The MLS Welcome.
     pub welcome: Bytes,
@@ -245,6 +246,7 @@ impl Body for DmWelcome {
                 *r = ahead;
                 return Ok(welcome);
             }
+
             let mut fields = Fields::open(r)?;
             let welcome = Self {
                 tag: Hash(*fields.required(1)?.fixed()?),
@@ -325,6 +327,7 @@ impl Body for RosterEntry {
         fn text(r: &mut Reader<'_>) -> Result<String, Malformed> {
             Ok(r.text()?.to_owned())
         }
+
         whole(body, |r| {
             let mut fields = Fields::open(r)?;
             let entry = Self {
@@ -344,7 +347,9 @@ impl Body for RosterEntry {
     fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         let mut w = Writer::new(&mut out);
-        w.map(5 + usize::from(self.email.is_some()) + usize::from(self.label.is_some()));
+
+        let optional_count = self.email.iter().count() + self.label.iter().count();
+        w.map(5 + optional_count);
         w.uint(1u8).bytes(self.device);
         w.uint(2u8).text(&self.handle);
         w.uint(3u8).text(&self.display_name);

@@ -17,11 +17,11 @@ pub struct Certificate {
     pub subject: PublicKey,
     /// The device that is responsible for the agent and attests for it.
     pub issuer: PublicKey,
-    /// Milliseconds since the Unix epoch, inclusive.
+    /// The start of the validity period, in milliseconds since the Unix epoch, inclusive.
     pub not_before_ms: u64,
-    /// Milliseconds since the Unix epoch, inclusive.
+    /// The end of the validity period, in milliseconds since the Unix epoch, inclusive.
     pub not_after_ms: u64,
-    /// At least one, at most 4096.
+    /// What the agent may do: at least one capability, and at most 4096.
     pub capabilities: Vec<String>,
     /// The issuer's signature.
     pub sig: Signature,

@@ -30,11 +30,11 @@ pub const NO_LINK: Hash = Hash([0; 32]);
 /// One link, of a payload that [verified](Payload::verify).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// The author's count.
+    /// The author's counter.
     pub ctr: u64,
-    /// The predecessor that it names.
+    /// The content address that the payload names as its predecessor.
     pub prev_self: Hash,
-    /// Content address of its own envelope.
+    /// The content address of the payload's own envelope.
     pub hash: Hash,
 }
 
@@ -52,28 +52,28 @@ impl Link {
 /// An inconsistency in a chain that an honest author and an honest relay cannot cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Evidence {
-    /// Links are missing and no reset declared it.
+    /// Links are missing, and no reset has declared the gap.
     Gap {
-        /// Their counts.
+        /// The counters of the missing links.
         missing: RangeInclusive<u64>,
     },
-    /// Two contents with one count.
+    /// The author signed two different payloads with the same counter.
     Fork {
-        /// The count.
+        /// The counter that was used twice.
         ctr: u64,
-        /// The content seen first.
+        /// The content address of the envelope seen first.
         first: Hash,
-        /// The other one.
+        /// The content address of the envelope seen second.
         second: Hash,
     },
     /// The link with this counter names the wrong predecessor.
     PrevSelf {
-        /// The count.
+        /// The link's counter.
         ctr: u64,
     },
     /// A reset that contradicts the chain, or itself.
     Reset {
-        /// The count it claims to have proved last.
+        /// The counter of the last link that the reset claims to prove.
         last_ctr: u64,
     },
 }
@@ -81,17 +81,18 @@ pub enum Evidence {
 /// The result of checking a link against its chain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It has the next counter and names the right predecessor.
+    /// The link has the next counter and names the right predecessor.
     Linked,
-    /// Seen before.
+    /// The same link was seen before.
     Known,
     /// The first link of a chain whose beginning this member could not read ([`AuthorChain::joined_later`]).
     Anchored,
-    /// Below a checkpoint or the anchor, so it cannot be checked.
+    /// The link lies below a checkpoint or the anchor, so it cannot be checked.
     Below,
-    /// Shown as a reset of the chain by its author at that date, and not as tampering.
+    /// The link follows a reset that its author declared. Show it as a reset at that date, and not as tampering.
     UnverifiedGap(ChainReset),
-    /// Kept, shown as rejected, with a split-view warning that names the author.
+    /// The link contradicts its chain. Keep the payload and show it as rejected, with a split-view warning that names the
+    /// author.
     Evidence(Evidence),
 }
 
@@ -111,17 +112,17 @@ impl Verdict {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Seen {
+struct SeenLink {
     prev_self: Hash,
     hash: Hash,
-    /// It follows a declared gap, so it does not name the link directly before it.
+    /// Whether the link follows a declared gap or begins the chain, so that it need not name the link directly before it.
     resumed: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Declared {
+struct DeclaredReset {
     reset: ChainReset,
-    /// A link took the count it resumes at.
+    /// Whether a link has taken the counter at which the reset resumes.
     used: bool,
 }
 
@@ -130,8 +131,10 @@ struct Declared {
 pub struct AuthorChain {
     /// The lowest counter that can be checked; `None` until a first link anchors the chain.
     base: Option<u64>,
-    links: BTreeMap<u64, Seen>,
-    resets: BTreeMap<u64, Declared>,
+    /// The links seen, by counter.
+    links: BTreeMap<u64, SeenLink>,
+    /// The resets declared, by the counter at which they resume.
+    resets: BTreeMap<u64, DeclaredReset>,
     /// Links that a reset left behind.
     abandoned: HashSet<Hash>,
 }
@@ -167,7 +170,7 @@ impl AuthorChain {
             base: Some(ctr),
             ..Self::new()
         };
-        let barrier = Seen {
+        let barrier = SeenLink {
             prev_self: NO_LINK,
             hash,
             resumed: true,
@@ -186,6 +189,7 @@ impl AuthorChain {
         if self.at(link.ctr) == Some(link.hash) || self.abandoned.contains(&link.hash) {
             return Verdict::Known;
         }
+
         match self.declare(reset) {
             Ok(()) => self.judge(link, Some(reset)),
             Err(evidence) => {
@@ -210,8 +214,9 @@ impl AuthorChain {
                 last_ctr: reset.last_ctr,
             });
         }
-        // The first one stands, so that repeating a reset does not excuse a second fork.
-        self.resets.entry(reset.resumes_at).or_insert(Declared {
+
+        // The first declaration stands, so that repeating a reset does not excuse a second fork.
+        self.resets.entry(reset.resumes_at).or_insert(DeclaredReset {
             reset: *reset,
             used: false,
         });
@@ -223,7 +228,7 @@ impl AuthorChain {
         self.links.last_key_value().map(|(ctr, seen)| (*ctr, seen.hash))
     }
 
-    /// The content seen with this count.
+    /// The content address of the link seen with this counter.
     pub fn at(&self, ctr: u64) -> Option<Hash> {
         self.links.get(&ctr).map(|seen| seen.hash)
     }
@@ -233,7 +238,7 @@ impl AuthorChain {
         self.base
     }
 
-    /// Counts that are missing below the head and that no reset declared.
+    /// The counters that are missing below the head and that no reset declared.
     pub fn gaps(&self) -> impl Iterator<Item = RangeInclusive<u64>> + '_ {
         let mut next = self.base.unwrap_or(0);
         self.links.iter().filter_map(move |(ctr, seen)| {
@@ -242,18 +247,20 @@ impl AuthorChain {
         })
     }
 
-    /// Forgets the links below this count, which a checkpoint replaced.
+    /// Forgets the links below this counter, which a checkpoint replaced.
     pub fn prune(&mut self, below: u64) {
         self.links = self.links.split_off(&below);
         self.resets = self.resets.split_off(&below);
         self.base = Some(self.base.unwrap_or(0).max(below));
     }
 
+    /// Checks a link against the chain and records it. `own` is the reset that the link's payload carries, if any.
     fn judge(&mut self, link: Link, own: Option<&ChainReset>) -> Verdict {
-        let Link { ctr, prev_self, hash } = link;
+        let Link { ctr, hash, .. } = link;
         if self.abandoned.contains(&hash) {
             return Verdict::Known;
         }
+
         let Some(base) = self.base else {
             self.base = Some(ctr);
             self.insert(link, true);
@@ -262,6 +269,7 @@ impl AuthorChain {
         if ctr < base {
             return Verdict::Below;
         }
+
         let excuse = self.excuse(&link, own);
         if let Some(seen) = self.links.get(&ctr) {
             if seen.hash == hash {
@@ -274,45 +282,51 @@ impl AuthorChain {
                     second: hash,
                 });
             };
-            let left = self.links.split_off(&ctr);
-            self.abandoned.extend(left.values().map(|seen| seen.hash));
+
+            // The declared reset replaces the chain from this counter on.
+            let replaced = self.links.split_off(&ctr);
+            self.abandoned.extend(replaced.values().map(|seen| seen.hash));
             self.insert(link, true);
             return Verdict::UnverifiedGap(reset);
         }
-        let before = ctr.checked_sub(1).and_then(|before| self.links.get(&before));
-        let fault = match before {
-            None if ctr == 0 && prev_self == NO_LINK => None,
-            None if ctr == 0 => Some(Evidence::PrevSelf { ctr }),
-            // What came before was pruned.
-            None if ctr == base => None,
-            Some(seen) if seen.hash == prev_self => None,
-            Some(_) => Some(Evidence::PrevSelf { ctr }),
-            None => {
-                let from = self
-                    .links
-                    .range(..ctr)
-                    .next_back()
-                    .map_or(base, |(below, _)| below + 1);
-                Some(Evidence::Gap {
-                    missing: from..=ctr - 1,
-                })
-            }
-        };
-        let excuse = excuse.filter(|_| fault.is_some());
-        self.insert(link, excuse.is_some());
-        if let Some(reset) = excuse {
-            return Verdict::UnverifiedGap(reset);
+
+        if let Some(fault) = self.check_predecessor(&link, base) {
+            self.insert(link, excuse.is_some());
+            return match excuse {
+                Some(reset) => Verdict::UnverifiedGap(reset),
+                None => Verdict::Evidence(fault),
+            };
         }
-        if let Some(fault) = fault {
-            return Verdict::Evidence(fault);
-        }
-        // It may have filled a gap: then the link after it has to name it.
+        self.insert(link, false);
+
+        // If the link has filled a gap, the link after it has to name it.
         let after = ctr.checked_add(1).and_then(|after| self.links.get(&after));
         match after {
             Some(after) if !after.resumed && after.prev_self != hash => {
                 Verdict::Evidence(Evidence::PrevSelf { ctr: ctr + 1 })
             }
             _ => Verdict::Linked,
+        }
+    }
+
+    /// Returns the evidence if a new link does not continue the one before it. `base` is the chain's lowest counter.
+    fn check_predecessor(&self, link: &Link, base: u64) -> Option<Evidence> {
+        let ctr = link.ctr;
+        let before = ctr.checked_sub(1).and_then(|before| self.links.get(&before));
+        match before {
+            Some(seen) if seen.hash == link.prev_self => None,
+            Some(_) => Some(Evidence::PrevSelf { ctr }),
+            None if ctr == 0 && link.prev_self == NO_LINK => None,
+            None if ctr == 0 => Some(Evidence::PrevSelf { ctr }),
+            // What came before was pruned.
+            None if ctr == base => None,
+            None => {
+                let nearest_below = self.links.range(..ctr).next_back();
+                let from = nearest_below.map_or(base, |(below, _)| below + 1);
+                Some(Evidence::Gap {
+                    missing: from..=ctr - 1,
+                })
+            }
         }
     }
 
@@ -336,7 +350,7 @@ impl AuthorChain {
         if let Some(declared) = self.resets.get_mut(&link.ctr) {
             declared.used = true;
         }
-        let seen = Seen {
+        let seen = SeenLink {
             prev_self: link.prev_self,
             hash: link.hash,
             resumed,
@@ -348,6 +362,7 @@ impl AuthorChain {
 /// Every author's chain in one group, as one member has seen them.
 #[derive(Clone, Debug)]
 pub struct GroupChains {
+    /// Whether this member can read the group's whole history.
     whole: bool,
     authors: BTreeMap<PublicKey, AuthorChain>,
 }
@@ -375,8 +390,8 @@ impl GroupChains {
     /// # Errors
     /// [`Malformed`] for a reset whose body does not decode. Its link is still recorded.
     pub fn observe(&mut self, payload: &Payload, hash: Hash) -> Result<Verdict, Malformed> {
-        let (whole, link) = (self.whole, Link::of(payload, hash));
-        let chain = self.chain_mut(payload.author, whole);
+        let link = Link::of(payload, hash);
+        let chain = self.chain_mut(payload.author);
         if payload.kind != Kind::CHAIN_RESET {
             return Ok(chain.observe(link));
         }
@@ -428,7 +443,8 @@ impl GroupChains {
         (!heads.is_empty()).then_some(GroupHeads { group, heads })
     }
 
-    fn chain_mut(&mut self, author: PublicKey, whole: bool) -> &mut AuthorChain {
+    fn chain_mut(&mut self, author: PublicKey) -> &mut AuthorChain {
+        let whole = self.whole;
         self.authors.entry(author).or_insert_with(|| {
             if whole {
                 AuthorChain::new()
@@ -448,7 +464,7 @@ impl Default for GroupChains {
 /// Where a payload goes in its author's chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// The count.
+    /// The author's counter.
     pub ctr: u64,
     /// The author's previous envelope.
     pub prev_self: Hash,
@@ -496,12 +512,12 @@ impl OwnChain {
         }
     }
 
-    /// Where the next payload goes. The same until [`OwnChain::sealed`].
+    /// Where the next payload goes. It stays the same until [`OwnChain::sealed`] is called.
     pub const fn next(&self) -> Place {
         self.next
     }
 
-    /// The payload at [`OwnChain::next`] was sealed into the envelope with this content address.
+    /// Records that the payload at [`OwnChain::next`] was sealed into the envelope with this content address.
     pub fn sealed(&mut self, hash: Hash) {
         *self = Self::after(self.next.ctr, hash);
     }

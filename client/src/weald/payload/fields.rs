@@ -7,7 +7,9 @@ use super::Malformed;
 /// A map being read, field by field in ascending order of keys.
 pub(super) struct Fields<'r, 'a> {
     reader: &'r mut Reader<'a>,
+    /// The number of fields that are not read yet.
     left: usize,
+    /// The key of the field read last.
     last: Option<u64>,
 }
 

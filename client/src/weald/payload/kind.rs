@@ -15,7 +15,7 @@ macro_rules! kinds {
             /// Every kind this build knows, ascending.
             pub const ALL: &'static [Kind] = &[$(Kind::$name),+];
 
-            /// Its name in the table of kinds; `None` for an unknown one.
+            /// The kind's name in the table of kinds; `None` for an unknown kind.
             pub const fn name(self) -> Option<&'static str> {
                 match self.0 { $($number => Some($text),)+ _ => None }
             }
