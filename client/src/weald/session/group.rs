@@ -28,15 +28,16 @@ const GAP_WAIT: Duration = Duration::from_secs(1);
 /// The subscription on the current connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sub {
-    /// None.
+    /// The group is not subscribed.
     Off,
     /// SUB is to be sent.
     Wanted,
     /// SUB is in flight.
     Asked { from: u64 },
-    /// Acknowledged; the barrier's answer ends the replay. `top` is the highest cursor up to `head` seen in it.
+    /// SUB is acknowledged, and the barrier's answer will end the replay. `top` is the highest cursor up to `head` that
+    /// the replay has brought.
     Replaying { from: u64, head: u64, top: u64 },
-    /// Live.
+    /// The replay has ended, and new envelopes arrive as they are stored.
     On,
 }
 
@@ -50,7 +51,9 @@ enum Recon {
     /// Envelopes that the relay lacks are being sent, or are waiting for room in the outbox.
     Offering {
         reconciler: Reconciler,
+        /// The envelopes that are in the outbox and not settled yet.
         sent: HashSet<Hash>,
+        /// The envelopes that wait for room in the outbox.
         rest: VecDeque<Hash>,
     },
 }
@@ -63,29 +66,42 @@ pub(super) enum Want {
     Recon { payload: Vec<u8> },
 }
 
+/// The request of a group that the relay has refused.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Operation {
+    Sub,
+    Recon,
+}
+
+/// The client's state for one group.
 #[derive(Debug)]
 pub(super) struct Group {
     pub(super) id: GroupId,
+    /// The queue to the subscription's reader; `None` if the group has no reader.
     pub(super) queue: Option<Arc<EventQueue>>,
-    /// Envelopes below it are never asked for.
+    /// The lowest cursor of interest. Envelopes below it are never asked for.
     floor: u64,
+    /// The highest cursor held.
     cursor: u64,
     next_handshake: u64,
     sub: Sub,
     barrier_wanted: bool,
-    /// Whether its frames may come on a QUIC stream of their own.
+    /// Whether the group's frames may come on a QUIC stream of their own.
     pub(super) has_stream: bool,
     recon: Recon,
     /// A RECON frame is in flight, even if its answer is no longer needed.
     recon_in_flight: bool,
     /// Something was skipped while a reconciliation ran, so another has to follow.
     recon_again: bool,
+    /// The callers of `reconcile` that wait for the result.
     pub(super) waiters: Vec<oneshot::Sender<Result<Reconciled, Error>>>,
-    /// Reading the log through with SUB from this cursor, because reconciliation did not end.
+    /// The cursor of the current page, while the log is read with SUB because a reconciliation did not end.
     paging: Option<u64>,
     /// The reader could not keep up: everything is skipped until it has room.
     lagging: bool,
+    /// Since when the reader's queue has been full.
     full_since: Option<Instant>,
+    /// No SUB is sent and no reconciliation begins before this moment.
     hold_until: Option<Instant>,
     backoff: Backoff,
 }
@@ -113,7 +129,7 @@ impl Group {
         }
     }
 
-    /// A reader subscribes; `floor` is the lowest cursor of interest.
+    /// Attaches a reader and asks for a SUB. `floor` is the lowest cursor of interest.
     pub(super) fn subscribe(&mut self, queue: Arc<EventQueue>, floor: u64) {
         self.queue = Some(queue);
         self.floor = floor;
@@ -122,6 +138,7 @@ impl Group {
         self.sub = Sub::Wanted;
     }
 
+    /// Asks for a reconciliation: now, or after the one that is running.
     pub(super) fn want_recon(&mut self) {
         match self.recon {
             Recon::Idle => self.recon = Recon::Wanted,
@@ -140,6 +157,7 @@ impl Group {
             && matches!(self.sub, Sub::Off | Sub::On)
     }
 
+    /// Whether the reader's queue, if there is one, has room for a whole replay or reconciliation round.
     fn is_roomy(&self) -> bool {
         self.queue.as_ref().is_none_or(|queue| queue.is_roomy())
     }
@@ -152,32 +170,36 @@ impl Group {
 
     // -- sending
 
-    /// The next frame this group wants to send now.
+    /// The next frame this group wants to send now. `barriers` says whether the relay answers WAKE queries.
     pub(super) fn next(&mut self, store: &dyn Store, barriers: bool, now: Instant) -> Option<Want> {
         if self.queue.as_ref().is_some_and(|queue| queue.is_abandoned()) {
             self.queue = None;
             self.lagging = false;
         }
+
         if self.barrier_wanted {
             self.barrier_wanted = false;
             return Some(Want::Barrier);
         }
+
         self.hold_until = self.hold_until.filter(|until| *until > now);
         if self.hold_until.is_some() || !self.is_roomy() {
             return None;
         }
+
         if self.lagging && matches!(self.sub, Sub::On | Sub::Off) {
             // A replay brings the handshakes that were skipped, and a reconciliation the envelopes.
             self.lagging = false;
             self.sub = Sub::Wanted;
         }
         if self.sub == Sub::Wanted {
-            // Inclusive: asking for the last one held again makes SUB_ACK name the true head.
+            // SUB is inclusive. Asking again for the last envelope held makes SUB_ACK name the true head.
             let from = self.paging.unwrap_or(self.cursor).max(self.floor);
             self.sub = Sub::Asked { from };
             self.barrier_wanted = barriers;
             return Some(Want::Sub { from });
         }
+
         if matches!(self.recon, Recon::Wanted)
             && !self.recon_in_flight
             && self.paging.is_none()
@@ -224,12 +246,15 @@ impl Group {
             self.full_since = None;
             return None;
         }
+
         let until = *self.full_since.get_or_insert(now) + QUEUE_GRACE;
         (until > now).then_some(until)
     }
 
-    fn lag(&mut self) {
-        if !std::mem::replace(&mut self.lagging, true) {
+    /// Starts skipping events because the reader's queue is full. A reconciliation fetches the envelopes later.
+    fn start_lagging(&mut self) {
+        if !self.lagging {
+            self.lagging = true;
             self.emit(Event::Downgraded);
             self.want_recon();
         }
@@ -272,45 +297,54 @@ impl Group {
             return;
         };
         self.sub = Sub::On;
-        let held = unsure || from > self.floor;
-        let behind = head > top && head > from;
+
+        let is_behind = head > top && head > from;
+        // A cursor alone does not prove that everything below it is held, so a resumed group always reconciles.
+        let may_have_gaps = unsure || from > self.floor;
+
         if let Some(page) = self.paging {
-            if behind {
+            if is_behind {
                 // Continue after the last envelope. If none came, the relay had no room: retry the page later.
                 self.paging = Some(if top > 0 { top + 1 } else { page });
                 self.sub = Sub::Wanted;
                 return;
             }
+
             self.paging = None;
             self.finish(Reconciled {
                 fell_back: true,
                 ..Reconciled::default()
             });
-        } else if behind || held || !matches!(self.recon, Recon::Idle) {
+        } else if is_behind || may_have_gaps || !matches!(self.recon, Recon::Idle) {
             self.want_recon();
         } else {
             self.emit(Event::CaughtUp);
         }
     }
 
-    /// A PUSH of this group.
+    /// Stores and delivers an envelope that the relay has pushed, unless it is held already or has to be skipped.
     pub(super) fn push(&mut self, envelope: SealedEnvelope, store: &dyn Store) -> Result<(), Error> {
-        let (seq, hash) = (envelope.seq(), envelope.hash());
+        let seq = envelope.seq();
+        let hash = envelope.hash();
         if let Sub::Replaying { head, top, .. } = &mut self.sub
             && seq <= *head
         {
             *top = (*top).max(seq);
         }
-        let working = self.paging.is_some() || matches!(self.recon, Recon::Round(_));
-        if self.lagging || (self.queue.is_none() && !working) {
+
+        let is_reconciling = self.paging.is_some() || matches!(self.recon, Recon::Round(_));
+        let is_wanted = self.queue.is_some() || is_reconciling;
+        if self.lagging || !is_wanted {
             return Ok(());
         }
+
         match store.seq_of(self.id, &hash) {
             Some(held) if held == seq => {}
+            // The envelope is held under another cursor, so the store renumbers it.
             Some(_) => store.put(envelope).map_err(Error::Store)?,
             None => {
                 if self.queue.as_ref().is_some_and(|queue| queue.is_full()) {
-                    self.lag();
+                    self.start_lagging();
                     return Ok(());
                 }
                 store.put(envelope.clone()).map_err(Error::Store)?;
@@ -320,16 +354,17 @@ impl Group {
                 self.emit(Event::Envelope(envelope));
             }
         }
+
         self.cursor = self.cursor.max(seq);
         Ok(())
     }
 
-    /// An own envelope was acknowledged; it is never pushed to its writer.
+    /// Notes the cursor of an own envelope that was acknowledged, since an envelope is never pushed to its writer.
     pub(super) fn acknowledged(&mut self, seq: u64) {
         self.cursor = self.cursor.max(seq);
     }
 
-    /// A HANDSHAKE: delivered, replayed, or the acknowledgement of an own one.
+    /// Delivers a HANDSHAKE if it is the next in order. It may be new, replayed, or the acknowledgement of an own one.
     pub(super) fn handshake(
         &mut self,
         seq: u64,
@@ -341,6 +376,7 @@ impl Group {
         if self.lagging || seq < self.next_handshake {
             return Ok(());
         }
+
         if seq > self.next_handshake {
             // A replay still running brings what is missing; otherwise one has to be asked for.
             if self.sub == Sub::On {
@@ -349,10 +385,12 @@ impl Group {
             }
             return Ok(());
         }
+
         if queue.is_full() {
-            self.lag();
+            self.start_lagging();
             return Ok(());
         }
+
         self.next_handshake = seq + 1;
         store
             .set_handshakes(self.id, self.next_handshake)
@@ -368,7 +406,7 @@ impl Group {
         }
     }
 
-    /// The relay's answer to a round; `Some` is the next payload.
+    /// Handles the relay's answer to a reconciliation round. Returns the payload of the next round, if one follows now.
     pub(super) fn recon_answer(&mut self, ranges: Vec<Range>, store: &dyn Store) -> Option<Vec<u8>> {
         self.recon_in_flight = false;
         if self.lagging {
@@ -376,6 +414,7 @@ impl Group {
             self.recon = Recon::Wanted;
             return None;
         }
+
         let Recon::Round(mut reconciler) = std::mem::replace(&mut self.recon, Recon::Idle) else {
             self.want_recon();
             return None;
@@ -384,13 +423,14 @@ impl Group {
         self.proceed(reconciler, next, store)
     }
 
-    /// An offer was acknowledged, refused for good, or is gone.
+    /// Handles an offer that was acknowledged or refused for good. Returns the payload of the next round, if one follows now.
     pub(super) fn offer_settled(&mut self, hash: Hash, accepted: bool, store: &dyn Store) -> Option<Vec<u8>> {
         let Recon::Offering { reconciler, sent, .. } = &mut self.recon else {
             return None;
         };
-        if sent.remove(&hash) {
-            reconciler.sent += u64::from(accepted);
+        let was_pending = sent.remove(&hash);
+        if was_pending && accepted {
+            reconciler.sent += 1;
         }
         self.offers_settled(store)
     }
@@ -401,6 +441,7 @@ impl Group {
             Recon::Offering { sent, rest, .. } if sent.is_empty() && rest.is_empty() => {}
             _ => return None,
         }
+
         let Recon::Offering { mut reconciler, .. } = std::mem::replace(&mut self.recon, Recon::Idle) else {
             return None;
         };
@@ -408,18 +449,18 @@ impl Group {
         self.proceed(reconciler, next, store)
     }
 
+    /// Takes the reconciler's next step. Returns the payload of the next round, if one follows now.
     fn proceed(&mut self, reconciler: Reconciler, next: Next, store: &dyn Store) -> Option<Vec<u8>> {
         match next {
             Next::Offer(hashes) => {
+                // Only envelopes whose bytes the store still has can be offered, which may be none.
+                let mut rest = VecDeque::from(hashes);
+                rest.retain(|hash| store.envelope(self.id, hash).is_some());
                 self.recon = Recon::Offering {
                     reconciler,
                     sent: HashSet::new(),
-                    rest: hashes.into(),
+                    rest,
                 };
-                // There is nothing to offer if the store has none of the envelopes' bytes.
-                if let Recon::Offering { rest, .. } = &mut self.recon {
-                    rest.retain(|hash| store.envelope(self.id, hash).is_some());
-                }
                 return self.offers_settled(store);
             }
             Next::Round(payload) => {
@@ -439,12 +480,14 @@ impl Group {
         None
     }
 
+    /// Ends a reconciliation and reports its result, unless another one has to follow first.
     fn finish(&mut self, done: Reconciled) {
         self.recon = Recon::Idle;
         if std::mem::take(&mut self.recon_again) {
             self.recon = Recon::Wanted;
             return;
         }
+
         self.emit(Event::CaughtUp);
         for waiter in self.waiters.drain(..) {
             let _ = waiter.send(Ok(done));
@@ -454,27 +497,33 @@ impl Group {
     // -- failure
 
     /// Schedules a retry of SUB or RECON after a temporary refusal.
-    pub(super) fn wait(&mut self, refusal: Option<&Refusal>, was_recon: bool, now: Instant) {
+    pub(super) fn wait(&mut self, refusal: Option<&Refusal>, refused: Operation, now: Instant) {
         let asked = refusal
             .map(|refusal| refusal.retry_after_s)
             .filter(|seconds| *seconds > 0);
         self.hold_until = Some(now + self.backoff.next(asked));
-        if was_recon {
-            self.recon_in_flight = false;
-            self.recon = Recon::Wanted;
-        } else if self.sub != Sub::Off {
-            // Also when the relay failed within a replay: the replay has to be repeated.
-            self.sub = Sub::Wanted;
-            self.barrier_wanted = false;
+
+        match refused {
+            Operation::Recon => {
+                self.recon_in_flight = false;
+                self.recon = Recon::Wanted;
+            }
+            // This includes a failure of the relay within a replay, which has to be repeated.
+            Operation::Sub if self.sub != Sub::Off => {
+                self.sub = Sub::Wanted;
+                self.barrier_wanted = false;
+            }
+            Operation::Sub => {}
         }
     }
 
-    /// Subscription and reconciliation end for this reason.
+    /// Ends the subscription and the reconciliation, and reports `why` to the reader and to every waiting caller.
     pub(super) fn fail(&mut self, why: Error) {
         self.sub = Sub::Off;
         self.recon = Recon::Idle;
         self.recon_in_flight = false;
         self.paging = None;
+
         if let Some(queue) = self.queue.take() {
             queue.end(why.clone());
         }
@@ -485,16 +534,20 @@ impl Group {
 
     /// Handles a lost connection. Work in progress restarts on the next one.
     pub(super) fn disconnected(&mut self) {
-        let wanted = !self.waiters.is_empty() || self.paging.is_some();
+        let needs_recon = !self.waiters.is_empty() || self.paging.is_some();
         self.sub = if self.queue.is_some() {
             Sub::Wanted
         } else {
             Sub::Off
         };
-        self.recon = if wanted { Recon::Wanted } else { Recon::Idle };
-        (self.barrier_wanted, self.recon_in_flight, self.recon_again) = (false, false, false);
+        self.recon = if needs_recon { Recon::Wanted } else { Recon::Idle };
+
+        self.barrier_wanted = false;
+        self.recon_in_flight = false;
+        self.recon_again = false;
         self.paging = None;
         self.hold_until = None;
+
         self.emit(Event::Disconnected);
     }
 }

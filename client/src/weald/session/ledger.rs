@@ -27,7 +27,7 @@ pub(super) enum Due {
     Recon(GroupId),
     /// The WAKE query sent after a SUB: its answer ends the replay.
     Barrier(GroupId),
-    /// A WAKE query that only settles a suspicion.
+    /// A WAKE query whose answer only shows which earlier request an ERROR has refused.
     Fence,
     /// Any other request, with its answer's tag and the reply channel.
     Request {
@@ -50,9 +50,10 @@ pub(super) enum Settled {
 /// Whom a refusal belongs to.
 #[derive(Debug)]
 pub(super) enum Refused {
-    /// This request.
+    /// The refusal belongs to this request.
     Request(Due),
-    /// A LIVE or CALL frame; `fence` when a fence is needed to be sure.
+    /// The refusal is attributed to a LIVE or CALL frame. `fence` is set if it may belong to a later request instead, so
+    /// that a fence is needed to be sure.
     Beat { fence: bool },
     /// No request was pending, so the error concerns the connection.
     Nobody,
@@ -62,19 +63,20 @@ pub(super) enum Refused {
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     due: VecDeque<Due>,
+    /// The refusals that were attributed to a beat but may belong to a request behind it, oldest first.
     suspicions: VecDeque<Refusal>,
 }
 
 impl Ledger {
-    /// A frame of this kind was sent.
+    /// Records that a frame was sent.
     pub(super) fn push(&mut self, due: Due) {
-        let beats = self
+        let trailing_beats = self
             .due
             .iter()
             .rev()
             .take_while(|due| matches!(due, Due::Beat))
             .count();
-        if matches!(due, Due::Beat) && beats >= BEATS_MAX {
+        if matches!(due, Due::Beat) && trailing_beats >= BEATS_MAX {
             return;
         }
         self.due.push_back(due);
@@ -95,6 +97,9 @@ impl Ledger {
         let Some(at) = self.due.iter().position(hit) else {
             return Settled::Unsolicited;
         };
+
+        // Answers come in order, so each unanswered request before this one must have been refused. Without enough
+        // suspicions to account for them, the answer cannot belong to this request.
         let skipped = self
             .due
             .iter()
@@ -104,6 +109,7 @@ impl Ledger {
         if skipped > self.suspicions.len() {
             return Settled::Unsolicited;
         }
+
         let mut refused = Vec::new();
         for due in self.due.drain(..at) {
             if !matches!(due, Due::Beat)
@@ -112,6 +118,7 @@ impl Ledger {
                 refused.push((due, refusal));
             }
         }
+
         // Every suspicion was about this request or one before it.
         self.suspicions.clear();
         match self.due.pop_front() {
@@ -129,24 +136,26 @@ impl Ledger {
         }
     }
 
-    /// A fence was answered, so a RECON just before it was not refused: its answer is on the group's stream.
+    /// Removes a RECON from the front of the ledger when a fence is answered. That RECON was not refused, so its answer is
+    /// on the group's stream.
     pub(super) fn pass_recon(&mut self) {
         self.due.pop_front_if(|due| matches!(due, Due::Recon(_)));
     }
 
     /// Attributes an ERROR to a frame in flight.
     pub(super) fn refuse(&mut self, refusal: &Refusal) -> Refused {
-        let answered = self.due.iter().position(|due| !matches!(due, Due::Beat));
+        let first_request = self.due.iter().position(|due| !matches!(due, Due::Beat));
         let beats_first = matches!(self.due.front(), Some(Due::Beat));
-        if beats_first && (may_answer_live(refusal.code) || answered.is_none()) {
+        if beats_first && (may_answer_live(refusal.code) || first_request.is_none()) {
             self.due.pop_front();
-            let fence = answered.is_some();
+            let fence = first_request.is_some();
             if fence {
                 self.suspicions.push_back(refusal.clone());
             }
             return Refused::Beat { fence };
         }
-        match answered {
+
+        match first_request {
             Some(at) => {
                 self.due.drain(..at);
                 self.due.pop_front().map_or(Refused::Nobody, Refused::Request)

@@ -15,9 +15,9 @@ use crate::net::backoff::Backoff;
 use crate::weald::connection::SendAck;
 use crate::weald::envelope::SealedEnvelope;
 
-/// What is written.
+/// What a write sends.
 #[derive(Clone, Debug)]
-pub(super) enum What {
+pub(super) enum Content {
     /// SEND.
     Envelope(SealedEnvelope),
     /// HANDSHAKE.
@@ -40,7 +40,7 @@ pub(crate) enum Done {
 pub(super) struct Write {
     pub(super) id: u64,
     pub(super) group: GroupId,
-    pub(super) what: What,
+    pub(super) content: Content,
     frame: Bytes,
     in_flight: bool,
     done: Done,
@@ -51,8 +51,8 @@ pub(super) struct Write {
 impl Write {
     /// Sends the result to the waiting caller.
     pub(super) fn settle(self, result: Result<u64, Error>) {
-        match (self.done, self.what) {
-            (Done::Ack(done), What::Envelope(envelope)) => {
+        match (self.done, self.content) {
+            (Done::Ack(done), Content::Envelope(envelope)) => {
                 let hash = envelope.hash();
                 let _ = done.send(result.map(|seq| SendAck { hash, seq }));
             }
@@ -63,10 +63,10 @@ impl Write {
         }
     }
 
-    /// The content address when it is an offer of the group's reconciliation.
+    /// The envelope's content address, if this write is an offer of the group's reconciliation.
     pub(super) fn offered(&self) -> Option<Hash> {
-        match (&self.done, &self.what) {
-            (Done::Offer, What::Envelope(envelope)) => Some(envelope.hash()),
+        match (&self.done, &self.content) {
+            (Done::Offer, Content::Envelope(envelope)) => Some(envelope.hash()),
             _ => None,
         }
     }
@@ -87,7 +87,7 @@ pub(super) enum Reaction {
 pub(super) fn reaction(refusal: &Refusal) -> Reaction {
     match (refusal.class(), refusal.code) {
         (Class::Retry | Class::Limit, _) => Reaction::Again,
-        (_, Code::RateLimited | Code::GroupIngressLimited) if refusal.limit() != Some(256) => Reaction::Again,
+        (_, Code::RateLimited | Code::GroupIngressLimited) if !refusal.names_group_limit() => Reaction::Again,
         (_, Code::GroupUnknown) => Reaction::NameGroup,
         _ => Reaction::Fail,
     }
@@ -110,7 +110,7 @@ impl Outbox {
     pub(super) fn push(
         &mut self,
         group: GroupId,
-        what: What,
+        content: Content,
         frame: Bytes,
         done: Done,
         permits: Vec<OwnedSemaphorePermit>,
@@ -120,7 +120,7 @@ impl Outbox {
         self.writes.push_back(Write {
             id,
             group,
-            what,
+            content,
             frame,
             in_flight: false,
             done,
@@ -134,10 +134,12 @@ impl Outbox {
         if self.hold_until.is_some() || self.in_flight >= WINDOW_WRITES_MAX {
             return None;
         }
+
         let write = self.writes.iter_mut().find(|write| !write.in_flight)?;
         if self.in_flight > 0 && self.in_flight_bytes + write.frame.len() > WINDOW_BYTES_MAX {
             return None;
         }
+
         write.in_flight = true;
         self.in_flight += 1;
         self.in_flight_bytes += write.frame.len();
@@ -146,8 +148,9 @@ impl Outbox {
 
     /// When sending may resume, if something waits for it.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.hold_until
-            .filter(|_| self.writes.iter().any(|write| !write.in_flight))
+        let until = self.hold_until?;
+        let has_unsent = self.writes.iter().any(|write| !write.in_flight);
+        has_unsent.then_some(until)
     }
 
     /// Whether the window has room for another envelope. Paces the offers of a reconciliation.
@@ -179,7 +182,7 @@ impl Outbox {
         self.backoff.reset();
     }
 
-    /// The write will be sent again, after the wait the refusal asks for.
+    /// Marks a write to be sent again, after the wait that the refusal asks for.
     pub(super) fn again(&mut self, id: u64, refusal: Option<&Refusal>, now: Instant) {
         let Some(at) = self.position(id) else { return };
         let write = &mut self.writes[at];
@@ -187,25 +190,29 @@ impl Outbox {
             self.in_flight -= 1;
             self.in_flight_bytes -= write.frame.len();
         }
+
         if let Some(refusal) = refusal
             && self.hold_until.is_none_or(|until| until <= now)
         {
             // One wait for the whole window: the writes behind this one meet the same refusal.
-            self.hold_until = Some(now + self.backoff.next(Some(refusal.retry_after_s).filter(|s| *s > 0)));
+            let asked_s = Some(refusal.retry_after_s).filter(|seconds| *seconds > 0);
+            self.hold_until = Some(now + self.backoff.next(asked_s));
         }
     }
 
-    /// The connection is gone: everything unacknowledged is sent again.
+    /// Handles a lost connection: everything unacknowledged will be sent again.
     pub(super) fn disconnected(&mut self) {
         for write in &mut self.writes {
             write.in_flight = false;
         }
-        (self.in_flight, self.in_flight_bytes) = (0, 0);
+        self.in_flight = 0;
+        self.in_flight_bytes = 0;
     }
 
     /// Empties the outbox.
     pub(super) fn drain(&mut self) -> impl Iterator<Item = Write> + '_ {
-        (self.in_flight, self.in_flight_bytes) = (0, 0);
+        self.in_flight = 0;
+        self.in_flight_bytes = 0;
         self.writes.drain(..)
     }
 }
@@ -221,7 +228,7 @@ mod tests {
             let message = Bytes::from(vec![0; size]);
             outbox.push(
                 GroupId([0; 32]),
-                What::Handshake(message.clone()),
+                Content::Handshake(message.clone()),
                 message,
                 Done::Offer,
                 vec![],

@@ -7,11 +7,12 @@ mod model;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use drover_wire::weald::error::Refusal as WireRefusal;
+use drover_wire::id::Hash;
+use drover_wire::weald::error::{Code, Refusal as WireRefusal};
 
 use super::*;
 use crate::limits::QUEUE_EVENTS_MAX;
-use crate::weald::events::Subscription;
+use crate::weald::events::{Event, Subscription};
 use crate::weald::store::MemoryStore;
 use model::{Model, Out, bytes};
 

@@ -1,0 +1,344 @@
+//! What a session does with a received frame: it settles the request that the frame answers or refuses, and passes
+//! deliveries on to their group.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use drover_wire::id::{GroupId, Hash};
+use drover_wire::weald::error::Code;
+use drover_wire::weald::frame::{Frame, Wake};
+
+use super::group::Operation;
+use super::ledger::{Due, Refused, Settled};
+use super::outbox::{Content, Reaction, Write, reaction};
+use super::{BARRIER_VERSION, Leave, LivePause, Session};
+use crate::error::{Error, Refusal};
+use crate::limits::CONNECT_GROUPS_MAX;
+use crate::weald::connection::{Incoming, refusal};
+use crate::weald::envelope::SealedEnvelope;
+use crate::weald::events::Event;
+
+/// The tag of WAKE frames.
+const WAKE: u8 = 25;
+
+impl Session {
+    /// Processes one received message.
+    pub(crate) fn receive(&mut self, incoming: &Incoming, now: Instant) -> Result<(), Leave> {
+        match incoming.frame()? {
+            Frame::Push { envelope } => {
+                // Skip an envelope with a wrong address. Reconnecting would not help: the relay would send it again.
+                if let Ok(envelope) = SealedEnvelope::from_push(&incoming.share(envelope))
+                    && let Some(group) = self.groups.get_mut(&envelope.group())
+                {
+                    group.push(envelope, &*self.store)?;
+                }
+            }
+            Frame::SendAck { hash, seq } => self.on_send_ack(hash, seq, now)?,
+            Frame::Handshake { group, seq, message } => {
+                self.on_handshake(group, seq, incoming.share(message), now)?;
+            }
+            Frame::SubAck { group, head_seq } => self.on_sub_ack(group, head_seq, now)?,
+            Frame::Recon { group, payload } => self.on_recon(group, payload, now)?,
+            Frame::Wake(Wake::Capability { .. }) => self.on_wake_capability(incoming, now)?,
+            Frame::Live { group, epoch, ct } => {
+                if let Some(group) = self.groups.get_mut(&group) {
+                    group.unstored(Event::Live {
+                        epoch,
+                        ct: incoming.share(ct),
+                    });
+                }
+            }
+            Frame::Call {
+                call_id,
+                group,
+                epoch,
+                kind,
+                body,
+            } => {
+                if let Some(group) = self.groups.get_mut(&group) {
+                    group.unstored(Event::Call {
+                        call_id,
+                        epoch,
+                        kind,
+                        body: incoming.share(body),
+                    });
+                }
+            }
+            // Calls are driven on a connection of their own ([`crate::Call`]).
+            Frame::Media { .. } => {}
+            Frame::Error { .. } => {
+                if let Some(refusal) = refusal(incoming) {
+                    self.on_error(refusal, now)?;
+                }
+            }
+            Frame::Bye { .. } => return Err(Error::Closed { code: None }.into()),
+            other => {
+                let answer_tag = other.tag();
+                let is_answered = |due: &Due| matches!(due, Due::Request { tag, .. } if *tag == answer_tag);
+                let Some(Due::Request { done, .. }) = self.settle(is_answered, now)? else {
+                    return Err(Error::Protocol("answer without a request").into());
+                };
+                let _ = done.send(Ok(incoming.clone()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles a SUB_ACK. One that answers no SUB announces a downgrade.
+    fn on_sub_ack(&mut self, id: GroupId, head_seq: u64, now: Instant) -> Result<(), Leave> {
+        let barriers = self.version.is_some_and(|version| version >= BARRIER_VERSION);
+        let answered = self
+            .settle(|due| matches!(due, Due::Sub(asked) if *asked == id), now)?
+            .is_some();
+
+        if let Some(group) = self.groups.get_mut(&id) {
+            if self.group_streams && !answered {
+                group.stream_was_reset()?;
+            }
+            group.sub_ack(answered, head_seq, barriers);
+        }
+        Ok(())
+    }
+
+    fn on_recon(&mut self, id: GroupId, payload: &[u8], now: Instant) -> Result<(), Leave> {
+        // On a group's stream the answer is not ordered with the others, so the fence behind the RECON settles it instead.
+        if !self.group_streams {
+            self.settle(|due| matches!(due, Due::Recon(asked) if *asked == id), now)?
+                .ok_or(Error::Protocol("RECON not asked for"))?;
+        }
+
+        let ranges =
+            drover_wire::weald::recon::decode(payload).map_err(|_| Error::Protocol("undecodable RECON"))?;
+        if let Some(group) = self.groups.get_mut(&id)
+            && let Some(next_round) = group.recon_answer(ranges, &*self.store)
+        {
+            self.rounds.push_back((group.id, next_round));
+        }
+        Ok(())
+    }
+
+    /// Handles the answer to a WAKE query, which was a barrier, a fence or a caller's request.
+    fn on_wake_capability(&mut self, incoming: &Incoming, now: Instant) -> Result<(), Leave> {
+        if self.group_streams {
+            self.ledger.pass_recon();
+        }
+
+        let is_query =
+            |due: &Due| matches!(due, Due::Barrier(_) | Due::Fence | Due::Request { tag: WAKE, .. });
+        match self.settle(is_query, now)? {
+            Some(Due::Barrier(id)) => {
+                if let Some(group) = self.groups.get_mut(&id) {
+                    group.replayed(self.group_streams);
+                }
+            }
+            Some(Due::Request { done, .. }) => {
+                let _ = done.send(Ok(incoming.clone()));
+            }
+            // An unsolicited answer is legal: a failed replay has already settled its barrier.
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Settles the request an answer belongs to, and those that turn out to have been refused before it.
+    fn settle(&mut self, hit: impl Fn(&Due) -> bool, now: Instant) -> Result<Option<Due>, Leave> {
+        let settled = self.ledger.settle(hit);
+        self.apply_settled(settled, now)
+    }
+
+    /// Like [`Session::settle`], for the answer to the oldest write in flight that `is_answered` accepts.
+    fn settle_write(
+        &mut self,
+        is_answered: impl Fn(&Write) -> bool,
+        now: Instant,
+    ) -> Result<Option<Due>, Leave> {
+        let outbox = &self.outbox;
+        let hit = |due: &Due| matches!(due, Due::Write(id) if outbox.get(*id).is_some_and(&is_answered));
+        let settled = self.ledger.settle(hit);
+        self.apply_settled(settled, now)
+    }
+
+    /// Handles the requests that an answer has shown to be refused, and returns the request that it answers.
+    fn apply_settled(&mut self, settled: Settled, now: Instant) -> Result<Option<Due>, Leave> {
+        match settled {
+            Settled::Hit(due, refused) => {
+                for (due, refusal) in refused {
+                    self.refuse(due, refusal, now)?;
+                }
+                Ok(Some(due))
+            }
+            Settled::Unsolicited => Ok(None),
+        }
+    }
+
+    fn on_send_ack(&mut self, hash: Hash, seq: u64, now: Instant) -> Result<(), Leave> {
+        let is_answered =
+            |write: &Write| matches!(&write.content, Content::Envelope(sent) if sent.hash() == hash);
+        let due = self.settle_write(is_answered, now)?;
+        let Some(Due::Write(id)) = due else {
+            return Err(Error::Protocol("SEND_ACK without a SEND").into());
+        };
+        let Some(write) = self.outbox.take(id) else {
+            return Ok(());
+        };
+        self.outbox.accepted();
+
+        // The relay never pushes an envelope to its writer, so it is stored now.
+        if let Content::Envelope(envelope) = &write.content {
+            self.store
+                .put(envelope.clone().with_seq(seq))
+                .map_err(Error::Store)?;
+        }
+        if let Some(group) = self.groups.get_mut(&write.group) {
+            group.acknowledged(seq);
+        }
+
+        self.offer_settled(&write, true);
+        write.settle(Ok(seq));
+        Ok(())
+    }
+
+    /// Handles a HANDSHAKE. Acknowledgements and deliveries have the same shape, so the next pending request decides
+    /// which it is.
+    fn on_handshake(&mut self, id: GroupId, seq: u64, message: Bytes, now: Instant) -> Result<(), Leave> {
+        let is_answered = |write: &Write| {
+            write.group == id && matches!(&write.content, Content::Handshake(own) if *own == message)
+        };
+        let due = self.settle_write(is_answered, now)?;
+        if let Some(Due::Write(number)) = due
+            && let Some(write) = self.outbox.take(number)
+        {
+            self.outbox.accepted();
+            write.settle(Ok(seq));
+        }
+
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.handshake(seq, message, &*self.store, now)?;
+        }
+        Ok(())
+    }
+
+    /// Tells a group's reconciliation that a write is settled, if the write is one of its offers.
+    fn offer_settled(&mut self, write: &Write, accepted: bool) {
+        if let Some(hash) = write.offered()
+            && let Some(group) = self.groups.get_mut(&write.group)
+            && let Some(payload) = group.offer_settled(hash, accepted, &*self.store)
+        {
+            self.rounds.push_back((group.id, payload));
+        }
+    }
+
+    // -- refusals
+
+    /// Handles an ERROR frame.
+    fn on_error(&mut self, refusal: Refusal, now: Instant) -> Result<(), Leave> {
+        if refusal.code == Code::Failover {
+            // The error concerns the connection, not a request. A close follows, and everything is resent.
+            self.retry_after_s = Some(refusal.retry_after_s);
+            return Ok(());
+        }
+
+        match self.ledger.refuse(&refusal) {
+            Refused::Request(due) => self.refuse(due, refusal, now),
+            Refused::Beat { fence } => {
+                let until = match refusal.code {
+                    Code::ProtocolUnsupported => None,
+                    _ => Some(now + Duration::from_secs(u64::from(refusal.retry_after_s).max(1))),
+                };
+                self.live_pause = Some(LivePause { until, refusal });
+
+                if fence {
+                    if self.version.is_none_or(|version| version < BARRIER_VERSION) {
+                        return Err(Error::Protocol("refusal of an unknown frame").into());
+                    }
+                    self.fence_wanted = true;
+                }
+                Ok(())
+            }
+            // The relay reports that one of the connection's deadlines has passed, and closes next.
+            Refused::Nobody => {
+                self.retry_after_s = Some(refusal.retry_after_s).filter(|seconds| *seconds > 0);
+                Ok(())
+            }
+        }
+    }
+
+    /// Handles the refusal of one request.
+    fn refuse(&mut self, due: Due, refusal: Refusal, now: Instant) -> Result<(), Leave> {
+        match due {
+            Due::Write(id) => self.refuse_write(id, refusal, now),
+            Due::Sub(id) => self.refuse_group(id, refusal, Operation::Sub, now),
+            Due::Recon(id) => self.refuse_group(id, refusal, Operation::Recon, now),
+            // An ERROR before a barrier's answer came within a replay: the relay's store failed.
+            Due::Barrier(id) => self.refuse_group(id, refusal, Operation::Sub, now),
+            Due::Request { done, .. } => {
+                let _ = done.send(Err(Error::Refused(refusal)));
+                Ok(())
+            }
+            Due::Fence | Due::Beat => Ok(()),
+        }
+    }
+
+    fn refuse_write(&mut self, id: u64, refusal: Refusal, now: Instant) -> Result<(), Leave> {
+        let Some(group) = self.outbox.get(id).map(|write| write.group) else {
+            return Ok(());
+        };
+        match reaction(&refusal) {
+            Reaction::Again => self.outbox.again(id, Some(&refusal), now),
+            Reaction::NameGroup if self.name_in_next_connect(group) => {
+                self.outbox.again(id, None, now);
+                return Err(Leave::NameGroups);
+            }
+            Reaction::NameGroup | Reaction::Fail => {
+                if let Some(write) = self.outbox.take(id) {
+                    self.offer_settled(&write, false);
+                    write.settle(Err(Error::Refused(refusal)));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn refuse_group(
+        &mut self,
+        id: GroupId,
+        refusal: Refusal,
+        operation: Operation,
+        now: Instant,
+    ) -> Result<(), Leave> {
+        let verdict = match reaction(&refusal) {
+            Reaction::NameGroup if self.name_in_next_connect(id) => Reaction::NameGroup,
+            Reaction::NameGroup => Reaction::Fail,
+            verdict => verdict,
+        };
+
+        let Some(group) = self.groups.get_mut(&id) else {
+            return Ok(());
+        };
+        match verdict {
+            Reaction::Again => group.wait(Some(&refusal), operation, now),
+            Reaction::NameGroup => {
+                group.wait(None, operation, now);
+                return Err(Leave::NameGroups);
+            }
+            // A denial, or a defect on either side that reconnecting will not fix.
+            Reaction::Fail => {
+                group.fail(Error::Refused(refusal));
+                self.groups.remove(&id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a group to the next CONNECT. Returns `false` if the current one already named it, or if too many are waiting
+    /// to be named.
+    fn name_in_next_connect(&mut self, group: GroupId) -> bool {
+        if self.named.contains(&group) || self.fresh.len() >= CONNECT_GROUPS_MAX / 2 {
+            return false;
+        }
+        if !self.fresh.contains(&group) {
+            self.fresh.push(group);
+        }
+        true
+    }
+}
