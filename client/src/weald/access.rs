@@ -63,7 +63,7 @@ impl Workspace {
         &self.head
     }
 
-    /// Its digest.
+    /// The digest of the newest set known.
     pub fn digest(&self) -> Hash {
         self.head.digest()
     }
@@ -82,6 +82,7 @@ impl Workspace {
         if let Some(quorum) = &mut next.quorum {
             quorum.sigs.clear();
         }
+
         SetDraft {
             salt: self.salt,
             prior: Some(self.head.clone()),
@@ -109,6 +110,7 @@ impl Workspace {
         if replacement == successor || self.admits(replacement) || self.admits(successor) {
             return Err(Error::Invalid("replacement and successor must be two new keys"));
         }
+
         let authorizers: Vec<_> = self
             .head
             .authorizers
@@ -122,6 +124,7 @@ impl Workspace {
         {
             return Err(Error::Invalid("pending names a stranger or an authorizer"));
         }
+
         let mut draft = self.draft();
         draft
             .remove_recovery(&key)
@@ -140,6 +143,7 @@ impl Workspace {
         let set = AccessSet::decode(encoded).map_err(|_| Error::Invalid("undecodable access set"))?;
         set.check_shape()
             .map_err(|_| Error::Invalid("access set of a bad shape"))?;
+
         if self.head.version.checked_add(1) != Some(set.version) || set.prev_hash != self.head.digest() {
             return Err(Error::Invalid("access set does not follow the head"));
         }
@@ -152,6 +156,7 @@ impl Workspace {
         if !verify(&set.signer, &set.signing_input(), &set.sig) {
             return Err(Error::Invalid("access set with a bad signature"));
         }
+
         self.head = set;
         Ok(())
     }
@@ -179,10 +184,8 @@ pub(crate) async fn publish(
 ) -> Result<Hash, Error> {
     let digest = set.digest();
     let body = set.encode();
-    let refusal = match exchange
-        .exchange(encode(&Frame::Access { body: &body }), ACCESS)
-        .await
-    {
+    let request = encode(&Frame::Access { body: &body });
+    let refusal = match exchange.exchange(request, ACCESS).await {
         Ok(answer) => {
             return match answer.frame()? {
                 Frame::Access { body } if body == digest.0 => Ok(digest),
@@ -192,6 +195,7 @@ pub(crate) async fn publish(
         Err(Error::Refused(refusal)) if refusal.code == Code::WriterNotInAccessSet => refusal,
         Err(error) => return Err(error),
     };
+
     // A lost race and a broken rule share an error code. The head's digest tells them apart. It comes from the refusal,
     // or from a query if the relay does not include it.
     let named = refusal.state();
@@ -199,6 +203,7 @@ pub(crate) async fn publish(
         return Err(Error::Refused(refusal));
     }
     match access_state(exchange).await?.head {
+        // An earlier attempt was accepted, and its answer was lost.
         Some((_, head)) if head == digest => Ok(digest),
         Some((version, head)) if Some(head) != prior => Err(Error::SetConflict {
             version,
@@ -213,7 +218,7 @@ pub(crate) async fn publish(
 #[derive(Clone, Debug)]
 pub struct SetDraft {
     salt: Salt,
-    /// `None` for genesis.
+    /// The set that this draft succeeds; `None` for genesis.
     prior: Option<AccessSet>,
     next: AccessSet,
 }
@@ -327,6 +332,7 @@ impl SetDraft {
     /// [`Error::Invalid`] when the relay would refuse the set: a list is empty or has over 4096 items, no prior
     /// authorizer or no prior recovery key is left, or the signer is not entitled to sign.
     pub fn sign(&self, signer: &Identity) -> Result<AccessSet, Error> {
+        // The genesis set has no predecessor, so one of its own authorizers signs it.
         let rightful = self
             .prior
             .as_ref()
@@ -334,6 +340,7 @@ impl SetDraft {
         if !rightful.contains(&signer.public()) {
             return Err(Error::Invalid("signer is no authorizer"));
         }
+
         if let Some(prior) = &self.prior {
             if !prior
                 .authorizers
@@ -349,6 +356,7 @@ impl SetDraft {
         self.finish(signer)
     }
 
+    /// Checks the set's size and shape, dates it and signs it. Does not check that `signer` is entitled to.
     fn finish(&self, signer: &Identity) -> Result<AccessSet, Error> {
         let mut set = self.next.clone();
         if [set.entries.len(), set.authorizers.len(), set.recovery.len()]
@@ -357,6 +365,7 @@ impl SetDraft {
         {
             return Err(Error::Invalid("a list over 4096"));
         }
+
         set.issued_at_ms = now_ms();
         let set = set.signed(signer.key());
         set.check_shape()
@@ -380,12 +389,13 @@ pub fn confirm_recovery(
     if !quorum.keys.contains(&member.public()) {
         return Err(Error::Invalid("key is not in the quorum"));
     }
+
     let message = quorum_message(&digest, replacement);
     quorum.sigs.push((member.public(), member.sign(&message.0)));
     Ok(())
 }
 
-/// Keeps a list strictly ascending.
+/// Inserts an item into a strictly ascending list, unless the list has it already.
 fn insert<T: Ord>(list: &mut Vec<T>, item: T) {
     if let Err(at) = list.binary_search(&item) {
         list.insert(at, item);

@@ -37,7 +37,7 @@ impl Bare {
         groups
     }
 
-    /// The connection ended.
+    /// Reports that the connection has ended.
     pub fn disconnected(&mut self) {
         self.0.disconnected();
     }
@@ -87,7 +87,7 @@ impl Bare {
         answer
     }
 
-    /// The next message it wants to send.
+    /// The next message that the session wants to send.
     pub fn poll_transmit(&mut self, now: Instant) -> Option<Bytes> {
         self.0.poll_transmit(now)
     }

@@ -43,7 +43,7 @@ pub struct Quota {
     pub stored_bytes: u64,
     /// Bytes of objects that were announced and not claimed yet.
     pub reserved_bytes: u64,
-    /// `None` is unlimited.
+    /// The most bytes that the workspace may store; `None` is unlimited.
     pub limit_bytes: Option<u64>,
 }
 
@@ -71,16 +71,12 @@ pub async fn quota(exchange: &mut impl Exchange, group: GroupId) -> Result<Quota
 /// # Errors
 /// [`Error::Refused`]; connection failures.
 pub async fn list(exchange: &mut impl Exchange, group: GroupId) -> Result<Vec<(Hash, u64)>, Error> {
-    match response(
-        &ask(
-            exchange,
-            &Request::List {
-                workspace: b"",
-                group,
-            },
-        )
-        .await?,
-    )? {
+    let request = Request::List {
+        workspace: b"",
+        group,
+    };
+    let answer = ask(exchange, &request).await?;
+    match response(&answer)? {
         Response::Listing(all) => Ok(all
             .iter()
             .filter_map(|(hash, bytes)| Some((Hash::from_slice(hash)?, *bytes)))
@@ -102,7 +98,7 @@ pub struct Transfer {
 }
 
 impl Transfer {
-    /// With the system's root certificates and up to 8 retries.
+    /// A transfer that trusts the system's root certificates and retries up to 8 times.
     pub fn new(group: GroupId) -> Self {
         Self {
             group,
@@ -152,10 +148,12 @@ impl Transfer {
     pub async fn upload(&self, exchange: &mut impl Exchange, file: &Path) -> Result<Hash, Error> {
         let (hash, total) = hash_file(file).await?;
         let mut attempts = Attempts::new(self);
-        let mut finished = ([0; 16], 0);
-        while let Err(error) = attempts.upload(exchange, file, hash, total, &mut finished).await {
+
+        let mut multipart = MultipartUpload::default();
+        while let Err(error) = attempts.upload(exchange, file, hash, total, &mut multipart).await {
             attempts.pause(error).await?;
         }
+
         (self.on_progress)(total, total);
         Ok(hash)
     }
@@ -174,6 +172,7 @@ impl Transfer {
         let name = file.file_name().ok_or(Error::Invalid("not a file name"))?;
         let id = Hash::of(&[&hash.0, name.as_encoded_bytes()]);
         let partial = file.with_file_name(format!(".{id:?}.partial"));
+
         let mut attempts = Attempts::new(self);
         let mut url = None;
         let bytes = loop {
@@ -184,6 +183,7 @@ impl Transfer {
                     if actual == hash {
                         break bytes;
                     }
+
                     tokio::fs::remove_file(&partial).await.map_err(file_error)?;
                     let error = Error::Protocol("the object does not match its hash");
                     if bytes > PAGE_BYTES_MAX {
@@ -195,18 +195,35 @@ impl Transfer {
             };
             attempts.pause(error).await?;
         };
+
         tokio::fs::rename(&partial, file).await.map_err(file_error)?;
         Ok(Some(bytes))
     }
+}
+
+/// How far a multipart upload has come. It is kept between attempts, so that a retry skips the finished parts.
+#[derive(Default)]
+struct MultipartUpload {
+    session: [u8; 16],
+    parts_done: u32,
+}
+
+/// A signed URL from which an object can be downloaded.
+struct DownloadUrl {
+    text: String,
+    /// The expiry by the wall clock, which also runs while a device sleeps.
+    expires_at: SystemTime,
 }
 
 /// One transfer across its retries.
 struct Attempts<'a> {
     transfer: &'a Transfer,
     backoff: Backoff,
+    /// The number of consecutive failures without progress.
     failures: u32,
-    /// The furthest offset reached, now and at the last failure.
+    /// The furthest offset that any attempt has reached.
     reached: Arc<AtomicU64>,
+    /// The value of `reached` at the last failure.
     reached_before: u64,
 }
 
@@ -221,24 +238,29 @@ impl<'a> Attempts<'a> {
         }
     }
 
+    /// A callback that records the offset reached and reports it to the transfer's own callback.
     fn progress(&self, total: u64) -> impl Fn(u64) + Send + Sync + use<> {
-        let (reached, callback) = (self.reached.clone(), self.transfer.on_progress.clone());
+        let reached = self.reached.clone();
+        let callback = self.transfer.on_progress.clone();
         move |done| {
             reached.fetch_max(done, Relaxed);
             callback(done, total);
         }
     }
 
-    /// Waits before the next attempt, or returns the error if there is none.
+    /// Waits before the next attempt, or returns `error` if no further attempt is to be made.
     async fn pause(&mut self, error: Error) -> Result<(), Error> {
         let reached = self.reached.load(Relaxed);
-        if std::mem::replace(&mut self.reached_before, reached) < reached {
+        let has_advanced = self.reached_before < reached;
+        self.reached_before = reached;
+        if has_advanced {
             self.failures = 0;
             self.backoff.reset();
         }
         self.failures += 1;
+
         let is_transient = match error {
-            // These rarely pass, but a proxy may have sent them.
+            // A retry rarely helps with these statuses, but a proxy may have sent them.
             Error::Http(400 | 411 | 413) => self.failures <= 3,
             // An expired URL, an offset that another request has changed, or a proxy's page.
             Error::Http(_) => true,
@@ -249,6 +271,7 @@ impl<'a> Attempts<'a> {
             }
             _ => error.is_transient() && error.code() != Some(Code::StorageExhausted),
         };
+
         if !is_transient || self.failures > self.transfer.retries {
             return Err(error);
         }
@@ -256,14 +279,14 @@ impl<'a> Attempts<'a> {
         Ok(())
     }
 
-    /// `finished` is the multipart session and how many of its parts are uploaded.
+    /// Makes one attempt to upload the file, in one request or in parts, as the relay decides.
     async fn upload(
         &self,
         exchange: &mut impl Exchange,
         file: &Path,
         hash: Hash,
         total: u64,
-        finished: &mut ([u8; 16], u32),
+        multipart: &mut MultipartUpload,
     ) -> Result<(), Error> {
         let put = Request::Put {
             workspace: b"",
@@ -271,13 +294,14 @@ impl<'a> Attempts<'a> {
             hash,
             ciphertext_bytes: total,
         };
+
         let (session, size) = match response(&ask(exchange, &put).await?)? {
             Response::Exists => return Ok(()),
             Response::Upload { url, .. } => {
                 // Only the relay can tell a bare 200 of a proxy from that of a store.
                 let is_stored = self.put(url, file, 0..total, total).await?
                     || matches!(response(&ask(exchange, &put).await?)?, Response::Exists);
-                return is_stored.then_some(()).ok_or(NOT_THE_STORE);
+                return if is_stored { Ok(()) } else { Err(NOT_THE_STORE) };
             }
             Response::Multipart {
                 session,
@@ -286,30 +310,38 @@ impl<'a> Attempts<'a> {
             } => (session, size),
             _ => return Err(UNEXPECTED),
         };
-        if finished.0 != session {
-            *finished = (session, 0);
+
+        // Parts that were uploaded in another session do not count in this one.
+        if multipart.session != session {
+            *multipart = MultipartUpload {
+                session,
+                parts_done: 0,
+            };
         }
+
         let session = &session[..];
-        while let start = u64::from(finished.1).saturating_mul(size)
+        while let start = u64::from(multipart.parts_done).saturating_mul(size)
             && start < total
         {
-            let (part_number, part_bytes) = (finished.1 + 1, size.min(total - start));
-            let answer = ask(
-                exchange,
-                &Request::MultipartPart {
-                    session,
-                    part_number,
-                    part_bytes,
-                },
-            )
-            .await?;
+            let part_number = multipart.parts_done + 1;
+            let part_bytes = size.min(total - start);
+            let request = Request::MultipartPart {
+                session,
+                part_number,
+                part_bytes,
+            };
+            let answer = ask(exchange, &request).await?;
             let Response::PartUpload { url, .. } = response(&answer)? else {
                 return Err(UNEXPECTED);
             };
+
             self.put(url, file, start..start + part_bytes, total).await?;
-            finished.1 = part_number;
+            multipart.parts_done = part_number;
         }
-        let parts = (1..=finished.1).map(|number| (number, &b""[..])).collect();
+
+        let parts = (1..=multipart.parts_done)
+            .map(|number| (number, &b""[..]))
+            .collect();
         match response(&ask(exchange, &Request::MultipartComplete { session, parts }).await?)? {
             Response::Completed => Ok(()),
             _ => Err(UNEXPECTED),
@@ -327,22 +359,24 @@ impl<'a> Attempts<'a> {
         target.put(file, range, received, self.progress(total)).await
     }
 
-    /// Whether the object exists. `url` is kept between attempts, because each new one is charged to the daily budget.
+    /// Makes one attempt to download the rest of the object into `partial`. Returns whether the object exists.
+    ///
+    /// `url` is kept between attempts, because each new one is charged to the daily budget.
     async fn download(
         &self,
         exchange: &mut impl Exchange,
         hash: Hash,
         partial: &Path,
-        url: &mut Option<(String, SystemTime)>,
+        url: &mut Option<DownloadUrl>,
     ) -> Result<bool, Error> {
         let get = Request::Get {
             workspace: b"",
             group: self.transfer.group,
             hash,
         };
-        // By the wall clock, which also runs while a device sleeps.
-        url.take_if(|(_, end)| SystemTime::now() >= *end);
-        let (current, _) = match url {
+
+        url.take_if(|url| SystemTime::now() >= url.expires_at);
+        let current = match url {
             Some(url) => url,
             None => match response(&ask(exchange, &get).await?)? {
                 Response::Download {
@@ -350,35 +384,44 @@ impl<'a> Attempts<'a> {
                     expires_in_s,
                 } => {
                     let lifetime = Duration::from_secs(expires_in_s.min(u32::MAX.into()));
-                    url.insert((new.to_owned(), SystemTime::now() + lifetime))
+                    url.insert(DownloadUrl {
+                        text: new.to_owned(),
+                        expires_at: SystemTime::now() + lifetime,
+                    })
                 }
                 Response::NotFound => return Ok(false),
                 _ => return Err(UNEXPECTED),
             },
         };
+
         let mut done = tokio::fs::metadata(partial).await.map_or(0, |meta| meta.len());
-        let target = http::Target::new(current, self.transfer)?;
+        let target = http::Target::new(&current.text, self.transfer)?;
         let mut reply = target.get(done).await?;
         match reply.status() {
             200 if reply.is_foreign(done) => return Err(target.refusal(reply).await),
+            // The server sends the whole object, whatever range was asked for.
             200 => done = 0,
             206 => {}
+            // Nothing lies beyond the partial file. The caller checks its hash.
             416 if done > 0 => return Ok(true),
             status => {
                 let is_page = reply.is_page();
                 let error = target.refusal(reply).await;
+
                 // Stores call a URL expired with 400, 401 or 403. The relay is asked again, and knows whether the object
                 // is gone.
                 let is_s3_error = self
                     .transfer
                     .server_text()
                     .is_some_and(|text| text.contains("<Error"));
-                url.take_if(|_| {
-                    !is_page && (matches!(status, 401 | 403 | 404) || status == 400 && is_s3_error)
-                });
+                let may_have_expired = matches!(status, 401 | 403 | 404) || (status == 400 && is_s3_error);
+                if may_have_expired && !is_page {
+                    *url = None;
+                }
                 return Err(error);
             }
         }
+
         let file = tokio::fs::File::options()
             .append(true)
             .create(true)
@@ -386,6 +429,7 @@ impl<'a> Attempts<'a> {
             .await;
         let mut file = file.map_err(file_error)?;
         file.set_len(done).await.map_err(file_error)?;
+
         let progress = self.progress(done.saturating_add(reply.length()));
         while let Some(chunk) = reply.chunk().await? {
             file.write_all(&chunk).await.map_err(file_error)?;
@@ -398,6 +442,7 @@ impl<'a> Attempts<'a> {
     }
 }
 
+/// Returns the hash and the length of a file.
 async fn hash_file(file: &Path) -> Result<(Hash, u64), Error> {
     let file = PathBuf::from(file);
     let hashed = tokio::task::spawn_blocking(move || {

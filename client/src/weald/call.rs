@@ -24,7 +24,7 @@ pub const BYE: u8 = 4;
 pub enum CallEvent {
     /// Audio from another participant.
     Media {
-        /// Which of the sender's streams.
+        /// The sender's stream that the frame belongs to.
         stream: [u8; 4],
         /// The sender's counter.
         seq: u64,
@@ -86,6 +86,7 @@ impl Call {
         if ct.len() > MEDIA_BYTES_MAX {
             return Err(Error::Invalid("audio frame over 1500 bytes"));
         }
+
         let call_id = self.call_id;
         let frame = Frame::Media {
             call_id,
@@ -115,6 +116,7 @@ impl Call {
             if let Some(refusal) = refusal(&incoming) {
                 return Ok(CallEvent::Refused(refusal));
             }
+
             match incoming.frame()? {
                 Frame::Media {
                     call_id,
@@ -163,6 +165,7 @@ pub async fn say(
     if body.len() > CALL_BODY_BYTES_MAX {
         return Err(Error::Invalid("call body over 4096 bytes"));
     }
+
     let frame = Frame::Call {
         call_id,
         group,

@@ -51,21 +51,37 @@ pub enum Status {
 
 /// A command to the client's task.
 enum Command {
-    Send(
-        SealedEnvelope,
-        oneshot::Sender<Result<SendAck, Error>>,
-        Vec<OwnedSemaphorePermit>,
-    ),
-    Handshake(
-        GroupId,
-        Bytes,
-        oneshot::Sender<Result<u64, Error>>,
-        Vec<OwnedSemaphorePermit>,
-    ),
-    Live(GroupId, u64, Bytes, oneshot::Sender<Result<(), Error>>),
-    Subscribe(GroupId, u64, oneshot::Sender<Result<Arc<EventQueue>, Error>>),
-    Reconcile(GroupId, oneshot::Sender<Result<Reconciled, Error>>),
-    Request(Bytes, u8, oneshot::Sender<Result<Incoming, Error>>),
+    Send {
+        envelope: SealedEnvelope,
+        done: oneshot::Sender<Result<SendAck, Error>>,
+        permits: Vec<OwnedSemaphorePermit>,
+    },
+    Handshake {
+        group: GroupId,
+        message: Bytes,
+        done: oneshot::Sender<Result<u64, Error>>,
+        permits: Vec<OwnedSemaphorePermit>,
+    },
+    Live {
+        group: GroupId,
+        epoch: u64,
+        ct: Bytes,
+        done: oneshot::Sender<Result<(), Error>>,
+    },
+    Subscribe {
+        group: GroupId,
+        floor: u64,
+        done: oneshot::Sender<Result<Arc<EventQueue>, Error>>,
+    },
+    Reconcile {
+        group: GroupId,
+        done: oneshot::Sender<Result<Reconciled, Error>>,
+    },
+    Request {
+        frame: Bytes,
+        answer_tag: u8,
+        done: oneshot::Sender<Result<Incoming, Error>>,
+    },
     Close(oneshot::Sender<()>),
 }
 
@@ -124,20 +140,20 @@ impl ClientBuilder {
         if self.hello.groups.len() > CONNECT_GROUPS_MAX {
             return Err(Error::Invalid("more than 256 groups"));
         }
+
         let (commands, inbox) = mpsc::channel(COMMANDS_MAX);
         let (status, watch) = watch::channel(Status::Connecting);
         let dialer = self.dialer.detached();
-        tokio::spawn(
-            Driver::new(
-                dialer.clone(),
-                self.identity,
-                self.hello,
-                self.store,
-                inbox,
-                status,
-            )
-            .run(),
+        let driver = Driver::new(
+            dialer.clone(),
+            self.identity,
+            self.hello,
+            self.store,
+            inbox,
+            status,
         );
+        tokio::spawn(driver.run());
+
         Ok(Client {
             dialer,
             commands,
@@ -155,7 +171,9 @@ pub struct Client {
     dialer: Dialer,
     commands: mpsc::Sender<Command>,
     status: watch::Receiver<Status>,
+    /// One permit for each write that the outbox has room for.
     writes: Arc<Semaphore>,
+    /// One permit for each byte that the outbox has room for.
     bytes: Arc<Semaphore>,
 }
 
@@ -218,8 +236,13 @@ impl Client {
     /// [`Error::Refused`] with a code only the caller can act on, such as `denied/group_frozen`,
     /// `denied/service_read_only`, `quota/log_budget_exhausted`, `denied/plaintext_refused`; [`Error::Stopped`].
     pub async fn send(&self, envelope: SealedEnvelope) -> Result<SendAck, Error> {
-        let permits = self.room(envelope.ct().len()).await?;
-        self.ask(|done| Command::Send(envelope, done, permits)).await
+        let permits = self.reserve_room(envelope.ct().len()).await?;
+        self.ask(|done| Command::Send {
+            envelope,
+            done,
+            permits,
+        })
+        .await
     }
 
     /// Publishes a HANDSHAKE as reliably as [`Client::send`] and returns its number in the group. If the group is
@@ -234,9 +257,15 @@ impl Client {
                 "handshake message of 0 or more than 524 288 bytes",
             ));
         }
-        let permits = self.room(message.len()).await?;
-        self.ask(|done| Command::Handshake(group, message, done, permits))
-            .await
+
+        let permits = self.reserve_room(message.len()).await?;
+        self.ask(|done| Command::Handshake {
+            group,
+            message,
+            done,
+            permits,
+        })
+        .await
     }
 
     /// Sends a LIVE frame to the current subscribers. It is neither stored nor acknowledged: `Ok` means that it was
@@ -250,7 +279,13 @@ impl Client {
         if ct.is_empty() || ct.len() > LIVE_BYTES_MAX {
             return Err(Error::Invalid("live beat of 0 or more than 4096 bytes"));
         }
-        self.ask(|done| Command::Live(group, epoch, ct, done)).await
+        self.ask(|done| Command::Live {
+            group,
+            epoch,
+            ct,
+            done,
+        })
+        .await
     }
 
     /// Subscribes to a group. Delivers the handshakes and envelopes that the store lacks, then new ones as they arrive.
@@ -263,7 +298,7 @@ impl Client {
             Cursor::Stored => 0,
             Cursor::At(seq) => seq,
         };
-        let queue = self.ask(|done| Command::Subscribe(group, floor, done)).await?;
+        let queue = self.ask(|done| Command::Subscribe { group, floor, done }).await?;
         Ok(Subscription { group, queue })
     }
 
@@ -273,7 +308,7 @@ impl Client {
     /// # Errors
     /// [`Error::Refused`], [`Error::Stopped`].
     pub async fn reconcile(&self, group: GroupId) -> Result<Reconciled, Error> {
-        self.ask(|done| Command::Reconcile(group, done)).await
+        self.ask(|done| Command::Reconcile { group, done }).await
     }
 
     /// Sends BYE and stops. Pending writes fail with [`Error::Stopped`]; whether they were stored is unknown.
@@ -284,10 +319,12 @@ impl Client {
         }
     }
 
-    async fn room(&self, bytes: usize) -> Result<Vec<OwnedSemaphorePermit>, Error> {
+    /// Waits until the outbox has room for one more write of this size. Dropping the permits frees the room.
+    async fn reserve_room(&self, bytes: usize) -> Result<Vec<OwnedSemaphorePermit>, Error> {
         let count = u32::try_from(bytes)
             .unwrap_or(u32::MAX)
             .min(OUTBOX_BYTES_MAX as u32);
+
         let closed = |_| Error::Stopped(None);
         let write = self.writes.clone().acquire_owned().await.map_err(closed)?;
         let bytes = self
@@ -299,6 +336,7 @@ impl Client {
         Ok(vec![write, bytes])
     }
 
+    /// Sends a command to the client's task and waits for its result.
     async fn ask<T>(
         &self,
         command: impl FnOnce(oneshot::Sender<Result<T, Error>>) -> Command,
@@ -322,7 +360,12 @@ impl Client {
 impl Exchange for Client {
     /// Sent once: a connection lost before the answer is [`Error::Lost`]. Queued while offline.
     async fn exchange(&mut self, frame: Bytes, answer_tag: u8) -> Result<Incoming, Error> {
-        self.ask(|done| Command::Request(frame, answer_tag, done)).await
+        self.ask(|done| Command::Request {
+            frame,
+            answer_tag,
+            done,
+        })
+        .await
     }
 
     fn clock(&self) -> Option<ClockSkew> {

@@ -29,6 +29,9 @@ use crate::weald::uplink::Uplink;
 /// The length of every AUTH challenge.
 const CHALLENGE_BYTES: usize = 32;
 
+/// The tag of CONNECT_ACK frames.
+const CONNECT_ACK: u64 = 2;
+
 /// The parameters of CONNECT.
 #[derive(Clone, Debug)]
 pub struct Hello {
@@ -111,7 +114,7 @@ impl Incoming {
 pub struct SendAck {
     /// Content address of the envelope.
     pub hash: Hash,
-    /// Its cursor.
+    /// The cursor under which the relay has stored the envelope.
     pub seq: u64,
 }
 
@@ -147,10 +150,11 @@ pub struct Connection {
     info: Option<SessionInfo>,
     /// Frames that came while an answer was awaited.
     inbox: VecDeque<Incoming>,
+    /// The total length of the frames in `inbox`.
     inbox_bytes: usize,
     /// The length of the latest message sent.
     sent_bytes: usize,
-    /// Set by the first frame of a call.
+    /// What a call has sent and the relay has not confirmed. `None` until the call's first MEDIA frame.
     uplink: Option<Box<Uplink>>,
 }
 
@@ -184,11 +188,11 @@ impl Connection {
     }
 
     pub(crate) async fn dial(dialer: &Dialer, features: Features) -> Result<Self, Error> {
-        let (socket, quic) = dialer.dial(features).await?;
+        let dialed = dialer.dial(features).await?;
         Ok(Self {
-            socket,
+            socket: dialed.socket,
             dialer: dialer.clone(),
-            quic,
+            quic: dialed.quic_features,
             info: None,
             inbox: VecDeque::new(),
             inbox_bytes: 0,
@@ -217,6 +221,7 @@ impl Connection {
         if hello.groups.len() > CONNECT_GROUPS_MAX {
             return Err(Error::Invalid("more than 256 groups in CONNECT"));
         }
+
         let groups: List32Buf = hello.groups.iter().map(|group| group.0).collect();
         let sent_at_ms = now_ms();
         self.send(&Frame::Connect {
@@ -225,6 +230,7 @@ impl Connection {
             sent_at_ms,
         })
         .await?;
+
         let answer = self.answer().await?;
         // A frame with an invalid version does not decode, so the version is read first.
         if let Some(selected) = selected_version(&answer.0)
@@ -276,6 +282,7 @@ impl Connection {
         if hello.require_encryption && min_enc == 0 {
             return Err(Error::PlaintextAllowed);
         }
+
         Ok(self.info.insert(SessionInfo {
             version,
             clock,
@@ -361,7 +368,7 @@ impl Connection {
         Ok(())
     }
 
-    /// The frame in a message of the socket, unless it has none or answers a call's ping.
+    /// Returns the frame in a message from the socket. `None` for a control message, and for the answer to a call's ping.
     fn accept(&mut self, message: Option<Result<Message, WsError>>) -> Result<Option<Incoming>, Error> {
         let Some(incoming) = self.dialer.payload(message)?.map(Incoming) else {
             return Ok(None);
@@ -386,6 +393,7 @@ impl Connection {
         self.next().await
     }
 
+    /// Reads the next frame from the socket, bypassing the inbox.
     async fn next(&mut self) -> Result<Incoming, Error> {
         loop {
             let message = self.socket.next().await;
@@ -420,8 +428,8 @@ impl Connection {
         loop {
             let incoming = self.answer().await?;
             // The borrow ends with the check, so the message can be moved afterwards.
-            let hit = wanted(&incoming.frame()?);
-            if hit {
+            let is_wanted = wanted(&incoming.frame()?);
+            if is_wanted {
                 return Ok(incoming);
             }
             self.keep(incoming)?;
@@ -434,6 +442,7 @@ impl Connection {
     /// [`Error::Refused`] with the code of docs/protocol/session.md; connection failures.
     pub async fn send_envelope(&mut self, envelope: &SealedEnvelope) -> Result<SendAck, Error> {
         self.send_bytes(envelope.send_frame()).await?;
+
         let expected = envelope.hash();
         let ack = self
             .await_frame(|frame| matches!(frame, Frame::SendAck { hash, .. } if *hash == expected))
@@ -455,6 +464,7 @@ impl Connection {
             message,
         })
         .await?;
+
         let ack = self
             .await_frame(|frame| matches!(frame, Frame::Handshake { group: g, message: m, .. } if *g == group && *m == message))
             .await?;
@@ -505,20 +515,8 @@ impl Connection {
                 payload: &payload,
             })
             .await?;
-            let answer = loop {
-                let incoming = self.answer().await?;
-                match incoming.frame()? {
-                    Frame::Push { envelope } => {
-                        let envelope = SealedEnvelope::from_push(&incoming.share(envelope))?;
-                        if envelope.group() == group {
-                            reconciler.received += u64::from(!store.contains(group, &envelope.hash()));
-                            store.put(envelope).map_err(Error::Store)?;
-                        }
-                    }
-                    Frame::Recon { group: g, payload } if g == group => break incoming.share(payload),
-                    _ => self.keep(incoming)?,
-                }
-            };
+            let answer = self.await_recon_answer(group, store, &mut reconciler).await?;
+
             let ranges = drover_wire::weald::recon::decode(&answer)
                 .map_err(|_| Error::Protocol("undecodable RECON"))?;
             let mut next = reconciler.answered(&store.items(group), ranges);
@@ -532,10 +530,37 @@ impl Connection {
                 }
                 next = reconciler.offered(&store.items(group));
             }
+
             match next {
                 Next::Round(next) => payload = next,
                 Next::Done => return Ok(reconciler.summary()),
                 Next::Offer(_) | Next::GiveUp => return Err(Error::Protocol("reconciliation does not end")),
+            }
+        }
+    }
+
+    /// Waits for the payload of the relay's next RECON frame about `group`, and stores the group's envelopes that the relay
+    /// pushes before it.
+    async fn await_recon_answer(
+        &mut self,
+        group: GroupId,
+        store: &dyn Store,
+        reconciler: &mut Reconciler,
+    ) -> Result<Bytes, Error> {
+        loop {
+            let incoming = self.answer().await?;
+            match incoming.frame()? {
+                Frame::Push { envelope } => {
+                    let envelope = SealedEnvelope::from_push(&incoming.share(envelope))?;
+                    if envelope.group() == group {
+                        if !store.contains(group, &envelope.hash()) {
+                            reconciler.received += 1;
+                        }
+                        store.put(envelope).map_err(Error::Store)?;
+                    }
+                }
+                Frame::Recon { group: g, payload } if g == group => return Ok(incoming.share(payload)),
+                _ => self.keep(incoming)?,
             }
         }
     }
@@ -585,7 +610,11 @@ pub(crate) fn refusal(incoming: &Incoming) -> Option<Refusal> {
 fn selected_version(message: &[u8]) -> Option<u64> {
     let mut reader = Reader::new(message);
     reader.array_of(2).ok()?;
-    (reader.uint().ok()? == 2).then_some(())?;
+
+    if reader.uint().ok()? != CONNECT_ACK {
+        return None;
+    }
+
     reader.array_of(3).ok()?;
     reader.uint().ok()
 }

@@ -45,6 +45,7 @@ impl SealedEnvelope {
         if ct.len() > CT_BYTES_MAX {
             return Err(Error::Invalid("ciphertext over 1 MiB"));
         }
+
         let mut envelope = Self {
             group,
             encrypted,
@@ -70,6 +71,7 @@ impl SealedEnvelope {
         if wire.content_hash() != wire.hash {
             return Err(Error::Protocol("envelope with a wrong content address"));
         }
+
         Ok(Self {
             group: wire.group,
             encrypted: wire.enc == 1,
@@ -94,7 +96,7 @@ impl SealedEnvelope {
         }
     }
 
-    /// The group it belongs to.
+    /// The group that the envelope belongs to.
     pub fn group(&self) -> GroupId {
         self.group
     }
@@ -104,7 +106,7 @@ impl SealedEnvelope {
         self.encrypted
     }
 
-    /// The group's epoch it was sealed in.
+    /// The group's epoch in which the envelope was sealed.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -152,6 +154,7 @@ impl SealedEnvelope {
         };
         let mut body = Vec::new();
         envelope.encode(&mut body);
+
         let mut out = Vec::with_capacity(body.len() + 16);
         Frame::Send { envelope: &body }.encode(&mut out);
         out.into()

@@ -18,7 +18,7 @@ pub enum Event {
     /// The next MLS handshake message. They are numbered from 0 without gaps and each is delivered once, including this
     /// device's own.
     Handshake {
-        /// Its number in the group.
+        /// The message's number in the group.
         seq: u64,
         /// The message, opaque.
         message: Bytes,
@@ -53,7 +53,7 @@ pub enum Event {
 }
 
 impl Event {
-    /// What it costs in the queue, as the relay counts: 256 + payload.
+    /// What the event costs in the queue, as the relay counts: 256 + payload.
     fn cost(&self) -> usize {
         256 + match self {
             Event::Handshake { message, .. } => message.len(),
@@ -65,7 +65,7 @@ impl Event {
     }
 
     /// Whether this is a status event rather than data.
-    fn is_news(&self) -> bool {
+    fn is_status(&self) -> bool {
         matches!(self, Event::CaughtUp | Event::Downgraded | Event::Disconnected)
     }
 }
@@ -74,7 +74,7 @@ impl Event {
 #[derive(Debug, Default)]
 pub(crate) struct EventQueue {
     inner: Mutex<Inner>,
-    /// Woken when an event or the end comes.
+    /// Notified when an event is queued or the stream ends.
     readable: Notify,
     /// Notified when the reader frees space or is dropped.
     drained: Arc<Notify>,
@@ -83,6 +83,7 @@ pub(crate) struct EventQueue {
 #[derive(Debug, Default)]
 struct Inner {
     events: VecDeque<Event>,
+    /// The total [`Event::cost`] of `events`.
     cost: usize,
     /// Why the stream ended, once it has.
     end: Option<Error>,
@@ -106,16 +107,17 @@ impl EventQueue {
     /// reader must see them.
     pub(crate) fn push(&self, event: Event) -> bool {
         let mut inner = self.lock();
-        if inner.is_full() && !event.is_news() {
+        if inner.is_full() && !event.is_status() {
             return false;
         }
         // Skipping a repeated status event loses nothing and keeps the queue bounded.
-        if event.is_news() && inner.events.back() == Some(&event) {
+        if event.is_status() && inner.events.back() == Some(&event) {
             return true;
         }
         if inner.events.len() >= 2 * QUEUE_EVENTS_MAX {
             return false;
         }
+
         inner.cost += event.cost();
         inner.events.push_back(event);
         self.readable.notify_one();
@@ -146,15 +148,14 @@ impl EventQueue {
 
     fn pop(&self) -> Option<Result<Event, Error>> {
         let mut inner = self.lock();
-        match inner.events.pop_front() {
-            Some(event) => {
-                inner.cost -= event.cost();
-                drop(inner);
-                self.drained.notify_one();
-                Some(Ok(event))
-            }
-            None => inner.end.clone().map(Err),
-        }
+        let Some(event) = inner.events.pop_front() else {
+            return inner.end.clone().map(Err);
+        };
+        inner.cost -= event.cost();
+        drop(inner);
+
+        self.drained.notify_one();
+        Some(Ok(event))
     }
 }
 

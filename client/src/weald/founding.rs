@@ -22,7 +22,7 @@ pub struct Founding {
 }
 
 impl Founding {
-    /// With the link and the code the relay printed, and the group that becomes the workspace's root.
+    /// Takes the link and the code that the relay printed, and the group that becomes the workspace's root.
     pub fn new(endpoint: impl Into<Endpoint>, link: &InviteLink, code: &str, root: GroupId) -> Self {
         Self {
             dialer: Dialer::new(endpoint),
@@ -76,6 +76,7 @@ impl Founding {
     /// [`Error::SetConflict`] when the workspace was founded already; [`Error::Protocol`] when the fingerprint differs;
     /// connection failures.
     pub async fn found(&self, founder: &Identity, recovery: &PublicKey) -> Result<Workspace, Error> {
+        // An earlier attempt may have succeeded although its answer was lost.
         let unconfirmed = self.genesis.unconfirmed().clone();
         if let Some(workspace) = unconfirmed {
             let mut connection = Connection::open_with(&self.dialer).await?;
@@ -89,6 +90,7 @@ impl Founding {
                 return Ok(workspace);
             }
         }
+
         let mut connection = Connection::open_with(&self.dialer).await?;
         if let Some(expected) = self.fingerprint {
             let record = invite_record(&mut connection, self.genesis.token).await?;
@@ -98,6 +100,7 @@ impl Founding {
                 ));
             }
         }
+
         let workspace = self.genesis.found(&mut connection, founder, recovery).await?;
         // The founding session stays limited, so the caller connects anew.
         connection.close().await;
@@ -134,7 +137,7 @@ pub struct Genesis {
     groups: Vec<GroupId>,
     members: Vec<PublicKey>,
     quorum: Option<(u8, Vec<PublicKey>)>,
-    /// What an attempt published without getting an answer.
+    /// The workspace whose genesis set an attempt has published without getting an answer.
     unconfirmed: Mutex<Option<Workspace>>,
 }
 
@@ -176,6 +179,7 @@ impl Genesis {
             .finalize_xof()
             .fill(&mut nonce.0);
         Reservation::reserve_as(connection, self.token, &self.code, founder, nonce).await?;
+
         let mut groups = vec![self.root];
         groups.extend(self.groups.iter().filter(|group| **group != self.root));
         connection.authenticate_as(founder, groups).await?;
@@ -184,10 +188,12 @@ impl Genesis {
         if let Some((version, digest)) = state.head {
             return Err(Error::SetConflict { version, digest });
         }
+
         let members = self.members.iter().copied();
         let mut draft = SetDraft::founding(state.salt, self.root, &founder.public(), recovery, members);
         draft.quorum(self.quorum.clone());
         let workspace = Workspace::new(state.salt, draft.sign(founder)?);
+
         *self.unconfirmed() = Some(workspace.clone());
         access::publish(connection, workspace.head(), None).await?;
         self.unconfirmed().take();

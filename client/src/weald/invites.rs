@@ -16,7 +16,16 @@ use crate::random;
 use crate::weald::connection::{Exchange, Incoming, encode};
 use crate::weald::joining::SealedBundle;
 
+/// The tag of INVITE frames, in both directions.
 const INVITE: u8 = 20;
+
+/// The kinds of INVITE request. An answer begins with the kind of its request.
+mod kind {
+    pub(super) const MAY_INVITE: u8 = 0;
+    pub(super) const CREATE: u8 = 1;
+    pub(super) const LIST: u8 = 2;
+    pub(super) const REVOKE: u8 = 3;
+}
 
 /// An invite to be issued. Scopes are the groups of the bundles; they have to contain the workspace's root.
 #[derive(Clone, Debug)]
@@ -38,7 +47,7 @@ pub struct InviteDraft {
 /// An issued invite. Link and code travel separately; the code is not kept anywhere else.
 #[derive(Clone)]
 pub struct IssuedInvite {
-    /// Goes into the link.
+    /// The invite's token, which goes into the link.
     pub token: Token,
     /// Twelve symbols in three groups, for the invited person.
     pub code: String,
@@ -49,9 +58,9 @@ pub struct IssuedInvite {
 /// One invite in the relay's list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InviteSummary {
-    /// Its token.
+    /// The invite's token.
     pub token: Token,
-    /// When the relay stored it, milliseconds since the Unix epoch.
+    /// When the relay stored the invite, in milliseconds since the Unix epoch.
     pub issued_at_ms: u64,
     /// Expiry in milliseconds since the Unix epoch.
     pub expires_ms: u64,
@@ -59,7 +68,7 @@ pub struct InviteSummary {
     pub remaining: u8,
     /// Total number of seats.
     pub seats: u8,
-    /// Groups it admits to.
+    /// The number of groups that the invite admits to.
     pub scope_count: u64,
     /// `live`, `revoked` or `spent`.
     pub state: String,
@@ -71,10 +80,10 @@ pub struct InviteSummary {
 /// [`Error::Refused`]; connection failures.
 pub async fn may_invite(exchange: &mut impl Exchange) -> Result<bool, Error> {
     let answer = ask(exchange, |w| {
-        w.array(1).uint(0u8);
+        w.array(1).uint(kind::MAY_INVITE);
     })
     .await?;
-    read(&answer, 0, |r| r.uint()).map(|yes| yes == 1)
+    read(&answer, kind::MAY_INVITE, |r| r.uint()).map(|yes| yes == 1)
 }
 
 /// Issues an invite signed by `issuer`, which has to be the session's device. Hashing the code takes some 20 ms and
@@ -89,18 +98,22 @@ pub async fn create_invite(
     draft: &InviteDraft,
 ) -> Result<IssuedInvite, Error> {
     exchange.clock().ok_or(Error::Lost)?.permits_issuing()?;
+
     let token = Token(random::bytes());
+    // A code has twelve symbols of five bits, so 60 of the 64 random bits are used.
     let code = grouped_code(u64::from_ne_bytes(random::bytes()) >> 4);
     let record = draft.record(issuer, token, &code, now_ms())?;
+
     let body = record.encode();
     let answer = ask(exchange, |w| {
-        w.array(2).uint(1u8).bytes(&body);
+        w.array(2).uint(kind::CREATE).bytes(&body);
     })
     .await?;
-    let stored = read(&answer, 1, |r| r.fixed::<16>().copied())?;
+    let stored = read(&answer, kind::CREATE, |r| r.fixed::<16>().copied())?;
     if stored != token.0 {
         return Err(Error::Protocol("invite stored under another token"));
     }
+
     Ok(IssuedInvite {
         token,
         code,
@@ -114,10 +127,11 @@ pub async fn create_invite(
 /// [`Error::Refused`] with `denied/writer_not_in_access_set` if the device is not an authorizer; connection failures.
 pub async fn list_invites(exchange: &mut impl Exchange) -> Result<Vec<InviteSummary>, Error> {
     let answer = ask(exchange, |w| {
-        w.array(1).uint(2u8);
+        w.array(1).uint(kind::LIST);
     })
     .await?;
-    read(&answer, 2, |r| {
+
+    read(&answer, kind::LIST, |r| {
         let count = r.array()?;
         (0..count)
             .map(|_| {
@@ -142,10 +156,10 @@ pub async fn list_invites(exchange: &mut impl Exchange) -> Result<Vec<InviteSumm
 /// As [`list_invites`].
 pub async fn revoke_invite(exchange: &mut impl Exchange, token: Token) -> Result<(), Error> {
     let answer = ask(exchange, |w| {
-        w.array(2).uint(3u8).bytes(token);
+        w.array(2).uint(kind::REVOKE).bytes(token);
     })
     .await?;
-    read(&answer, 3, |r| r.fixed::<16>().map(drop))
+    read(&answer, kind::REVOKE, |r| r.fixed::<16>().map(drop))
 }
 
 /// As [`offer_bundle`], but succeeds whether or not the relay accepted the bundle.
@@ -180,6 +194,7 @@ pub async fn offer_bundle(
         ct: &bundle.ct,
     }
     .encode();
+
     let answer = exchange
         .exchange(encode(&Frame::Invite { body: &body }), INVITE)
         .await?;
@@ -191,6 +206,7 @@ pub async fn offer_bundle(
 }
 
 impl InviteDraft {
+    /// Checks the draft against the relay's limits, and returns its signed record.
     fn record(&self, issuer: &Identity, token: Token, code: &str, now_ms: u64) -> Result<Record, Error> {
         let mut bundles: Vec<_> = self
             .bundles
@@ -199,6 +215,7 @@ impl InviteDraft {
             .collect();
         bundles.sort();
         let scopes: Vec<_> = bundles.iter().map(|(group, ..)| *group).collect();
+
         let mut caps: Vec<_> = self
             .capabilities
             .iter()
@@ -206,10 +223,12 @@ impl InviteDraft {
             .collect();
         caps.sort();
         caps.dedup();
+
         if !(1..=64).contains(&self.seats) || self.life_ms == 0 {
             return Err(Error::Invalid("seats outside 1 to 64, or no life"));
         }
-        if scopes.len() > 256 || caps.len() > 64 || scopes.windows(2).any(|pair| pair[0] == pair[1]) {
+        let has_duplicate = scopes.windows(2).any(|pair| pair[0] == pair[1]);
+        if scopes.len() > 256 || caps.len() > 64 || has_duplicate {
             return Err(Error::Invalid(
                 "too many groups or capabilities, or a group twice",
             ));
@@ -223,6 +242,7 @@ impl InviteDraft {
         {
             return Err(Error::Invalid("bundle of 0 or more than 262 144 bytes"));
         }
+
         let record = Record {
             token,
             workspace: self.root.0,
@@ -265,16 +285,17 @@ async fn ask(
     exchange.exchange(frame, INVITE).await
 }
 
-/// Reads `[kind, field]`.
+/// Reads the answer to an INVITE request, `[kind, field]`, and checks that it is of the expected kind.
 fn read<'a, T>(
     answer: &'a Incoming,
-    kind: u64,
+    kind: u8,
     field: impl FnOnce(&mut Reader<'a>) -> Result<T, drover_wire::cbor::Error>,
 ) -> Result<T, Error> {
     const BAD: Error = Error::Protocol("undecodable INVITE answer");
     let Frame::Invite { body } = answer.frame()? else {
         return Err(BAD);
     };
+
     let mut reader = Reader::new(body);
     let parse = || {
         reader.array_of(2)?;
@@ -283,7 +304,12 @@ fn read<'a, T>(
     };
     let (answered, value) = parse().map_err(|_| BAD)?;
     reader.finish().map_err(|_| BAD)?;
-    if answered == kind { Ok(value) } else { Err(BAD) }
+
+    if answered == u64::from(kind) {
+        Ok(value)
+    } else {
+        Err(BAD)
+    }
 }
 
 #[cfg(test)]

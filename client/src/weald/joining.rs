@@ -18,7 +18,17 @@ use crate::identity::Identity;
 use crate::random;
 use crate::weald::connection::{Exchange, Incoming, encode};
 
+/// The tag of JOIN frames, in both directions.
 const JOIN: u8 = 18;
+
+/// The steps of joining. An answer is decoded according to the step of its request.
+mod step {
+    pub(super) const RESERVE: u8 = 0;
+    pub(super) const BUNDLES: u8 = 1;
+    pub(super) const COMMIT: u8 = 2;
+    pub(super) const RECORD: u8 = 3;
+    pub(super) const PARK: u8 = 4;
+}
 
 /// An invite link: `https://HOST/join/TOKEN#FRAGMENT` or `weald://join/TOKEN#FRAGMENT`. The fragment is the link's
 /// secret and never leaves the device; a relay's own bootstrap invite has none.
@@ -52,7 +62,7 @@ impl fmt::Debug for InviteLink {
 pub struct SealedBundle {
     /// The group.
     pub group: GroupId,
-    /// The epoch it admits to.
+    /// The group's epoch that the bundle admits to.
     pub epoch: u64,
     /// Ciphertext.
     pub ct: Bytes,
@@ -66,12 +76,13 @@ pub struct SealedBundle {
 /// [`Error::Protocol`] when the relay serves a record that does not decode or verify; [`Error::Refused`].
 pub async fn invite_record(exchange: &mut impl Exchange, token: Token) -> Result<Option<Record>, Error> {
     let answer = ask(exchange, &Request::Record { token: &token.0 }).await?;
-    let Response::Record { record } = response(&answer, 3)? else {
+    let Response::Record { record } = response(&answer, step::RECORD)? else {
         return Err(Error::Protocol("JOIN record not answered"));
     };
     if record.is_empty() {
         return Ok(None);
     }
+
     let record = Record::decode(record).map_err(|_| Error::Protocol("undecodable invite record"))?;
     if record.token != token || !verify(&record.issuer, &record.signing_input(), &record.sig) {
         return Err(Error::Protocol("invite record that is not what it claims"));
@@ -130,6 +141,7 @@ impl Reservation {
         let code = pasted::code(code).ok_or(Error::Invalid("not an invite code"))?;
         let code = code.replace('-', "");
         let device = device.public();
+
         let request = Request::Reserve {
             token: &token.0,
             code: &code,
@@ -137,7 +149,7 @@ impl Reservation {
             device: &device.0,
         };
         let answer = ask(exchange, &request).await?;
-        match response(&answer, 0)? {
+        match response(&answer, step::RESERVE)? {
             Response::Reserved { expires_at_ms } => Ok(Self {
                 token,
                 nonce,
@@ -157,15 +169,12 @@ impl Reservation {
         exchange: &mut impl Exchange,
         group: GroupId,
     ) -> Result<Vec<SealedBundle>, Error> {
-        let answer = ask(
-            exchange,
-            &Request::Bundles {
-                token: &self.token.0,
-                group: &group.0,
-            },
-        )
-        .await?;
-        match response(&answer, 1)? {
+        let request = Request::Bundles {
+            token: &self.token.0,
+            group: &group.0,
+        };
+        let answer = ask(exchange, &request).await?;
+        match response(&answer, step::BUNDLES)? {
             Response::Bundles(bundles) => Ok(bundles
                 .iter()
                 .map(|bundle| SealedBundle {
@@ -191,13 +200,14 @@ impl Reservation {
             group: &group.0,
         };
         let answer = ask(exchange, &request).await?;
+
         let expected = Hash::of(&[
             b"weald invite scope-commit v1",
             &self.token.0,
             &self.nonce.0,
             &group.0,
         ]);
-        match response(&answer, 2)? {
+        match response(&answer, step::COMMIT)? {
             Response::Committed { receipt } if receipt == expected => Ok(receipt),
             _ => Err(Error::Protocol("JOIN commit with a wrong receipt")),
         }
@@ -215,7 +225,7 @@ impl Reservation {
             device: &self.device.0,
         };
         let answer = ask(exchange, &request).await?;
-        match response(&answer, 4)? {
+        match response(&answer, step::PARK)? {
             Response::Parked { expires_at_ms } | Response::Reserved { expires_at_ms } => {
                 self.expires_at_ms = expires_at_ms;
                 Ok(expires_at_ms)
@@ -226,14 +236,10 @@ impl Reservation {
 }
 
 async fn ask(exchange: &mut impl Exchange, request: &Request<'_>) -> Result<Incoming, Error> {
-    exchange
-        .exchange(
-            encode(&Frame::Join {
-                body: &request.encode(),
-            }),
-            JOIN,
-        )
-        .await
+    let frame = encode(&Frame::Join {
+        body: &request.encode(),
+    });
+    exchange.exchange(frame, JOIN).await
 }
 
 fn response(answer: &Incoming, step: u8) -> Result<Response<'_>, Error> {

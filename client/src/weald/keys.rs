@@ -33,6 +33,7 @@ pub async fn publish_key_packages<T: AsRef<[u8]>>(
     {
         return Err(Error::Invalid("key package over 131 072 bytes"));
     }
+
     let list: BytesListBuf = packages.iter().collect();
     let frame = encode(&Frame::Keys(Keys::Publish {
         packages: list.as_list(),
@@ -40,6 +41,7 @@ pub async fn publish_key_packages<T: AsRef<[u8]>>(
     if frame.len() > FRAME_BYTES_MAX {
         return Err(Error::Invalid("key packages that don't fit into one frame"));
     }
+
     let answer = exchange.exchange(frame, KEYS).await?;
     match answer.frame()? {
         Frame::Keys(Keys::Published { remaining }) => Ok(remaining),
@@ -61,6 +63,7 @@ pub async fn fetch_key_packages(
     if !(1..=KEY_FETCH_MAX).contains(&count) {
         return Err(Error::Invalid("count outside 1 to 8"));
     }
+
     let frame = encode(&Frame::Keys(Keys::Fetch { device, count }));
     let answer = exchange.exchange(frame, KEYS).await?;
     match answer.frame()? {
@@ -91,6 +94,7 @@ pub async fn store_wrap(exchange: &mut impl Exchange, wrap: &Wrap<'_>) -> Result
     if wrap.ct.is_empty() || wrap.ct.len() > SEALED_BYTES_MAX {
         return Err(Error::Invalid("wrap of 0 or more than 262 144 bytes"));
     }
+
     let frame = encode(&Frame::Wrap { body: &wrap.encode() });
     let answer = match exchange.exchange(frame, WRAP).await {
         Err(Error::Refused(refusal)) if refusal.code == Code::WrapNotNewer => {

@@ -23,13 +23,13 @@ pub struct Reconciled {
 /// What the client does next.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Next {
-    /// SEND these, wait for the acknowledgements, store the new cursors, then call [`Reconciler::offered`].
+    /// Send these envelopes, wait for the acknowledgements, store the new cursors, then call [`Reconciler::offered`].
     Offer(Vec<Hash>),
     /// Send RECON with this payload.
     Round(Vec<u8>),
     /// Both sides agree, or nothing further can be learnt.
     Done,
-    /// 64 rounds without an end: read the log with SUB from the start instead.
+    /// The reconciliation has not ended after 64 rounds. Read the log with SUB from the start instead.
     GiveUp,
 }
 
@@ -39,14 +39,15 @@ pub struct Reconciler {
     /// Cursors below this are skipped.
     floor: u64,
     rounds: u32,
-    /// Counted by the caller.
+    /// The number of envelopes received that were not held before. The caller counts them.
     pub received: u64,
-    /// Counted by the caller.
+    /// The number of envelopes sent because the relay lacked them. The caller counts them.
     pub sent: u64,
     /// Everything offered once; never offered again in this reconciliation, acknowledged or not.
     offered: HashSet<Hash>,
     /// The relay's last answer and our reply to it.
     previous: Option<(Vec<Range>, Vec<Range>)>,
+    /// The relay's latest answer, kept until the envelopes that it lacks have been offered.
     pending: Vec<Range>,
 }
 
@@ -79,12 +80,13 @@ impl Reconciler {
     /// Processes the relay's answer. The pushes of the same round must be stored first.
     pub fn answered(&mut self, items: &[Item], ranges: Vec<Range>) -> Next {
         let step = recon::client_step(self.above_floor(items), &ranges);
-        let offers: Vec<Hash> = step
-            .send
-            .iter()
-            .filter(|hash| self.offered.insert(**hash))
-            .copied()
-            .collect();
+        let mut offers = Vec::new();
+        for hash in &step.send {
+            if self.offered.insert(*hash) {
+                offers.push(*hash);
+            }
+        }
+
         self.pending = ranges;
         if offers.is_empty() {
             self.conclude(step)
@@ -93,31 +95,29 @@ impl Reconciler {
         }
     }
 
-    /// Everything of [`Next::Offer`] is acknowledged, refused or gone; `items` has the new cursors.
+    /// Continues once every envelope of [`Next::Offer`] is acknowledged, refused or gone. `items` has the new cursors.
     pub fn offered(&mut self, items: &[Item]) -> Next {
         let step = recon::client_step(self.above_floor(items), &self.pending);
         self.conclude(step)
     }
 
+    /// Decides whether another round follows the pending answer.
     fn conclude(&mut self, step: recon::Step) -> Next {
         let answer = std::mem::take(&mut self.pending);
         let Some(ranges) = step.ranges else {
             return Next::Done;
         };
+
         // Stop when nothing is wanted or left to send and both sides repeat themselves, as a deployed relay does for
         // items below its window. A fingerprint that still differs does not qualify: items are missing there.
         let settled = answer
             .iter()
             .all(|range| !matches!(range.mode, Mode::Fingerprint(_)));
-        if settled
-            && step.want.is_empty()
-            && self
-                .previous
-                .as_ref()
-                .is_some_and(|(heard, said)| *heard == answer && *said == ranges)
-        {
+        let is_repetition = |(heard, said): &(Vec<Range>, Vec<Range>)| *heard == answer && *said == ranges;
+        if settled && step.want.is_empty() && self.previous.as_ref().is_some_and(is_repetition) {
             return Next::Done;
         }
+
         if self.rounds >= RECON_ROUNDS_MAX {
             return Next::GiveUp;
         }

@@ -99,7 +99,7 @@ pub async fn drop_before(
     }
 }
 
-/// The relay acknowledges a record with the digest it computed itself.
+/// Sends a retention record, and checks that the relay acknowledges it with this digest, which the relay computes itself.
 async fn acknowledged(
     exchange: &mut impl Exchange,
     request: &Request<'_>,

@@ -52,11 +52,11 @@ pub trait Store: Send + Sync {
 /// An in-memory [`Store`] for tests, tools and short-lived agents. It keeps every envelope, so it grows with the log.
 #[derive(Debug, Default)]
 pub struct MemoryStore {
-    groups: Mutex<HashMap<GroupId, Held>>,
+    groups: Mutex<HashMap<GroupId, HeldGroup>>,
 }
 
 #[derive(Debug, Default)]
-struct Held {
+struct HeldGroup {
     items: BTreeSet<Item>,
     envelopes: HashMap<Hash, SealedEnvelope>,
     handshakes: u64,
@@ -79,7 +79,7 @@ impl MemoryStore {
     }
 
     // A panic while the lock was held can't have left a half-made change: every change is one call.
-    fn lock(&self) -> MutexGuard<'_, HashMap<GroupId, Held>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<GroupId, HeldGroup>> {
         self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -113,10 +113,13 @@ impl Store for MemoryStore {
     fn put(&self, envelope: SealedEnvelope) -> Result<(), StoreError> {
         let mut groups = self.lock();
         let held = groups.entry(envelope.group()).or_default();
-        let (seq, hash) = (envelope.seq(), envelope.hash());
+        let seq = envelope.seq();
+        let hash = envelope.hash();
+
         if let Some(old) = held.envelopes.insert(hash, envelope) {
             held.items.remove(&recon::item(old.seq(), &hash));
         }
+        // An envelope without a cursor is kept, but not reconciled.
         if seq > 0 {
             held.items.insert(recon::item(seq, &hash));
         }

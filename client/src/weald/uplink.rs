@@ -7,7 +7,8 @@ use drover_wire::weald::frame::{Frame, Wake};
 
 use crate::weald::connection::Incoming;
 
-/// Its pings are WAKE queries, which every transport carries.
+/// Tracks the media that a call has sent and the relay has not confirmed. Its pings are WAKE queries, which every transport
+/// carries.
 pub(crate) struct Uplink {
     pub(crate) unconfirmed: Unconfirmed,
     began: Instant,

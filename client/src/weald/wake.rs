@@ -33,7 +33,7 @@ impl WakeFor {
     pub const CALL: Self = Self(2);
     /// An MLS handshake message.
     pub const HANDSHAKE: Self = Self(4);
-    /// All of them.
+    /// Every category.
     pub const ANYTHING: Self = Self(Wake::CATEGORIES_ALL);
 }
 

@@ -27,6 +27,7 @@ const STALL: Duration = Duration::from_secs(90);
 const CHUNK_BYTES: usize = 256 << 10;
 const BAD_URL: Error = Error::Protocol("unusable object URL");
 
+/// A signed URL of an object.
 pub(super) struct Target {
     endpoint: Endpoint,
     path: String,
@@ -37,11 +38,14 @@ impl Target {
     pub(super) fn new(url: &str, transfer: &Transfer) -> Result<Self, Error> {
         let uri: Uri = url.parse().map_err(|_| BAD_URL)?;
         let host = uri.authority().ok_or(BAD_URL)?.to_string();
+
+        // The endpoint is only used to connect, and its URL type knows only WebSocket's names for these schemes.
         let scheme = match uri.scheme_str() {
             Some("http") => "ws",
             Some("https") => "wss",
             _ => return Err(BAD_URL),
         };
+
         Ok(Self {
             endpoint: Endpoint {
                 url: format!("{scheme}://{host}").parse()?,
@@ -58,10 +62,12 @@ impl Target {
         if length <= CHUNK_BYTES as u64 || !self.path.contains(&format!("&len={length}&")) {
             return Ok(0);
         }
+
         let request = Request::put(&self.path).header("content-range", format!("bytes */{length}"));
         let reply = self
             .send(request.header("content-length", 0), Empty::new(), &Notify::new())
             .await?;
+
         let last = reply
             .header("range")
             .and_then(|range| range.strip_prefix("bytes=0-")?.parse::<u64>().ok());
@@ -81,9 +87,11 @@ impl Target {
         skip: u64,
         progress: impl Fn(u64) + Send + 'static,
     ) -> Result<bool, Error> {
-        let (length, mut offset) = (range.end - range.start, range.start + skip);
+        let length = range.end - range.start;
+        let mut offset = range.start + skip;
         let mut file = tokio::fs::File::open(file).await.map_err(file_error)?;
         file.seek(SeekFrom::Start(offset)).await.map_err(file_error)?;
+
         let chunks = stream::try_unfold(file.take(length - skip), |mut file| async move {
             let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
             match file.read_buf(&mut chunk).await? {
@@ -92,6 +100,7 @@ impl Target {
                 _ => Ok(Some((chunk.freeze(), file))),
             }
         });
+
         let moved = Arc::new(Notify::new());
         let notify = moved.clone();
         let frames = chunks.map_ok(move |chunk| {
@@ -100,18 +109,22 @@ impl Target {
             notify.notify_one();
             Frame::data(chunk)
         });
+
         let mut request = Request::put(&self.path).header("content-length", length - skip);
         if skip > 0 {
             request = request.header("content-range", format!("bytes {skip}-{}/{length}", length - 1));
         }
+
         let reply = self.send(request, StreamBody::new(frames), &moved).await?;
         match reply.status() {
+            // A store answers a successful upload without a body.
             200..300 if reply.is_page() || reply.length() > 0 => Err(self.refusal(reply).await),
             200..300 => Ok(reply.has_tag()),
             _ => Err(self.refusal(reply).await),
         }
     }
 
+    /// Requests the object from offset `from` on.
     pub(super) async fn get(&self, from: u64) -> Result<Reply, Error> {
         let mut request = Request::get(&self.path);
         if from > 0 {
@@ -126,6 +139,7 @@ impl Target {
         let body = body.ok().and_then(Result::ok).flatten().unwrap_or_default();
         let text = String::from_utf8_lossy(&body[..body.len().min(upgrade::BODY_BYTES_MAX)]);
         *self.server_text.lock().unwrap_or_else(PoisonError::into_inner) = upgrade::one_line(&text);
+
         match reply.status() {
             200..300 => NOT_THE_STORE,
             status => Error::Http(status),
@@ -145,7 +159,7 @@ impl Target {
         }
     }
 
-    /// Waits for the response as long as `moved` keeps being notified.
+    /// Sends a request on a new connection, and waits for the response as long as `moved` keeps being notified.
     async fn send<B>(&self, request: Builder, body: B, moved: &Notify) -> Result<Reply, Error>
     where
         B: Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static,
@@ -154,10 +168,12 @@ impl Target {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take();
+
         let request = request
             .header("host", self.endpoint.url.host_header())
             .body(body)
             .map_err(|_| BAD_URL)?;
+
         let stream = timeout(CONNECT_TIMEOUT, transport::connect(&self.endpoint))
             .await
             .unwrap_or_else(|_| Err(io::Error::from(ErrorKind::TimedOut).into()))
@@ -166,6 +182,7 @@ impl Target {
         let (mut sender, driver) = handshake.await.map_err(io::Error::other)?;
         let mut connection = JoinSet::new();
         connection.spawn(driver);
+
         let stalled = async { while timeout(STALL, moved.notified()).await.is_ok() {} };
         let response = tokio::select! {
             response = sender.send_request(request) => response.map_err(io::Error::other)?,
@@ -189,7 +206,7 @@ impl Reply {
         self.response.status().as_u16()
     }
 
-    /// Whether it is for people to read, which no answer of a store is.
+    /// Whether the reply is a web page, which a store never sends.
     pub(super) fn is_page(&self) -> bool {
         self.header("content-type")
             .is_some_and(|kind| kind.starts_with("text/html"))
@@ -205,6 +222,7 @@ impl Reply {
         self.header("etag").is_none() && (self.is_page() || is_too_short)
     }
 
+    /// Whether the reply looks like a store's answer to an upload: it has an entity tag and no body.
     fn has_tag(&self) -> bool {
         self.header("etag").is_some() && self.length() == 0 && !self.is_page()
     }

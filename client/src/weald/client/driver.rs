@@ -29,10 +29,13 @@ use crate::weald::store::Store;
 /// A connection that lasts this long resets the backoff.
 const PROVEN_AFTER: Duration = Duration::from_secs(10);
 
+/// Tells the caller of `Client::close` that the task has ended. `None` if the client was dropped instead.
+type Closer = Option<oneshot::Sender<()>>;
+
 /// Why the task left a connection, or gave up.
 enum Exit {
     /// The owner closed the client, or dropped it.
-    Closed(Option<oneshot::Sender<()>>),
+    Closed(Closer),
     /// Connect again at once.
     Again,
     Error(Error),
@@ -45,6 +48,7 @@ pub(super) struct Driver {
     session: Session,
     commands: mpsc::Receiver<Command>,
     status: watch::Sender<Status>,
+    /// Notified when a subscription's reader has made room in its queue.
     drained: Arc<Notify>,
     backoff: Backoff,
 }
@@ -75,26 +79,22 @@ impl Driver {
     pub(super) async fn run(mut self) {
         let (why, closer) = loop {
             self.status.send_replace(Status::Connecting);
-            let wait = match self.once().await {
+            let wait = match self.connect_and_serve().await {
                 Exit::Closed(closer) => break (None, closer),
                 Exit::Again => continue,
                 Exit::Error(error) if !error.is_final() => {
-                    let mut wait = self.backoff.next(error.retry_after_s());
-                    if matches!(error, Error::Unavailable { .. }) {
-                        wait = wait.clamp(BACKOFF_FIRST / 2, HTTP_RETRY_AFTER_MAX);
-                    }
-                    if !error.is_transient() {
-                        wait += BACKOFF_EXTRA;
-                    }
+                    let wait = self.wait_after(&error);
                     self.status.send_replace(Status::Waiting(error));
                     wait
                 }
                 Exit::Error(error) => break (Some(error), None),
             };
+
             if let Err(closer) = self.idle(tokio::time::sleep(wait)).await {
                 break (None, closer);
             }
         };
+
         self.status.send_replace(Status::Stopped(why.clone()));
         self.session.stop(&Error::Stopped(why.map(Arc::new)));
         // Queued commands are dropped with their reply channels, which callers see as `Error::Stopped`.
@@ -104,13 +104,27 @@ impl Driver {
         }
     }
 
+    /// How long to wait before the next connection attempt, after one that ended with `error`.
+    fn wait_after(&mut self, error: &Error) -> Duration {
+        let mut wait = self.backoff.next(error.retry_after_s());
+        // An HTTP `Retry-After` may come from a proxy or a captive portal.
+        if matches!(error, Error::Unavailable { .. }) {
+            wait = wait.clamp(BACKOFF_FIRST / 2, HTTP_RETRY_AFTER_MAX);
+        }
+        if !error.is_transient() {
+            wait += BACKOFF_EXTRA;
+        }
+        wait
+    }
+
     /// Connects and serves one connection until it ends.
-    async fn once(&mut self) -> Exit {
+    async fn connect_and_serve(&mut self) -> Exit {
         let hello = Hello {
             groups: self.session.connect_groups(),
             ..self.hello.clone()
         };
-        let (dialer, identity) = (self.dialer.clone(), self.identity.clone());
+        let dialer = self.dialer.clone();
+        let identity = self.identity.clone();
         let attempt = async move {
             let mut connection = Connection::dial(&dialer, Features::ALL).await?;
             connection.authenticate(&identity, &hello).await?;
@@ -121,18 +135,22 @@ impl Driver {
             Ok(Err(error)) => return Exit::Error(error),
             Err(closer) => return Exit::Closed(closer),
         };
+
         let Some(info) = connection.info().cloned() else {
             return Exit::Error(Error::Protocol("no session"));
         };
         self.session.connected(info.version);
         self.session.group_streams = connection.has_group_streams();
         self.status.send_replace(Status::Online(Arc::new(info)));
+
         let since = Instant::now();
         let exit = self.serve(connection.into_socket()).await;
         if since.elapsed() >= PROVEN_AFTER {
             self.backoff.reset();
         }
-        match (self.session.disconnected(), exit) {
+
+        let retry_after_s = self.session.disconnected();
+        match (retry_after_s, exit) {
             // The relay sent a retry interval before it closed.
             (Some(seconds), Exit::Error(error)) if error.is_transient() => {
                 self.status.send_replace(Status::Waiting(error));
@@ -147,7 +165,7 @@ impl Driver {
     }
 
     /// Awaits `until` while processing commands. Returns `Err` if the client is closed meanwhile.
-    async fn idle<T>(&mut self, until: impl Future<Output = T>) -> Result<T, Option<oneshot::Sender<()>>> {
+    async fn idle<T>(&mut self, until: impl Future<Output = T>) -> Result<T, Closer> {
         tokio::pin!(until);
         loop {
             tokio::select! {
@@ -158,23 +176,41 @@ impl Driver {
     }
 
     /// Processes one command. Returns `Err` if it ends the client.
-    fn command(&mut self, command: Option<Command>) -> Result<(), Option<oneshot::Sender<()>>> {
+    fn command(&mut self, command: Option<Command>) -> Result<(), Closer> {
         match command {
-            Some(Command::Send(envelope, done, permits)) => {
-                self.session.send(envelope, Done::Ack(done), permits)
+            Some(Command::Send {
+                envelope,
+                done,
+                permits,
+            }) => {
+                self.session.send(envelope, Done::Ack(done), permits);
             }
-            Some(Command::Handshake(group, message, done, permits)) => {
+            Some(Command::Handshake {
+                group,
+                message,
+                done,
+                permits,
+            }) => {
                 self.session
                     .handshake(group, message, Done::Number(done), permits);
             }
-            Some(Command::Live(group, epoch, ct, done)) => {
+            Some(Command::Live {
+                group,
+                epoch,
+                ct,
+                done,
+            }) => {
                 let _ = done.send(self.session.live(group, epoch, &ct, Instant::now()));
             }
-            Some(Command::Subscribe(group, floor, done)) => {
+            Some(Command::Subscribe { group, floor, done }) => {
                 let _ = done.send(self.session.subscribe(group, floor));
             }
-            Some(Command::Reconcile(group, done)) => self.session.reconcile(group, done),
-            Some(Command::Request(frame, tag, done)) => self.session.request(frame, tag, done),
+            Some(Command::Reconcile { group, done }) => self.session.reconcile(group, done),
+            Some(Command::Request {
+                frame,
+                answer_tag,
+                done,
+            }) => self.session.request(frame, answer_tag, done),
             Some(Command::Close(done)) => return Err(Some(done)),
             None => return Err(None),
         }
@@ -187,42 +223,46 @@ impl Driver {
         let last_read = socket.last_read();
         let (mut sink, mut stream) = socket.split();
         let mut outgoing: Option<Message> = None;
-        let mut dirty = false;
-        let mut vigil = Vigil::new(Instant::now());
+        let mut needs_flush = false;
+        let mut watchdog = Watchdog::new(Instant::now());
+
         loop {
             let now = Instant::now();
-            if outgoing.is_none() {
-                let frame = self.session.poll_transmit(now);
-                outgoing = frame
-                    .inspect(|frame| vigil.sends(frame.len()))
-                    .map(Message::Binary);
+            if outgoing.is_none()
+                && let Some(frame) = self.session.poll_transmit(now)
+            {
+                watchdog.sends(frame.len());
+                outgoing = Some(Message::Binary(frame));
             }
-            vigil.heard(last_read.at());
-            match vigil.judge(now, self.session.awaits_answer(), outgoing.is_none()) {
+
+            watchdog.heard(last_read.at());
+            match watchdog.judge(now, self.session.awaits_answer(), outgoing.is_none()) {
                 Ok(true) => outgoing = Some(Message::Ping(Bytes::new())),
                 Ok(false) => {}
                 Err(error) => return Exit::Error(error),
             }
+
             let pause = self.session.pause_until(now);
-            let wake = [
+            let deadlines = [
                 self.session.deadline(),
                 pause,
-                Some(vigil.deadline(self.session.awaits_answer())),
+                Some(watchdog.deadline(self.session.awaits_answer())),
             ];
-            let wake = wake
+            let wake = deadlines
                 .into_iter()
                 .flatten()
                 .filter(|at| *at > now)
                 .min()
                 .unwrap_or(now + PING_AFTER);
+
             tokio::select! {
-                result = push(&mut sink, &mut outgoing), if outgoing.is_some() || dirty => match result {
-                    Ok(flushed) => dirty = !flushed,
+                result = push(&mut sink, &mut outgoing), if outgoing.is_some() || needs_flush => match result {
+                    Ok(flushed) => needs_flush = !flushed,
                     Err(error) => return Exit::Error(error.into()),
                 },
                 message = stream.next(), if pause.is_none() => {
                     let now = Instant::now();
-                    vigil.heard(now);
+                    watchdog.heard(now);
                     match self.dialer.payload(message) {
                         Ok(None) => {}
                         Ok(Some(bytes)) => match self.session.receive(&Incoming(bytes), now) {
@@ -268,16 +308,19 @@ where
 }
 
 /// Detects a dead connection with pings and answer timeouts.
-struct Vigil {
+struct Watchdog {
+    /// When something last arrived from the relay.
     heard: Instant,
+    /// When the ping was sent, if nothing has arrived since.
     pinged: Option<Instant>,
     /// Since when an answer has been outstanding without interruption.
     due: Option<Instant>,
-    /// Upload time of the largest message sent since then. It extends every deadline, since a ping queues behind it too.
+    /// The upload time of the largest message sent while an answer has been outstanding. It extends every deadline, since
+    /// a ping queues behind that message too.
     upload: Duration,
 }
 
-impl Vigil {
+impl Watchdog {
     fn new(now: Instant) -> Self {
         Self {
             heard: now,
@@ -289,10 +332,12 @@ impl Vigil {
 
     fn heard(&mut self, at: Instant) {
         if at > self.heard {
-            (self.heard, self.pinged) = (at, None);
+            self.heard = at;
+            self.pinged = None;
         }
     }
 
+    /// Notes that a message of this size is being sent.
     fn sends(&mut self, bytes: usize) {
         self.upload = self.upload.max(upload_time(bytes));
     }
@@ -300,21 +345,27 @@ impl Vigil {
     /// Returns whether to ping now, or [`Error::Timeout`] if the connection is dead. `idle` means that nothing is being
     /// sent.
     fn judge(&mut self, now: Instant, answer_due: bool, idle: bool) -> Result<bool, Error> {
-        match answer_due {
-            true => self.due = self.due.or(Some(now)),
-            false => (self.due, self.upload) = (None, Duration::ZERO),
+        if answer_due {
+            self.due.get_or_insert(now);
+        } else {
+            self.due = None;
+            self.upload = Duration::ZERO;
         }
-        if now >= self.deadline(answer_due) {
-            let stuck = now >= self.heard + PING_AFTER + PONG_WITHIN + self.upload;
-            if self.pinged.is_some() || stuck || self.answer_deadline().is_some_and(|at| at <= now) {
-                return Err(Error::Timeout);
-            }
-            if idle {
-                self.pinged = Some(now);
-            }
-            return Ok(idle);
+
+        if now < self.deadline(answer_due) {
+            return Ok(false);
         }
-        Ok(false)
+
+        // A connection that is busy sending is never pinged, so its silence needs a limit of its own.
+        let is_stuck = now >= self.heard + PING_AFTER + PONG_WITHIN + self.upload;
+        if self.pinged.is_some() || is_stuck || self.answer_deadline().is_some_and(|at| at <= now) {
+            return Err(Error::Timeout);
+        }
+
+        if idle {
+            self.pinged = Some(now);
+        }
+        Ok(idle)
     }
 
     fn answer_deadline(&self) -> Option<Instant> {
@@ -322,14 +373,16 @@ impl Vigil {
             .map(|due| due.max(self.heard) + ANSWER_TIMEOUT + self.upload)
     }
 
+    /// When [`Watchdog::judge`] next has to ping or to give up.
     fn deadline(&self, answer_due: bool) -> Instant {
         let silence = match self.pinged {
             Some(pinged) => pinged + PONG_WITHIN + self.upload,
             None => self.heard + PING_AFTER,
         };
-        self.answer_deadline()
-            .filter(|_| answer_due)
-            .map_or(silence, |at| at.min(silence))
+        match self.answer_deadline() {
+            Some(answer) if answer_due => answer.min(silence),
+            _ => silence,
+        }
     }
 }
 
@@ -340,18 +393,18 @@ mod tests {
     #[test]
     fn silence_is_pinged_and_then_given_up() {
         let start = Instant::now();
-        let mut vigil = Vigil::new(start);
-        assert_eq!(vigil.judge(start, false, true).ok(), Some(false));
-        assert_eq!(vigil.judge(start + PING_AFTER, false, true).ok(), Some(true));
-        assert_eq!(vigil.judge(start + PING_AFTER, false, true).ok(), Some(false));
+        let mut watchdog = Watchdog::new(start);
+        assert_eq!(watchdog.judge(start, false, true).ok(), Some(false));
+        assert_eq!(watchdog.judge(start + PING_AFTER, false, true).ok(), Some(true));
+        assert_eq!(watchdog.judge(start + PING_AFTER, false, true).ok(), Some(false));
         assert!(
-            vigil
+            watchdog
                 .judge(start + PING_AFTER + PONG_WITHIN, false, true)
                 .is_err()
         );
-        vigil.heard(start + PING_AFTER + PONG_WITHIN);
+        watchdog.heard(start + PING_AFTER + PONG_WITHIN);
         assert_eq!(
-            vigil.judge(start + PING_AFTER + PONG_WITHIN, false, true).ok(),
+            watchdog.judge(start + PING_AFTER + PONG_WITHIN, false, true).ok(),
             Some(false)
         );
     }
@@ -359,20 +412,24 @@ mod tests {
     #[test]
     fn a_large_message_gets_time_for_a_slow_link() {
         let start = Instant::now();
-        let (mut vigil, after) = (Vigil::new(start), |seconds| start + Duration::from_secs(seconds));
-        vigil.sends(1 << 20);
-        assert!((0..=160).all(|second| vigil.judge(after(second), true, true).is_ok()));
-        assert!(vigil.judge(after(162), true, true).is_err());
-        vigil.heard(after(162));
-        assert!(vigil.judge(after(162), false, true).is_ok() && vigil.judge(after(163), true, true).is_ok());
-        assert!(vigil.judge(after(163) + ANSWER_TIMEOUT, true, true).is_err());
+        let (mut watchdog, after) = (Watchdog::new(start), |seconds| {
+            start + Duration::from_secs(seconds)
+        });
+        watchdog.sends(1 << 20);
+        assert!((0..=160).all(|second| watchdog.judge(after(second), true, true).is_ok()));
+        assert!(watchdog.judge(after(162), true, true).is_err());
+        watchdog.heard(after(162));
+        assert!(
+            watchdog.judge(after(162), false, true).is_ok() && watchdog.judge(after(163), true, true).is_ok()
+        );
+        assert!(watchdog.judge(after(163) + ANSWER_TIMEOUT, true, true).is_err());
     }
 
     #[test]
     fn a_due_answer_has_its_own_deadline() {
         let start = Instant::now();
-        let mut vigil = Vigil::new(start);
-        assert_eq!(vigil.judge(start, true, true).ok(), Some(false));
-        assert!(vigil.judge(start + ANSWER_TIMEOUT, true, true).is_err());
+        let mut watchdog = Watchdog::new(start);
+        assert_eq!(watchdog.judge(start, true, true).ok(), Some(false));
+        assert!(watchdog.judge(start + ANSWER_TIMEOUT, true, true).is_err());
     }
 }

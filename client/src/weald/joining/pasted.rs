@@ -15,7 +15,11 @@ use drover_wire::weald::invite::canonical_code;
 fn without_colours(text: &str) -> String {
     let mut pieces = text.split("\x1b[");
     let first = pieces.next();
-    let rest = pieces.filter_map(|piece| Some(piece.split_once(|c: char| c.is_ascii_alphabetic())?.1));
+    let rest = pieces.filter_map(|piece| {
+        // A sequence ends with its first letter.
+        let (_parameters, after) = piece.split_once(|c: char| c.is_ascii_alphabetic())?;
+        Some(after)
+    });
     first.into_iter().chain(rest).collect()
 }
 
@@ -25,6 +29,7 @@ fn unwrap(text: &str) -> String {
         c.is_whitespace()
             || matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
     };
+
     // Mail breaks lines with `=` and quotes them with `>`.
     let text = without_colours(text)
         .trim()
@@ -35,6 +40,7 @@ fn unwrap(text: &str) -> String {
         .flat_map(|line| line.trim_start_matches(['>', ' ']).chars())
         .filter(|c| !is_invisible(c))
         .collect();
+
     text.trim_matches(|c: char| "<>()[]{}\"'`*.,;:!?".contains(c) || !(c.is_ascii() || c.is_alphanumeric()))
         .to_owned()
 }
@@ -42,12 +48,15 @@ fn unwrap(text: &str) -> String {
 /// The link inside one that a mail filter has put in its place: as a query parameter, or between `/__` and `__;`.
 fn redirected(text: &str) -> Option<String> {
     if let Some((_, inner)) = text.split_once("/__") {
-        return Some(inner.split_once("__;")?.0.to_owned());
+        let (link, _) = inner.split_once("__;")?;
+        return Some(link.to_owned());
     }
+
     let parameter = text
         .split(['?', '&'])
         .find(|parameter| parameter.to_ascii_lowercase().contains("%2fjoin%2f"))?;
-    let link = percent_encoding::percent_decode_str(parameter.split_once('=')?.1);
+    let (_name, value) = parameter.split_once('=')?;
+    let link = percent_encoding::percent_decode_str(value);
     Some(link.decode_utf8_lossy().into_owned())
 }
 
@@ -55,15 +64,18 @@ fn redirected(text: &str) -> Option<String> {
 pub fn link(text: &str) -> Option<InviteLink> {
     let text = unwrap(text).replace("%20", "");
     let text = redirected(&text).unwrap_or(text);
+    // The label of a relay's banner may have been pasted too. Its blanks are removed by now.
     let text = text.rsplit("invitelink").next()?;
     // Markdown's `[label](link)` and Slack's `<link|label>`.
     let text = text.rsplit("](").next()?.split('|').next()?;
+
     let (text, fragment) = text.split_once('#').unwrap_or((text, ""));
     let text = text.split('?').next()?.trim_end_matches('/');
     let (before, token) = text
         .rsplit_once("/join/")
         .or(text.rsplit_once("/JOIN/"))
         .unwrap_or(("", text));
+
     let host = match before.split_once(":/") {
         Some((scheme, host)) if ["https", "http", "weald"].contains(&&*scheme.to_ascii_lowercase()) => {
             host.trim_start_matches('/')
@@ -71,8 +83,13 @@ pub fn link(text: &str) -> Option<InviteLink> {
         Some(_) => return None,
         None => before,
     };
-    let is_token = token.len() == 2 * Token::LEN && !token.starts_with('+');
-    let token = u128::from_str_radix(token, 16).ok().filter(|_| is_token)?;
+
+    // `from_str_radix` would accept a leading plus sign.
+    if token.len() != 2 * Token::LEN || token.starts_with('+') {
+        return None;
+    }
+    let token = u128::from_str_radix(token, 16).ok()?;
+
     let present = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     Some(InviteLink {
         host: present(host),
@@ -83,24 +100,24 @@ pub fn link(text: &str) -> Option<InviteLink> {
 
 /// A code in its printed form. `None` if the text cannot be a code; sending it would count as a wrong guess.
 pub fn code(text: &str) -> Option<String> {
-    // The last is what remains of a dash in Windows-1252.
+    // U+FFFD, the replacement character, is what remains of a dash in Windows-1252.
     let is_dash = |c| {
         matches!(
             c,
             '\u{2010}'..='\u{2015}' | '\u{2212}' | '\u{fe63}' | '\u{ff0d}' | '\u{fffd}'
         )
     };
-    let symbols = canonical_code(&unwrap(text).rsplit("invitecode").next()?.replace(is_dash, ""))?;
-    Some(
-        symbols
-            .chunks(4)
-            .map(String::from_utf8_lossy)
-            .collect::<Vec<_>>()
-            .join("-"),
-    )
+
+    let text = unwrap(text);
+    let without_label = text.rsplit("invitecode").next()?;
+    let symbols = canonical_code(&without_label.replace(is_dash, ""))?;
+
+    let groups: Vec<_> = symbols.chunks(4).map(String::from_utf8_lossy).collect();
+    Some(groups.join("-"))
 }
 
-/// Every link that is followed by a code in a relay's output, which may be UTF-8, UTF-16 or both, and newest first.
+/// Every link that is followed by a code in a relay's output. The output may be UTF-8, UTF-16 or both, and may have its
+/// newest line first.
 pub fn in_log(bytes: &[u8]) -> Vec<(InviteLink, String)> {
     // A container runtime's JSON log escapes the line ends.
     let text = drover_wire::text_file::decode(bytes)
@@ -108,15 +125,22 @@ pub fn in_log(bytes: &[u8]) -> Vec<(InviteLink, String)> {
         .replace("\\r", "")
         .replace("\\n", "\n");
     let text = without_colours(&text.replace("\\u001b", "\x1b"));
+
     let invites = in_order(&text);
-    match invites.is_empty() {
-        true => in_order(&Vec::from_iter(text.lines().rev()).join("\n")),
-        false => invites,
+    if !invites.is_empty() {
+        return invites;
     }
+
+    let reversed_lines: Vec<_> = text.lines().rev().collect();
+    in_order(&reversed_lines.join("\n"))
 }
 
+/// Pairs each invite code in `text` with the link before it.
 fn in_order(text: &str) -> Vec<(InviteLink, String)> {
-    let (mut invites, mut last_link) = (Vec::new(), None);
+    let mut invites = Vec::new();
+    let mut last_link = None;
+
+    // Each label begins with one of these letters.
     for (at, _) in text.match_indices(['i', 'g']) {
         if let Some(rest) = after_label(&text[at..], "invitelink") {
             last_link = wrapped(rest, link);
