@@ -148,7 +148,8 @@ impl Target {
 
     /// Adds the address to a failure to connect, because the relay chose it and the caller has not seen it.
     fn unreachable(&self, error: Error) -> Error {
-        let (host, port) = (self.endpoint.url.host(), self.endpoint.url.port());
+        let host = self.endpoint.url.host();
+        let port = self.endpoint.url.port();
         let context = format!(
             "cannot reach {host} port {port}, where the relay's object URLs lead (check its DROVER_PUBLIC_URL or DROVER_S3_PUBLIC_ENDPOINT)"
         );
