@@ -16,7 +16,7 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// Commands, and frames, that share one sync of the journal.
+/// The most commands, and the most frames, that share one sync of the journal.
 const BATCH_MAX: usize = 64;
 const EVENTS_MAX: usize = 1024;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -47,13 +47,12 @@ struct Attempt {
 
 impl Attempt {
     fn start(machine: &Machine, options: &Options, delay: Duration) -> Self {
-        let (url, options) = (
-            machine.trust().hub().map_or("", |(_, url)| url).to_owned(),
-            options.clone(),
-        );
+        let url = machine.trust().hub().map_or("", |(_, url)| url).to_owned();
+        let options = options.clone();
         let (report, incoming) = mpsc::channel(BATCH_MAX);
         let (outgoing, mut to_send) = mpsc::channel(2 * SUBMIT_WINDOW_MAX as usize);
         let (close, mut closing) = oneshot::channel();
+
         let task = tokio::spawn(async move {
             let dial = async {
                 sleep(delay).await;
@@ -68,8 +67,12 @@ impl Attempt {
             };
             let mut link = match link {
                 Ok(link) => link,
-                Err(reason) => return drop(report.send(Incoming::Ended(close::NORMAL, reason)).await),
+                Err(reason) => {
+                    _ = report.send(Incoming::Ended(close::NORMAL, reason)).await;
+                    return;
+                }
             };
+
             let serve = async {
                 let ended = pump(&mut link, &report, &mut to_send).await;
                 _ = report.send(ended).await;
@@ -80,6 +83,7 @@ impl Attempt {
                 code = closing => code.unwrap_or(close::SHUTDOWN),
                 never = serve => never,
             };
+
             let finish = async {
                 while let Ok(frames) = to_send.try_recv() {
                     _ = link.send(frames).await;
@@ -88,6 +92,7 @@ impl Attempt {
             };
             _ = timeout(CLOSE_TIMEOUT, finish).await;
         });
+
         Self {
             incoming,
             outgoing,
@@ -113,7 +118,7 @@ fn ended(error: &crate::Error, server_text: Option<String>) -> Incoming {
     }
 }
 
-/// Moves frames in both directions until reading fails. A failed write shows there too, with a better reason.
+/// Moves frames in both directions until reading fails. A failed write also makes the read fail, with a better reason.
 async fn pump(
     link: &mut Link,
     report: &mpsc::Sender<Incoming>,
@@ -160,6 +165,7 @@ impl Driver {
     ) -> Result<Edge, Error> {
         let failed = |error| Error::Storage(format!("{}: {error}", dir.display()));
         let (mut journal, state) = Journal::open(dir).map_err(failed)?;
+
         let mut machine = Machine::new(identity, trust, options.clone(), state);
         for name in &options.agents {
             let added = machine.set_agent(name, Some(Visibility::Federated));
@@ -168,6 +174,7 @@ impl Driver {
             })?;
         }
         journal.append(&machine.poll().changes).map_err(failed)?;
+
         let driver = Self {
             journal,
             machine,
@@ -175,6 +182,7 @@ impl Driver {
             events: broadcast::Sender::new(EVENTS_MAX),
         };
         driver.publish(Vec::new());
+
         let (commands, queue) = mpsc::channel(BATCH_MAX);
         let edge = Edge {
             commands,
@@ -189,27 +197,38 @@ impl Driver {
     async fn run(mut self, mut queue: mpsc::Receiver<Command>, options: Options) {
         let started = Instant::now();
         let mut attempt = Attempt::start(&self.machine, &options, Duration::ZERO);
-        let (mut backoff, mut connected_at, mut wake_ms) = (Backoff::default(), None, None);
+        let mut backoff = Backoff::default();
+        let mut connected_at: Option<Instant> = None;
+        let mut wake_ms = None;
+
         loop {
-            let (mut commands, mut incoming, mut stopping) = (Vec::new(), Vec::new(), false);
+            let mut commands = Vec::new();
+            let mut incoming = Vec::new();
+            let mut stopping = false;
             tokio::select! {
                 count = queue.recv_many(&mut commands, BATCH_MAX) => stopping = count == 0,
                 1.. = attempt.incoming.recv_many(&mut incoming, BATCH_MAX) => {}
                 () = sleep_until(started + Duration::from_millis(wake_ms.unwrap_or(0))), if wake_ms.is_some() => {}
             }
             stopping |= commands.iter().any(|command| matches!(command, Command::Stop));
+
             self.machine
                 .set_time(started.elapsed().as_millis() as u64, clock::now_ms());
             if attempt.outgoing.capacity() == 0 {
                 self.machine.close(close::TIMEOUT, "the hub is not reading");
             }
+
             let step = spawn_blocking(move || (self.step(commands, incoming, stopping), self));
             let Ok((result, driver)) = step.await else { return };
             self = driver;
             let output = match result {
                 Ok(output) => output,
-                Err(error) => return self.publish(vec![Event::Disconnected(format!("stopping: {error}"))]),
+                Err(error) => {
+                    self.publish(vec![Event::Disconnected(format!("stopping: {error}"))]);
+                    return;
+                }
             };
+
             wake_ms = output.wake_ms;
             if !output.frames.is_empty() {
                 _ = attempt.outgoing.try_send(output.frames);
@@ -218,26 +237,23 @@ impl Driver {
                 _ = attempt.close(close::SHUTDOWN).await;
                 return;
             }
+
             if let Some(code) = output.close {
                 attempt.close(code);
-                if connected_at
-                    .take()
-                    .is_some_and(|at: Instant| at.elapsed() >= STABLE)
-                {
+                let was_stable = connected_at.take().is_some_and(|at| at.elapsed() >= STABLE);
+                if was_stable {
                     backoff.reset();
                 }
-                attempt = Attempt::start(
-                    &self.machine,
-                    &options,
-                    backoff.next(None).min(options.reconnect_max),
-                );
+                let delay = backoff.next(None).min(options.reconnect_max);
+                attempt = Attempt::start(&self.machine, &options, delay);
             } else if self.machine.is_connected() {
                 connected_at.get_or_insert_with(Instant::now);
             }
         }
     }
 
-    /// One transaction. Blocks. Fails only if the journal can no longer be trusted.
+    /// Feeds a batch to the machine and stores its changes as one transaction. Blocks. Fails only if the journal can no
+    /// longer be trusted.
     fn step(
         &mut self,
         commands: Vec<Command>,
@@ -251,6 +267,7 @@ impl Driver {
                 Incoming::Ended(code, reason) => self.machine.close(code, &reason),
             }
         }
+
         let mut completions = Vec::new();
         for command in commands {
             if let Command::Run(run) = command {
@@ -260,20 +277,24 @@ impl Driver {
         if stopping {
             self.machine.close(close::SHUTDOWN, "shutdown");
         }
+
         let mut output = self.machine.poll();
         output
             .events
             .retain(|event| !(stopping && matches!(event, Event::Disconnected(_))));
+
         let stored = self.journal.append(&output.changes);
         let stored = stored.map_err(|error| Error::Storage(error.to_string()));
         if let Err(error) = &stored {
             self.machine.reset(self.journal.recover()?, &error.to_string());
             output = self.machine.poll();
         }
+
         self.publish(std::mem::take(&mut output.events));
-        completions
-            .into_iter()
-            .for_each(|complete| complete(stored.clone()));
+        for complete in completions {
+            complete(stored.clone());
+        }
+
         self.journal.compact(self.machine.state())?;
         Ok(output)
     }
@@ -287,6 +308,8 @@ impl Driver {
             last_entry: state.last_entry,
             cursor: self.machine.cursor().cloned(),
         });
-        events.into_iter().for_each(|event| _ = self.events.send(event));
+        for event in events {
+            _ = self.events.send(event);
+        }
     }
 }

@@ -100,7 +100,11 @@ impl Edge {
         body: &Value<'_>,
         causal_refs: Option<Vec<Uuid>>,
     ) -> Result<Uuid, Error> {
-        let ([from, to, event_type], body) = ([from, to, event_type].map(str::to_owned), body.to_string());
+        let from = from.to_owned();
+        let to = to.to_owned();
+        let event_type = event_type.to_owned();
+        let body = body.to_string();
+
         let sent = self.call(move |machine| {
             let (recipient_agent, target_edge) = to.split_once('@').ok_or(Code::BadField)?;
             let body = json::parse(&body).ok_or(Code::BadJson)?;

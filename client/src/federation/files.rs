@@ -49,7 +49,7 @@ fn read<T>(what: &str, path: &Path, parse: impl FnOnce(&File, &str) -> io::Resul
             let mut bytes = Vec::new();
             (&file).take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
             let text = text_file::decode(&bytes);
-            // Only for the position of a syntax error.
+            // This first parse serves only to report the position of a syntax error.
             serde_json::from_str::<serde_json::Value>(&text)
                 .map_err(|error| io::Error::other(format!("invalid JSON: {error}")))?;
             parse(&file, &text)

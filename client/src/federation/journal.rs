@@ -16,11 +16,12 @@ const REWRITE_BYTES_MIN: u64 = 4 << 20;
 
 pub(super) struct Journal {
     path: PathBuf,
-    /// Locked while the edge runs.
+    /// The journal's directory, which is locked while the edge runs.
     directory: File,
     file: File,
     /// The length of the complete transactions.
     bytes: u64,
+    /// The length at which the file is next replaced with a snapshot.
     rewrite_at: u64,
 }
 
@@ -37,14 +38,15 @@ fn open_private(path: &Path) -> io::Result<File> {
 fn explain(error: io::Error, what: &str) -> io::Error {
     // ENOLCK has no kind of its own.
     const NO_LOCKS: Option<i32> = Some(37);
-    match matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported)
-        || error.raw_os_error() == NO_LOCKS
-    {
-        true => io::Error::other(format!(
-            "this file system {what} ({error}). Use a folder on a local disk or a block volume"
-        )),
-        false => error,
+
+    let is_unsupported = matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported)
+        || error.raw_os_error() == NO_LOCKS;
+    if !is_unsupported {
+        return error;
     }
+    io::Error::other(format!(
+        "this file system {what} ({error}). Use a folder on a local disk or a block volume"
+    ))
 }
 
 impl Journal {
@@ -61,6 +63,7 @@ impl Journal {
                 )
             })?;
         }
+
         let directory = File::open(&dir)?;
         directory.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => io::Error::other("another edge is using this directory"),
@@ -69,6 +72,7 @@ impl Journal {
                 "has no file locks, so a second edge could corrupt the journal",
             ),
         })?;
+
         let path = dir.join(JOURNAL);
         let file = open_private(&path)?;
         let mut journal = Self {
@@ -86,23 +90,28 @@ impl Journal {
     pub(super) fn recover(&mut self) -> io::Result<State> {
         self.file.set_len(self.bytes)?;
         self.file.rewind()?;
+
         let mut reader = BufReader::new(&self.file);
-        let (mut state, mut line, mut bytes) = (State::default(), Vec::new(), 0);
+        let mut state = State::default();
+        let mut line = Vec::new();
+        let mut bytes = 0;
         while reader.read_until(b'\n', &mut line)? > 0 {
             let payload = verified(&line);
+            // Only the last line can be torn by a crash. A bad line before it is damage.
             if payload.is_none() && reader.fill_buf()?.is_empty() {
                 break;
             }
+
             let changes: Option<Vec<_>> =
                 payload.and_then(|text| json::parse(text)?.as_array()?.iter().map(decode).collect());
             let damaged = || io::Error::other(format!("the journal is damaged at byte {bytes}"));
-            changes
-                .ok_or_else(damaged)?
-                .into_iter()
-                .for_each(|change| state.apply(change));
+            for change in changes.ok_or_else(damaged)? {
+                state.apply(change);
+            }
             bytes += line.len() as u64;
             line.clear();
         }
+
         self.bytes = bytes;
         self.file.set_len(bytes)?;
         self.file.sync_all()?;
@@ -115,6 +124,7 @@ impl Journal {
         if changes.is_empty() {
             return Ok(());
         }
+
         let line = line(changes);
         self.file.write_all(line.as_bytes())?;
         self.file.sync_data()?;
@@ -123,16 +133,18 @@ impl Journal {
         Ok(())
     }
 
-    /// An open file accepts writes even where the next start would not find it.
+    /// Fails if the journal's path no longer leads to the open file, which would still accept writes that the next start
+    /// cannot find.
     fn check_in_place(&self) -> io::Result<()> {
         let identity = |file: fs::Metadata| (file.dev(), file.ino());
-        match self.path.metadata().map(identity).ok() == Some(identity(self.file.metadata()?)) {
-            true => Ok(()),
-            false => Err(io::Error::other(format!(
+        let at_path = self.path.metadata().map(identity).ok();
+        if at_path != Some(identity(self.file.metadata()?)) {
+            return Err(io::Error::other(format!(
                 "the journal was moved or replaced: {}",
                 self.path.display()
-            ))),
+            )));
         }
+        Ok(())
     }
 
     /// Replaces the file with a snapshot when that is due. Without room for one, the old file stays in use.
@@ -140,20 +152,25 @@ impl Journal {
         if self.bytes < self.rewrite_at || self.check_in_place().is_err() {
             return Ok(());
         }
+
         let temporary = self.path.with_extension("new");
         let rewritten = open_private(&temporary).and_then(|file| {
             file.set_len(0)?;
             let mut writer = BufWriter::new(file);
-            state
-                .snapshot()
-                .try_for_each(|change| writer.write_all(line(&[change]).as_bytes()))?;
+            for change in state.snapshot() {
+                writer.write_all(line(&[change]).as_bytes())?;
+            }
             let file = writer.into_inner()?;
             file.sync_all()?;
             let bytes = file.metadata()?.len();
             fs::rename(&temporary, &self.path).map(|()| (file, bytes))
         });
+
         match rewritten {
-            Ok(new) => (self.file, self.bytes) = new,
+            Ok((file, bytes)) => {
+                self.file = file;
+                self.bytes = bytes;
+            }
             Err(_) => _ = fs::remove_file(&temporary),
         }
         self.rewrite_at = REWRITE_BYTES_MIN.max(2 * self.bytes);
@@ -170,13 +187,16 @@ fn line(changes: &[Change]) -> String {
     format!("{} {payload}\n", checksum(&payload))
 }
 
+/// The payload of a line, if the line is complete and its checksum matches.
 fn verified(line: &[u8]) -> Option<&str> {
     let (sum, payload) = str::from_utf8(line).ok()?.strip_suffix('\n')?.split_once(' ')?;
     (sum == checksum(payload)).then_some(payload)
 }
 
 fn encode<'a>(change: &'a Change) -> Value<'a> {
-    let (text, number) = (|text: &'a str| Value::from(text), |n: &u64| Value::from(*n));
+    let text = |text: &'a str| Value::from(text);
+    let number = |n: &u64| Value::from(*n);
+
     Value::Array(match change {
         Change::Agent(name, None) => vec![text("removed"), text(name)],
         Change::Agent(name, Some(Visibility::Local)) => vec![text("local"), text(name)],
@@ -206,6 +226,7 @@ fn decode(value: &Value) -> Option<Change> {
         Value::Integer(n) => u64::try_from(*n).ok(),
         _ => None,
     };
+
     Some(match text(0)? {
         "removed" => Change::Agent(text(1)?.into(), None),
         "local" => Change::Agent(text(1)?.into(), Some(Visibility::Local)),

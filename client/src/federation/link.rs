@@ -12,7 +12,8 @@ use std::net::IpAddr;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{ClientRequestBuilder, Message};
 
-/// A `deliver` is slightly longer than its `submit`, and may have been accepted under a higher limit than today's.
+/// The largest frame that is read. A `deliver` is slightly longer than its `submit`, and may have been accepted under a
+/// higher limit than today's.
 const RECEIVE_BYTES_MAX: usize = FRAME_BYTES_MAX + 4096;
 
 pub(super) struct Address {
@@ -26,9 +27,11 @@ impl Address {
         else {
             return Err(Error::Invalid("it must start with wss://, quic:// or ws://"));
         };
+
         let quic = scheme == "quic";
         let path = if rest.contains('/') { "" } else { PATH };
         let url: RelayUrl = format!("{}://{rest}{path}", if quic { "wss" } else { scheme }).parse()?;
+
         let loopback =
             url.host() == "localhost" || url.host().parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
         if !(url.is_tls() || loopback || allow_insecure) {
@@ -81,6 +84,7 @@ impl Link {
             url,
             tls: options.tls.clone(),
         };
+
         let open = async {
             if quic {
                 Self::quic(&endpoint).await
@@ -104,6 +108,7 @@ impl Link {
         let config = WebSocketConfig::default()
             .max_message_size(limit)
             .max_frame_size(limit);
+
         let (writer, reader) = crate::net::upgrade::open(endpoint, request, config, server_text)
             .await?
             .split();
@@ -162,7 +167,7 @@ impl Link {
 }
 
 impl Reader {
-    /// The reason of a Close is left in `server_text`.
+    /// Reads the next frame. If the hub closes the WebSocket with a reason, that is left in `server_text`.
     pub(super) async fn receive(&mut self, server_text: &mut Option<String>) -> Result<Bytes, Error> {
         match self {
             Self::WebSocket(stream) => loop {
@@ -192,6 +197,7 @@ impl Reader {
                         return Ok(frame.into());
                     }
                 }
+
                 // The close code follows the end of the stream.
                 Err(match connection.closed().await {
                     ConnectionError::ApplicationClosed(close) => Error::Closed {

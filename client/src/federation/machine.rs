@@ -45,11 +45,11 @@ pub enum Event {
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Output {
-    /// One transaction.
+    /// The changes to store, as one transaction.
     pub changes: Vec<Change>,
-    /// To send to the hub.
+    /// The frames to send to the hub.
     pub frames: Vec<String>,
-    /// To tell the application.
+    /// The events to tell the application.
     pub events: Vec<Event>,
     /// Close the connection with this code, after the frames.
     pub close: Option<u16>,
@@ -73,9 +73,11 @@ struct Connection {
     phase: Phase,
     limits: Limits,
     pipeline: Pipeline,
+    /// The monotonic time at which a silent hub is given up.
     deadline_ms: u64,
+    /// The monotonic time at which the next ping is due.
     ping_ms: u64,
-    /// A delivery did not fit the inbox. It and all later ones stay unacknowledged at the hub.
+    /// Set when a delivery did not fit the inbox. That delivery and all later ones stay unacknowledged at the hub.
     stalled: bool,
     /// The last delivery processed since the previous poll.
     unacknowledged: Option<Cursor>,
@@ -129,7 +131,8 @@ impl Machine {
 
     /// Sets the monotonic clock and the Unix time, in milliseconds.
     pub fn set_time(&mut self, mono_ms: u64, wall_ms: u64) {
-        (self.mono_ms, self.wall_ms) = (mono_ms, wall_ms);
+        self.mono_ms = mono_ms;
+        self.wall_ms = wall_ms;
     }
 
     /// The state, including changes that were not polled yet.
@@ -179,9 +182,11 @@ impl Machine {
     /// # Errors
     /// [`Code::BadField`] for an invalid name.
     pub fn set_agent(&mut self, name: &str, visibility: Option<Visibility>) -> Result<(), Code> {
-        is_name(name)
-            .then(|| self.change(Change::Agent(name.into(), visibility)))
-            .ok_or(Code::BadField)
+        if !is_name(name) {
+            return Err(Code::BadField);
+        }
+        self.change(Change::Agent(name.into(), visibility));
+        Ok(())
     }
 
     /// Signs an envelope and queues it. Its id is made from the time and `random`.
@@ -193,12 +198,15 @@ impl Machine {
             return Err(Code::UnknownSender);
         }
         body::check(draft.event_type, &draft.body).map_err(|fault| fault.code)?;
-        let (id, target) = (Uuid::new(self.wall_ms, random), draft.target_edge);
+
+        let id = Uuid::new(self.wall_ms, random);
+        let target = draft.target_edge;
         let text = draft.sign(&self.identity, id, self.wall_ms);
         if text.len() as u64 > self.options.envelope_bytes_max {
             return Err(Code::TooLarge);
         }
         Envelope::parse(&text)?;
+
         if self.state.pending_bytes >= self.options.queue_bytes_max {
             return Err(Code::QueueFull);
         }
@@ -222,7 +230,7 @@ impl Machine {
         }
     }
 
-    /// A connection is open. `nonce` must be fresh and random.
+    /// Tells the machine that a connection is open. `nonce` must be fresh and random.
     pub fn dialed(&mut self, nonce: [u8; 32]) {
         let deadline_ms = self.mono_ms + millis(self.options.hello_timeout);
         self.connection = Connection {
@@ -233,14 +241,13 @@ impl Machine {
         };
     }
 
-    /// The connection, or the attempt to open one, has ended.
+    /// Tells the machine that the connection, or the attempt to open one, has ended.
     pub fn disconnected(&mut self, reason: &str) {
-        self.output
-            .events
-            .push(Event::Disconnected(match mem::take(&mut self.connection).error {
-                Some(code) => format!("{reason}, after {code}"),
-                None => reason.into(),
-            }));
+        let reason = match mem::take(&mut self.connection).error {
+            Some(code) => format!("{reason}, after {code}"),
+            None => reason.into(),
+        };
+        self.output.events.push(Event::Disconnected(reason));
     }
 
     /// Ends the connection with a close code.
@@ -259,7 +266,9 @@ impl Machine {
 
     /// Returns to a durable state after an [`Output`] could not be stored, and ends the connection.
     pub fn reset(&mut self, state: State, reason: &str) {
-        (self.state, self.connection, self.output) = (state, Connection::default(), Output::default());
+        self.state = state;
+        self.connection = Connection::default();
+        self.output = Output::default();
         self.close(close::INTERNAL, reason);
     }
 
@@ -297,6 +306,7 @@ impl Machine {
                     cursor: self.cursor().cloned(),
                 };
                 self.output.frames.push(hello.to_string());
+
                 self.connection.phase = Phase::Greeted(handshake.transcript(Role::Hub));
                 self.connection.limits = limits;
             }
@@ -322,12 +332,14 @@ impl Machine {
                 "the hub did not prove the identity in the trust file",
             ),
         }
+
         if self.is_connected() {
             self.connection.deadline_ms = self.mono_ms + millis(self.options.idle_timeout);
             self.connection.ping_ms = self.mono_ms + millis(self.options.ping_interval);
         }
     }
 
+    /// Handles a frame that arrives after the handshake.
     fn dispatch(&mut self, frame: Frame) {
         let event = |id: &str| Uuid::parse(id).unwrap_or_default();
         match frame {
@@ -339,14 +351,12 @@ impl Machine {
                 envelope,
             ),
             Frame::SubmitAck { id, duplicate, .. } => {
-                self.finish(
-                    event(&id),
-                    if duplicate {
-                        Outcome::Duplicate
-                    } else {
-                        Outcome::Accepted
-                    },
-                );
+                let outcome = if duplicate {
+                    Outcome::Duplicate
+                } else {
+                    Outcome::Accepted
+                };
+                self.finish(event(&id), outcome);
             }
             Frame::SubmitErr {
                 id,
@@ -379,10 +389,11 @@ impl Machine {
         if self.connection.stalled {
             return;
         }
-        if self
+
+        let is_new = self
             .cursor()
-            .is_none_or(|cursor| cursor.epoch != at.epoch || cursor.seq < at.seq)
-        {
+            .is_none_or(|cursor| cursor.epoch != at.epoch || cursor.seq < at.seq);
+        if is_new {
             if let Err(code) = self.apply(envelope) {
                 self.connection.rejected.push((at.seq, code));
                 self.output.events.push(Event::Rejected(at.seq, code));
@@ -392,26 +403,27 @@ impl Machine {
         self.connection.unacknowledged = Some(at);
     }
 
-    /// A rejected envelope changes nothing, so a forgery cannot block the genuine one.
+    /// Verifies a delivered envelope and acts on it. A rejected envelope changes nothing, so a forgery cannot block the
+    /// genuine one.
     fn apply(&mut self, text: &str) -> Result<(), Code> {
         let envelope = Envelope::parse(text)?;
         envelope.verify(self.trust.origin_key(&envelope.origin_edge, self.wall_ms)?)?;
         if envelope.target_edge != self.identity.edge_id() {
             return Err(Code::WrongTarget);
         }
+
         let seen = digest(&envelope.origin_edge, &envelope.event_id.0);
-        if self
-            .state
-            .seen
-            .contains(&seen, self.since_ms(self.options.seen_retention))
-        {
+        let since_ms = self.since_ms(self.options.seen_retention);
+        if self.state.seen.contains(&seen, since_ms) {
             return Ok(());
         }
-        match envelope
+
+        // `None` stands for an opaque body or an unknown type.
+        let body_fits_type = envelope
             .body()
             .as_object()
-            .and(body::matches(&envelope.event_type, envelope.body()))
-        {
+            .and(body::matches(&envelope.event_type, envelope.body()));
+        match body_fits_type {
             Some(true) => self.add_to_inbox(&envelope)?,
             Some(false) => return Err(Code::BadBody),
             None if envelope.origin_edge == self.hub_id() => {
@@ -432,12 +444,12 @@ impl Machine {
         if key.is_some_and(|key| self.state.idempotent.contains(&key, since_ms)) {
             return Ok(());
         }
+
         let to = &*envelope.recipient_agent;
-        let reached = self
-            .state
-            .agents
-            .iter()
-            .filter(|(name, v)| **v == Visibility::Federated && (to == "*" || to == *name));
+        let reached =
+            self.state.agents.iter().filter(|(name, visibility)| {
+                **visibility == Visibility::Federated && (to == "*" || to == *name)
+            });
         let agents: Vec<_> = reached.map(|(name, _)| name.clone()).collect();
         if !agents.is_empty() {
             self.change(Change::Entry(Entry {
@@ -448,6 +460,7 @@ impl Machine {
         } else if to != "*" {
             return Err(Code::UnknownRecipient);
         }
+
         if let Some(key) = key {
             self.change(Change::Idempotent(key, self.wall_ms));
         }
@@ -499,6 +512,7 @@ impl Machine {
         self.state
             .idempotent
             .expire(self.since_ms(self.options.idempotency_retention));
+
         match self.connection.phase {
             Phase::Offline => {}
             _ if self.mono_ms >= self.connection.deadline_ms => {
@@ -513,6 +527,7 @@ impl Machine {
                         n: self.mono_ms.into(),
                     });
                 }
+
                 let retry_ms = self
                     .connection
                     .pipeline

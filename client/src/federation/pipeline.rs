@@ -24,9 +24,11 @@ pub(super) struct Submit {
 /// The state of a lane that has had a retryable refusal.
 #[derive(Default)]
 struct Throttle {
-    /// 0 while the lane drains.
+    /// How many submits the lane may have in flight. It is 0 while the lane drains.
     window: usize,
+    /// The monotonic time before which the lane submits nothing.
     until_ms: u64,
+    /// The current back-off, which applies if the hub names no time.
     delay_ms: u64,
 }
 
@@ -50,19 +52,21 @@ impl Pipeline {
         }
         self.throttles
             .retain(|target, _| state.pending.contains_key(target));
+
         let heads = state.pending.iter().filter_map(|(target, queue)| {
-            if self
-                .throttles
-                .get(target)
-                .is_some_and(|t| mono_ms < t.until_ms || self.lane(target).count() >= t.window)
-            {
+            let is_throttled = self.throttles.get(target).is_some_and(|throttle| {
+                mono_ms < throttle.until_ms || self.lane(target).count() >= throttle.window
+            });
+            if is_throttled {
                 return None;
             }
+
             let previous = self.lane(target).next_back();
             let (n, pending) = queue.range(previous.map_or(0, |submit| submit.n + 1)..).next()?;
             Some((*n, target, pending, previous.map(|submit| submit.id)))
         });
-        let (n, target, (id, envelope), after) = heads.min_by_key(|head| head.0)?;
+        let (n, target, (id, envelope), after) = heads.min_by_key(|&(n, ..)| n)?;
+
         let submit = Submit {
             n,
             target: target.clone(),
@@ -74,32 +78,34 @@ impl Pipeline {
         Some(submit)
     }
 
-    /// The submit has its final answer.
+    /// Takes a submit that has its final answer out of flight, and widens its lane's window unless the lane still drains.
     pub(super) fn finish(&mut self, id: Uuid) -> Option<Submit> {
         let submit = self.remove(id)?;
         let drained = self.lane(&submit.target).next().is_none();
-        if let Some(throttle) = self
-            .throttles
-            .get_mut(&submit.target)
-            .filter(|t| t.window > 0 || drained)
+        if let Some(throttle) = self.throttles.get_mut(&submit.target)
+            && (throttle.window > 0 || drained)
         {
-            (throttle.window, throttle.delay_ms) = (throttle.window + 1, 0);
+            throttle.window += 1;
+            throttle.delay_ms = 0;
         }
         Some(submit)
     }
 
-    /// The submit must be repeated.
+    /// Takes a submit that must be repeated out of flight, and throttles its lane.
     pub(super) fn retry(&mut self, id: Uuid, mono_ms: u64, retry_after_ms: Option<u64>) {
         let Some(submit) = self.remove(id) else { return };
         let drained = self.lane(&submit.target).next().is_none();
+
         let throttle = self.throttles.entry(submit.target).or_default();
-        throttle.window = drained.into();
         if drained {
+            throttle.window = 1;
             throttle.delay_ms = (throttle.delay_ms * 2).clamp(RETRY_FIRST_MS, RETRY_MAX_MS);
+        } else {
+            throttle.window = 0;
         }
-        throttle.until_ms = throttle
-            .until_ms
-            .max(mono_ms + retry_after_ms.unwrap_or(throttle.delay_ms));
+
+        let retry_at_ms = mono_ms + retry_after_ms.unwrap_or(throttle.delay_ms);
+        throttle.until_ms = throttle.until_ms.max(retry_at_ms);
     }
 
     fn remove(&mut self, id: Uuid) -> Option<Submit> {

@@ -17,9 +17,9 @@ pub enum Visibility {
 /// A verified envelope in the inbox.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Counts from 1 without gaps, and is never reused.
+    /// The entry's number. It counts from 1 without gaps, and is never reused.
     pub n: u64,
-    /// The local agents that it is for.
+    /// The local agents that the envelope is for.
     pub agents: Vec<String>,
     /// The envelope as canonical JSON.
     pub envelope: Arc<str>,
@@ -50,7 +50,7 @@ pub enum Change {
 #[derive(Clone, Debug, Default)]
 pub struct State {
     pub(super) agents: BTreeMap<String, Visibility>,
-    /// By target edge, then in the order of sending.
+    /// The id and text of each unanswered envelope, by target edge and then in the order of sending.
     pub(super) pending: BTreeMap<String, BTreeMap<u64, (Uuid, Arc<str>)>>,
     pub(super) last_pending: u64,
     pub(super) pending_bytes: u64,
@@ -106,25 +106,30 @@ impl State {
                 .iter()
                 .map(|(n, (id, text))| Change::Pending(*n, target.clone(), *id, text.clone()))
         });
+        let agents = self
+            .agents
+            .iter()
+            .map(|(name, visibility)| Change::Agent(name.clone(), Some(*visibility)));
+        let seen = self.seen.iter().map(|(key, ms)| Change::Seen(key, ms));
+        let idempotent = self
+            .idempotent
+            .iter()
+            .map(|(key, ms)| Change::Idempotent(key, ms));
+        // This restores the numbering of entries, even if the inbox is empty.
+        let done = Change::Done(self.last_entry - self.inbox.len() as u64);
+        let entries = self.inbox.iter().cloned().map(Change::Entry);
+        let cursors = self
+            .cursors
+            .iter()
+            .map(|(hub, at)| Change::Cursor(hub.clone(), at.clone()));
+
         pending
-            .chain(
-                self.agents
-                    .iter()
-                    .map(|(name, v)| Change::Agent(name.clone(), Some(*v))),
-            )
-            .chain(self.seen.iter().map(|(key, ms)| Change::Seen(key, ms)))
-            .chain(
-                self.idempotent
-                    .iter()
-                    .map(|(key, ms)| Change::Idempotent(key, ms)),
-            )
-            .chain([Change::Done(self.last_entry - self.inbox.len() as u64)])
-            .chain(self.inbox.iter().cloned().map(Change::Entry))
-            .chain(
-                self.cursors
-                    .iter()
-                    .map(|(hub, at)| Change::Cursor(hub.clone(), at.clone())),
-            )
+            .chain(agents)
+            .chain(seen)
+            .chain(idempotent)
+            .chain([done])
+            .chain(entries)
+            .chain(cursors)
     }
 
     /// The inbox entries with a number above `after`.

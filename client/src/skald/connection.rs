@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// A waiting client pings after this much silence.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
-/// It gives the connection up after this many intervals without an answer.
+/// A waiting client gives the connection up after this many ping intervals without an answer.
 const SILENT_INTERVALS_MAX: u32 = 4;
 
 /// A sealed message.
@@ -23,7 +23,7 @@ pub struct Message {
     pub peer: PublicKey,
     /// The AEAD nonce.
     pub nonce: [u8; 12],
-    /// At most 65 000 bytes, or 524 000 if `live`.
+    /// The encrypted payload: at most 65 000 bytes, or 524 000 if `live`.
     pub ciphertext: Vec<u8>,
     /// Deliver immediately or not at all. Otherwise the relay queues it for an offline recipient.
     pub live: bool,
@@ -74,6 +74,7 @@ impl Client {
             Ok(Some(Frame::Challenge(challenge))) => fixed(&challenge.nonce).map_err(malformed)?,
             other => return Err(malformed(other)),
         };
+
         let mut client = Self {
             socket,
             events: VecDeque::new(),
@@ -83,10 +84,8 @@ impl Client {
             key: keys.public(),
             role,
         };
-        match client
-            .request(login.frame(keys.identity().sign(&challenge_bytes(&nonce))))
-            .await?
-        {
+        let signature = keys.identity().sign(&challenge_bytes(&nonce));
+        match client.request(login.frame(signature)).await? {
             Frame::AuthOk(ok) if ok.namespace_id == namespace.0 => Ok(client),
             Frame::AuthError(error) => Err(Error::Refused(error.code)),
             other => Err(malformed(other)),
@@ -104,16 +103,13 @@ impl Client {
             ref ciphertext,
             live,
         } = *message;
-        self.write(
-            Sealed {
-                ciphertext,
-                nonce,
-                peer,
-                live,
-            }
-            .to_vec(),
-        )
-        .await
+        let sealed = Sealed {
+            ciphertext,
+            nonce,
+            peer,
+            live,
+        };
+        self.write(sealed.to_vec()).await
     }
 
     /// The next event. Cancelling the call loses none.
@@ -177,14 +173,20 @@ impl Client {
     async fn read(&mut self) -> Result<Option<Frame>, Error> {
         for _ in 0..SILENT_INTERVALS_MAX {
             match tokio::time::timeout(PING_INTERVAL, self.socket.receive()).await {
-                Ok(received) => return binary(received?)?.map_or(Ok(None), |bytes| self.sort(&bytes)),
+                Ok(received) => {
+                    let Some(bytes) = binary(received?)? else {
+                        return Ok(None);
+                    };
+                    return self.queue_if_event(&bytes);
+                }
                 Err(_) => self.socket.send(Outgoing::Ping(Default::default())).await?,
             }
         }
         Err(crate::Error::Timeout.into())
     }
 
-    fn sort(&mut self, frame: &[u8]) -> Result<Option<Frame>, Error> {
+    /// Queues a frame that is an event, and returns a frame that is a reply.
+    fn queue_if_event(&mut self, frame: &[u8]) -> Result<Option<Frame>, Error> {
         let event = match Frame::decode(frame).map_err(malformed)? {
             Some(Frame::Message(message)) => {
                 let Sealed {
@@ -216,6 +218,7 @@ impl Client {
             Some(Frame::Error(error)) => Event::Error(error.code),
             reply => return Ok(reply),
         };
+
         self.events.push_back(event);
         Ok(None)
     }

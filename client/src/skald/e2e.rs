@@ -11,13 +11,19 @@ use flate2::read::{ZlibDecoder, ZlibEncoder};
 use std::io::Read;
 use std::sync::Arc;
 
-/// Longer bodies are compressed.
+/// Bodies that are longer than this are compressed.
 const PLAIN_BYTES_MAX: usize = 1024;
 /// Decompression stops here, so that a small message cannot exhaust memory.
 const INFLATED_BYTES_MAX: usize = 8 << 20;
 // The first four bytes of a nonce.
 const TO_CLIENT: [u8; 4] = [0, 0, 0, 1];
 const TO_AGENT: [u8; 4] = [0, 0, 0, 2];
+// The first byte of a plaintext says what kind of payload follows.
+const VERSION_JSON: u8 = 1;
+const VERSION_PIPE_SIGNAL: u8 = 2;
+// The second byte of a plaintext says how the body is compressed.
+const COMPRESSION_NONE: u8 = 0;
+const COMPRESSION_ZLIB: u8 = 1;
 
 /// The public keys of an agent or a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,15 +156,16 @@ pub enum Payload {
 /// The last counter used in each direction; 0 after pairing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Of the last message sealed.
+    /// The counter of the last message sealed.
     pub sent: u64,
-    /// Of the last message opened.
+    /// The counter of the last message opened.
     pub received: u64,
 }
 
 /// One side of the encrypted channel between an agent and a client.
 pub struct Channel {
-    /// Save these before sending a sealed message and restore them in a new channel: a reused counter breaks AES-GCM.
+    /// The channel's counters. Save them before sending a sealed message, and restore them in a new channel: a reused
+    /// counter breaks AES-GCM.
     pub counters: Counters,
     key: LessSafeKey,
     namespace: NamespaceId,
@@ -172,17 +179,20 @@ impl Channel {
     /// Encrypts the next message to the peer.
     pub fn seal(&mut self, payload: &Payload, live: bool) -> Message {
         let (version, body) = match payload {
-            Payload::Json(body) => (1, body),
-            Payload::PipeSignal(body) => (2, body),
+            Payload::Json(body) => (VERSION_JSON, body),
+            Payload::PipeSignal(body) => (VERSION_PIPE_SIGNAL, body),
         };
-        let mut ciphertext = match body.len() > PLAIN_BYTES_MAX {
-            true => [&[version, 1][..], &compress(body)].concat(),
-            false => [&[version, 0][..], body].concat(),
+        let mut ciphertext = if body.len() > PLAIN_BYTES_MAX {
+            [&[version, COMPRESSION_ZLIB][..], &compress(body)].concat()
+        } else {
+            [&[version, COMPRESSION_NONE][..], body].concat()
         };
+
         self.counters.sent += 1;
         let mut nonce = [0; 12];
         nonce[..4].copy_from_slice(&self.outbound);
         nonce[4..].copy_from_slice(&self.counters.sent.to_be_bytes());
+
         let aad = self.aad(self.own, self.peer);
         self.key
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut ciphertext)
@@ -201,24 +211,24 @@ impl Channel {
         if counter <= self.counters.received {
             return None;
         }
-        let (nonce, mut text) = (
-            Nonce::assume_unique_for_key(message.nonce),
-            message.ciphertext.clone(),
-        );
+
+        let nonce = Nonce::assume_unique_for_key(message.nonce);
+        let mut text = message.ciphertext.clone();
         let text = self
             .key
             .open_in_place(nonce, self.aad(self.peer, self.own), &mut text)
             .ok()?;
         self.counters.received = counter;
+
         let ([version, compression], body) = text.split_first_chunk()?;
-        let body = match compression {
-            0 => body.to_vec(),
-            1 => decompress(body)?,
+        let body = match *compression {
+            COMPRESSION_NONE => body.to_vec(),
+            COMPRESSION_ZLIB => decompress(body)?,
             _ => return None,
         };
-        match version {
-            1 => Some(Payload::Json(body)),
-            2 => Some(Payload::PipeSignal(body)),
+        match *version {
+            VERSION_JSON => Some(Payload::Json(body)),
+            VERSION_PIPE_SIGNAL => Some(Payload::PipeSignal(body)),
             _ => None,
         }
     }

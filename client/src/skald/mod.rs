@@ -4,7 +4,8 @@
 //! use drover_client::skald::{self, Agent, Client, Device, Event, Keys, Payload};
 //!
 //! # async fn run(relay: drover_client::Endpoint) -> Result<(), skald::Error> {
-//! let (agent_keys, phone_keys) = (Keys::generate(), Keys::generate());
+//! let agent_keys = Keys::generate();
+//! let phone_keys = Keys::generate();
 //! let mut agent = Agent::connect(&relay, &agent_keys).await?;
 //! let invitation = agent.invite(300).await?; // shown to the phone as a QR code
 //!

@@ -31,9 +31,10 @@ impl Pipe {
             dest: pipe::dest(peer),
             namespace,
         };
+        let signature = keys.identity().sign(&hello.challenge_bytes(&nonce));
+
         let mut pipe = Self(socket);
-        pipe.send(hello.encode(&keys.identity().sign(&hello.challenge_bytes(&nonce))))
-            .await?;
+        pipe.send(hello.encode(&signature)).await?;
         Ok(pipe)
     }
 

@@ -27,7 +27,7 @@ impl Link {
     /// A `TSP` session, or a `TSEAL` session if the relay is a release of Drover that has no other.
     pub(super) async fn connect(relay: &RelayAddress, port: Port, role: Role<'_>) -> Result<Self, Error> {
         match Self::connect_as(Variant::Tsp, relay, port, role).await {
-            // It refuses the prefix, yet claims its version.
+            // A release of Drover that has only `TSEAL` refuses the `TSP` prefix, yet claims to support its version.
             Err(Error::Unsupported { min: 1, max: 1 }) => {
                 Self::connect_as(Variant::Tseal, relay, port, role).await
             }
@@ -51,8 +51,10 @@ impl Link {
         port: Port,
         role: Role<'_>,
     ) -> Result<Self, Error> {
-        let (mut input, mut output) = (BytesMut::new(), Vec::new());
+        let mut input = BytesMut::new();
+        let mut output = Vec::new();
         let mut handshake = Handshake::new(role, variant, &mut output).map_err(|_| Error::WrongRelay)?;
+
         let (host, port) = relay.socket(port);
         let mut stream = crate::net::dial::tcp(host, port).await?;
         stream.write_all(variant.prefix()).await?;
@@ -61,15 +63,17 @@ impl Link {
             input.starts_with(reply).then_some(reply.len())
         })
         .await?;
+
         stream.write_all(&std::mem::take(&mut output)).await?;
         let record = read_until(&mut stream, &mut input, whole_record).await?;
         let Ok(Some(channel)) = handshake.advance(&record, &mut output) else {
             return Err(Error::Protocol);
         };
-        // Checked before the last message, which reveals the device's key.
+        // The relay's key is checked before the last message is sent, which reveals the device's key.
         if handshake.peer() != Some(relay.key) {
             return Err(Error::WrongRelay);
         }
+
         let mut link = Self {
             variant,
             stream,
@@ -132,12 +136,12 @@ async fn read_until(
     loop {
         if input.first() == UNSUPPORTED.first() {
             if ended || input.contains(&b'\n') || input.len() >= UNSUPPORTED_BYTES_MAX {
-                // Without its line feed it may be cut short, unless it is what earlier releases of Drover send.
+                // A reply without its line feed may be cut short, unless it is what earlier releases of Drover send.
                 let is_whole = input.ends_with(b"\n") || *input == UNSUPPORTED.trim_ascii_end();
-                let (min, max) = parse_unsupported(input)
-                    .filter(|_| is_whole)
-                    .ok_or(Error::Protocol)?;
-                return Err(Error::Unsupported { min, max });
+                return match parse_unsupported(input) {
+                    Some((min, max)) if is_whole => Err(Error::Unsupported { min, max }),
+                    _ => Err(Error::Protocol),
+                };
             }
         } else if let Some(size) = complete(input) {
             return Ok(input.split_to(size));

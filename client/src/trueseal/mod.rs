@@ -43,9 +43,9 @@ pub enum Error {
     /// The relay speaks other transport versions. This reply is not authenticated.
     #[error("the relay supports transport versions {min} to {max}; update the client or the relay")]
     Unsupported {
-        /// The lowest.
+        /// The lowest version that the relay supports.
         min: u16,
-        /// The highest.
+        /// The highest version that the relay supports.
         max: u16,
     },
     /// The relay proved a key other than the one in its address.

@@ -15,20 +15,20 @@ pub struct EntryId(u64);
 /// How long an entry is retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// For 30 days.
+    /// An application message, which is retried for 30 days.
     App,
-    /// Without limit.
+    /// A control message, which is retried without limit.
     Control,
 }
 
 /// Why an entry left the outbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The relay has it on disk.
+    /// The relay has the envelope on disk.
     Stored,
-    /// The relay refused it permanently.
+    /// The relay refused the envelope permanently.
     Refused(Reason),
-    /// It could not be stored within 30 days.
+    /// The envelope could not be stored within 30 days.
     Expired,
 }
 
@@ -58,19 +58,15 @@ impl Outbox {
     /// Queues an envelope behind the others for its recipient.
     pub fn add(&mut self, recipient: Key, envelope: Bytes, kind: Kind, created: SystemTime) -> EntryId {
         self.added += 1;
-        let (id, expires) = (
-            EntryId(self.added),
-            (kind == Kind::App).then(|| created + APP_LIFETIME),
-        );
-        self.queues
-            .entry(recipient)
-            .or_default()
-            .entries
-            .push_back(Entry {
-                id,
-                envelope,
-                expires,
-            });
+        let id = EntryId(self.added);
+        let expires = (kind == Kind::App).then(|| created + APP_LIFETIME);
+
+        let queue = self.queues.entry(recipient).or_default();
+        queue.entries.push_back(Entry {
+            id,
+            envelope,
+            expires,
+        });
         id
     }
 
@@ -81,7 +77,9 @@ impl Outbox {
 
     /// Makes every entry due at once, for when the network is back.
     pub fn reconnected(&mut self) {
-        self.queues.values_mut().for_each(|queue| queue.retry_at = None);
+        for queue in self.queues.values_mut() {
+            queue.retry_at = None;
+        }
     }
 
     /// Pushes until the outbox is empty, reconnecting and backing off as needed, and reports each outcome. It can be
@@ -112,7 +110,8 @@ impl Outbox {
         }
     }
 
-    /// One session, until nothing is due. Each recipient has one push in flight: a second could overtake a refused one.
+    /// Pushes over one session until nothing is due. Each recipient has one push in flight: a second could overtake a
+    /// refused one.
     async fn push_due(
         &mut self,
         relay: &RelayAddress,
@@ -123,12 +122,14 @@ impl Outbox {
         if due.is_empty() {
             return Ok(());
         }
+
         let mut session = PushSession::connect(relay).await?;
         while !due.is_empty() {
-            let queued: Vec<_> = due
-                .iter()
-                .map(|(to, envelope)| (*to, session.queue(*to, envelope)))
-                .collect();
+            let mut queued = Vec::with_capacity(due.len());
+            for (recipient, envelope) in &due {
+                queued.push((*recipient, session.queue(*recipient, envelope)));
+            }
+
             for (recipient, queued) in queued {
                 let reply = if queued.is_ok() {
                     session.reply().await?
@@ -154,6 +155,7 @@ impl Outbox {
             }
             !queue.entries.is_empty()
         });
+
         let due = self
             .queues
             .iter()
@@ -174,7 +176,8 @@ impl Outbox {
             queue.failures += 1;
             queue.retry_at = Some(now + backoff(queue.failures));
         } else if let Some(entry) = queue.entries.pop_front() {
-            (queue.failures, queue.retry_at) = (0, None);
+            queue.failures = 0;
+            queue.retry_at = None;
             report(
                 entry.id,
                 reply.map_or_else(Outcome::Refused, |()| Outcome::Stored),

@@ -17,9 +17,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// [`Reason::MALFORMED`].
 pub struct PushSession {
     link: Link,
-    /// Pushes on `link` without a reply.
+    /// The number of pushes on `link` that have no reply yet.
     unanswered: usize,
-    /// Where to reconnect, until that is no longer an option.
+    /// The relay to reconnect to with the `TSEAL` prefix. `None` once that has been tried, or if it is in use already.
     fallback: Option<RelayAddress>,
     /// Pushes that wait for the reconnect, which waits for the replies before them.
     deferred: Vec<(Key, Vec<u8>)>,
@@ -59,7 +59,9 @@ impl PushSession {
         if envelope.len() > ENVELOPE_BYTES_MAX {
             return Err(Reason::TOO_LARGE);
         }
-        if !self.deferred.is_empty() || (self.fallback.is_some() && envelope::recipient(envelope).is_none()) {
+
+        let needs_fallback = || self.fallback.is_some() && envelope::recipient(envelope).is_none();
+        if !self.deferred.is_empty() || needs_fallback() {
             self.deferred.push((recipient, envelope.to_vec()));
         } else {
             self.send(recipient, envelope);
@@ -80,6 +82,7 @@ impl PushSession {
             }
         }
         self.fallback = None;
+
         for (recipient, envelope) in std::mem::take(&mut self.deferred) {
             self.send(recipient, &envelope);
         }
@@ -94,6 +97,7 @@ impl PushSession {
         if self.unanswered == 0 && !self.deferred.is_empty() {
             self.send_deferred().await?;
         }
+
         loop {
             if let Some(frame) = self.link.frame()? {
                 self.unanswered = self.unanswered.checked_sub(1).ok_or(Error::Protocol)?;

@@ -14,13 +14,13 @@ use tokio::time::{Instant, sleep, timeout_at};
 const HEARTBEAT: Duration = Duration::from_millis(HEARTBEAT_INTERVAL_MS);
 /// Heartbeat intervals without any frame after which the relay counts as gone.
 const SILENT_INTERVALS_MAX: u32 = 3;
-/// Blobs of a newer end-to-end version that are left in the inbox.
+/// The most blobs of a newer end-to-end version that are left in the inbox.
 const DEFERRED_MAX: usize = 100;
 
 /// A delivered envelope.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Blob {
-    /// What to acknowledge. A message pushed twice has two: detect duplicates by [`super::message_id`].
+    /// The id to acknowledge. A message that was pushed twice has two ids: detect duplicates by [`super::message_id`].
     pub id: BlobId,
     /// The bytes that were pushed.
     pub envelope: Bytes,
@@ -29,9 +29,9 @@ pub struct Blob {
 /// What a handler made of a blob.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Handled, a duplicate, or unusable: the relay deletes it.
+    /// The blob is handled, a duplicate, or unusable. The relay deletes it.
     Done,
-    /// Sealed by a newer end-to-end version. The latest 100 of these stay in the inbox.
+    /// The blob was sealed by a newer end-to-end version. The latest 100 such blobs stay in the inbox.
     NewerVersion,
 }
 
@@ -75,6 +75,7 @@ impl ReceiveSession {
                     None => return Err(Error::Protocol),
                 }
             }
+
             if self.heartbeat_at <= Instant::now() {
                 self.silent_intervals += 1;
                 if self.silent_intervals > SILENT_INTERVALS_MAX {
