@@ -15,8 +15,8 @@ pub(crate) trait Service: Send + Sync {
     /// Called once the shards are running.
     fn started(&self, _relay: &Relay) {}
 
-    /// Applies its limits from the settings that SIGHUP has read. Returns those that it could not change, with a warning
-    /// for each.
+    /// Applies the service's limits from the settings that SIGHUP has read. Returns the settings that it could not
+    /// change, after a warning for each.
     fn reconfigure(&self, _relay: &Relay, _config: &Config) -> Vec<Key> {
         Vec::new()
     }
@@ -26,24 +26,24 @@ pub(crate) trait Service: Send + Sync {
         true
     }
 
-    /// Its routes on the private listener. They require the operator's key or token.
+    /// The service's routes on the private listener. They require the operator's key or token.
     fn operator_routes(&self) -> Option<axum::Router> {
         None
     }
 
-    /// Adds its fields to a workspace's document.
+    /// Adds the service's fields to a workspace's document.
     fn describe_workspace(&self, _realm: &RealmId, _document: &mut serde_json::Value) {}
 
-    /// Adds its lines to `/metrics`.
+    /// Adds the service's lines to `/metrics`.
     fn metrics(&self, _page: &mut Page) {}
 
-    /// Shutdown begins. Returns how long the shards may take to drain, if the protocol has a setting for that. The
-    /// longest of these replaces the default.
+    /// Called when shutdown begins. Returns how long the shards may take to drain, if the protocol has a setting for
+    /// that. The longest time that any service returns replaces the default.
     fn stopping(&self) -> Option<Duration> {
         None
     }
 
-    /// Whether it has outgoing requests left. Shutdown waits briefly for them after the shards have drained.
+    /// Whether the service has outgoing requests left. Shutdown waits briefly for them after the shards have drained.
     fn is_busy(&self) -> bool {
         false
     }
@@ -57,11 +57,11 @@ pub(crate) struct Setup<'a> {
     pub(crate) relay: &'a mut Bound,
     /// The open store.
     pub(crate) store: &'a Arc<dyn Store>,
-    /// `None` on the embedded store.
+    /// This node's membership of a cluster. `None` on the embedded store.
     pub(crate) member: Option<&'a Member>,
     /// The configured certificate.
     pub(crate) tls: TlsSource,
-    /// The switch of the only protocol served. There is no common listener to add a route to then.
+    /// If only one protocol is served, the setting that turns it on. There is no common listener to add a route to then.
     pub(crate) alone: Option<Key>,
 }
 
@@ -79,7 +79,7 @@ pub(crate) fn unraised(key: Key, outcome: Result<(), u64>) -> Option<Key> {
     Some(key)
 }
 
-/// 78 for an unusable certificate, otherwise 69.
+/// The failure for a listener that cannot be bound: exit code 78 for an unusable certificate, otherwise 69.
 pub(crate) fn bind_failure(error: BindError) -> Failure {
     match error {
         BindError::Tls(error) => Failure::config(format!("WEALD_RELAY_TLS: {error}")).writing(&error),

@@ -39,13 +39,12 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
             "skald: RELAY_DB is ignored; namespaces are kept in the relay's store, and drover import moves them there"
         );
     }
+
     let pusher = Pusher::new(config)?;
     let shards: Vec<Arc<Metrics>> = (0..config.shards()).map(|_| Arc::default()).collect();
-    let (engine, metrics, sink) = (
-        Arc::new(settings::engine_config(config)),
-        shards.clone(),
-        pusher.sink(),
-    );
+    let engine = Arc::new(settings::engine_config(config));
+    let metrics = shards.clone();
+    let sink = pusher.sink();
     setup.relay.add_protocol(move |index| {
         Box::new(Skald::new(
             engine.clone(),
@@ -71,6 +70,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
         ..route.clone()
     });
     let routes = [route].into_iter().chain(pipes);
+
     let address = match listen {
         Some(listen) => setup.listen(WebSocketListener {
             listen,
@@ -80,11 +80,14 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
             handshake_timeout_ms: HANDSHAKE_TIMEOUT_MS,
         })?,
         None => {
-            routes.for_each(|route| setup.relay.route(route));
+            for route in routes {
+                setup.relay.route(route);
+            }
             setup.relay.local_addr()
         }
     };
     tracing::info!(%address, "skald listening");
+
     Ok(Box::new(SkaldService {
         shards,
         pusher,
@@ -95,7 +98,8 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
 
 impl Service for SkaldService {
     fn started(&self, relay: &Relay) {
-        let (post, shards) = (relay.poster(), self.shards.len());
+        let post = relay.poster();
+        let shards = self.shards.len();
         self.pusher.on_unregistered(move |notification| {
             let (shard, mail) = skald::forget_token(
                 notification.namespace,
@@ -112,6 +116,7 @@ impl Service for SkaldService {
         for shard in 0..self.shards.len() {
             relay.post(shard, skald::reconfigure(engine.clone()));
         }
+
         self.policy
             .set_per_minute(config.number(Key::SkaldIpNewConnPerMin));
         let key = Key::SkaldMaxConnections;
@@ -130,6 +135,7 @@ impl Service for SkaldService {
             "Agents and clients that are logged in.",
             sum(|m| &m.members),
         );
+
         let counters = [
             (
                 "stored_messages",

@@ -27,7 +27,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Streams or index entries read at a time at start.
+/// The number of streams or index entries that are read at a time at the start.
 const PAGE: usize = 4096;
 /// A store that takes longer to answer the health check counts as unavailable.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,9 +36,9 @@ struct Attached {
     first_seq: u64,
     store_limit: Mutex<Option<StoreLimit>>,
     min_free_bytes: Arc<ArcSwapOption<u64>>,
-    /// One per shard.
+    /// The metrics of each shard.
     metrics: Arc<[Arc<Metrics>]>,
-    /// Of the receive port and the push port.
+    /// The connection limits of the receive port and of the push port.
     limits: [Arc<ConnectionLimit>; 2],
     drain: Duration,
     /// Dropping the sender closes the health port.
@@ -57,6 +57,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
     if let Some(warning) = key_file::overridden(config, &keypair) {
         tracing::warn!("{warning}");
     }
+
     let store = &**setup.store;
     let limit = config
         .limit(Key::TrueSealMaxStoreBytes)
@@ -65,7 +66,8 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
     let limit = limit.map_err(|error| Failure::unavailable(format!("cannot read the inboxes: {error}")))?;
     let rules = Arc::new(rules(config, store.first_seq(), limit));
     let metrics: Arc<[Arc<Metrics>]> = (0..rules.shards).map(|_| Arc::default()).collect();
-    let (of_shard, shared) = (metrics.clone(), rules.clone());
+    let of_shard = metrics.clone();
+    let shared = rules.clone();
     let min_free_bytes = Arc::new(ArcSwapOption::from_pointee(
         config.limit(Key::TrueSealMinFreeBytes),
     ));
@@ -79,7 +81,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
         })
     });
 
-    // No per-source share: no limit may depend on a client's address.
+    // The limits have no share per source, since no limit may depend on a client's address.
     let limits = [Key::TrueSealMaxConnections; 2]
         .map(|key| ConnectionLimit::with_share(config.limit(key), None).internal_set_by(key.name()));
     let listener = |port, address: &HostPort, limit: &Arc<_>| FramedListener {
@@ -93,12 +95,14 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
             allow_unversioned: config.on(Key::TrueSealAllowUnversioned),
         }),
     };
+    let [receive_limit, push_limit] = &limits;
     let receive = listen(config.address(Key::TrueSealListenReceive), |address| {
-        setup.listen(listener(Port::Receive, address, &limits[0]))
+        setup.listen(listener(Port::Receive, address, receive_limit))
     })?;
     let push = listen(config.address(Key::TrueSealListenPush), |address| {
-        setup.listen(listener(Port::Push, address, &limits[1]))
+        setup.listen(listener(Port::Push, address, push_limit))
     })?;
+
     let mut sockets = Vec::new();
     let health = listen(config.address(Key::TrueSealListenHealth), |address| {
         let (more, bound) = listen_http(address)?;
@@ -126,6 +130,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
         pubkey = %Safe(keypair.public()),
         "trueseal listening"
     );
+
     Ok(Box::new(Attached {
         first_seq: rules.first_seq,
         store_limit: Mutex::new(rules.store_limit.clone()),
@@ -152,6 +157,7 @@ fn listen(
             port,
         })
     };
+
     let is_ipv6_only = net::socket(AddressFamily::INET6, SocketType::STREAM, None).and_then(|probe| {
         net::bind(&probe, &SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)))?;
         net::sockopt::ipv6_v6only(&probe)
@@ -177,7 +183,7 @@ fn rules(config: &Config, first_seq: u64, store_limit: Option<StoreLimit>) -> tr
         inbox_blobs_max: config.number(Key::TrueSealMaxInboxBlobs),
         inbox_bytes_max: config.number(Key::TrueSealMaxInboxBytes),
         store_limit,
-        // Rounded here; `with_push_rate` gets it exactly.
+        // The rate is rounded here; `with_push_rate` gets it exactly.
         push_rate: config.fraction(Key::TrueSealPushRate).ceil() as u64,
         push_burst: config.number(Key::TrueSealPushBurst),
         receive_sessions_max: config.number(Key::TrueSealMaxReceiveSessions) as usize,
@@ -191,17 +197,22 @@ fn rules(config: &Config, first_seq: u64, store_limit: Option<StoreLimit>) -> tr
 
 /// Builds the store limit, with the blobs that are already stored counted against it.
 fn store_limit(bytes_max: u64, store: &dyn Store) -> Result<StoreLimit, StoreError> {
-    let (limit, mut after) = (StoreLimit::new(bytes_max), None);
+    let limit = StoreLimit::new(bytes_max);
+    let mut after = None;
     loop {
         let inboxes = wait(|done| store.streams(Some(Kind::INBOX), after, PAGE, done))?;
         for inbox in inboxes.iter().filter(|inbox| !inbox.is_empty) {
             let mut next = Some(0);
             while let Some(from) = next {
                 let entries = wait(|done| store.index(inbox.stream, from, PAGE, done))?;
-                entries.iter().for_each(|entry| limit.restore(entry));
+                for entry in &entries {
+                    limit.restore(entry);
+                }
                 next = entries.get(PAGE - 1).map(|last| last.seq + 1);
             }
         }
+
+        // Only a full page can be followed by another.
         after = inboxes.get(PAGE - 1).map(|last| last.stream);
         if after.is_none() {
             return Ok(limit);
@@ -211,12 +222,11 @@ fn store_limit(bytes_max: u64, store: &dyn Store) -> Result<StoreLimit, StoreErr
 
 fn health_router(store: Weak<dyn Store>, member: Option<Member>, dev_mode: bool) -> Router {
     let health = move || async move {
-        let is_usable = match store
-            .upgrade()
-            .filter(|_| member.as_ref().is_none_or(Member::is_ready))
-        {
-            Some(store) => tokio::time::timeout(HEALTH_TIMEOUT, database::probe(&*store)).await == Ok(Ok(())),
-            None => false,
+        let is_usable = match store.upgrade() {
+            Some(store) if member.as_ref().is_none_or(Member::is_ready) => {
+                tokio::time::timeout(HEALTH_TIMEOUT, database::probe(&*store)).await == Ok(Ok(()))
+            }
+            _ => false,
         };
         let status = if is_usable {
             StatusCode::OK
@@ -240,6 +250,7 @@ impl Service for Attached {
             .iter()
             .try_for_each(|limit| relay.set_ceiling(limit, config.limit(key)));
         let mut kept = Vec::from_iter(unraised(key, raised));
+
         let mut store_limit = self.store_limit.lock().unwrap_or_else(PoisonError::into_inner);
         match (&mut *store_limit, config.limit(Key::TrueSealMaxStoreBytes)) {
             (Some(limit), Some(bytes)) => *limit = limit.resized(bytes),
@@ -250,6 +261,7 @@ impl Service for Attached {
                 kept.push(Key::TrueSealMaxStoreBytes);
             }
         }
+
         let rules = Arc::new(rules(config, self.first_seq, store_limit.clone()));
         let push_rate = config.fraction(Key::TrueSealPushRate);
         for shard in 0..rules.shards {
@@ -277,6 +289,7 @@ impl Service for Attached {
         total("store_failures", "Failed store requests.", |m| {
             m.store_failures.get()
         });
+
         let open: u64 = self.limits.iter().map(|limit| limit.taken()).sum();
         page.gauge(
             "drover_trueseal_connections",

@@ -52,7 +52,7 @@ struct Shared {
     config: Arc<Config>,
     metrics: Arc<Metrics>,
     trust: ArcSwap<Trust>,
-    /// Whether the latest reload succeeded.
+    /// Whether the latest reload of the trust file succeeded.
     trust_valid: AtomicBool,
 }
 
@@ -78,6 +78,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
         route.limit = Some(limit.clone());
     }
     let listen = setup.listen(websocket)?;
+
     let quic = match settings::quic_address(settings) {
         Some(address) => {
             let mut quic = front_end::quic(address, setup.tls.clone(), &config);
@@ -86,6 +87,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
         }
         None => "off".into(),
     };
+
     let id = Safe(config.identity.edge_id());
     tracing::info!(%id, listen = %Safe(listen), quic = %Safe(quic), "federation hub listening; it can read envelope bodies");
 
@@ -105,6 +107,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
             random(),
         ))
     });
+
     Ok(Box::new(HubService {
         shared,
         store,
@@ -115,14 +118,13 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
 
 impl Shared {
     fn status(&self) -> Value {
-        let (trust, mut edges) = (self.trust.load(), self.metrics.edges());
-        for id in trust
-            .peers
-            .keys()
-            .filter(|id| *id != self.config.identity.edge_id())
-        {
+        let trust = self.trust.load();
+        let mut edges = self.metrics.edges();
+        let hub_id = self.config.identity.edge_id();
+        for id in trust.peers.keys().filter(|id| *id != hub_id) {
             edges.entry(id.as_str().into()).or_default();
         }
+
         let edges = edges.iter().map(|(id, metrics)| {
             let mut edge: Value = FIGURES
                 .iter()
@@ -133,6 +135,7 @@ impl Shared {
             edge["connected"] = json!(metrics.connected.get() == 1);
             edge
         });
+
         json!({
             "hub": self.config.identity.edge_id(),
             "ready": self.metrics.ready.get() == 1,
@@ -147,13 +150,18 @@ impl Service for HubService {
         let Some(watcher) = self.watcher.lock().ok().and_then(|mut watcher| watcher.take()) else {
             return;
         };
-        let (post, shared) = (relay.poster(), self.shared.clone());
+
+        let post = relay.poster();
+        let shared = self.shared.clone();
         tokio::spawn(watcher.run(move |trust| {
             shared.trust_valid.store(trust.is_ok(), Relaxed);
-            std::future::ready(trust.map(Arc::new).map(|trust| {
-                shared.trust.store(trust.clone());
-                post(shared.config.home(), trust_update(trust));
-            }))
+            let trust = match trust {
+                Ok(trust) => Arc::new(trust),
+                Err(error) => return std::future::ready(Err(error)),
+            };
+            shared.trust.store(trust.clone());
+            post(shared.config.home(), trust_update(trust));
+            std::future::ready(Ok(()))
         }));
     }
 
@@ -194,6 +202,7 @@ impl Service for HubService {
             "Commits that failed.",
             hub.commit_failures.get() as f64,
         );
+
         page.gauge(
             "drover_federation_connections",
             "Open connections to the hub.",
@@ -204,12 +213,11 @@ impl Service for HubService {
             "Connections refused at the hub's limit.",
             self.limit.refused() as f64,
         );
+
         let edges = hub.edges();
         for (name, kind, figure, help) in FIGURES {
-            let name = format!(
-                "drover_federation_{name}{}",
-                if kind == "counter" { "_total" } else { "" }
-            );
+            let suffix = if kind == "counter" { "_total" } else { "" };
+            let name = format!("drover_federation_{name}{suffix}");
             page.by(
                 &name,
                 kind,
@@ -221,33 +229,33 @@ impl Service for HubService {
     }
 
     fn operator_routes(&self) -> Option<Router> {
-        let (shared, store) = (self.shared.clone(), self.store.clone());
+        let shared = self.shared.clone();
+        let store = self.store.clone();
         let retention_ms = shared.config.routing_log_retention_ms;
-        let log = async move |Path(after)| match tokio::task::spawn_blocking(move || {
-            report::log_page(&*store, after, retention_ms)
-        })
-        .await
-        {
-            Ok(Ok(page)) => Ok(Json(page)),
-            _ => Err((
-                StatusCode::SERVICE_UNAVAILABLE,
-                "the routing log cannot be read\n",
-            )),
+        let log = async move |Path(after)| {
+            let read = tokio::task::spawn_blocking(move || report::log_page(&*store, after, retention_ms));
+            match read.await {
+                Ok(Ok(page)) => Ok(Json(page)),
+                _ => Err((
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "the routing log cannot be read\n",
+                )),
+            }
         };
+
         let metrics = shared.metrics.clone();
         let only_here = from_fn(move |request: Request, next: Next| {
             let is_here = metrics.is_served_here();
             async move {
-                match is_here {
-                    true => next.run(request).await,
-                    false => (
-                        StatusCode::SERVICE_UNAVAILABLE,
-                        "this node does not serve the hub; try again\n",
-                    )
-                        .into_response(),
+                if is_here {
+                    next.run(request).await
+                } else {
+                    let text = "this node does not serve the hub; try again\n";
+                    (StatusCode::SERVICE_UNAVAILABLE, text).into_response()
                 }
             }
         });
+
         let at_hub = |route: MethodRouter| at_owner(first_slot, route.route_layer(only_here.clone()));
         let router = Router::new()
             .route("/federation/log/{after}", at_hub(get(log)))

@@ -12,18 +12,28 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 const POLL: Duration = Duration::from_millis(500);
 
-/// Changes when the file is written or replaced.
-type Stamp = Option<(u64, u64, i64, i64)>;
+/// The metadata that changes when a file is written or replaced.
+#[derive(PartialEq)]
+struct Stamp {
+    inode: u64,
+    bytes: u64,
+    changed_s: i64,
+    changed_ns: i64,
+}
 
-fn stamp(path: &Path) -> Stamp {
-    path.metadata()
-        .ok()
-        .map(|file| (file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
+fn stamp(path: &Path) -> Option<Stamp> {
+    let file = path.metadata().ok()?;
+    Some(Stamp {
+        inode: file.ino(),
+        bytes: file.len(),
+        changed_s: file.ctime(),
+        changed_ns: file.ctime_nsec(),
+    })
 }
 
 pub(crate) struct Watcher {
     path: PathBuf,
-    stamp: Stamp,
+    stamp: Option<Stamp>,
     hangup: Signal,
 }
 
@@ -32,14 +42,14 @@ impl Watcher {
     pub(crate) fn new(config: &Config) -> Result<(Self, Trust), Failure> {
         let path = settings::path(config, Key::FederationTrustFile)?.to_owned();
         let hangup = signal(SignalKind::hangup()).map_err(|error| Failure::unavailable(error.to_string()))?;
-        Ok((
-            Self {
-                stamp: stamp(&path),
-                path,
-                hangup,
-            },
-            settings::trust(config)?,
-        ))
+
+        // The stamp is taken before the file is read, so that a change in between is noticed.
+        let watcher = Self {
+            stamp: stamp(&path),
+            path,
+            hangup,
+        };
+        Ok((watcher, settings::trust(config)?))
     }
 
     /// Passes each reloaded trust set, or the error from loading it, to `apply`, and logs the result.

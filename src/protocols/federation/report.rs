@@ -16,9 +16,12 @@ pub(crate) fn standing(peer: &Peer) -> &'static str {
     }
 }
 
-/// `rows` within the retention, and `next`: where to continue, or null at the end.
+/// One page of the routing log. `rows` holds those within the retention, and `next` says where to continue, or is null
+/// at the end.
 pub(crate) fn log_page(store: &dyn Store, after: u64, retention_ms: u64) -> Result<Value, StoreError> {
-    let (page, since_ms) = (routing_log(store, after)?, now_ms().saturating_sub(retention_ms));
+    let page = routing_log(store, after)?;
+    let since_ms = now_ms().saturating_sub(retention_ms);
+
     let rows = page
         .iter()
         .filter(|(_, route)| route.logged_ms > since_ms)
@@ -31,5 +34,6 @@ pub(crate) fn log_page(store: &dyn Store, after: u64, retention_ms: u64) -> Resu
                 "logged_at": format_time(route.logged_ms),
             })
         });
-    Ok(json!({ "rows": rows.collect::<Value>(), "next": page.last().map(|row| row.0) }))
+    let next = page.last().map(|(seq, _)| *seq);
+    Ok(json!({ "rows": rows.collect::<Value>(), "next": next }))
 }

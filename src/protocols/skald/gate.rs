@@ -15,9 +15,9 @@ use std::time::Instant;
 const ADDRESSES_MAX: usize = 100_000;
 
 enum Proxies {
-    /// On Skald's own listener.
+    /// The networks of the trusted proxies, on Skald's own listener.
     Networks(Vec<Network>),
-    /// On the common listener, which finds the client's address by counting hops.
+    /// The number of proxies before the common listener, which finds the client's address by counting hops.
     Hops(u64),
 }
 
@@ -40,10 +40,12 @@ pub(super) fn policy(config: &Config, has_own_listener: bool) -> Arc<Policy> {
     if listed.is_some() && !has_own_listener {
         tracing::warn!("skald: on the common listener WEALD_RELAY_TRUSTED_PROXY_HOPS names the proxies");
     }
+
     let policy = Policy {
-        proxies: match has_own_listener {
-            true => Proxies::Networks(listed.unwrap_or_default()),
-            false => Proxies::Hops(config.number(Key::TrustedProxyHops)),
+        proxies: if has_own_listener {
+            Proxies::Networks(listed.unwrap_or_default())
+        } else {
+            Proxies::Hops(config.number(Key::TrustedProxyHops))
         },
         allow_insecure: config.on(Key::SkaldAllowInsecure),
         allow_insecure_loopback: config.on(Key::SkaldAllowInsecureLoopback),
@@ -52,6 +54,7 @@ pub(super) fn policy(config: &Config, has_own_listener: bool) -> Arc<Policy> {
         windows: Mutex::default(),
         refusals: RefusalLog::default(),
     };
+
     if config.word(Key::Tls) == "off" && (policy.allow_insecure || policy.allow_insecure_loopback) {
         let from = if policy.allow_insecure {
             "any address"
@@ -72,6 +75,7 @@ impl Policy {
         self.per_minute.store(upgrades, Relaxed);
     }
 
+    /// Returns the source that an accepted upgrade is counted against, or the page that refuses the upgrade.
     fn admit(&self, upgrade: &Upgrade<'_>) -> Result<Box<str>, Page> {
         let peer = upgrade.peer.ip().to_canonical();
         let proto = upgrade.header("x-forwarded-proto").next_back();
@@ -90,29 +94,27 @@ impl Policy {
                 (is_trusted(peer), source::of_address(client.unwrap_or(peer)))
             }
         };
-        let is_secure = match is_proxied {
-            true => proto.is_some_and(|proto| {
+
+        let is_secure = if is_proxied {
+            proto.is_some_and(|proto| {
                 proto.eq_ignore_ascii_case(b"https") || proto.eq_ignore_ascii_case(b"wss")
-            }),
-            false => upgrade.tls || self.allow_insecure || self.allow_insecure_loopback && peer.is_loopback(),
+            })
+        } else {
+            upgrade.tls || self.allow_insecure || (self.allow_insecure_loopback && peer.is_loopback())
         };
         if !is_secure {
             return Err(text_page("403 Forbidden", "tls_required"));
         }
+
         let now_ms = self.started.elapsed().as_millis() as u64;
         let mut windows = self.windows.lock().unwrap_or_else(PoisonError::into_inner);
-        match windows.charge(
-            &source,
-            now_ms,
-            self.per_minute.load(Relaxed).try_into().unwrap_or(u32::MAX),
-        ) {
-            true => Ok(source),
-            false => {
-                self.refusals
-                    .refused(now_ms, "upgrades", Key::SkaldIpNewConnPerMin.name());
-                Err(text_page("429 Too Many Requests", "rate_limited"))
-            }
+        let limit = self.per_minute.load(Relaxed).try_into().unwrap_or(u32::MAX);
+        if !windows.charge(&source, now_ms, limit) {
+            self.refusals
+                .refused(now_ms, "upgrades", Key::SkaldIpNewConnPerMin.name());
+            return Err(text_page("429 Too Many Requests", "rate_limited"));
         }
+        Ok(source)
     }
 }
 
@@ -127,8 +129,10 @@ struct Windows {
 impl Windows {
     fn charge(&mut self, source: &str, now_ms: u64, limit: u32) -> bool {
         if now_ms >= self.rotated_ms + 60_000 || self.current.len() >= ADDRESSES_MAX {
-            (self.previous, self.rotated_ms) = (std::mem::take(&mut self.current), now_ms);
+            self.previous = std::mem::take(&mut self.current);
+            self.rotated_ms = now_ms;
         }
+
         let window = self.current.entry(source.into());
         window
             .or_insert_with(|| self.previous.remove(source).unwrap_or_default())

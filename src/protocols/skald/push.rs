@@ -62,18 +62,21 @@ pub(super) fn check_files(config: &Config) -> Result<(), ConfigError> {
 impl Backend {
     /// The configured services. A notification goes to the first that takes it.
     fn configured(config: &Config) -> Result<Vec<Self>, ConfigError> {
-        let (mode, mut all) = (push_mode(config), Vec::new());
+        let mode = push_mode(config);
+        let mut all = Vec::new();
         match mode {
             "none" => return Ok(all),
             "webhook" => return Ok(vec![Self::Webhook(webhook::Webhook::configured(config)?.into())]),
             _ => {}
         }
+
         if mode.contains("apns") {
             all.push(Self::Apns(apns::Apns::configured(config)?.into()));
         }
         if mode.contains("fcm") {
             all.push(Self::Fcm(fcm::Fcm::configured(config)?.into()));
         }
+        // The notifications of a platform without a service are only logged.
         if all.len() < 2 {
             all.push(Self::Log);
         }
@@ -97,7 +100,7 @@ impl Backend {
         }
     }
 
-    /// `None` if its outages are not waited out.
+    /// The pauses between retries during an outage. `None` if the service's outages are not waited out.
     fn pauses(&self) -> Option<&'static Pauses> {
         match self {
             Self::Apns(_) => Some(&apns::PAUSES),
@@ -139,8 +142,9 @@ enum Verdict {
 /// What the lanes have in common.
 #[derive(Default)]
 struct Shared {
-    /// `None` if notifications are only logged.
+    /// The HTTP clients. `None` if notifications are only logged.
     http: Option<Http>,
+    /// The callback for a notification whose device token is dead.
     forget: OnceLock<Box<dyn Fn(Notification) + Send + Sync>>,
     sent: AtomicU64,
     failed: AtomicU64,
@@ -151,18 +155,19 @@ pub(super) struct Pusher {
     lanes: Vec<Arc<Lane>>,
     shared: Arc<Shared>,
     content_max: usize,
-    /// Ends the lanes' timers when it is dropped.
+    /// The lanes' timers, which end when this set is dropped.
     _timers: JoinSet<()>,
 }
 
 impl Pusher {
-    /// Notifications will be sent on the current runtime.
+    /// Starts a lane for each configured service. Notifications will be sent on the current runtime.
     pub(super) fn new(config: &Config) -> Result<Arc<Self>, Failure> {
         let backends = Backend::configured(config)?;
         let mut content_max = config.number(Key::SkaldPushContentMax) as usize;
         if matches!(backends.first(), Some(Backend::Apns(_) | Backend::Fcm(_))) {
             content_max = content_max.min(payload::CONTENT_BASE64_MAX);
         }
+
         let client = |http2_only| {
             PushClient::new(Options {
                 http2_only,
@@ -181,8 +186,11 @@ impl Pusher {
             http,
             ..Shared::default()
         });
-        let (capacity, mut timers) = (config.number(Key::SkaldPushQueue) as usize, JoinSet::new());
-        let lanes = Vec::from_iter(backends.into_iter().map(|backend| {
+
+        let capacity = config.number(Key::SkaldPushQueue) as usize;
+        let mut timers = JoinSet::new();
+        let mut lanes = Vec::new();
+        for backend in backends {
             let lane = Arc::new(Lane {
                 queue: Mutex::new(Queue::new(capacity, backend.pauses().is_some())),
                 backend,
@@ -194,8 +202,9 @@ impl Pusher {
                 started: Instant::now(),
             });
             timers.spawn(lane.clone().run());
-            lane
-        }));
+            lanes.push(lane);
+        }
+
         Ok(Arc::new(Self {
             lanes,
             shared,
@@ -219,7 +228,7 @@ impl Pusher {
             let notification = Notification::new(&push, pusher.content_max);
             if let Some(lane) = pusher.lanes.iter().find(|lane| lane.backend.takes(&notification)) {
                 lane.queue().push(notification, Instant::now());
-                // Not left to the timer: what need not wait must not be replaced.
+                // This is not left to the timer: a notification that need not wait must not be replaced by a newer one.
                 lane.start_due();
             }
         })
@@ -236,6 +245,7 @@ impl Pusher {
             Vec::from_iter(self.lanes.iter().map(|lane| (lane.backend.name(), value(lane))))
         };
         let sum = |value: fn(&Lane) -> u64| self.lanes.iter().map(|lane| value(lane)).sum::<u64>();
+
         for (name, help, value) in [
             (
                 "sent",
@@ -265,6 +275,7 @@ impl Pusher {
         ] {
             page.counter(&format!("drover_skald_pushes_{name}_total"), help, value as f64);
         }
+
         page.by(
             "drover_skald_pushes_given_up_total",
             "counter",
@@ -294,7 +305,7 @@ struct Lane {
     /// Notified when an attempt has ended.
     landed: Notify,
     given_up: AtomicU64,
-    /// By kind, so that a frequent failure hides no other.
+    /// A throttle for each kind of failure, so that a frequent failure hides no other in the log.
     failure_log: Mutex<HashMap<LogKey, LogThrottle>>,
     started: Instant,
 }
@@ -325,7 +336,7 @@ impl Lane {
 
     async fn attempt(self: Arc<Self>, job: Job) {
         let notification = &job.notification;
-        // Boxed, so that a task that only logs does not carry the state of a request.
+        // The requests are boxed, so that a task that only logs does not carry the state of one.
         let result = match (&self.backend, &self.shared.http) {
             (Backend::Webhook(webhook), Some(http)) => Box::pin(webhook.send(notification, http)).await,
             (Backend::Apns(apns), Some(http)) => Box::pin(apns.send(notification, http)).await,
@@ -358,8 +369,11 @@ impl Lane {
     }
 
     fn failed(&self, mut job: Job, fault: Fault) {
-        let (platform, pauses, now) = (job.notification.platform(), self.backend.pauses(), Instant::now());
+        let platform = job.notification.platform();
+        let pauses = self.backend.pauses();
+        let now = Instant::now();
         let jitter = f64::from(u16::from_le_bytes(random())) / f64::from(u16::MAX);
+
         match job.attempts.failed(&fault, pauses, now, jitter) {
             Next::Retry(pause) => {
                 self.queue().retry(job, now + pause, fault.asks_for_pause());
@@ -385,11 +399,14 @@ impl Lane {
         let Some(suppressed) = throttle.due(self.started.elapsed().as_millis() as u64) else {
             return;
         };
+
         // The scrubber would take a long error name for a key.
-        let (why, advice) = (Safe(fault.why), Safe(fault.advice));
-        match is_retried {
-            true => tracing::warn!(platform, %why, %advice, suppressed, "skald: a push is delayed"),
-            false => tracing::warn!(platform, %why, %advice, suppressed, "skald: a push failed"),
+        let why = Safe(fault.why);
+        let advice = Safe(fault.advice);
+        if is_retried {
+            tracing::warn!(platform, %why, %advice, suppressed, "skald: a push is delayed");
+        } else {
+            tracing::warn!(platform, %why, %advice, suppressed, "skald: a push failed");
         }
     }
 }

@@ -36,7 +36,9 @@ pub(super) fn budget(
         }
         return Ok(None);
     }
-    let (folder, mut was_short) = (config.store_dir(), false);
+
+    let folder = config.store_dir();
+    let mut was_short = false;
     let mut room_bytes = move || {
         // Some file systems report no size. The store then refuses the writes that fail.
         let Some(space) = Space::of(&folder) else {
@@ -46,6 +48,7 @@ pub(super) fn budget(
             .load_full()
             .map_or_else(|| default_min_free_bytes(space.total_bytes), |bytes| *bytes);
         let room = space.free_bytes.saturating_sub(min_free);
+
         let is_short = room < ENVELOPE_BYTES_MAX as u64;
         if is_short && !was_short {
             tracing::warn!(
@@ -56,8 +59,10 @@ pub(super) fn budget(
         was_short = is_short;
         room
     };
+
     let budget = Arc::new(DiskBudget::default());
     budget.measure(&mut room_bytes);
+
     let watched = Arc::downgrade(&budget);
     let watch = move || {
         while let Some(budget) = watched.upgrade() {

@@ -49,7 +49,8 @@ pub(crate) fn overridden(config: &Config, used: &Keypair) -> Option<String> {
     })
 }
 
-/// The key. Unless the settings state it, it is in the file durably when this returns.
+/// Returns the relay's key, after creating it if there is none. Unless the settings state the key, it is in the file
+/// durably when this returns.
 pub(crate) fn read_or_create(config: &Config) -> Result<Keypair, ConfigError> {
     if read(config)?.is_none() {
         tracing::warn!(file = %path(config).display(),

@@ -56,20 +56,23 @@ pub(crate) fn lacks_claimed(records: &dyn Store, objects: &BlobStore) -> bool {
 /// How many of these objects the object store lacks, or cannot be asked for. Creates nothing.
 pub(crate) fn count_missing(config: &Config, names: &[ObjectName]) -> usize {
     let exists = !matches!(config.storage(), Storage::Folder(folder) if !folder.exists());
-    let store = exists.then(|| open_with(config, [0; 32]).ok()).flatten();
-    let lengths = store.and_then(|store| store.lengths(names).ok());
-    names.len() - lengths.iter().flatten().flatten().count()
+    if exists
+        && let Ok(store) = open_with(config, [0; 32])
+        && let Ok(lengths) = store.lengths(names)
+    {
+        names.len() - lengths.iter().flatten().count()
+    } else {
+        names.len()
+    }
 }
 
 /// As [`open`], for a command that must not take a missing folder for an empty one.
 pub(crate) fn open_existing(config: &Config) -> Result<BlobStore, Failure> {
-    match is_lost(config) {
-        true => Err(unavailable(
-            config,
-            &io::Error::other("the folder is missing; check WEALD_RELAY_STORAGE_URL and its mount"),
-        )),
-        false => open(config),
+    if is_lost(config) {
+        let error = io::Error::other("the folder is missing; check WEALD_RELAY_STORAGE_URL and its mount");
+        return Err(unavailable(config, &error));
     }
+    open(config)
 }
 
 /// Opens the configured object store for a command, and checks that it answers.
@@ -129,6 +132,7 @@ fn url_keys(config: &Config) -> Result<Vec<[u8; 32]>, Failure> {
     if !derived.is_empty() {
         return Ok(derived);
     }
+
     let key = signing_key(&config.data_dir()).map(|key| vec![key]);
     key.map_err(|error| {
         Failure::unavailable(format!("{KEY_FILE} in DROVER_DATA_DIR: {error}")).writing(&error)
@@ -142,6 +146,7 @@ fn signing_key(data_dir: &Path) -> io::Result<[u8; 32]> {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
     }
+
     let mut key = [0; 32];
     getrandom::fill(&mut key).map_err(io::Error::other)?;
     let saved = tempfile::NamedTempFile::new_in(data_dir).and_then(|mut file| {
@@ -198,6 +203,7 @@ impl Media {
         if let Some(warning) = reach::warning(config, objects.url_host()) {
             tracing::warn!("{}", crate::base::logging::Safe(warning));
         }
+
         let media = Arc::new(Self {
             config: config.clone(),
             url_base: objects.as_directory().map(|_| url_base(setup)),
@@ -216,6 +222,7 @@ impl Media {
                 media.count_refusal(realm, Limit::ObjectJobs);
             }
         });
+
         if let Some(served) = objects.as_directory() {
             if let Err(error) = served.check_durable() {
                 tracing::error!(storage = %crate::base::logging::Safe(config.storage()),
@@ -239,12 +246,16 @@ impl Media {
                 }
             });
         }
-        let (records, sampled, storage) = (setup.store.clone(), objects.clone(), config.storage());
+
+        let records = setup.store.clone();
+        let sampled = objects.clone();
+        let storage = config.storage();
         tokio::task::spawn_blocking(move || {
             if lacks_claimed(&*records, &sampled) {
                 tracing::warn!(storage = %crate::base::logging::Safe(storage), "the object store: {LACKS_CLAIMED}");
             }
         });
+
         directory.attach_blobs(media.clone().for_shards(config, may_delete));
         Ok(media)
     }
@@ -254,24 +265,27 @@ impl Media {
         let mut blobs = Blobs::new(move |job, completion| {
             let poster = media.clone();
             let tenant = completion.realm().cloned();
+
             // A copy of a running relay's store knows nothing of the objects that were uploaded or claimed since.
-            let job = match job {
-                Job::Delete(_) | Job::DeleteIdleParts(_) if !may_delete => {
-                    let failed = completion.mail(Output::Failed);
-                    return poster.post(failed);
-                }
-                job if completion.internal_is_prompt() => {
-                    return media
-                        .objects
-                        .internal_submit_prompt(tenant, job, move |output, has_unmoved| {
-                            poster.post(match has_unmoved {
-                                true => completion.internal_mail_unmoved(output),
-                                false => completion.mail(output),
-                            });
-                        });
-                }
-                job => job,
-            };
+            if !may_delete && matches!(job, Job::Delete(_) | Job::DeleteIdleParts(_)) {
+                poster.post(completion.mail(Output::Failed));
+                return;
+            }
+
+            if completion.internal_is_prompt() {
+                media
+                    .objects
+                    .internal_submit_prompt(tenant, job, move |output, has_unmoved| {
+                        let mail = if has_unmoved {
+                            completion.internal_mail_unmoved(output)
+                        } else {
+                            completion.mail(output)
+                        };
+                        poster.post(mail);
+                    });
+                return;
+            }
+
             media.objects.internal_submit_for(tenant, job, move |mut output| {
                 if let (Output::Url(url), Some(realm)) = (&mut output, completion.realm()) {
                     poster.use_own_hostname(url, realm);
@@ -279,6 +293,7 @@ impl Media {
                 poster.post(completion.mail(output));
             });
         });
+
         blobs.may_delete = may_delete;
         blobs.limit_bytes = default_quota(config);
         blobs.unclaimed_grace_ms = config
@@ -340,6 +355,7 @@ fn url_base(setup: &Setup<'_>) -> String {
     if config.is_stated(Key::Hostname) {
         return format!("https://{}", config.hostname());
     }
+
     let mut address = setup.relay.local_addr();
     if address.ip().is_unspecified() {
         address.set_ip(if address.is_ipv4() {
@@ -348,12 +364,10 @@ fn url_base(setup: &Setup<'_>) -> String {
             Ipv6Addr::LOCALHOST.into()
         });
     }
-    format!(
-        "{}://{address}",
-        if setup.tls == TlsSource::Off {
-            "http"
-        } else {
-            "https"
-        }
-    )
+    let scheme = if setup.tls == TlsSource::Off {
+        "http"
+    } else {
+        "https"
+    };
+    format!("{scheme}://{address}")
 }

@@ -79,7 +79,11 @@ impl HandoffPage {
 
     fn page_at(&self, now_ms: u64, path: &str, authorization: Option<&[u8]>) -> Option<Page> {
         let wanted = path.strip_prefix(PATH).filter(|wanted| !wanted.is_empty())?;
-        let tokens = Some(self.tokens.load_full()).filter(|tokens| !tokens.is_empty())?;
+        let tokens = self.tokens.load_full();
+        if tokens.is_empty() {
+            return None;
+        }
+
         // Hashes are compared in constant time.
         if !authorization
             .and_then(bearer)
@@ -87,6 +91,7 @@ impl HandoffPage {
         {
             return Some(text("401 Unauthorized", "operator token required\n"));
         }
+
         let (id, fingerprint) = match wanted.split_once('/') {
             Some((id, fingerprint)) => (id, Some(fingerprint)),
             None => (wanted, None),
@@ -96,23 +101,27 @@ impl HandoffPage {
         if id != URL_SAFE_NO_PAD.encode(recipient) {
             return Some(none);
         }
+
         let Ok(handoff) = (self.find)(fingerprint) else {
             return Some(text("503 Service Unavailable", "no database\n"));
         };
         // An invite sealed to an earlier key is useless to the owner of the current one.
-        let handoff = handoff.filter(|handoff| now_ms < handoff.expires_ms && handoff.recipient == recipient);
-        Some(handoff.map_or(none, |handoff| {
-            Page {
-                status: "200 OK",
-                content_type: "application/json",
-                body: serde_json::json!({
-                    "blob": handoff.blob,
-                    "genesis_fingerprint": handoff.fingerprint,
-                    "sealed_code": handoff.sealed_code,
-                })
-                .to_string(),
-            }
-        }))
+        let Some(handoff) =
+            handoff.filter(|handoff| now_ms < handoff.expires_ms && handoff.recipient == recipient)
+        else {
+            return Some(none);
+        };
+
+        let body = serde_json::json!({
+            "blob": handoff.blob,
+            "genesis_fingerprint": handoff.fingerprint,
+            "sealed_code": handoff.sealed_code,
+        });
+        Some(Page {
+            status: "200 OK",
+            content_type: "application/json",
+            body: body.to_string(),
+        })
     }
 }
 
@@ -131,9 +140,11 @@ impl BulkService for HandoffPage {
         if !["GET", "HEAD"].contains(&&*head.method) {
             return exchange.respond("405 Method Not Allowed", "Allow: GET, HEAD\r\n", 0);
         }
+
         let path = head.target.split('?').next().unwrap_or_default();
         let page = self.page(path, head.header("authorization").map(str::as_bytes));
         let page = page.unwrap_or_else(|| text("404 Not Found", ""));
+
         let mut headers = format!(
             "Cache-Control: no-store\r\nContent-Type: {}\r\n",
             page.content_type

@@ -49,6 +49,7 @@ impl Question {
             Self::List => Directory::load(store)?,
             Self::Show(_) | Self::Log(_) => Directory::shared(),
         };
+
         Ok(match self {
             Self::List => {
                 let mut rows = Vec::from_iter(
@@ -69,7 +70,7 @@ impl Question {
     /// Formats the result for printing.
     ///
     /// # Errors
-    /// 78 if the log's hash chain is broken; 69 if the result does not have the expected form.
+    /// Exit code 78 if the log's hash chain is broken; 69 if the result does not have the expected form.
     pub(crate) fn tell(&self, answer: &Value) -> Result<String, Failure> {
         let told = match self {
             Self::List => tell_list(answer),
@@ -112,20 +113,21 @@ pub(crate) struct Summary {
     groups: u32,
     log_bytes: u64,
     pub(crate) name: String,
-    /// A node of an earlier release does not tell it.
+    /// The workspace's state. A node of an earlier release does not tell it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     state: Option<String>,
 }
 
 impl Summary {
-    /// Those of rows that have been read.
+    /// The summaries of rows that have been read.
     ///
     /// # Errors
-    /// If one is damaged, since a partial list or sum would mislead.
+    /// If a row is damaged, since a partial list or sum would mislead.
     pub(crate) fn of_all(rows: &[Row]) -> Result<Vec<Self>, StoreError> {
         if rows.iter().any(|row| row.unlisted == Some(Unlisted::Damaged)) {
             return Err(StoreError::Damaged);
         }
+
         let summary = |row: &Row| {
             let (contents, _) = row.figures()?;
             Some(Self {
@@ -154,10 +156,12 @@ fn summary(report: &RealmReport) -> Value {
 
 /// A workspace's [`summary`] with its state, limits and usage (docs/reference/hosting.md).
 pub(crate) fn document(tenant: &Tenant) -> Value {
-    let (mut document, totals) = (summary(&tenant.report), tenant.totals);
+    let mut document = summary(&tenant.report);
+    let totals = tenant.totals;
     let limits = Limit::ALL
         .iter()
         .map(|limit| (limit.as_str(), tenant.limit(*limit)));
+
     document["state"] = tenant.state().as_str().into();
     document["id"] = hex(&tenant.id).into();
     document["created"] = tenant.created_ms.into();
@@ -201,14 +205,14 @@ pub(crate) fn log(log: &TransparencyLog) -> Value {
 /// The columns of a summary: name, founded, entries, groups, log bytes.
 fn columns(summary: &Value) -> Option<[String; 5]> {
     let number = |field: &str| summary[field].as_u64().map(|number| number.to_string());
+    let founded = if summary["founded"].as_bool()? {
+        "yes"
+    } else {
+        "no"
+    };
     Some([
         summary["name"].as_str()?.to_owned(),
-        if summary["founded"].as_bool()? {
-            "yes"
-        } else {
-            "no"
-        }
-        .to_owned(),
+        founded.to_owned(),
         number("entries")?,
         number("groups")?,
         number("log_bytes")?,
@@ -222,7 +226,8 @@ fn tell_list(answer: &Value) -> Option<String> {
     for summary in answer.as_array()? {
         rows.push((columns(summary)?, summary["state"].as_str().unwrap_or("-")));
     }
-    let widest = rows.iter().map(|(row, _)| row[0].chars().count()).max()?;
+
+    let widest = rows.iter().map(|([name, ..], _)| name.chars().count()).max()?;
     let mut told = String::new();
     for ([name, founded, entries, groups, log_bytes], state) in &rows {
         let _ = writeln!(
@@ -247,8 +252,10 @@ fn tell_log(answer: &Value) -> Option<String> {
     let entries = answer["entries"].as_array()?;
     let mut told = String::new();
     for entry in entries {
-        let (seq, kind) = (entry["seq"].as_u64()?, entry["kind"].as_str()?);
-        let (at, hash) = (utc(entry["recorded_ms"].as_u64()?), entry["entry_hash"].as_str()?);
+        let seq = entry["seq"].as_u64()?;
+        let kind = entry["kind"].as_str()?;
+        let at = utc(entry["recorded_ms"].as_u64()?);
+        let hash = entry["entry_hash"].as_str()?;
         let _ = writeln!(told, "{seq:>6}  {kind:<17}  {at}  {hash}");
     }
     let noun = if entries.len() == 1 { "entry" } else { "entries" };
@@ -258,17 +265,29 @@ fn tell_log(answer: &Value) -> Option<String> {
 
 /// Formats Unix milliseconds as RFC 3339 in UTC, to the second.
 pub(crate) fn utc(ms: u64) -> String {
-    let (days, second) = (ms / 86_400_000, ms / 1_000 % 86_400);
     // Count years from March, so that the leap day comes last. 0000-03-01 is 719 468 days before 1970.
-    let days = days + 719_468;
-    let (era, day) = (days / 146_097, days % 146_097);
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let month = if month < 10 { month + 3 } else { month - 9 };
-    let year = era * 400 + year + u64::from(month <= 2);
-    let (hour, minute, second) = (second / 3_600, second / 60 % 60, second % 60);
+    let days = ms / 86_400_000 + 719_468;
+
+    // An era is 400 years, after which the calendar repeats.
+    let era = days / 146_097;
+    let day_of_era = days % 146_097;
+    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    let months_since_march = (5 * day_of_year + 2) / 153;
+    let day = day_of_year - (153 * months_since_march + 2) / 5 + 1;
+
+    // January and February belong to the next calendar year.
+    let year_from_march = era * 400 + year_of_era;
+    let (year, month) = if months_since_march < 10 {
+        (year_from_march, months_since_march + 3)
+    } else {
+        (year_from_march + 1, months_since_march - 9)
+    };
+
+    let second_of_day = ms / 1_000 % 86_400;
+    let hour = second_of_day / 3_600;
+    let minute = second_of_day / 60 % 60;
+    let second = second_of_day % 60;
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
 }
 

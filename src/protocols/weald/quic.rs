@@ -15,7 +15,7 @@ use drover_transport::{Route, TlsSource, WebSocketListener};
 
 /// Where browsers open a WebTransport session.
 const WEBTRANSPORT_PATH: &str = "/v1";
-/// Longer than any process runs, and short enough to be added to an `Instant`.
+/// The longest timeout: longer than any process runs, and short enough to be added to an `Instant`.
 const TIMEOUT_MS_MAX: u64 = 1 << 48;
 
 /// Binds the listeners that the settings ask for, and logs what `DROVER_QUIC=auto` chose.
@@ -32,23 +32,28 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<(), Failure> {
         })?;
         tracing::info!(plain_listen = %Safe(address), "serving WebSocket without TLS");
     }
+
     if let Some(reason) = why_off(config) {
         tracing::info!(reason = %Safe(reason), "quic is off");
         return Ok(());
     }
+
     let qlog = settings::qlog(config)
         .map_err(|error| Failure::config(format!("{}: {error}", Key::QuicQlogDir.name())).writing(&error))?;
     for (name, profile) in settings::profiles(config) {
-        let listen = match profile.is_set(Key::QuicListen) {
-            true => profile.address(Key::QuicListen).to_string(),
+        let listen = if profile.is_set(Key::QuicListen) {
+            profile.address(Key::QuicListen).to_string()
+        } else if setup.relay.local_addr().ip().is_unspecified() {
             // A socket from systemd may cover more address families than the setting names.
-            false if setup.relay.local_addr().ip().is_unspecified() => setup.relay.local_addr().to_string(),
-            false => format!(
+            setup.relay.local_addr().to_string()
+        } else {
+            format!(
                 "{}:{}",
                 config.address(Key::Listen).host,
                 setup.relay.local_addr().port()
-            ),
+            )
         };
+
         let mut listener = QuicListener::new(listen, setup.tls.clone(), Application::weald());
         listener.name = name.into();
         listener.tuning = settings::tuning(&profile);
@@ -56,6 +61,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<(), Failure> {
         listener.handshake_timeout_ms = handshake_timeout_ms;
         listener.idle_timeout_ms = config.number(Key::IdleTimeoutMs).min(TIMEOUT_MS_MAX);
         listener.qlog = qlog.clone().map(|qlog| settings::qlog_filter(&profile, qlog));
+
         match setup.relay.listen(listener) {
             Ok(address) => tracing::info!(profile = %Safe(name), quic_listen = %Safe(address), "quic is on"),
             Err(error) if config.word(Key::Quic) == "auto" => {
@@ -78,11 +84,14 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<(), Failure> {
 
 /// Refuses a hub that listens on one of Weald's UDP ports.
 pub(crate) fn check_ports(config: &Config) -> Result<(), Failure> {
-    let hub =
-        federation::quic_address(config).filter(|_| config.on(Key::Federation) && why_off(config).is_none());
+    if !config.on(Key::Federation) || why_off(config).is_some() {
+        return Ok(());
+    }
+    let hub = federation::quic_address(config);
     let Some(Ok(Value::HostPort(hub))) = hub.map(|address| table::Kind::HostPort.parse(&address)) else {
         return Ok(());
     };
+
     for (_, profile) in settings::profiles(config) {
         let key = settings::listen(&profile);
         if profile.address(key).overlaps(&hub) {

@@ -53,19 +53,19 @@ struct Counts {
 /// A snapshot of the counters, for `/metrics`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counted {
-    /// Accepted by the push gateway.
+    /// Wakes that the push gateway accepted.
     pub(crate) sent: u64,
-    /// Discarded because the queue was full.
+    /// Wakes that were discarded because the queue was full.
     pub(crate) dropped: u64,
-    /// Refused or not answered.
+    /// Wakes that the push gateway refused or did not answer.
     pub(crate) failed: u64,
-    /// For a handle that the push gateway no longer knows.
+    /// Wakes for a handle that the push gateway no longer knows.
     pub(crate) gone: u64,
     /// How often the push gateway asked for a pause.
     pub(crate) pauses: u64,
-    /// Currently queued.
+    /// Wakes that are queued at present.
     pub(crate) waiting: u64,
-    /// How long the most overdue of these has been due.
+    /// How long the most overdue queued wake has been due.
     pub(crate) late_ms: u64,
 }
 
@@ -79,7 +79,7 @@ pub(crate) enum Notice {
 }
 
 impl Notice {
-    /// Which of `shards` it is for, and the mail to post there.
+    /// The shard, out of `shards`, that the notice is for, and the mail to post there.
     pub(crate) fn mail(self, shards: usize) -> (usize, Mail) {
         match self {
             Self::UnknownHandle { realm, handle } => Mail::forget_handle(realm, handle, shards),
@@ -99,7 +99,7 @@ pub(crate) struct Ringer {
     paused_until_ms: AtomicU64,
     gateway: Gateway,
     counts: Counts,
-    /// The last request got no response.
+    /// Whether the last request got no response.
     is_silent: AtomicBool,
 }
 
@@ -109,9 +109,13 @@ impl Ringer {
     /// # Errors
     /// If the token is not a valid header value, or the TLS settings are unusable.
     pub(crate) fn configured(config: &Config) -> anyhow::Result<Option<Arc<Self>>> {
-        let Some(url) = config.text(Key::PushUrl).filter(|_| config.on(Key::Push)) else {
+        if !config.on(Key::Push) {
+            return Ok(None);
+        }
+        let Some(url) = config.text(Key::PushUrl) else {
             return Ok(None);
         };
+
         let bound = match config.limit(Key::PushQueue) {
             Some(bound) => usize::try_from(bound).unwrap_or(usize::MAX),
             None => QUEUE_MAX,

@@ -62,6 +62,7 @@ impl fmt::Display for Banner {
             }
             Shown::Sealed { hostname } => writeln!(f, "weald:   hostname     {hostname}")?,
         }
+
         writeln!(f, "weald:   genesis key  {}", self.fingerprint)?;
         for line in self.advice.iter().flat_map(|advice| advice.lines()) {
             writeln!(f, "weald:   note: {line}")?;
@@ -71,16 +72,17 @@ impl fmt::Display for Banner {
 }
 
 impl Banner {
-    /// The banner of a workspace that was just created. `sealed`: its invite was sealed to the handoff key.
+    /// The banner of a workspace that was just created. `sealed` says that its invite was sealed to the handoff key.
     pub(crate) fn fresh(hostname: &str, minted: &bootstrap::Banner, sealed: bool) -> Self {
-        let invite = match sealed {
-            true => Shown::Sealed {
+        let invite = if sealed {
+            Shown::Sealed {
                 hostname: hostname.to_owned(),
-            },
-            false => Shown::Open {
+            }
+        } else {
+            Shown::Open {
                 link: link(hostname, &minted.token.0),
                 code: Some(minted.code.clone()),
-            },
+            }
         };
         Self {
             invite,
@@ -155,6 +157,7 @@ pub(crate) fn realm(name: &str) -> Result<RealmId, &'static str> {
 /// What is wrong with the name.
 pub(crate) fn new_realm(name: &str) -> Result<RealmId, &'static str> {
     let realm = realm(name)?;
+
     // The store keeps these partitions of a workspace `NAME` as `NAME/PART`, so two workspaces would share records.
     let parts: Vec<_> = realm.0.split('/').skip(1).collect();
     match parts[..] {
@@ -206,6 +209,7 @@ pub(crate) fn mint_stopped(
 ) -> anyhow::Result<Option<Banner>> {
     let minted = mint(realm, now_ms(), false, hostname, handoff)?;
     let banner = Banner::fresh(hostname, &minted.banner, handoff.is_some());
+
     let minted = drover_storage::wait(|done| {
         store.commit(
             Partition::main(realm.clone()),

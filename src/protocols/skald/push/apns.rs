@@ -43,6 +43,7 @@ impl Apns {
                 "must be the app's bundle id, such as net.example.app",
             ));
         }
+
         let expected = "Apple's .p8 file, or a JSON file with team_id, key_id and private_key";
         let file = KeyFile::read(config, Key::SkaldApnsKeyFile, expected)?;
         if file.json["type"] == "service_account" {
@@ -51,18 +52,19 @@ impl Apns {
         let key = file.key("P-256", |der| {
             EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, der)
         })?;
-        let id = |setting, field, in_name: Option<&str>, needed| match (
-            config.text(setting).or(in_name),
-            file.json.is_null(),
-        ) {
-            (Some(id), _) => Ok(id.to_owned()),
-            (None, false) => file.field(field).map(str::to_owned),
-            (None, true) => Err(ConfigError::of_key(setting, needed)),
+
+        // An id comes from its setting, or else from the JSON file, or from the name of the .p8 file.
+        let is_json = !file.json.is_null();
+        let id = |setting, field, in_name: Option<&str>, needed| match config.text(setting).or(in_name) {
+            Some(id) => Ok(id.to_owned()),
+            None if is_json => file.field(field).map(str::to_owned),
+            None => Err(ConfigError::of_key(setting, needed)),
         };
-        let in_name = config
-            .text(Key::SkaldApnsKeyFile)
-            .filter(|_| file.json.is_null())
-            .and_then(key_id_in_name);
+        let in_name = if is_json {
+            None
+        } else {
+            config.text(Key::SkaldApnsKeyFile).and_then(key_id_in_name)
+        };
         let team_id = id(
             Key::SkaldApnsTeamId,
             "team_id",
@@ -75,12 +77,13 @@ impl Apns {
             in_name,
             "is required unless the key file keeps its name, AuthKey_KEYID.p8: the 10 characters under Keys in the Apple developer account",
         )?;
-        let url = config
-            .text(Key::SkaldApnsUrl)
-            .unwrap_or(match config.on(Key::SkaldApnsSandbox) {
-                true => "https://api.sandbox.push.apple.com",
-                false => "https://api.push.apple.com",
-            });
+
+        let default_url = if config.on(Key::SkaldApnsSandbox) {
+            "https://api.sandbox.push.apple.com"
+        } else {
+            "https://api.push.apple.com"
+        };
+        let url = config.text(Key::SkaldApnsUrl).unwrap_or(default_url);
         Ok(Self {
             url: url.to_owned(),
             topic,
@@ -96,21 +99,20 @@ impl Apns {
             .bearer
             .get(async { Ok((self.sign()?, TOKEN_LIFETIME)) })
             .await?;
+
         let id = notification.id.get_or_init(uuid_v4);
-        let request = json_post(&format!(
-            "{}/3/device/{}",
-            self.url,
-            path_segment(&notification.device.token)
-        ))
-        .header("authorization", format!("bearer {bearer}"))
-        .header("apns-topic", &self.topic)
-        // Every payload shows text. Apple would ration it as `background`.
-        .header("apns-push-type", "alert")
-        .header("apns-priority", "10")
-        .header("apns-id", id)
-        // If Apple has taken an attempt without answering in time, the phone shows the retry in its place.
-        .header("apns-collapse-id", id);
+        let token = path_segment(&notification.device.token);
+        let request = json_post(&format!("{}/3/device/{token}", self.url))
+            .header("authorization", format!("bearer {bearer}"))
+            .header("apns-topic", &self.topic)
+            // Every payload shows text. Apple would ration it as `background`.
+            .header("apns-push-type", "alert")
+            .header("apns-priority", "10")
+            .header("apns-id", id)
+            // If Apple has taken an attempt without answering in time, the phone shows the retry in its place.
+            .header("apns-collapse-id", id);
         let response = super::post(&http.http2, request, notification.payload().to_string(), TIMEOUT).await?;
+
         let reason = response.body()["reason"].as_str().unwrap_or_default();
         let fault = || Fault::refusal(&response, reason, advice(reason));
         match (response.status(), reason) {
@@ -133,7 +135,7 @@ impl Apns {
     }
 }
 
-/// Apple names the download `AuthKey_KEYID.p8`, and a browser may add a number.
+/// The key id in a key file's name. Apple names the download `AuthKey_KEYID.p8`, and a browser may add a number.
 fn key_id_in_name(path: &str) -> Option<&str> {
     let (_, rest) = Path::new(path).file_name()?.to_str()?.split_once("AuthKey_")?;
     rest.split(|c: char| !c.is_ascii_alphanumeric())
@@ -164,9 +166,12 @@ fn advice(reason: &str) -> &'static str {
 
 /// Percent-encodes a token: the phone chooses it, and must not choose the path.
 fn path_segment(token: &str) -> String {
-    let escape = |byte: u8| match byte.is_ascii_alphanumeric() || b"-_".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
+    let escape = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || b"-_".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
     };
     token.bytes().map(escape).collect()
 }

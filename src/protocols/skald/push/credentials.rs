@@ -24,9 +24,9 @@ pub(super) fn required(config: &Config, key: Key) -> Result<&str, ConfigError> {
 /// A key in PEM, alone or as the `private_key` of a JSON object. Errors quote nothing from the file.
 pub(super) struct KeyFile {
     setting: Key,
-    /// What the setting must name.
+    /// A description of the file that the setting must name, for error messages.
     expected: &'static str,
-    /// `null` unless the file is JSON.
+    /// The file's content as JSON, or `null` if the file is not JSON.
     pub(super) json: Value,
     bytes: Vec<u8>,
 }
@@ -43,6 +43,7 @@ impl KeyFile {
         File::open(required(config, setting)?)
             .and_then(|opened| opened.take(FILE_BYTES_MAX).read_to_end(&mut file.bytes))
             .map_err(|error| file.fault(&format!("it cannot be read: {error}")))?;
+
         let text = text_file::decode(&file.bytes);
         if text.trim().is_empty() {
             return Err(file.fault("it is empty"));
@@ -77,6 +78,7 @@ impl KeyFile {
         };
         // Line ends are often escaped once too often on the way through a secret store.
         let pem = pem.replace("\\n", "\n");
+
         let cause = match PrivateKeyDer::from_pem_slice(pem.as_bytes()) {
             _ if pem.contains("ENCRYPTED") && pem.contains("-----BEGIN") => "its key is encrypted",
             Ok(PrivateKeyDer::Pkcs8(der)) => {
@@ -86,7 +88,7 @@ impl KeyFile {
             Ok(_) => "its key is not in PKCS#8: convert it with openssl pkcs8 -topk8 -nocrypt",
             Err(_) if pem.contains("PRIVATE KEY-----") => "its key is incomplete or has lost its line ends",
             Err(_) if pem.contains("CERTIFICATE-----") => "it holds a certificate",
-            // A DER sequence.
+            // These bytes begin a DER sequence.
             Err(_) if matches!(self.bytes[..], [0x30, 0x80..=0x84, ..]) => {
                 "it is a binary file such as .p12 or .cer"
             }
@@ -140,6 +142,7 @@ impl Bearer {
             Renewal::Failed(fault, at) if asked < *at => return Err(fault.clone()),
             _ => {}
         }
+
         let renewed = renew.await;
         *latest = match &renewed {
             Ok((token, lifetime)) => Renewal::Token(token.clone(), Instant::now() + *lifetime),

@@ -10,9 +10,9 @@ use std::time::Duration;
 pub(super) enum Kind {
     /// The same request would be refused again.
     Final,
-    /// 429.
+    /// The service answered 429.
     Throttled,
-    /// 5xx.
+    /// The service answered 5xx.
     ServerError,
     NoResponse,
     /// A retry may help, but a long wait will not.
@@ -67,7 +67,7 @@ impl Fault {
     }
 }
 
-/// There was no response.
+/// Any error of the request itself means that there was no response.
 impl<E: std::error::Error> From<E> for Fault {
     fn from(error: E) -> Self {
         Self {

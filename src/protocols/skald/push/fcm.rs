@@ -34,6 +34,7 @@ impl Fcm {
         let expected =
             "the JSON key of a service account (Firebase console, Project settings, Service accounts)";
         let file = KeyFile::read(config, Key::SkaldFcmKeyFile, expected)?;
+
         let has = |name| file.json.get(name).is_some();
         if file.json.is_null() {
             return Err(file.fault("it is not a JSON object"));
@@ -42,7 +43,9 @@ impl Fcm {
         } else if has("web") || has("installed") || has("refresh_token") {
             return Err(file.fault("it holds the credentials of an OAuth client or a user"));
         }
-        let (project, token_uri) = (file.field("project_id")?, file.field("token_uri")?);
+
+        let project = file.field("project_id")?;
+        let token_uri = file.field("token_uri")?;
         if !project
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || b"-_.:".contains(&b))
@@ -52,6 +55,7 @@ impl Fcm {
         Kind::HttpUrl
             .parse(token_uri)
             .map_err(|what| file.fault(&format!("its token_uri {what}")))?;
+
         let base = credentials::required(config, Key::SkaldFcmUrl)?;
         Ok(Self {
             url: format!("{base}/v1/projects/{project}/messages:send"),
@@ -71,19 +75,22 @@ impl Fcm {
                 why: format!("OAuth: {}", fault.why),
                 ..fault
             })?;
+
         let request = json_post(&self.url).header("authorization", format!("Bearer {bearer}"));
         let response = super::post(&http.http2, request, notification.payload().to_string(), TIMEOUT).await?;
+
         let error = &response.body()["error"];
         let detail = |name| {
             let mut details = error["details"].as_array()?.iter();
             details.find_map(|detail| detail.get(name)?.as_str())
         };
-        // FCM's own code, or that of Google's front end, or the general one.
+        // The reason is FCM's own code, or else that of Google's front end, or else the general status.
         let reason = detail("errorCode")
             .or(detail("reason"))
             .or(error["status"].as_str());
         let reason = reason.unwrap_or_default();
         let fault = Fault::refusal(&response, reason, advice(reason));
+
         match (response.status(), reason) {
             (status, _) if status.is_success() => return Ok(Verdict::Sent),
             // Any other 404 is a wrong project or URL, which must not cost every phone its token.
@@ -107,6 +114,7 @@ impl Fcm {
                 .sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), signed, &mut signature)
                 .map(|()| signature)
         })?;
+
         let request =
             Request::post(&self.token_uri).header("content-type", "application/x-www-form-urlencoded");
         let response = super::post(
@@ -116,6 +124,7 @@ impl Fcm {
             TIMEOUT,
         )
         .await?;
+
         let text = |name: &str| response.body()[name].as_str().unwrap_or_default();
         let token = text("access_token");
         if token.is_empty() {
@@ -127,6 +136,7 @@ impl Fcm {
             }
             return Err(fault);
         }
+
         let secs = response.body()["expires_in"]
             .as_u64()
             .unwrap_or(LIFETIME_SECS)
@@ -152,7 +162,7 @@ fn advice(reason: &str) -> &'static str {
     }
 }
 
-/// The same for the token endpoint, which tells most causes apart only in its description.
+/// What the operator can do about an error of the token endpoint, which tells most causes apart only in its description.
 fn oauth_advice(error: &str, description: &str) -> &'static str {
     match error {
         "invalid_grant" if description.contains("timeframe") => "check the clock of this machine",

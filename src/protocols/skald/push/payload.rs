@@ -21,7 +21,7 @@ pub(in crate::protocols::skald) struct Notification {
     base64_len: usize,
     /// The ciphertext, if it is short enough. Otherwise the phone is only woken.
     pub(super) content: Option<Vec<u8>>,
-    /// Its name at the push service, which all attempts share.
+    /// The notification's id at the push service, which all attempts share.
     pub(super) id: OnceLock<String>,
 }
 
@@ -52,11 +52,13 @@ impl Notification {
         if self.content.is_some() { "content" } else { "wake" }
     }
 
-    /// Logs it with at most eight characters, and at most half, of the token.
+    /// Logs the notification with at most eight characters, and at most half, of the token.
     pub(super) fn log(&self) {
         let token = self.device.token.chars();
         let device: String = token.clone().take(8.min(token.count() / 2)).collect();
-        let (platform, kind, base64_len) = (self.platform(), self.kind(), self.base64_len);
+        let platform = self.platform();
+        let kind = self.kind();
+        let base64_len = self.base64_len;
         tracing::info!(platform, kind, namespace = ?self.namespace, device, base64_len, "skald push");
     }
 
@@ -76,9 +78,11 @@ impl Notification {
             // FCM takes only strings.
             None => json!({"ns": ns, "wake": "true"}),
         };
+
         if !self.is_ios() {
             return json!({"message": {"token": self.device.token, "android": {"priority": "high"}, "data": data}});
         }
+
         let mut aps =
             json!({"alert": {"title": "Skald", "body": "Action required"}, "badge": 1, "sound": "default"});
         if self.content.is_some() {

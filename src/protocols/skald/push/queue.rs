@@ -20,7 +20,7 @@ pub(super) struct Job {
     pub(super) notification: Notification,
     pub(super) attempts: Attempts,
     place: Place,
-    /// The service has asked for this pause, so it holds for a newer notification too.
+    /// Set when the service has asked for the job's pause, which then holds for a newer notification too.
     is_held: bool,
 }
 
@@ -40,9 +40,9 @@ pub(super) struct Queue {
     /// In a patient queue, the place of each phone's newest job. No other one of that phone waits.
     newest: HashMap<Phone, Place>,
     next_serial: u64,
-    /// Jobs that a newer one for the same phone has made needless.
+    /// The number of jobs that a newer one for the same phone has made needless.
     pub(super) replaced: u64,
-    /// Jobs for which there was no room.
+    /// The number of jobs for which there was no room.
     pub(super) dropped: u64,
 }
 
@@ -92,10 +92,12 @@ impl Queue {
         let older = older_place.and_then(|place| self.waiting.line(&namespace)?.get(&place));
         if let Some(older) = older {
             self.replaced += 1;
-            // It keeps the older one's turn, or a busy phone would never get one.
+            // The new job keeps the older one's turn, or a busy phone would never get one.
             job.place.due = older.place.due.min(now);
             if older.is_held {
-                (job.place.due, job.attempts, job.is_held) = (older.place.due, older.attempts, true);
+                job.place.due = older.place.due;
+                job.is_held = true;
+                job.attempts = older.attempts;
                 job.attempts.since = now;
             }
         } else if self.held() >= self.capacity {
@@ -168,7 +170,8 @@ impl Queue {
     pub(super) fn retry(&mut self, mut job: Job, due: Instant, is_held: bool) {
         if self.finish(&job) {
             let last_due = job.place.due;
-            (job.place.due, job.is_held) = (due, is_held);
+            job.place.due = due;
+            job.is_held = is_held;
             self.insert(job, last_due);
         } else {
             self.replaced += 1;

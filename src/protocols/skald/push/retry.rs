@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 /// The pauses before the second and the third, last, attempt, if the failure does not look like an outage.
 const BRIEF_PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2)];
-/// The longest `Retry-After` that is honoured for those.
+/// The longest `Retry-After` that is honoured if the failure does not look like an outage.
 const BRIEF_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A notification that fails at this age is given up, as Google advises. It is also the longest `Retry-After`.
 const PATIENCE: Duration = Duration::from_secs(3600);
@@ -16,11 +16,11 @@ const JITTER: f64 = 0.2;
 
 /// The first pause after each kind of outage, as a service asks for it.
 pub(super) struct Pauses {
-    /// After no response, and the least that a `Retry-After` gets.
+    /// The pause after no response, and the shortest pause after a `Retry-After`.
     pub(super) least: Duration,
-    /// After 429.
+    /// The pause after 429.
     pub(super) throttled: Duration,
-    /// After 5xx.
+    /// The pause after 5xx.
     pub(super) server_error: Duration,
 }
 
@@ -28,7 +28,7 @@ pub(super) struct Pauses {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Next {
     Retry(Duration),
-    /// The service will never accept it.
+    /// The service will never accept the notification.
     Refused,
     GivenUp,
 }
@@ -36,7 +36,7 @@ pub(super) enum Next {
 /// The failures of one notification.
 #[derive(Clone, Copy)]
 pub(super) struct Attempts {
-    /// When it was queued.
+    /// When the notification was queued.
     pub(super) since: Instant,
     brief_retries: usize,
     outage_retries: u32,
@@ -51,7 +51,7 @@ impl Attempts {
         }
     }
 
-    /// Counts a failure. Without `pauses`, none is taken for an outage. `random` is from 0 to 1.
+    /// Counts a failure and says what follows. Without `pauses`, no failure is taken for an outage. `random` is from 0 to 1.
     pub(super) fn failed(
         &mut self,
         fault: &Fault,
@@ -74,6 +74,7 @@ impl Attempts {
             (Kind::ServerError, Some(pauses)) if fault.retry_after.is_none() => pauses.server_error,
             (_, Some(pauses)) => pauses.least,
         };
+
         let doubled = first.saturating_mul(2u32.saturating_pow(self.outage_retries));
         self.outage_retries += 1;
         let pause = doubled.min(PAUSE_MAX).max(first).max(asked.min(PATIENCE));

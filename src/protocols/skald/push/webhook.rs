@@ -37,12 +37,14 @@ impl Webhook {
             "payload": notification.payload(),
         })
         .to_string();
+
         let mut request = json_post(&self.url);
         if let Some(secret) = &self.secret {
             let tag = hex::encode(hmac::sign(secret, body.as_bytes()).as_ref());
             request = request.header("x-relay-signature", format!("sha256={tag}"));
         }
         let response = super::post(&http.negotiating, request, body, TIMEOUT).await?;
+
         let advice = match response.status() {
             status if status.is_success() => return Ok(Verdict::Sent),
             StatusCode::GONE => return Ok(Verdict::Unregistered),

@@ -26,10 +26,10 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-/// Maximum concurrent transfers, or a sixteenth of the open-file limit if that is fewer. This is half of the smallest
-/// limit on half-open connections, which they count against.
+/// The most concurrent transfers, or a sixteenth of the open-file limit if that is fewer. This is half of the smallest
+/// limit on half-open connections, which transfers count against.
 const TRANSFERS_MAX: u64 = 512;
-/// Bytes of an upload held in memory.
+/// The most bytes of an upload that are held in memory.
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// A download is counted in pieces of this size, so one that is cut short is not billed in full.
@@ -37,7 +37,7 @@ const PIECE_BYTES: u64 = 256 << 10;
 /// A download ends this soon after its workspace was suspended or deleted.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 
-/// The URL is the only credential, so any origin may use it.
+/// The CORS headers of every response. The URL is the only credential, so any origin may use it.
 const CORS: &str = "Access-Control-Allow-Origin: *\r\n\
     Access-Control-Expose-Headers: Accept-Ranges, Content-Length, Content-Range, ETag, Range, Retry-After\r\n";
 const PREFLIGHT: &str = "Access-Control-Allow-Methods: GET, HEAD, PUT\r\n\
@@ -54,7 +54,14 @@ const TOO_LARGE: &str = "413 Content Too Large";
 struct Response {
     status: &'static str,
     headers: String,
-    body: Option<(ObjectName, File, Range<u64>)>,
+    body: Option<Download>,
+}
+
+/// The part of an object that a response carries.
+struct Download {
+    name: ObjectName,
+    file: File,
+    range: Range<u64>,
 }
 
 /// An error response, and what the operator is told about it.
@@ -103,7 +110,7 @@ impl From<&'static str> for Response {
     }
 }
 
-/// An error of the store.
+/// Turns an error of the object store into its refusal.
 impl From<io::Error> for Box<Refused> {
     fn from(error: io::Error) -> Self {
         match error.kind() {
@@ -119,14 +126,14 @@ impl From<io::Error> for Box<Refused> {
 
 /// The state of the upload and download endpoints.
 pub(super) struct Endpoints {
-    /// It holds the shards' mailboxes, and the shards hold this.
+    /// A weak reference, since `Media` holds the shards' mailboxes and the shards hold these endpoints.
     media: Weak<Media>,
     store: Arc<BlobStore>,
     records: Arc<dyn Store>,
-    /// One for each accepted key.
+    /// A signer for each accepted key.
     signers: Vec<UrlSigner>,
     read_only: bool,
-    /// The embedded store answers reads also while it has a problem, such as a full disk.
+    /// Whether `records` is the embedded store, which answers reads also while it has a problem, such as a full disk.
     is_embedded: bool,
     places: Places,
 }
@@ -158,7 +165,7 @@ impl Endpoints {
         self.is_embedded || self.records.health().problem().is_none()
     }
 
-    /// Whether the workspace's state is known to forbid it.
+    /// Whether the workspace's state is known to forbid the transfer.
     fn is_barred(&self, name: &ObjectName, is_upload: bool) -> bool {
         self.has_records() && allows_transfer(&*self.records, name, is_upload) == Ok(false)
     }
@@ -182,7 +189,8 @@ impl Endpoints {
         Some(place)
     }
 
-    /// The transfer's place is put into `place`, which the caller keeps until the response is sent.
+    /// Checks a request and carries it out, except for sending the response. The transfer's place is put into `place`,
+    /// which the caller keeps until the response is sent.
     fn respond<'a>(
         &'a self,
         media: &Media,
@@ -198,10 +206,12 @@ impl Endpoints {
                 return Err(Refused::new(response, Cause::WrongHttpMethod));
             }
         }
+
         let directory = self
             .store
             .as_directory()
             .ok_or_else(|| Refused::new(Response::unavailable(), Cause::ObjectStoreUnavailable))?;
+
         let (grant, signature) = parse_target(&head.target, head.method == "PUT")
             .ok_or_else(|| Refused::new(BAD_REQUEST, Cause::UrlMalformed))?;
         let is_valid_at = |time_s| {
@@ -209,6 +219,7 @@ impl Endpoints {
                 .iter()
                 .any(|signer| signer.verify(&grant, signature, time_s))
         };
+        // The signature is checked at the URL's own expiry first, to tell a forged URL from an expired one.
         if !is_valid_at(grant.expires_s) {
             return Err(Refused::new(FORBIDDEN, Cause::UrlSignatureInvalid));
         }
@@ -260,7 +271,8 @@ impl Endpoints {
     }
 }
 
-/// Only a part of an upload, or a name with a hashed workspace, has to be looked up in the store.
+/// Whether the object's name shows its workspace. Only a part of an upload, or a name with a hashed workspace, has to
+/// be looked up in the store.
 fn spells_out_workspace(name: &ObjectName) -> bool {
     name.split()
         .is_some_and(|(prefix, ..)| ObjectName::realm_hash(prefix).is_none())
@@ -284,12 +296,16 @@ impl BulkService for Endpoints {
             exchange.internal_refuse(refused.cause, workspace.or(refused.workspace));
             refused.response
         });
+
         let bytes = response
             .body
             .as_ref()
-            .map_or(0, |(.., range)| range.end - range.start);
+            .map_or(0, |body| body.range.end - body.range.start);
         exchange.respond(response.status, &(response.headers + CORS), bytes)?;
-        if let Some((name, file, range)) = response.body.filter(|_| head.method == "GET") {
+
+        if let Some(Download { name, file, range }) = response.body
+            && head.method == "GET"
+        {
             let workspace = place.as_ref().and_then(|place| place.workspace.clone());
             let mut moved = Moved::new(&media, &name, workspace);
             let mut checked = Instant::now();
@@ -301,9 +317,10 @@ impl BulkService for Endpoints {
                     }
                     checked = Instant::now();
                 }
+
                 let end = range.end.min(start + PIECE_BYTES);
                 exchange.send_file(&file, start..end)?;
-                moved.add(0, end - start);
+                moved.sent(end - start);
             }
         }
         Ok(())
@@ -317,12 +334,14 @@ fn parse_target(target: &str, is_put: bool) -> Option<(Grant, &str)> {
         Some(rest) => format!("_multipart/{}", rest.replacen('/', "/part-", 1)),
         None => path.strip_prefix("/blob/")?.to_owned(),
     };
+
     let parameter = |name: &str| query.split('&').find_map(|pair| pair.strip_prefix(name));
     let grant = Grant {
         name: ObjectName::parse(&percent_decode_str(&name).decode_utf8().ok()?)?,
-        access: match is_put {
-            true => Access::Put(parameter("len=").unwrap_or("0").parse().ok()?),
-            false => Access::Get,
+        access: if is_put {
+            Access::Put(parameter("len=").unwrap_or("0").parse().ok()?)
+        } else {
+            Access::Get
         },
         expires_s: parameter("exp=")?.parse().ok()?,
     };
@@ -333,13 +352,16 @@ fn download(directory: &Directory, name: &ObjectName, head: &RequestHead) -> Res
     let file = directory
         .file(name)?
         .ok_or_else(|| Refused::new("404 Not Found", Cause::ObjectNotFound))?;
+
     let total = file.metadata()?.len();
     let tag = entity_tag(name);
     let headers = format!("{CONTENT}ETag: {tag}\r\n");
-    let asked = head
-        .header("range")
-        .filter(|_| head.header("if-range").is_none_or(|known| known == tag));
-    let (status, headers, range) = match asked.and_then(|range| parse_range(range, total)) {
+
+    let asked = match head.header("range") {
+        Some(range) if head.header("if-range").is_none_or(|known| known == tag) => parse_range(range, total),
+        _ => None,
+    };
+    let (status, headers, range) = match asked {
         None => (OK, headers, 0..total),
         Some(range) if range.is_empty() => {
             let response = Response::new(
@@ -357,14 +379,19 @@ fn download(directory: &Directory, name: &ObjectName, head: &RequestHead) -> Res
             ("206 Partial Content", headers, range)
         }
     };
+
     Ok(Response {
         status,
         headers,
-        body: Some((name.clone(), file, range)),
+        body: Some(Download {
+            name: name.clone(),
+            file,
+            range,
+        }),
     })
 }
 
-/// An object is named by the hash of its content.
+/// The object's `ETag`: the last part of its name, which is the hash of its content.
 fn entity_tag(name: &ObjectName) -> String {
     format!("\"{}\"", name.as_str().rsplit('/').next().unwrap_or_default())
 }
@@ -375,12 +402,14 @@ fn parse_range(header: &str, total: u64) -> Option<Range<u64>> {
         ("", suffix) => Some(total.saturating_sub(suffix.parse().ok()?)..total),
         (first, "") => Some(first.parse().ok()?..total),
         (first, last) => {
-            let (first, last): (u64, u64) = (first.parse().ok()?, last.parse().ok()?);
+            let first: u64 = first.parse().ok()?;
+            let last: u64 = last.parse().ok()?;
             (first <= last).then(|| first..total.min(last.saturating_add(1)))
         }
     }
 }
 
+/// Stores the body of a PUT, which is the whole object or the rest of it, or answers how much has arrived.
 fn upload(
     directory: &Directory,
     name: &ObjectName,
@@ -393,6 +422,7 @@ fn upload(
     if declared.is_some_and(|bytes| bytes > PART_BYTES) {
         return Err(Refused::new(TOO_LARGE, Cause::ObjectSizeInvalid));
     }
+
     let stored = Response::new(OK, format!("ETag: {}\r\n", entity_tag(name)));
     let from = match head.header("content-range") {
         None => 0,
@@ -406,6 +436,7 @@ fn upload(
             parse_remainder(range, total).ok_or_else(|| Refused::new(BAD_REQUEST, Cause::RangeInvalid))?
         }
     };
+
     if declared.is_some_and(|bytes| bytes != total - from) {
         return Err(Refused::new(BAD_REQUEST, Cause::ObjectSizeChanged));
     }
@@ -417,24 +448,29 @@ fn upload(
     if received == total {
         return Ok(stored);
     }
+
     let mut upload = directory
         .upload(name, from, total)?
         .ok_or_else(|| Refused::new(Response::received(CONFLICT, received), Cause::RangeInvalid))?;
     let mut buffer = vec![0; BUFFER_BYTES.min(total as usize + 1)];
     let refusal = loop {
-        match exchange
-            .read(&mut buffer)
-            .inspect(|read| moved.add(*read as u64, 0))
-            .map(|read| (read, upload.write(&buffer[..read], exchange.is_paced())))
-        {
-            Ok((0, _)) => return Ok(upload.finish().map(|()| stored)?),
-            Ok((_, Ok(()))) => {}
-            Ok((_, Err(error))) => break error.into(),
+        let read = match exchange.read(&mut buffer) {
+            Ok(read) => read,
             Err(error) if error.kind() == ErrorKind::InvalidData => {
                 break Refused::new(BAD_REQUEST, Cause::BodyMalformed);
             }
             // The connection broke: dropping the upload keeps its bytes.
             Err(_) => return Err(Refused::new(BAD_REQUEST, Cause::TransferInterrupted)),
+        };
+        moved.received(read as u64);
+
+        let written = upload.write(&buffer[..read], exchange.is_paced());
+        if read == 0 {
+            upload.finish()?;
+            return Ok(stored);
+        }
+        if let Err(error) = written {
+            break error.into();
         }
     };
     upload.discard();

@@ -35,11 +35,22 @@ impl<'a> Moved<'a> {
         }
     }
 
-    pub(super) fn add(&mut self, bytes_in: u64, bytes_out: u64) {
+    /// Counts bytes of an upload.
+    pub(super) fn received(&mut self, bytes: u64) {
+        self.add(bytes, 0);
+    }
+
+    /// Counts bytes of a download.
+    pub(super) fn sent(&mut self, bytes: u64) {
+        self.add(0, bytes);
+    }
+
+    fn add(&mut self, bytes_in: u64, bytes_out: u64) {
         self.media.bytes_in.fetch_add(bytes_in, Relaxed);
         self.media.bytes_out.fetch_add(bytes_out, Relaxed);
         self.unreported.bytes_in += bytes_in;
         self.unreported.bytes_out += bytes_out;
+
         if self.unreported.bytes_in + self.unreported.bytes_out >= REPORT_BYTES
             || self.reported.elapsed() >= REPORT
         {
@@ -51,6 +62,7 @@ impl<'a> Moved<'a> {
         if self.unreported == Totals::default() {
             return;
         }
+
         if self.realm.is_none() {
             self.realm = References(&*self.media.records)
                 .internal_user_of(self.name)

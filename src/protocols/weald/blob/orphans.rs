@@ -12,7 +12,7 @@ use drover_storage::control::Names;
 use std::io;
 
 pub(crate) const PATH: &str = "/media/orphans";
-/// Longest list of names; further orphans are counted and deleted all the same.
+/// The longest list of names in a report. Further orphans are counted and deleted all the same.
 const REPORT_BYTES_MAX: usize = 24 << 20;
 
 /// One line per orphan with its length, then the totals.
@@ -27,16 +27,22 @@ pub(crate) fn report(store: &dyn Store, objects: &BlobStore, delete: bool) -> io
             "nothing was deleted: the database has no workspace, so it may be the wrong one",
         ));
     }
-    let (mut report, mut count, mut bytes) = (String::new(), 0_u64, 0);
+
+    let mut report = String::new();
+    let mut count = 0_u64;
+    let mut bytes = 0;
     for object in objects.list("")? {
         let object = object?;
         if References(store).knows(&object.name).map_err(failed)? != Some(false) {
             continue;
         }
+
         if report.len() < REPORT_BYTES_MAX {
             report += &format!("{} {}\n", object.name.as_str(), object.bytes);
         }
-        (count, bytes) = (count + 1, bytes + object.bytes);
+        count += 1;
+        bytes += object.bytes;
+
         if !delete {
             continue;
         }
@@ -46,8 +52,7 @@ pub(crate) fn report(store: &dyn Store, objects: &BlobStore, delete: bool) -> io
             return Err(io::Error::other("an object could not be deleted"));
         }
     }
-    Ok(format!(
-        "{report}{} {count} orphan(s), {bytes} bytes\n",
-        if delete { "deleted" } else { "found" }
-    ))
+
+    let verb = if delete { "deleted" } else { "found" };
+    Ok(format!("{report}{verb} {count} orphan(s), {bytes} bytes\n"))
 }

@@ -29,7 +29,7 @@ struct Table {
 /// A workspace that holds at least one place.
 #[derive(Default)]
 struct Holder {
-    /// Oldest first.
+    /// The workspace's transfers, oldest first.
     transfers: Vec<Transfer>,
     pacing_turn: Arc<Mutex<()>>,
 }

@@ -48,6 +48,7 @@ pub(super) fn warning(config: &Config, host: Option<&str>) -> Option<String> {
             "DROVER_S3_PUBLIC_ENDPOINT has no effect: WEALD_RELAY_STORAGE_URL is not a bucket".into()
         });
     };
+
     let public_url = config
         .text(Key::PublicUrl)
         .and_then(|url| url.parse::<hyper::Uri>().ok());
@@ -55,6 +56,7 @@ pub(super) fn warning(config: &Config, host: Option<&str>) -> Option<String> {
         .as_ref()
         .and_then(hyper::Uri::host)
         .unwrap_or(config.hostname());
+
     let setting = if is_set {
         "DROVER_S3_PUBLIC_ENDPOINT"
     } else {

@@ -5,7 +5,7 @@ use drover_storage::RealmId;
 use drover_storage::blob::{ObjectName, UploadId};
 use std::io;
 
-/// Objects deleted in one step.
+/// The number of objects that are deleted in one step.
 const STEP: usize = 64;
 
 /// Deletes the workspace's objects, and the parts of its `uploads`. Blocks. `pause` is called before each step, and may
@@ -20,6 +20,7 @@ pub(crate) fn delete_objects(
         pause()?;
         objects.delete_parts(*upload)?;
     }
+
     let mut listing = objects.list(&ObjectName::realm_prefix(realm))?;
     loop {
         let names = listing.by_ref().take(STEP).map(|object| Ok(object?.name));

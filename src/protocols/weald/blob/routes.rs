@@ -53,12 +53,13 @@ async fn restore_marker(
 ) -> Result<Json<Value>, Refusal> {
     let sets = method == Method::POST;
     let body = Body::parse(&body, if sets { &["passes"] } else { &[] })?;
-    let passes = match sets {
-        true => body
-            .optional::<NonZeroU32>("passes", "a whole number from 1")?
-            .map_or(RESTORE_MARKER_PASSES, |passes| passes.get().into()),
-        false => 0,
+    let passes = if sets {
+        body.optional::<NonZeroU32>("passes", "a whole number from 1")?
+            .map_or(RESTORE_MARKER_PASSES, |passes| passes.get().into())
+    } else {
+        0
     };
+
     let (sender, receiver) = tokio::sync::oneshot::channel();
     media.post(Mail::restore_marker(passes, Box::new(|()| _ = sender.send(()))));
     receiver.await.map_err(|_| no_database())?;
@@ -76,10 +77,12 @@ async fn quota(State(media): State<Arc<Media>>, body: Bytes) -> Result<Json<Valu
     let limit_bytes: Option<u64> =
         body.required("limit_bytes", "a whole number from 0, or null for no limit")?;
     let realm = quota_realm(&workspace).map_err(|cause| body.refuse(cause))?;
+
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let request = Request::SetQuota(limit_bytes, Box::new(|usage| _ = sender.send(usage)));
     media.post(request.mail(realm, media.shards));
     let usage = receiver.await.ok().and_then(Result::ok).ok_or_else(no_database)?;
+
     Ok(body.reply(json!({
         "workspace": workspace,
         "stored_bytes": usage.stored_bytes,
@@ -94,9 +97,9 @@ async fn find_orphans(
     body: Bytes,
 ) -> Result<String, Refusal> {
     let body = Body::parse(&body, &[])?;
-    match spawn_blocking(move || orphans::report(&*media.records, &media.objects, method == Method::DELETE))
-        .await
-    {
+    let delete = method == Method::DELETE;
+    let report = spawn_blocking(move || orphans::report(&*media.records, &media.objects, delete));
+    match report.await {
         Ok(Ok(report)) => Ok(body.reply_text(report)),
         _ => Err((
             StatusCode::SERVICE_UNAVAILABLE,

@@ -9,7 +9,7 @@ use std::time::Duration;
 pub(super) const LIMIT_MIN: usize = 8;
 /// This many requests carry 10 000 wakes a second to a gateway that answers in 100 ms.
 const LIMIT_MAX: usize = 1024;
-/// What a failure takes off the limit. It keeps rising while fewer than one request in nine fails.
+/// What a failure takes off the limit. The limit keeps rising while fewer than one request in nine fails.
 const FAILURE_COST: usize = 8;
 
 /// The limit on requests in flight.
@@ -18,9 +18,10 @@ pub(super) struct Concurrency {
     limit: usize,
     /// The time after which a request fails.
     deadline: Duration,
-    /// The quickest answer since the limit was last at its lowest. What an answer takes beyond it is spent in the gateway's own queue.
+    /// The quickest answer since the limit was last at its lowest. What an answer takes beyond this time is spent in the
+    /// gateway's own queue.
     quickest: Duration,
-    /// The last answer that spoke for a lower limit has not lowered it yet.
+    /// Set when an answer has called for a lower limit without lowering it. The next such answer lowers it.
     owes_lowering: bool,
 }
 
@@ -40,7 +41,7 @@ impl Concurrency {
 
     /// Takes an answer that came after `took`, with `in_flight` requests left. `may_rise` says whether more would be of use.
     pub(super) fn answered(&mut self, took: Duration, in_flight: usize, may_rise: impl FnOnce() -> bool) {
-        // Only so few requests show that the gateway itself has become slower.
+        // A slow answer shows that the gateway itself has become slower only if few requests are in flight.
         let is_unloaded = self.limit == LIMIT_MIN && in_flight < LIMIT_MIN;
         if took < self.quickest || is_unloaded {
             self.quickest = took.min(self.deadline);
@@ -61,12 +62,12 @@ impl Concurrency {
         }
     }
 
-    /// A request was refused or not answered.
+    /// Lowers the limit after a request was refused or not answered.
     pub(super) fn failed(&mut self) {
         self.lower_by(FAILURE_COST);
     }
 
-    /// The gateway has asked for a pause.
+    /// Resets the limit after the gateway has asked for a pause.
     pub(super) fn paused(&mut self) {
         self.limit = LIMIT_MIN;
     }

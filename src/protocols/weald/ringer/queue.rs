@@ -8,7 +8,7 @@ use std::collections::HashMap;
 
 /// The time in the place of a call, which puts it ahead of its workspace's other wakes.
 const CALLS_DUE_MS: u64 = 0;
-/// No place before this one is that of a wake other than a call.
+/// The first place that a wake other than a call can have. All calls sort before it.
 const AFTER_CALLS: Place<u64> = Place {
     due: CALLS_DUE_MS + 1,
     serial: 0,
@@ -27,8 +27,8 @@ pub(super) struct Queued {
 struct Position {
     realm: RealmId,
     place: Place<u64>,
-    /// The end of the window of the last wake that was coalesced with it. A shard asks for no wake within that window,
-    /// so if this one leaves earlier, another has to follow then.
+    /// The end of the window of the last wake that was coalesced with the queued one. A shard asks for no wake within
+    /// that window, so if the queued wake leaves earlier, another has to follow at this time.
     covers_until_ms: u64,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct Queue {
     in_flight: usize,
     /// The number of wakes discarded because the queue was full.
     dropped: u64,
-    /// Those of them that their workspaces have not been told of.
+    /// For each workspace, the number of discarded wakes that it has not been told of.
     drops: HashMap<RealmId, u64>,
 }
 
@@ -125,7 +125,8 @@ impl Queue {
         let dropped = self.waiting.remove(&loser, &place)?;
         self.places.remove(&dropped.wake.handle);
 
-        // The others leave when that one would have. Under steady overload none would live through a window of its own.
+        // The workspace's other wakes leave when the dropped one would have. Under steady overload, none would otherwise
+        // live through a window of its own.
         if place >= AFTER_CALLS {
             self.waiting.hurry(&loser, place.due);
         }
