@@ -7,22 +7,35 @@ use std::fmt;
 /// The deepest nesting that is accepted. No frame comes close.
 const DEPTH_MAX: usize = 32;
 
+// The major types, which are the top three bits of an item's first byte.
+const MAJOR_UINT: u8 = 0;
+const MAJOR_BYTES: u8 = 2;
+const MAJOR_TEXT: u8 = 3;
+const MAJOR_ARRAY: u8 = 4;
+const MAJOR_MAP: u8 = 5;
+const MAJOR_SIMPLE: u8 = 7;
+
+// The low five bits of the simple values.
+const SIMPLE_FALSE: u8 = 20;
+const SIMPLE_TRUE: u8 = 21;
+const SIMPLE_NULL: u8 = 22;
+
 /// One item.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
-    /// Major 0.
+    /// An unsigned integer (major type 0).
     Uint(u64),
-    /// Major 2.
+    /// A byte string (major type 2).
     Bytes(Vec<u8>),
-    /// Major 3.
+    /// A text string (major type 3).
     Text(String),
-    /// Major 4.
+    /// An array (major type 4).
     Array(Vec<Item>),
-    /// Major 5, integer keys only.
+    /// A map (major type 5), with integer keys only.
     Map(Vec<(u64, Item)>),
-    /// `f4`, `f5`.
+    /// False or true (`f4`, `f5`).
     Bool(bool),
-    /// `f6`.
+    /// Null (`f6`).
     Null,
     /// Bytes that are written unchanged. Decoding never produces this.
     Raw(Vec<u8>),
@@ -64,7 +77,7 @@ impl Item {
         }
     }
 
-    /// The encoding.
+    /// The item's canonical encoding.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.write(&mut out);
@@ -73,23 +86,25 @@ impl Item {
 
     fn write(&self, out: &mut Vec<u8>) {
         match self {
-            Item::Uint(value) => head(0, *value, out),
+            Item::Uint(value) => head(MAJOR_UINT, *value, out),
             Item::Bytes(bytes) => {
-                head(2, bytes.len() as u64, out);
+                head(MAJOR_BYTES, bytes.len() as u64, out);
                 out.extend_from_slice(bytes);
             }
             Item::Text(text) => {
-                head(3, text.len() as u64, out);
+                head(MAJOR_TEXT, text.len() as u64, out);
                 out.extend_from_slice(text.as_bytes());
             }
             Item::Array(items) => {
-                head(4, items.len() as u64, out);
-                items.iter().for_each(|item| item.write(out));
+                head(MAJOR_ARRAY, items.len() as u64, out);
+                for item in items {
+                    item.write(out);
+                }
             }
             Item::Map(pairs) => {
-                head(5, pairs.len() as u64, out);
+                head(MAJOR_MAP, pairs.len() as u64, out);
                 for (key, item) in pairs {
-                    head(0, *key, out);
+                    head(MAJOR_UINT, *key, out);
                     item.write(out);
                 }
             }
@@ -103,6 +118,10 @@ impl Item {
 
 /// The most characters of a text that are printed.
 pub(crate) const PRINTED_CHARS_MAX: usize = 80;
+/// The most items of an array or a map that are printed.
+const PRINTED_ITEMS_MAX: usize = 12;
+/// The most bytes of a byte string that are printed.
+const PRINTED_BYTES_MAX: usize = 40;
 
 /// CBOR diagnostic notation, with long strings truncated.
 impl fmt::Display for Item {
@@ -112,26 +131,27 @@ impl fmt::Display for Item {
             items: &[T],
             each: impl Fn(&mut fmt::Formatter<'_>, &T) -> fmt::Result,
         ) -> fmt::Result {
-            for (index, item) in items.iter().take(12).enumerate() {
+            for (index, item) in items.iter().take(PRINTED_ITEMS_MAX).enumerate() {
                 if index > 0 {
                     f.write_str(", ")?;
                 }
                 each(f, item)?;
             }
             match items.len() {
-                0..=12 => Ok(()),
-                len => write!(f, ", … {} more", len - 12),
+                0..=PRINTED_ITEMS_MAX => Ok(()),
+                len => write!(f, ", … {} more", len - PRINTED_ITEMS_MAX),
             }
         }
+
         match self {
             Item::Uint(value) => write!(f, "{value}"),
             Item::Bytes(bytes) | Item::Raw(bytes) => {
                 f.write_str("h'")?;
-                for byte in bytes.iter().take(40) {
+                for byte in bytes.iter().take(PRINTED_BYTES_MAX) {
                     write!(f, "{byte:02x}")?;
                 }
                 match bytes.len() {
-                    0..=40 => f.write_str("'"),
+                    0..=PRINTED_BYTES_MAX => f.write_str("'"),
                     len => write!(f, "…' ({len} bytes)"),
                 }
             }
@@ -155,6 +175,7 @@ impl fmt::Display for Item {
     }
 }
 
+/// Writes an item's head in its shortest form.
 fn head(major: u8, argument: u64, out: &mut Vec<u8>) {
     let major = major << 5;
     let bytes = argument.to_be_bytes();
@@ -173,6 +194,16 @@ fn head(major: u8, argument: u64, out: &mut Vec<u8>) {
     }
 }
 
+/// The start of an item.
+struct Head {
+    major: u8,
+    /// The low five bits of the first byte.
+    low: u8,
+    /// The value, length or count.
+    argument: u64,
+}
+
+/// The bytes that have not been read yet.
 struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
@@ -183,17 +214,22 @@ impl<'a> Input<'a> {
         Ok(taken)
     }
 
-    fn head(&mut self) -> Result<(u8, u8, u64), Fault> {
+    fn head(&mut self) -> Result<Head, Fault> {
         let first = self.take(1)?[0];
+        let major = first >> 5;
         let low = first & 0x1f;
         let (width, least) = match low {
-            0..24 => return Ok((first >> 5, low, u64::from(low))),
+            0..24 => {
+                let argument = u64::from(low);
+                return Ok(Head { major, low, argument });
+            }
             24 => (1, 24),
             25 => (2, 0x100),
             26 => (4, 0x1_0000),
             27 => (8, 0x1_0000_0000),
             _ => return Err(Fault::Reserved),
         };
+
         let argument = self
             .take(width)?
             .iter()
@@ -201,7 +237,7 @@ impl<'a> Input<'a> {
         if argument < least {
             return Err(Fault::NotShortest);
         }
-        Ok((first >> 5, low, argument))
+        Ok(Head { major, low, argument })
     }
 
     /// Checks a length or count against the remaining input.
@@ -214,25 +250,29 @@ impl<'a> Input<'a> {
 
     fn item(&mut self, depth: usize) -> Result<Item, Fault> {
         let depth = depth.checked_sub(1).ok_or(Fault::Deep)?;
-        let (major, low, argument) = self.head()?;
+        let Head { major, low, argument } = self.head()?;
         Ok(match major {
-            0 => Item::Uint(argument),
-            2 => Item::Bytes(self.take(argument)?.to_vec()),
-            3 => {
+            MAJOR_UINT => Item::Uint(argument),
+            MAJOR_BYTES => Item::Bytes(self.take(argument)?.to_vec()),
+            MAJOR_TEXT => {
                 let text = std::str::from_utf8(self.take(argument)?).map_err(|_| Fault::NotText)?;
                 Item::Text(text.to_owned())
             }
-            4 => Item::Array(
-                (0..self.count(argument)?)
-                    .map(|_| self.item(depth))
-                    .collect::<Result<_, _>>()?,
-            ),
-            5 => {
+            MAJOR_ARRAY => {
+                let mut items = Vec::new();
+                for _ in 0..self.count(argument)? {
+                    items.push(self.item(depth)?);
+                }
+                Item::Array(items)
+            }
+            MAJOR_MAP => {
                 let mut pairs: Vec<(u64, Item)> = Vec::new();
                 for _ in 0..self.count(argument)? {
-                    let (0, _, key) = self.head()? else {
+                    let key_head = self.head()?;
+                    if key_head.major != MAJOR_UINT {
                         return Err(Fault::Unsupported);
-                    };
+                    }
+                    let key = key_head.argument;
                     if pairs.last().is_some_and(|(last, _)| *last >= key) {
                         return Err(Fault::Unordered);
                     }
@@ -240,10 +280,11 @@ impl<'a> Input<'a> {
                 }
                 Item::Map(pairs)
             }
-            7 if (20..=22).contains(&low) => match low {
-                20 => Item::Bool(false),
-                21 => Item::Bool(true),
-                _ => Item::Null,
+            MAJOR_SIMPLE => match low {
+                SIMPLE_FALSE => Item::Bool(false),
+                SIMPLE_TRUE => Item::Bool(true),
+                SIMPLE_NULL => Item::Null,
+                _ => return Err(Fault::Unsupported),
             },
             _ => return Err(Fault::Unsupported),
         })

@@ -15,7 +15,7 @@ pub enum Error {
     /// The relay refused an invite.
     #[error("{}", invite_refused(*.second, .code))]
     Invite {
-        /// Whether it is the second of two.
+        /// Whether the refused invite is the second of two.
         second: bool,
         /// The relay's error code.
         code: String,
@@ -33,9 +33,10 @@ pub enum Error {
 
 /// The message for a refused invite. It lists the possible causes, since a relay uses one code for all of them.
 fn invite_refused(second: bool, code: &str) -> String {
-    let which = match second {
-        false => "the invite",
-        true => "the second invite, after the first was spent",
+    let which = if second {
+        "the second invite, after the first was spent"
+    } else {
+        "the invite"
     };
     match code {
         "quota/seats_exhausted" => format!(

@@ -39,10 +39,10 @@ pub(crate) async fn found(
     scripts: &[(Script, Form)],
 ) -> Result<(), Error> {
     let second = !run.workspaces.is_empty();
-    let (founder, root) = match second {
-        false => ("founder", "group(root)"),
-        true => ("founder2", "group(root2)"),
-    };
+    let founder = if second { "founder2" } else { "founder" };
+    let root = if second { "group(root2)" } else { "group(root)" };
+
+    // Redeem the invite, and ask for the relay's clock and the workspace's salt.
     let reserve = json!([
         [founder, "opens", {"until": "fresh"}],
         [founder, "sends", {"JOIN_RESERVE": {"token": "$token", "code": "$code", "nonce": "id(nonce)", "device": format!("key({founder})")}}],
@@ -57,6 +57,7 @@ pub(crate) async fn found(
         [founder, "sends", {"ACCESS_QUERY": {}}],
         [founder, "gets", {"ACCESS_STATE": {"salt": {"save": "salt"}, "head": {"save": "head"}}}],
     ]);
+
     let mut scope = Scope::new(run, founder, &[]);
     scope
         .saved
@@ -76,6 +77,7 @@ pub(crate) async fn found(
         Stop::Refused { code, .. } => Error::NoBootstrap(code),
         stop => Error::Founding(stop),
     })?;
+
     let saved = session.into_saved();
     if saved.get("head") != Some(&Item::Null) {
         return Err(Error::NoBootstrap("its workspace is founded already".into()));
@@ -87,6 +89,7 @@ pub(crate) async fn found(
     let Ok(salt) = <[u8; 32]>::try_from(&salt[..]) else {
         return Ok(fail("the salt has not 32 bytes")?);
     };
+
     run.set_clock(*relay_ms);
     run.workspaces.push(Workspace {
         salt,
@@ -95,6 +98,8 @@ pub(crate) async fn found(
             digest: Vec::new(),
         }),
     });
+
+    // Publish the first access set. The steps get its fields as saved values.
     let set = genesis(run, founder, root, scripts)?;
     let head = Head {
         digest: digest(&set)?,
@@ -112,6 +117,7 @@ pub(crate) async fn found(
         .keys()
         .map(|field| (field.clone(), format!("$set_{field}").into()))
         .collect();
+
     let publish = json!([
         [founder, "opens", {"groups": [root]}],
         [founder, "sends", {"ACCESS_PUBLISH": fields}],
@@ -120,6 +126,7 @@ pub(crate) async fn found(
     Interpreter::new(target, founder, scope, Form::Array)
         .steps(&steps(&publish)?)
         .await?;
+
     if let Some(workspace) = run.workspaces.last() {
         *workspace.head.lock().expect("the lock is not poisoned") = head;
     }
@@ -137,6 +144,7 @@ fn genesis(run: &Run, founder: &str, root: &str, scripts: &[(Script, Form)]) -> 
         .map(|workspace| workspace.salt)
         .unwrap_or_default();
     let entry = |key: [u8; 32]| crate::run::blake3(&[&key, &salt]).to_vec();
+
     let mut entries = BTreeSet::from([entry(own.key(founder)), entry(own.key("recovery"))]);
     let mut recovery = BTreeSet::from([own.key("recovery").to_vec()]);
     for (script, form) in scripts {
@@ -147,17 +155,21 @@ fn genesis(run: &Run, founder: &str, root: &str, scripts: &[(Script, Form)]) -> 
                 entries.insert(entry(scope.key(&actor)));
             }
         }
-        for name in script.recovery.iter().filter(|_| !second) {
-            entries.insert(entry(scope.key(name)));
-            recovery.insert(scope.key(name).to_vec());
+        if !second {
+            for name in &script.recovery {
+                entries.insert(entry(scope.key(name)));
+                recovery.insert(scope.key(name).to_vec());
+            }
         }
     }
+
     let quorum: BTreeSet<Vec<u8>> = ["quorum1", "quorum2", "quorum3"]
         .iter()
         .map(|name| own.key(name).to_vec())
         .collect();
     let list = |items: BTreeSet<Vec<u8>>| Item::Array(items.into_iter().map(Item::Bytes).collect());
     let founder_key = own.key(founder).to_vec();
+
     let mut set = Fields::from([
         ("workspace".into(), Item::Bytes(own.bytes(root)?)),
         ("version".into(), Item::Uint(0)),

@@ -3,12 +3,20 @@
 //! about: on sending, the others get their defaults and hashes and signatures are computed; on matching, they may have
 //! any value. [`Refusal`] parses ERROR frames.
 
-use crate::cbor::{Item, PRINTED_CHARS_MAX};
+mod refusal;
+
+pub use refusal::Refusal;
+
+use crate::cbor::Item;
 use crate::run::blake3;
 use crate::values::{Bad, Mismatch, Scope, bad, uint};
 use serde_json::{Map, Value as Json};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::OnceLock;
+
+// The tag of a PUSH frame in each wire form.
+const ARRAY_PUSH_TAG: u64 = 10;
+const MAP_PUSH_TAG: u64 = 5;
 
 /// The two wire forms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -45,11 +53,19 @@ enum Shape {
     /// A byte string that holds a nested CBOR document.
     Doc(Box<Shape>),
     Array(Vec<Shape>),
-    /// Each entry has a key, whether it is optional, and its value's shape.
-    Map(Vec<(u64, bool, Shape)>),
+    Map(Vec<MapEntry>),
     Empty,
 }
 
+/// One key of a [`Shape::Map`], with the shape of its value.
+#[derive(Clone, Debug)]
+struct MapEntry {
+    key: u64,
+    optional: bool,
+    shape: Shape,
+}
+
+/// What the schema says about one type of frame.
 #[derive(Debug)]
 struct Kind {
     from_client: bool,
@@ -141,11 +157,13 @@ impl Schema {
         let mut fields = Fields::new();
         let signature = kind.sign.as_ref().map(|sign| sign.field.as_str());
         for (field, json) in kind.default.iter().chain(given) {
+            // A signature that is given as a rule is computed last, from the other fields.
             let is_rule = json.get("signed_by").is_some() || json.get("signatures_of").is_some();
             if Some(field.as_str()) != signature || !is_rule {
                 fields.insert(field.clone(), scope.item(json)?);
             }
         }
+
         if !kind.content_hash.is_empty() && !fields.contains_key("hash") {
             let mut preimage = Vec::new();
             for field in &kind.content_hash {
@@ -153,6 +171,7 @@ impl Schema {
             }
             fields.insert("hash".into(), Item::Bytes(blake3(&[&preimage]).to_vec()));
         }
+
         if let Some(sign) = &kind.sign
             && !fields.contains_key(&sign.field)
         {
@@ -177,6 +196,7 @@ impl Schema {
                 return bad(format!("{name} has no field {field}"));
             }
         }
+
         match self.shape(name, form)? {
             Some(shape) => Ok(build(shape, fields)?.encode()),
             None => bad(format!("{name} has no {} form", form.name())),
@@ -198,6 +218,7 @@ impl Schema {
         let Some(shape) = self.shape(name, form)? else {
             return bad(format!("{name} has no {} form", form.name()));
         };
+
         // A field may exist in one form only, such as the build digest. The other form ignores its pattern.
         let kind = self.kind(name)?;
         for field in patterns.keys() {
@@ -214,21 +235,22 @@ impl Schema {
 
     /// Describes a message from the relay, for a failure report.
     pub fn describe(&self, form: Form, got: &Item, run: &crate::run::Run) -> String {
-        let is = |name: &&str| {
+        if let Some(error) = Refusal::of(got, form) {
+            return error.to_string();
+        }
+
+        let is_match = |name: &&str| {
             let mut scope = Scope::new(run, "", &[]);
             self.kind(name).is_ok_and(|kind| kind.from_relay)
                 && matches!(self.shape(name, form), Ok(Some(_)))
                 && matches!(self.matches(name, &Map::new(), form, got, &mut scope), Ok(Ok(())))
         };
-        if let Some(error) = Refusal::of(got, form) {
-            return error.to_string();
-        }
         // A bare byte string matches many frames, so choose the most specific shape.
         let weight = |name: &&str| match self.shape(name, form) {
             Ok(Some(shape)) => shape.specificity(),
             _ => 0,
         };
-        match self.names().filter(is).max_by_key(weight) {
+        match self.names().filter(is_match).max_by_key(weight) {
             Some(name) => format!("{name} {got}"),
             None => format!("{got}"),
         }
@@ -238,27 +260,28 @@ impl Schema {
     pub fn address(&self, form: Form, got: &Item) -> Option<(Vec<u8>, Vec<u8>)> {
         let document;
         let values: Vec<&Item> = match (form, got) {
-            (Form::Array, Item::Array(frame)) => match &frame[..] {
-                [Item::Uint(10), Item::Array(body)] => match &body[..] {
-                    [Item::Bytes(bytes)] => {
-                        document = Item::decode(bytes).ok()?;
-                        match &document {
-                            Item::Array(fields) => fields.iter().collect(),
-                            _ => return None,
-                        }
-                    }
-                    _ => return None,
-                },
-                _ => return None,
-            },
-            (Form::Map, Item::Map(frame)) => match &frame[..] {
-                [(0, Item::Uint(5)), (1, Item::Map(fields))] => {
-                    fields.iter().map(|(_, value)| value).collect()
-                }
-                _ => return None,
-            },
+            (Form::Array, Item::Array(frame)) => {
+                let [Item::Uint(ARRAY_PUSH_TAG), Item::Array(body)] = &frame[..] else {
+                    return None;
+                };
+                let [Item::Bytes(bytes)] = &body[..] else {
+                    return None;
+                };
+                document = Item::decode(bytes).ok()?;
+                let Item::Array(fields) = &document else {
+                    return None;
+                };
+                fields.iter().collect()
+            }
+            (Form::Map, Item::Map(frame)) => {
+                let [(0, Item::Uint(MAP_PUSH_TAG)), (1, Item::Map(fields))] = &frame[..] else {
+                    return None;
+                };
+                fields.iter().map(|(_, value)| value).collect()
+            }
             _ => return None,
         };
+
         let [v, enc, group, epoch, _, _, Item::Bytes(hash), ct] = values[..] else {
             return None;
         };
@@ -270,98 +293,13 @@ impl Schema {
     }
 }
 
-/// An ERROR frame.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
-    /// The wire form that it arrived in.
-    pub form: Form,
-    /// `class/code`.
-    pub code: String,
-    /// The retry delay in seconds; 0 if absent.
-    pub retry_after_s: u64,
-    /// Empty if absent. The map form carries only state hashes.
-    pub detail: Vec<u8>,
-}
-
-impl Refusal {
-    /// Parses a message as an ERROR; `None` if it is something else.
-    pub fn of(got: &Item, form: Form) -> Option<Self> {
-        match (form, got) {
-            (Form::Array, Item::Array(frame)) => match &frame[..] {
-                [Item::Uint(15), Item::Array(body)] => match &body[..] {
-                    [
-                        Item::Bytes(class),
-                        Item::Bytes(code),
-                        Item::Uint(retry),
-                        Item::Bytes(detail),
-                    ] => Some(Self {
-                        form,
-                        code: format!(
-                            "{}/{}",
-                            String::from_utf8_lossy(class),
-                            String::from_utf8_lossy(code)
-                        ),
-                        retry_after_s: *retry,
-                        detail: detail.clone(),
-                    }),
-                    _ => None,
-                },
-                _ => None,
-            },
-            (Form::Map, Item::Map(frame)) => {
-                let [(0, Item::Uint(8)), (1, Item::Map(body))] = &frame[..] else {
-                    return None;
-                };
-                let [(1, Item::Text(class)), (2, Item::Text(code)), rest @ ..] = &body[..] else {
-                    return None;
-                };
-                let (detail, rest) = match rest {
-                    [(3, Item::Bytes(state)), rest @ ..] => (state.clone(), rest),
-                    rest => (Vec::new(), rest),
-                };
-                let retry_after_s = match rest {
-                    [] => 0,
-                    [(4, Item::Uint(ms))] if *ms > 0 && ms % 1000 == 0 => ms / 1000,
-                    _ => return None,
-                };
-                Some(Self {
-                    form,
-                    code: format!("{class}/{code}"),
-                    retry_after_s,
-                    detail,
-                })
-            }
-            _ => None,
-        }
-    }
-
-    /// The limit in its detail, if that is a big-endian number of 8 bytes.
-    pub fn limit(&self) -> Option<u64> {
-        Some(u64::from_be_bytes(self.detail[..].try_into().ok()?))
-    }
-}
-
-impl std::fmt::Display for Refusal {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // The relay's text is untrusted and goes to a terminal, so truncate it and escape control characters.
-        let code: String = self.code.chars().take(PRINTED_CHARS_MAX).collect();
-        write!(f, "ERROR {}", code.escape_debug())?;
-        if self.retry_after_s > 0 {
-            write!(f, ", retry after {} s", self.retry_after_s)?;
-        }
-        match self.detail.is_empty() {
-            true => Ok(()),
-            false => write!(f, ", detail {}", Item::Bytes(self.detail.clone())),
-        }
-    }
-}
-
 fn get<'a>(fields: &'a Fields, name: &str) -> Result<&'a Item, Bad> {
     fields
         .get(name)
         .ok_or_else(|| Bad(format!("field {name} is missing")))
 }
 
+/// The value of a frame's signature field. `given` may name the signer, or several; by default the frame's own key signs.
 fn signature_of(sign: &Sign, given: Option<&Json>, fields: &Fields, scope: &Scope<'_>) -> Result<Item, Bad> {
     let over = build(&sign.over, fields)?;
     let message = match (sign.raw, over) {
@@ -377,6 +315,7 @@ fn signature_of(sign: &Sign, given: Option<&Json>, fields: &Fields, scope: &Scop
             None => bad("nobody has the key to sign with; give the signature"),
         }
     };
+
     match given {
         None => match &sign.key {
             Some(key) => by(get(fields, key)?),
@@ -397,7 +336,8 @@ fn signature_of(sign: &Sign, given: Option<&Json>, fields: &Fields, scope: &Scop
     }
 }
 
-/// `quorum_unsigned` is `quorum` with its signatures taken out, which is what a set's signature covers.
+/// The value of a field. The name `quorum_unsigned` stands for `quorum` with its signatures taken out, which is what a
+/// set's signature covers.
 fn field(fields: &Fields, name: &str) -> Result<Item, Bad> {
     if name != "quorum_unsigned" {
         return get(fields, name).cloned();
@@ -410,6 +350,7 @@ fn field(fields: &Fields, name: &str) -> Result<Item, Bad> {
     })
 }
 
+/// Fills a shape with the values of its fields.
 fn build(shape: &Shape, fields: &Fields) -> Result<Item, Bad> {
     Ok(match shape {
         Shape::Uint(value) => Item::Uint(*value),
@@ -428,7 +369,7 @@ fn build(shape: &Shape, fields: &Fields) -> Result<Item, Bad> {
         ),
         Shape::Map(pairs) => {
             let mut map = Vec::new();
-            for (key, optional, shape) in pairs {
+            for MapEntry { key, optional, shape } in pairs {
                 let absent = *optional && !fields.keys().any(|field| shape.names(field));
                 if !absent {
                     map.push((*key, build(shape, fields)?));
@@ -439,6 +380,8 @@ fn build(shape: &Shape, fields: &Fields) -> Result<Item, Bad> {
     })
 }
 
+/// Matches an item against a shape, and the shape's fields against their patterns. The outer error is the script's, and
+/// the inner one describes a mismatch.
 fn fits(
     shape: &Shape,
     patterns: &Map<String, Json>,
@@ -447,14 +390,10 @@ fn fits(
 ) -> Result<Result<(), Mismatch>, Bad> {
     let differs = |wanted: &str| Ok(Err(format!("{got} where {wanted} is due")));
     match (shape, got) {
-        (Shape::Uint(value), got) => match got == &Item::Uint(*value) {
-            true => Ok(Ok(())),
-            false => differs(&value.to_string()),
-        },
-        (Shape::Empty, got) => match got == &Item::Bytes(Vec::new()) {
-            true => Ok(Ok(())),
-            false => differs("an empty byte string"),
-        },
+        (Shape::Uint(value), Item::Uint(number)) if number == value => Ok(Ok(())),
+        (Shape::Uint(value), _) => differs(&value.to_string()),
+        (Shape::Empty, Item::Bytes(bytes)) if bytes.is_empty() => Ok(Ok(())),
+        (Shape::Empty, _) => differs("an empty byte string"),
         (Shape::Field(name), got) => match patterns.get(name) {
             None => Ok(Ok(())),
             Some(pattern) => Ok(scope
@@ -481,7 +420,7 @@ fn fits(
         }
         (Shape::Map(pairs), Item::Map(items)) => {
             let mut items = items.iter().peekable();
-            for (key, optional, shape) in pairs {
+            for MapEntry { key, optional, shape } in pairs {
                 match items.next_if(|(got, _)| got == key) {
                     Some((_, item)) => {
                         if let Err(mismatch) = fits(shape, patterns, item, scope)? {
@@ -518,18 +457,25 @@ impl Shape {
                     return Ok(Shape::Text(name.clone()));
                 }
                 if let Some(Json::String(name)) = object.get("bytes") {
-                    return Ok(match name.is_empty() {
-                        true => Shape::Empty,
-                        false => Shape::Field(name.clone()),
+                    return Ok(if name.is_empty() {
+                        Shape::Empty
+                    } else {
+                        Shape::Field(name.clone())
                     });
                 }
+
+                // Any other object is a map, in which `?` marks an optional key.
                 let mut pairs = Vec::new();
                 for (key, shape) in object {
                     let number = key.trim_end_matches('?');
                     let number = number.parse().map_err(|_| Bad(format!("{key} is no key")))?;
-                    pairs.push((number, key.ends_with('?'), Shape::parse(shape)?));
+                    pairs.push(MapEntry {
+                        key: number,
+                        optional: key.ends_with('?'),
+                        shape: Shape::parse(shape)?,
+                    });
                 }
-                pairs.sort_by_key(|(key, ..)| *key);
+                pairs.sort_by_key(|entry| entry.key);
                 Shape::Map(pairs)
             }
             other => return bad(format!("no shape: {other}")),
@@ -546,12 +492,13 @@ impl Shape {
             Shape::Map(pairs) => {
                 1 + pairs
                     .iter()
-                    .map(|(.., shape)| 1 + shape.specificity())
+                    .map(|entry| 1 + entry.shape.specificity())
                     .sum::<usize>()
             }
         }
     }
 
+    /// Whether the shape contains this field.
     fn names(&self, field: &str) -> bool {
         match self {
             Shape::Uint(_) | Shape::Empty => false,
@@ -560,7 +507,7 @@ impl Shape {
             }
             Shape::Doc(shape) => shape.names(field),
             Shape::Array(shapes) => shapes.iter().any(|shape| shape.names(field)),
-            Shape::Map(pairs) => pairs.iter().any(|(_, _, shape)| shape.names(field)),
+            Shape::Map(pairs) => pairs.iter().any(|entry| entry.shape.names(field)),
         }
     }
 }
@@ -585,6 +532,7 @@ fn kind(json: &Json) -> Result<Kind, Bad> {
             raw: sign["over"].get("bytes").is_some(),
         }),
     };
+
     Ok(Kind {
         from_client: matches!(from, "client" | "both"),
         from_relay: matches!(from, "relay" | "both"),

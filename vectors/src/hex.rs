@@ -14,8 +14,9 @@ pub fn decode(digits: &str) -> Option<Vec<u8>> {
 /// Encodes as lowercase hex.
 pub fn encode(bytes: &[u8]) -> String {
     use std::fmt::Write;
-    bytes.iter().fold(String::new(), |mut out, byte| {
+    let mut out = String::new();
+    for byte in bytes {
         let _ = write!(out, "{byte:02x}");
-        out
-    })
+    }
+    out
 }

@@ -38,14 +38,17 @@ pub(crate) async fn run(
     target: &Target,
     run: &crate::run::Run,
 ) -> Result<(), Stop> {
-    // The budget must not be reset while it is being filled. The relay's clock is known to within a second.
+    // A budget that is reset at each full minute must not be reset while the script fills it. The relay's clock is
+    // known to within a second.
     let minute_left_ms = 60_000 - run.now_ms() % 60_000;
     if script.fills_a_minute_budget() && minute_left_ms < 10_000 {
         tokio::time::sleep(std::time::Duration::from_millis(minute_left_ms + 1000)).await;
     }
+
     let scope = Scope::new(run, script.scope_name(form), &script.outsiders);
     let mut interpreter = Interpreter::new(target, &script.rule, scope, form);
     interpreter.steps(&script.steps).await?;
+
     let open: Vec<String> = interpreter.links.keys().cloned().collect();
     for who in open {
         if !interpreter.link(&who)?.closed {
@@ -132,9 +135,10 @@ impl<'r> Interpreter<'r> {
                 closes,
             } => {
                 self.refused(who, code, retry_after, detail).await?;
-                match closes {
-                    true => self.expect_close(who, None).await,
-                    false => self.fence(who).await,
+                if *closes {
+                    self.expect_close(who, None).await
+                } else {
+                    self.fence(who).await
                 }
             }
             What::Closed { status } => self.expect_close(who, *status).await,
@@ -183,6 +187,7 @@ impl<'r> Interpreter<'r> {
         if until == Until::Fresh {
             return Ok(());
         }
+
         let form = self.link(who)?.form;
         let connect = frame(
             "CONNECT",
@@ -199,6 +204,7 @@ impl<'r> Interpreter<'r> {
         if until == Until::Challenged {
             return Ok(());
         }
+
         let key = format!("key({actor})");
         let auth = frame("AUTH", json!({"device_key": key, "challenge": "$challenge"}));
         self.send(who, &Message::Frame(auth), form).await?;
@@ -221,6 +227,7 @@ impl<'r> Interpreter<'r> {
             Message::Text(text) => Outgoing::Text(text.clone()),
             Message::Ping => Outgoing::Ping(Bytes::from_static(b"conform")),
         };
+
         let link = self.link(who)?;
         if matches!(message, Message::Frame(frame) if frame.name == "CONNECT") && !link.negotiated {
             link.form = form;
@@ -231,6 +238,7 @@ impl<'r> Interpreter<'r> {
             }
             (_, outgoing) => link.send(outgoing).await?,
         }
+
         if matches!(message, Message::Ping) {
             return match link.next("the answer to a ping").await? {
                 Next::Pong => Ok(()),
@@ -245,18 +253,19 @@ impl<'r> Interpreter<'r> {
         if !Schema::get().is_sent(&frame.name, form)? {
             return Ok(());
         }
+
         let item = self.link(who)?.message(&frame.name).await?;
-        match Schema::get().matches(&frame.name, &frame.fields, form, &item, &mut self.scope)? {
-            Ok(()) => {}
-            Err(mismatch) => {
-                let got = Schema::get().describe(form, &item, self.scope.run);
-                let why = format!("{got} instead of {}: {mismatch}", frame.name);
-                return Err(match Refusal::of(&item, form) {
-                    Some(Refusal { code, .. }) => Stop::Refused { code, why },
-                    None => Stop::Failed(why),
-                });
-            }
+        if let Err(mismatch) =
+            Schema::get().matches(&frame.name, &frame.fields, form, &item, &mut self.scope)?
+        {
+            let got = Schema::get().describe(form, &item, self.scope.run);
+            let why = format!("{got} instead of {}: {mismatch}", frame.name);
+            return Err(match Refusal::of(&item, form) {
+                Some(Refusal { code, .. }) => Stop::Refused { code, why },
+                None => Stop::Failed(why),
+            });
         }
+
         let link = self.link(who)?;
         match frame.name.as_str() {
             "CONNECT_ACK" => link.negotiated = true,
@@ -266,6 +275,7 @@ impl<'r> Interpreter<'r> {
         Ok(())
     }
 
+    /// Expects each of `frames` once, in any order.
     async fn expect_all(&mut self, who: &str, frames: &[Frame]) -> Result<(), Stop> {
         let form = self.link(who)?.form;
         let mut due: Vec<&Frame> = Vec::new();
@@ -274,6 +284,7 @@ impl<'r> Interpreter<'r> {
                 due.push(frame);
             }
         }
+
         while !due.is_empty() {
             let item = self.link(who)?.message("one of several messages").await?;
             let mut found = None;
@@ -286,17 +297,17 @@ impl<'r> Interpreter<'r> {
                     break;
                 }
             }
-            match found {
-                Some(index) => drop(due.remove(index)),
-                None => {
-                    let got = Schema::get().describe(form, &item, self.scope.run);
-                    return fail(format!("{got} is none of the {} messages still due", due.len()));
-                }
-            }
+
+            let Some(index) = found else {
+                let got = Schema::get().describe(form, &item, self.scope.run);
+                return fail(format!("{got} is none of the {} messages still due", due.len()));
+            };
+            due.remove(index);
         }
         Ok(())
     }
 
+    /// Expects an ERROR with this code. `retry_after` is a pattern, and `detail` is a pattern or a value.
     async fn refused(
         &mut self,
         who: &str,
@@ -315,6 +326,7 @@ impl<'r> Interpreter<'r> {
         {
             return fail(format!("{refusal}: retry_after is {mismatch}"));
         }
+
         // The map form omits every detail but a state hash, so there may be nothing to compare.
         if let Json::Object(_) = detail {
             let lost = refusal.form == Form::Map && refusal.detail.is_empty();
@@ -325,14 +337,15 @@ impl<'r> Interpreter<'r> {
             }
             return Ok(());
         }
+
         let due = match self.scope.item(detail)? {
             Item::Bytes(bytes) => detail_in(refusal.form, bytes),
             other => return Err(Bad(format!("no detail: {other}")).into()),
         };
-        match refusal.detail == due {
-            true => Ok(()),
-            false => fail(format!("{refusal}: detail {} is due", Item::Bytes(due))),
+        if refusal.detail != due {
+            return fail(format!("{refusal}: detail {} is due", Item::Bytes(due)));
         }
+        Ok(())
     }
 
     async fn expect_close(&mut self, who: &str, status: Option<u16>) -> Result<(), Stop> {
@@ -349,19 +362,15 @@ impl<'r> Interpreter<'r> {
     async fn fence(&mut self, who: &str) -> Result<(), Stop> {
         let run = self.scope.run;
         let link = self.link(who)?;
-        let (ask, fields, answer) = match link.ready {
-            true => ("ACCESS_QUERY", Fields::new(), "ACCESS_STATE"),
-            false => {
-                let token = Item::Bytes(vec![0; 16]);
-                (
-                    "JOIN_RECORD",
-                    Fields::from([("token".into(), token)]),
-                    "JOIN_RECORD_ANSWER",
-                )
-            }
+        let (ask, fields, answer) = if link.ready {
+            ("ACCESS_QUERY", Fields::new(), "ACCESS_STATE")
+        } else {
+            let fields = Fields::from([("token".into(), Item::Bytes(vec![0; 16]))]);
+            ("JOIN_RECORD", fields, "JOIN_RECORD_ANSWER")
         };
         let form = link.form;
         link.send_frame(ask, &fields, form).await?;
+
         let what = format!("the answer to a fence ({answer})");
         let item = link.message(&what).await?;
         let none = Map::new();
@@ -371,6 +380,7 @@ impl<'r> Interpreter<'r> {
         {
             return Ok(());
         }
+
         // If the script used up the rate limit of the fence request, the refusal serves as the answer: it also comes in
         // order.
         match Form::ALL.into_iter().find_map(|form| Refusal::of(&item, form)) {

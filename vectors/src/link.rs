@@ -60,7 +60,7 @@ pub(crate) enum Next {
 pub(crate) struct Link {
     raw: RawConnection,
     patience: Duration,
-    /// The form of its CONNECT, and therefore the form expected from the relay.
+    /// The form of the connection's CONNECT, and therefore the form expected from the relay.
     pub(crate) form: Form,
     /// Whether the relay has answered CONNECT. Until then, a refusal may come in either form.
     pub(crate) negotiated: bool,
@@ -176,6 +176,7 @@ impl Link {
         }
     }
 
+    /// If `item` asks to retry the unanswered JOIN and retries are left, returns the JOIN and the retry's number.
     fn retry_for(&mut self, item: &Item) -> Option<(Bytes, u32)> {
         let mut refusals = Form::ALL.into_iter().filter_map(|form| Refusal::of(item, form));
         let told = refusals.any(|refusal| refusal.code == "retry/backpressure");

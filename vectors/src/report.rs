@@ -29,13 +29,13 @@ pub enum Verdict {
 /// The number of lines with each verdict.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// [`Verdict::Kept`].
+    /// Lines with [`Verdict::Kept`].
     pub kept: usize,
-    /// [`Verdict::Failed`].
+    /// Lines with [`Verdict::Failed`].
     pub failed: usize,
-    /// [`Verdict::Skipped`].
+    /// Lines with [`Verdict::Skipped`].
     pub skipped: usize,
-    /// [`Verdict::CutOff`] and [`Verdict::NotRun`].
+    /// Lines with [`Verdict::CutOff`] or [`Verdict::NotRun`].
     pub not_run: usize,
 }
 
@@ -49,9 +49,9 @@ pub struct Line {
     pub text: String,
     /// Where the rule is specified.
     pub spec: String,
-    /// Whether the protocol requires it, or only Drover.
+    /// Whether the protocol requires the rule, or only Drover.
     pub level: Level,
-    /// The form it was checked in.
+    /// The form that the rule was checked in.
     pub form: Form,
     /// The result.
     pub verdict: Verdict,
@@ -77,28 +77,36 @@ impl Line {
 /// A whole run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// In the order of the files, form by form.
+    /// The results, in the order of the files, form by form.
     pub lines: Vec<Line>,
     /// The capabilities that the relay lacks, each with the reason why its probe failed.
     pub missing: Vec<(String, String)>,
     /// The symptom, if the relay went away or was full before the run ended.
     pub gone: Option<String>,
-    /// From the first connection to the last.
+    /// The time from the first connection to the last.
     pub took: Duration,
+}
+
+/// How a report names the protocol that was tested, and one of its wire forms.
+struct Label {
+    protocol: &'static str,
+    /// The form's name; empty if the protocol has no such form.
+    form: &'static str,
 }
 
 impl Report {
     /// The protocol that was tested, and its name for `form`. Skald has one wire form, filed under [`Form::Array`].
-    fn label(&self, form: Form) -> (&'static str, &'static str) {
+    fn label(&self, form: Form) -> Label {
         let is_skald = self
             .lines
             .first()
             .is_some_and(|line| line.rule.starts_with(SKALD_RULE_PREFIX));
-        match (is_skald, form) {
+        let (protocol, form) = match (is_skald, form) {
             (false, _) => ("weald", form.name()),
             (true, Form::Array) => ("skald", "proto"),
             (true, Form::Map) => ("skald", ""),
-        }
+        };
+        Label { protocol, form }
     }
 
     /// The failed rules. Those of [`Level::Drover`] count only if `strict` is set.
@@ -112,12 +120,12 @@ impl Report {
     pub fn counts(&self) -> Counts {
         let mut counts = Counts::default();
         for line in &self.lines {
-            *match &line.verdict {
-                Verdict::Kept => &mut counts.kept,
-                Verdict::Failed(_) => &mut counts.failed,
-                Verdict::Skipped(_) => &mut counts.skipped,
-                Verdict::CutOff(_) | Verdict::NotRun => &mut counts.not_run,
-            } += 1;
+            match &line.verdict {
+                Verdict::Kept => counts.kept += 1,
+                Verdict::Failed(_) => counts.failed += 1,
+                Verdict::Skipped(_) => counts.skipped += 1,
+                Verdict::CutOff(_) | Verdict::NotRun => counts.not_run += 1,
+            }
         }
         counts
     }
@@ -136,6 +144,7 @@ impl Report {
             [] => String::new(),
             _ => format!(" during {}", rules.join(", ")),
         };
+
         let not_run = self.counts().not_run;
         let of = self.lines.len();
         let what = if gone == crate::link::FULL {
@@ -158,14 +167,16 @@ impl Report {
                 rules.push(&line.rule);
             }
         }
+
         let _ = writeln!(
             out,
             "{:<44} {:<7} {:<7} {:<8} what",
             "rule",
-            self.label(Form::Array).1,
-            self.label(Form::Map).1,
+            self.label(Form::Array).form,
+            self.label(Form::Map).form,
             ""
         );
+
         for rule in rules {
             let lines: Vec<&Line> = self.lines.iter().filter(|line| line.rule == rule).collect();
             let word = |form: Form| match lines
@@ -184,24 +195,28 @@ impl Report {
                 Level::Required => "",
                 Level::Drover => "drover",
             };
-            let (array, map) = (word(Form::Array), word(Form::Map));
+            let array = word(Form::Array);
+            let map = word(Form::Map);
             let _ = writeln!(
                 out,
                 "{rule:<44} {array:<7} {map:<7} {level:<8} {} ({})",
                 first.text, first.spec
             );
+
             for line in lines {
                 match &line.verdict {
                     Verdict::Failed(why) | Verdict::Skipped(why) | Verdict::CutOff(why) => {
-                        let _ = writeln!(out, "    {}: {why}", self.label(line.form).1);
+                        let _ = writeln!(out, "    {}: {why}", self.label(line.form).form);
                     }
                     Verdict::Kept | Verdict::NotRun => {}
                 }
             }
         }
+
         for (what, why) in &self.missing {
             let _ = writeln!(out, "not offered: {what}: {why}");
         }
+
         let Counts {
             kept,
             failed,
@@ -235,12 +250,13 @@ impl Report {
                     Verdict::NotRun => ("not_run", None),
                 };
                 json!({
-                    "rule": line.rule, "text": line.text, "spec": line.spec, "form": self.label(line.form).1,
+                    "rule": line.rule, "text": line.text, "spec": line.spec, "form": self.label(line.form).form,
                     "level": match line.level { Level::Required => "required", Level::Drover => "drover" },
                     "verdict": verdict, "why": why, "ms": line.took.as_millis() as u64,
                 })
             })
             .collect();
+
         let Counts {
             kept,
             failed,
@@ -264,10 +280,11 @@ impl Report {
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites name=\"drover conform\">\n",
         );
         for form in Form::ALL {
-            let (protocol, name) = self.label(form);
+            let Label { protocol, form: name } = self.label(form);
             if name.is_empty() {
                 continue;
             }
+
             let lines: Vec<&Line> = self.lines.iter().filter(|line| line.form == form).collect();
             let fails =
                 |line: &Line| matches!(line.verdict, Verdict::Failed(_)) && line.level == Level::Required;
@@ -276,12 +293,14 @@ impl Report {
             let errors = lines.iter().filter(|line| is_error(line)).count();
             let kept = lines.iter().filter(|line| line.verdict == Verdict::Kept).count();
             let skipped = lines.len() - kept - failures - errors;
+
             let _ = writeln!(
                 out,
                 "  <testsuite name=\"{name}\" tests=\"{}\" failures=\"{failures}\" errors=\"{errors}\" \
                  skipped=\"{skipped}\">",
                 lines.len(),
             );
+
             for line in lines {
                 let _ = write!(
                     out,

@@ -21,7 +21,7 @@ pub fn blake3(parts: &[&[u8]]) -> [u8; 32] {
 /// A workspace that was founded for the run, and its newest access set.
 #[derive(Debug)]
 pub struct Workspace {
-    /// The salt of its entry hashes.
+    /// The salt of the workspace's entry hashes.
     pub salt: [u8; 32],
     /// Fields of the newest accepted set.
     pub head: Mutex<Head>,
@@ -30,7 +30,7 @@ pub struct Workspace {
 /// The newest accepted access set.
 #[derive(Clone, Debug)]
 pub struct Head {
-    /// The fields of its ACCESS_PUBLISH frame.
+    /// The fields of the set's ACCESS_PUBLISH frame.
     pub set: BTreeMap<String, Item>,
     /// The digest that the next set carries as `prev_hash`.
     pub digest: Vec<u8>,

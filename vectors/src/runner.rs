@@ -56,6 +56,7 @@ pub async fn conform(options: &Options) -> Result<Report, Error> {
     {
         return Err(Error::NoSuchRule(word.clone()));
     }
+
     let begun = Instant::now();
     let mut chosen = Vec::new();
     for form in &options.forms {
@@ -67,6 +68,7 @@ pub async fn conform(options: &Options) -> Result<Report, Error> {
             }
         }
     }
+
     let mut id = [0; 16];
     getrandom::fill(&mut id).expect("the operating system's random source");
     let mut run = Run::new(id);
@@ -79,7 +81,12 @@ pub async fn conform(options: &Options) -> Result<Report, Error> {
         target: options.target.clone(),
         gone: Arc::default(),
     };
-    let (probes, rules): (Vec<_>, Vec<_>) = (0..).zip(chosen).partition(|(_, (script, _))| script.probe);
+
+    let (probes, rules): (Vec<_>, Vec<_>) = chosen
+        .into_iter()
+        .enumerate()
+        .map(|(index, (script, form))| Check { index, script, form })
+        .partition(|check| check.script.probe);
 
     let mut missing: BTreeMap<(Form, String), String> = BTreeMap::new();
     for line in runner.run_concurrently(probes).await {
@@ -88,42 +95,22 @@ pub async fn conform(options: &Options) -> Result<Report, Error> {
             missing.insert((line.form, name), why);
         }
     }
+
     let mut lines = Vec::new();
     let mut ready = Vec::new();
-    for (index, (script, form)) in rules {
-        let lacking = script.needs.iter().find_map(|need| {
-            if need == "second workspace" {
-                return (founded < 2).then(|| "needs a second invite".to_owned());
-            }
-            missing
-                .get(&(form, need.clone()))
-                .map(|_| format!("the relay does not offer {need}"))
-        });
-        let map_off = missing
-            .get(&(form, "map form".to_owned()))
-            .map(|_| "the relay does not speak the map form".to_owned());
-        let slow = (script.slow && !options.slow).then(|| "waits out real time (--slow)".to_owned());
-        let websocket = (options.target.endpoint.url.is_quic() && script.needs_websocket())
-            .then(|| "applies to WebSocket only".to_owned());
-        match map_off.or(lacking).or(slow).or(websocket) {
-            Some(why) => lines.push(Line::new(index, &script, form, Verdict::Skipped(why))),
-            None => ready.push((index, (script, form))),
+    for check in rules {
+        match why_skipped(&check, options, &missing, founded) {
+            Some(why) => lines.push(Line::new(
+                check.index,
+                &check.script,
+                check.form,
+                Verdict::Skipped(why),
+            )),
+            None => ready.push(check),
         }
     }
-    let (alone, others): (Vec<_>, Vec<_>) = ready.into_iter().partition(|(_, (script, _))| script.alone);
-    // The array form runs first, because the map form needs the limits that only array errors report.
-    for form in Form::ALL {
-        let of_form = others.iter().filter(|(_, (_, its))| *its == form).cloned();
-        // Scripts that close a connection run one at a time, so that a crash of the relay can be attributed to one.
-        let (ends, together): (Vec<_>, Vec<_>) = of_form.partition(|(_, (script, _))| script.has_an_end());
-        lines.extend(runner.run_concurrently(together).await);
-        for (index, (script, form)) in ends {
-            lines.push(runner.run_script(index, script, form).await);
-        }
-    }
-    for (index, (script, form)) in alone {
-        lines.push(runner.run_script(index, script, form).await);
-    }
+    lines.extend(runner.run_rules(ready).await);
+
     lines.sort_by_key(|line| line.index);
     let missing = missing
         .into_iter()
@@ -136,6 +123,47 @@ pub async fn conform(options: &Options) -> Result<Report, Error> {
         gone,
         took: begun.elapsed(),
     })
+}
+
+/// One script in one wire form.
+#[derive(Clone)]
+struct Check {
+    /// The position of the check's line in the report.
+    index: usize,
+    script: Script,
+    form: Form,
+}
+
+/// Why a check cannot run, if it cannot. `missing` has the capabilities whose probes failed, and `founded` is the number
+/// of the run's workspaces.
+fn why_skipped(
+    check: &Check,
+    options: &Options,
+    missing: &BTreeMap<(Form, String), String>,
+    founded: usize,
+) -> Option<String> {
+    let lacks = |capability: &str| missing.contains_key(&(check.form, capability.to_owned()));
+    if lacks("map form") {
+        return Some("the relay does not speak the map form".to_owned());
+    }
+
+    for need in &check.script.needs {
+        if need == "second workspace" {
+            if founded < 2 {
+                return Some("needs a second invite".to_owned());
+            }
+        } else if lacks(need) {
+            return Some(format!("the relay does not offer {need}"));
+        }
+    }
+
+    if check.script.slow && !options.slow {
+        return Some("waits out real time (--slow)".to_owned());
+    }
+    if options.target.endpoint.url.is_quic() && check.script.needs_websocket() {
+        return Some("applies to WebSocket only".to_owned());
+    }
+    None
 }
 
 fn matches_filter(script: &Script, word: &str) -> bool {
@@ -153,10 +181,34 @@ struct Runner {
 }
 
 impl Runner {
-    async fn run_script(&self, index: usize, script: Script, form: Form) -> Line {
+    /// Runs the checks, concurrently where they allow it. Those that change shared state run last.
+    async fn run_rules(&self, checks: Vec<Check>) -> Vec<Line> {
+        let (alone, others): (Vec<_>, Vec<_>) = checks.into_iter().partition(|check| check.script.alone);
+        let mut lines = Vec::new();
+
+        // The array form runs first, because the map form needs the limits that only array errors report.
+        for form in Form::ALL {
+            let of_form = others.iter().filter(|check| check.form == form).cloned();
+            // Scripts that close a connection run one at a time, so that a crash of the relay can be attributed to one.
+            let (ends, together): (Vec<_>, Vec<_>) = of_form.partition(|check| check.script.has_an_end());
+            lines.extend(self.run_concurrently(together).await);
+            for check in ends {
+                lines.push(self.run_script(check).await);
+            }
+        }
+
+        for check in alone {
+            lines.push(self.run_script(check).await);
+        }
+        lines
+    }
+
+    async fn run_script(&self, check: Check) -> Line {
+        let Check { index, script, form } = check;
         if self.gone.lock().await.is_some() {
             return Line::new(index, &script, form, Verdict::NotRun);
         }
+
         let begun = Instant::now();
         let verdict = match interpret::run(&script, form, &self.target, &self.run).await {
             Ok(()) if script.has_an_end() && !self.accepts_connections().await => {
@@ -216,14 +268,15 @@ impl Runner {
         Link::open(&self.target, Form::Array).await?.check_alive().await
     }
 
-    async fn run_concurrently(&self, scripts: Vec<(usize, (Script, Form))>) -> Vec<Line> {
+    async fn run_concurrently(&self, checks: Vec<Check>) -> Vec<Line> {
         let places = Arc::new(Semaphore::new(CONCURRENT_SCRIPTS));
         let mut tasks = JoinSet::new();
-        for (index, (script, form)) in scripts {
-            let (runner, places) = (self.clone(), places.clone());
+        for check in checks {
+            let runner = self.clone();
+            let places = places.clone();
             tasks.spawn(async move {
                 let _place = places.acquire().await;
-                runner.run_script(index, script, form).await
+                runner.run_script(check).await
             });
         }
         tasks.join_all().await

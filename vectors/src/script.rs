@@ -29,7 +29,7 @@ const FILES: &[(&str, &str)] = &[
 /// Which relays a rule applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
-    /// The protocol requires it of every relay.
+    /// The protocol requires the rule of every relay.
     Required,
     /// Drover's choice where the protocol is open or was amended. A failure is reported, but is not a fault in another
     /// relay.
@@ -39,23 +39,23 @@ pub enum Level {
 /// One rule and how it is checked.
 #[derive(Clone, Debug)]
 pub struct Script {
-    /// Unique, such as `send.hash-mismatch`.
+    /// The rule's unique name, such as `send.hash-mismatch`.
     pub rule: String,
     /// What the relay has to do.
     pub text: String,
     /// Where the rule is specified, with the case ids that `drover conform --only` accepts.
     pub spec: String,
-    /// Whether the protocol requires it, or only Drover.
+    /// Whether the protocol requires the rule, or only Drover.
     pub level: Level,
-    /// Forms it applies to.
+    /// The wire forms that the rule applies to.
     pub forms: Vec<Form>,
-    /// Capabilities the relay needs for it.
+    /// The capabilities that a relay needs for the script.
     pub needs: Vec<String>,
-    /// Whether it waits for a real timeout.
+    /// Whether the script waits for a real timeout.
     pub slow: bool,
-    /// Whether it changes shared state. Such scripts run last, one at a time, in file order.
+    /// Whether the script changes shared state. Such scripts run last, one at a time, in file order.
     pub alone: bool,
-    /// Whether it is a capability probe rather than a rule.
+    /// Whether the script is a capability probe rather than a rule.
     pub probe: bool,
     /// Actors who are in no access set.
     pub strangers: Vec<String>,
@@ -76,7 +76,7 @@ pub struct Step {
     pub what: What,
 }
 
-/// See vectors/README.md, "Steps".
+/// The action or expectation of a step. See vectors/README.md, "Steps".
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
 pub enum What {
@@ -153,7 +153,7 @@ pub enum Until {
 /// A frame by name with fields or patterns.
 #[derive(Clone, Debug)]
 pub struct Frame {
-    /// As in schema.json.
+    /// The frame's name, as in schema.json.
     pub name: String,
     /// Values to send, or patterns to match.
     pub fields: Map<String, Json>,
@@ -181,6 +181,7 @@ pub fn all(folder: Option<&Path>) -> Result<Vec<Script>, Bad> {
             .collect(),
         Some(folder) => read(folder).map_err(|error| Bad(format!("{}: {error}", folder.display())))?,
     };
+
     let mut scripts = Vec::new();
     for (file, text) in &files {
         let within = |Bad(what): Bad| Bad(format!("{file}.json: {what}"));
@@ -189,14 +190,17 @@ pub fn all(folder: Option<&Path>) -> Result<Vec<Script>, Bad> {
         json.sort_all_objects();
         scripts.extend(parse(&json).map_err(within)?);
     }
+
     if scripts.iter().all(|script| script.probe) {
         return bad("there is no rule in them");
     }
     let mut seen = BTreeSet::new();
-    match scripts.iter().find(|script| !seen.insert(&script.rule)) {
-        Some(twice) => bad(format!("{} is there twice", twice.rule)),
-        None => Ok(scripts),
+    for script in &scripts {
+        if !seen.insert(&script.rule) {
+            return bad(format!("{} is there twice", script.rule));
+        }
     }
+    Ok(scripts)
 }
 
 /// Reads each file's name and text. Files named like built-in ones come first, in that order; the others follow by name.
@@ -213,6 +217,7 @@ fn read(folder: &Path) -> std::io::Result<Vec<(String, String)>> {
             files.push((name, std::fs::read_to_string(&path)?));
         }
     }
+
     let place = |name: &str| {
         FILES
             .iter()
@@ -254,6 +259,7 @@ fn row(json: &Json) -> Result<Script, Bad> {
         "closes",
     ];
     only(json, &keys)?;
+
     let state = json["state"].as_str().unwrap_or("ready");
     let mut options = Map::new();
     for key in ["retry_after", "detail", "closes"] {
@@ -261,6 +267,7 @@ fn row(json: &Json) -> Result<Script, Bad> {
             options.insert(key.to_owned(), value.clone());
         }
     }
+
     let mut steps = vec![json!(["member", "opens", {"until": state}])];
     steps.push(json!(["member", "sends", json["sends"]]));
     steps.push(match &json["refused"] {
@@ -268,6 +275,7 @@ fn row(json: &Json) -> Result<Script, Bad> {
         Json::Null => json!(["member", "closed"]),
         code => json!(["member", "refused", code, options]),
     });
+
     let mut whole = json.as_object().cloned().unwrap_or_default();
     for key in ["state", "sends", "refused", "retry_after", "detail", "closes"] {
         whole.remove(key);
@@ -293,6 +301,7 @@ fn script(json: &Json) -> Result<Script, Bad> {
         "steps",
     ];
     only(json, &keys)?;
+
     let text = |key: &str| match json[key].as_str() {
         Some(text) if !text.is_empty() => Ok(text.to_owned()),
         _ => bad(format!("{key} is missing")),
@@ -302,6 +311,7 @@ fn script(json: &Json) -> Result<Script, Bad> {
     if !outsiders.is_empty() {
         needs.push("second workspace".into());
     }
+
     Ok(Script {
         rule: text("rule")?,
         text: text("text")?,
@@ -350,8 +360,8 @@ impl Script {
         out
     }
 
-    /// Whether it expects a connection to close, on either side's initiative. A relay that crashes would also pass that
-    /// step.
+    /// Whether the script expects a connection to close, on either side's initiative. A relay that crashes would also
+    /// pass that step.
     pub fn has_an_end(&self) -> bool {
         any(&self.steps, |what| {
             matches!(
@@ -361,8 +371,8 @@ impl Script {
         })
     }
 
-    /// Whether it fills a budget that may be reset at each full minute of the relay's clock. Every refusal that asks to
-    /// retry in a minute counts, whatever its code. An `exhausts` step allows for the reset itself.
+    /// Whether the script fills a budget that may be reset at each full minute of the relay's clock. Every refusal that
+    /// asks to retry in a minute counts, whatever its code. An `exhausts` step allows for the reset itself.
     pub(crate) fn fills_a_minute_budget(&self) -> bool {
         any(
             &self.steps,
@@ -370,7 +380,7 @@ impl Script {
         )
     }
 
-    /// Whether it uses text messages, pings or close statuses, which QUIC does not have.
+    /// Whether the script uses text messages, pings or close statuses, which QUIC does not have.
     pub fn needs_websocket(&self) -> bool {
         any(&self.steps, |what| {
             matches!(
@@ -403,25 +413,26 @@ pub(crate) fn steps(json: &Json) -> Result<Vec<Step>, Bad> {
         .enumerate()
         .map(|(index, json)| step(json).map_err(|Bad(what)| Bad(format!("step {index}, {json}: {what}"))))
         .collect::<Result<_, _>>()?;
-    match steps.is_empty() {
-        true => bad("no steps"),
-        false => Ok(steps),
+    if steps.is_empty() {
+        return bad("no steps");
     }
+    Ok(steps)
 }
 
+/// Parses one step: an array of the connection's name, a verb, and up to two arguments.
 fn step(json: &Json) -> Result<Step, Bad> {
     let parts: Vec<&Json> = array(json).collect();
-    let (Some(who), Some(verb)) = (
-        parts.first().and_then(|part| part.as_str()),
-        parts.get(1).and_then(|part| part.as_str()),
-    ) else {
+    let text_at = |index: usize| parts.get(index).and_then(|part| part.as_str());
+    let (Some(who), Some(verb)) = (text_at(0), text_at(1)) else {
         return bad("who does what?");
     };
     let null = Json::Null;
-    let (first, second) = (*parts.get(2).unwrap_or(&&null), *parts.get(3).unwrap_or(&&null));
+    let first = parts.get(2).copied().unwrap_or(&null);
+    let second = parts.get(3).copied().unwrap_or(&null);
     if parts.len() > 4 {
         return bad("a step has four parts at most");
     }
+
     let optional_form = |json: &Json| json["form"].as_str().map(form).transpose();
     let what = match verb {
         "opens" => {
@@ -554,6 +565,7 @@ fn names(json: &Json) -> Vec<String> {
         .collect()
 }
 
+/// Fails if the object has a key that is not among `keys`.
 fn only(json: &Json, keys: &[&str]) -> Result<(), Bad> {
     match json
         .as_object()

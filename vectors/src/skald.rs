@@ -29,6 +29,7 @@ type Checked<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 pub async fn conform(target: &Target) -> Result<Report, String> {
     let began = Instant::now();
     connect(target).await?;
+
     let mut player = Player {
         target,
         connections: HashMap::new(),
@@ -39,35 +40,34 @@ pub async fn conform(target: &Target) -> Result<Report, String> {
         gone: None,
         took: Duration::ZERO,
     };
+
     let keys = serde_json::json!({"rule": "keys", "case": "SK.2", "text": "this client derives, signs and seals correctly"});
     let script: Vec<Value> = serde_json::from_str(SCRIPT).expect("built-in JSON");
     for (index, rule) in [keys].iter().chain(&script).enumerate() {
-        let (started, field) = (Instant::now(), |name| {
-            rule[name].as_str().unwrap_or_default().to_owned()
-        });
-        let verdict =
+        let started = Instant::now();
+        let field = |name| rule[name].as_str().unwrap_or_default().to_owned();
+
+        let to_verdict =
             |result: Checked| result.map_or_else(|why| Verdict::Failed(why.to_string()), |()| Verdict::Kept);
-        let verdict = match (report.failures(false).next(), rule["steps"].as_array()) {
+        let mut verdict = match (report.failures(false).next(), rule["steps"].as_array()) {
             _ if report.gone.is_some() => Verdict::NotRun,
             (Some(failed), _) => Verdict::Skipped(format!("needs {}", failed.rule)),
-            (None, Some(steps)) => verdict(player.play(steps).await),
-            (None, None) => verdict(check_keys()),
+            (None, Some(steps)) => to_verdict(player.play(steps).await),
+            (None, None) => to_verdict(check_keys()),
         };
-        let verdict = match verdict {
-            Verdict::Failed(why) => {
-                report.gone = if why == FULL {
-                    Some(FULL.into())
-                } else {
-                    connect(target).await.err()
-                };
-                if report.gone.is_some() {
-                    Verdict::CutOff(why)
-                } else {
-                    Verdict::Failed(why)
-                }
+
+        // A failure breaks no rule if the relay is full or has gone away.
+        if let Verdict::Failed(why) = &verdict {
+            report.gone = if why == FULL {
+                Some(FULL.into())
+            } else {
+                connect(target).await.err()
+            };
+            if report.gone.is_some() {
+                verdict = Verdict::CutOff(why.clone());
             }
-            other => other,
-        };
+        }
+
         report.lines.push(Line {
             index,
             rule: format!("{SKALD_RULE_PREFIX}{}", field("rule")),
@@ -111,7 +111,9 @@ fn check_keys() -> Checked {
     };
     let signed = challenge_bytes(vector(KEYS, "challenge_nonce")[..].try_into()?);
     same("signed_bytes", &signed)?;
-    let (agent, client) = (keys("agent"), keys("client"));
+
+    let agent = keys("agent");
+    let client = keys("client");
     for (owner, keys) in [("agent", &agent), ("client", &client)] {
         same(&format!("{owner}_ed25519_private"), &keys.identity().seed())?;
         same(&format!("{owner}_ed25519_public"), &keys.public().0)?;
@@ -119,27 +121,28 @@ fn check_keys() -> Checked {
         same(&format!("{owner}_signature"), &keys.identity().sign(&signed).0)?;
     }
     same("namespace_id", &NamespaceId::of(&agent.public()).0)?;
+
     let payload = Payload::Json(vector(KEYS, "plaintext_to_agent").split_off(2));
     let sealed = client.channel_to_agent(&agent.contact())?.seal(&payload, false);
     same("nonce_to_agent", &sealed.nonce)?;
     same("sealed_to_agent", &sealed.ciphertext)?;
+
     let mut channel = agent.channel_to_client(&client.contact())?;
     same("nonce_to_client", &channel.seal(&payload, false).nonce)?;
     let opened = channel.open(&Message {
         peer: client.public(),
         ..sealed
     });
-    Ok((opened == Some(payload))
-        .then_some(())
-        .ok_or("the sealed message does not open")?)
+    if opened != Some(payload) {
+        return Err("the sealed message does not open".into());
+    }
+    Ok(())
 }
 
 /// Connects. While the relay answers 429, its limit of upgrades per minute, retries for up to 65 seconds.
 async fn connect(target: &Target) -> Result<RawConnection, String> {
-    let (endpoint, began) = (
-        skald::endpoint_at(&target.endpoint, PATH).map_err(|error| error.to_string())?,
-        Instant::now(),
-    );
+    let endpoint = skald::endpoint_at(&target.endpoint, PATH).map_err(|error| error.to_string())?;
+    let began = Instant::now();
     loop {
         match RawConnection::open_explained(&endpoint).await {
             Err((Unavailable { status: 503, .. }, _)) => return Err(FULL.into()),
@@ -160,11 +163,17 @@ impl Player<'_> {
     async fn play(&mut self, steps: &[Value]) -> Checked {
         for step in steps.iter().filter_map(Value::as_str) {
             let mut words = step.split(' ');
-            let [name, verb, frame, count] = [(); 4].map(|()| words.next().unwrap_or_default());
+            let mut next_word = || words.next().unwrap_or_default();
+            let name = next_word();
+            let verb = next_word();
+            let frame = next_word();
+            let count = next_word();
+
             if matches!(verb, "open" | "login") {
                 self.connections
                     .insert(name.to_owned(), connect(self.target).await?);
             }
+
             let connection = self.connections.get_mut(name).ok_or("no such connection")?;
             for _ in 0..count.parse().unwrap_or(1) {
                 let result = tokio::time::timeout(self.target.patience, act(connection, verb, frame)).await;
@@ -177,6 +186,7 @@ impl Player<'_> {
     }
 }
 
+/// Carries out one verb of a step, with the frame of this name.
 async fn act(connection: &mut RawConnection, verb: &str, name: &str) -> Checked {
     let mut frame = if name.is_empty() {
         Vec::new()
@@ -187,22 +197,16 @@ async fn act(connection: &mut RawConnection, verb: &str, name: &str) -> Checked 
         "open" => return challenge(connection).await.map(drop),
         "login" => {
             let signer = keys(if name == "auth_agent" { "agent" } else { "client" });
+            // The vector ends in a signature, which is replaced with one over this connection's challenge.
             frame.truncate(frame.len() - 64);
-            frame.extend(
-                signer
-                    .identity()
-                    .sign(&challenge_bytes(&challenge(connection).await?))
-                    .0,
-            );
+            let nonce = challenge(connection).await?;
+            frame.extend(signer.identity().sign(&challenge_bytes(&nonce)).0);
         }
         "send" => {}
+        "closed" => return expect(connection, None, false).await,
         _ => {
-            return expect(
-                connection,
-                (verb != "closed").then_some(&frame),
-                verb == "skip-to",
-            )
-            .await;
+            let skip_others = verb == "skip-to";
+            return expect(connection, Some(frame.as_slice()), skip_others).await;
         }
     }
     Ok(connection.send(Outgoing::Binary(frame.into())).await?)

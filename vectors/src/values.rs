@@ -28,7 +28,7 @@ const SHARED: &[&str] = &[
 pub struct Scope<'r> {
     /// The state that all scripts share.
     pub run: &'r Run,
-    /// Form and rule, so that no two scripts have an actor or a group in common, except [`SHARED`].
+    /// The script's form and rule, so that no two scripts have an actor or a group in common, except [`SHARED`].
     name: String,
     outsiders: Vec<String>,
     /// Saved values.
@@ -47,9 +47,10 @@ impl<'r> Scope<'r> {
     }
 
     fn full_name(&self, name: &str) -> String {
-        match SHARED.contains(&name) {
-            true => name.to_owned(),
-            false => format!("{}/{name}", self.name),
+        if SHARED.contains(&name) {
+            name.to_owned()
+        } else {
+            format!("{}/{name}", self.name)
         }
     }
 
@@ -65,7 +66,12 @@ impl<'r> Scope<'r> {
 
     /// An actor's entry hash in its workspace.
     pub fn entry(&self, actor: &str) -> Result<[u8; 32], Bad> {
-        match self.run.workspaces.get(usize::from(self.is_outsider(actor))) {
+        let workspace = if self.is_outsider(actor) {
+            self.run.workspaces.get(1)
+        } else {
+            self.run.workspaces.first()
+        };
+        match workspace {
             Some(workspace) => Ok(blake3(&[&self.key(actor), &workspace.salt])),
             None => bad(format!("{actor} has no workspace")),
         }
@@ -142,6 +148,7 @@ impl<'r> Scope<'r> {
         })
     }
 
+    /// Evaluates `of` `count` times, with `$i` counting from 0.
     fn counted(&self, count: u64, of: &Json) -> Result<Vec<Item>, Bad> {
         let mut scope = Scope {
             run: self.run,
@@ -149,12 +156,13 @@ impl<'r> Scope<'r> {
             outsiders: self.outsiders.clone(),
             saved: self.saved.clone(),
         };
-        (0..count)
-            .map(|i| {
-                scope.saved.insert("i".into(), Item::Uint(i));
-                scope.item(of)
-            })
-            .collect()
+
+        let mut items = Vec::new();
+        for i in 0..count {
+            scope.saved.insert("i".into(), Item::Uint(i));
+            items.push(scope.item(of)?);
+        }
+        Ok(items)
     }
 
     fn saved(&self, name: &str) -> Result<&Item, Bad> {
@@ -213,6 +221,7 @@ impl<'r> Scope<'r> {
                 _ => {}
             }
         }
+
         if let (Json::Array(patterns), Item::Array(items)) = (pattern, got) {
             if patterns.len() != items.len() {
                 return Ok(Err(format!(
@@ -228,10 +237,12 @@ impl<'r> Scope<'r> {
             }
             return Ok(Ok(()));
         }
+
         let wanted = self.item(pattern)?;
         Ok(verdict(wanted == *got, || wanted.to_string(), got))
     }
 
+    /// Whether `got` is an array with an item that matches `wanted`.
     fn found(&mut self, wanted: &Json, got: &Item) -> Result<bool, Bad> {
         let Item::Array(items) = got else {
             return Ok(false);
@@ -251,7 +262,9 @@ impl<'r> Scope<'r> {
         got: &Item,
     ) -> Result<Result<(), Mismatch>, Bad> {
         let bound = |json: Option<&Json>| json.map(|json| uint(&self.item(json)?)).transpose();
-        let (least, most) = (bound(least)?, bound(most)?);
+        let least = bound(least)?;
+        let most = bound(most)?;
+
         let fits = matches!(got, Item::Uint(value)
             if least.is_none_or(|least| *value >= least) && most.is_none_or(|most| *value <= most));
         let wanted = || match (least, most) {
@@ -264,9 +277,10 @@ impl<'r> Scope<'r> {
 }
 
 fn verdict(fits: bool, wanted: impl FnOnce() -> String, got: &Item) -> Result<(), Mismatch> {
-    match fits {
-        true => Ok(()),
-        false => Err(format!("{got}, not {}", wanted())),
+    if fits {
+        Ok(())
+    } else {
+        Err(format!("{got}, not {}", wanted()))
     }
 }
 
@@ -303,6 +317,7 @@ impl Parser<'_, '_> {
         }
     }
 
+    /// Skips blanks, and then `symbol` if it comes next. Returns whether it did.
     fn eat(&mut self, symbol: char) -> bool {
         self.rest = self.rest.trim_start();
         match self.rest.strip_prefix(symbol) {
@@ -329,18 +344,21 @@ impl Parser<'_, '_> {
             self.rest = rest;
             return Ok(text.as_bytes().to_vec());
         }
+
         if self.eat('$') {
             let name = self.word().to_owned();
             return as_bytes(self.scope.saved(&name)?);
         }
+
         let word = self.word().to_owned();
         if self.eat('(') {
             let bytes = self.call(&word)?;
-            return match self.eat(')') {
-                true => Ok(bytes),
-                false => bad(format!("{word}( is not closed")),
-            };
+            if !self.eat(')') {
+                return bad(format!("{word}( is not closed"));
+            }
+            return Ok(bytes);
         }
+
         let Some(bytes) = hex::decode(&word).filter(|bytes| !bytes.is_empty()) else {
             return bad(format!(
                 "neither hex nor a function: {word:?} before {:?}",
@@ -363,25 +381,22 @@ impl Parser<'_, '_> {
     }
 
     fn number(&mut self) -> Result<u64, Bad> {
-        match self.eat('$') {
-            true => {
-                let name = self.word().to_owned();
-                uint(self.scope.saved(&name)?)
-            }
-            false => {
-                let digits = self.name()?;
-                digits.parse().map_err(|_| Bad(format!("{digits} is no number")))
-            }
+        if self.eat('$') {
+            let name = self.word().to_owned();
+            return uint(self.scope.saved(&name)?);
         }
+        let digits = self.name()?;
+        digits.parse().map_err(|_| Bad(format!("{digits} is no number")))
     }
 
     fn comma(&mut self) -> Result<(), Bad> {
-        match self.eat(',') {
-            true => Ok(()),
-            false => bad(format!("a comma is missing before {:?}", self.rest)),
+        if !self.eat(',') {
+            return bad(format!("a comma is missing before {:?}", self.rest));
         }
+        Ok(())
     }
 
+    /// Reads the arguments of a function, up to its closing parenthesis, and evaluates it.
     fn call(&mut self, function: &str) -> Result<Vec<u8>, Bad> {
         Ok(match function {
             "key" => {

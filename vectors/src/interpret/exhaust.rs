@@ -23,24 +23,29 @@ impl Interpreter<'_> {
             Some(frame) => Schema::get().is_sent(&frame.name, form)?,
             None => false,
         };
+
         let most = 20 * exhausts.figure;
         while refused == 0 {
             if sent > most {
                 return fail(format!("{sent} were accepted and none refused"));
             }
             // Frames without answers fill no queue, so large batches are safe and need few fences.
-            let batch = match answered {
-                true => PIPELINED.min(exhausts.figure + 1),
-                false => (exhausts.figure + 1).max(sent),
+            let batch = if answered {
+                PIPELINED.min(exhausts.figure + 1)
+            } else {
+                (exhausts.figure + 1).max(sent)
             };
             for n in sent..sent + batch {
                 self.scope.saved.insert("n".into(), Item::Uint(n));
                 self.send(who, &exhausts.message, self.form).await?;
             }
+
             if !answered {
-                let link = self.link(who)?;
-                let (ask, answer) = ("ACCESS_QUERY", "ACCESS_STATE");
-                link.send_frame(ask, &Fields::new(), form).await?;
+                // Only refusals can come before the answer to a fence.
+                self.link(who)?
+                    .send_frame("ACCESS_QUERY", &Fields::new(), form)
+                    .await?;
+                let answer = "ACCESS_STATE";
                 loop {
                     let item = self.link(who)?.message(answer).await?;
                     if Schema::get()
@@ -71,6 +76,7 @@ impl Interpreter<'_> {
             }
             sent += batch;
         }
+
         let accepted = sent - refused;
         if let Some(limit) = limit {
             self.scope.run.learn_limit(self.rule, limit);
@@ -78,16 +84,19 @@ impl Interpreter<'_> {
         // Map errors state no limit. Use the one that the array form reported, or else the specification's.
         let limit = limit.or_else(|| self.scope.run.known_limit(self.rule));
         let limit = limit.unwrap_or(exhausts.figure);
-        let fits = match exhausts.aligned {
-            true => (limit..=2 * limit).contains(&accepted),
-            false => accepted == limit,
+
+        let fits = if exhausts.aligned {
+            (limit..=2 * limit).contains(&accepted)
+        } else {
+            accepted == limit
         };
-        match fits {
-            true => Ok(()),
-            false => fail(format!("{accepted} were accepted, the limit is {limit}")),
+        if !fits {
+            return fail(format!("{accepted} were accepted, the limit is {limit}"));
         }
+        Ok(())
     }
 
+    /// Checks that `item` is the expected refusal, and puts the limit that it states into `limit`.
     fn over_budget(
         &self,
         form: Form,
@@ -106,6 +115,7 @@ impl Interpreter<'_> {
                 exhausts.retry_after
             ));
         }
+
         match (refusal.limit(), form) {
             (Some(named), _) if limit.is_none_or(|limit| limit == named) => {
                 *limit = Some(named);

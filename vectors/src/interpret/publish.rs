@@ -26,11 +26,13 @@ impl Interpreter<'_> {
         self.scope
             .saved
             .insert("head_digest".into(), Item::Bytes(head.digest.clone()));
+
         let set = self.successor(&head, actor, change)?;
         let digest = digest(&set)?;
         self.scope
             .saved
             .insert("digest".into(), Item::Bytes(digest.clone()));
+
         let form = self.link(who)?.form;
         self.link(who)?.send_frame("ACCESS_PUBLISH", &set, form).await?;
         match refused {
@@ -47,6 +49,7 @@ impl Interpreter<'_> {
         }
     }
 
+    /// Builds and signs the set that follows `head`, with the script's `change`.
     fn successor(&self, head: &Head, actor: &str, change: &Map<String, Json>) -> Result<Fields, Bad> {
         let mut set = head.set.clone();
         set.remove("sig");
@@ -63,6 +66,7 @@ impl Interpreter<'_> {
             None => Item::Bytes(self.scope.key(actor).to_vec()),
         };
         set.insert("signer".into(), signer);
+
         for list in ["entries", "authorizers", "recovery", "pending"] {
             let named = |which: &str| match change.get(which).and_then(|lists| lists.get(list)) {
                 Some(json) => match self.scope.item(json)? {
@@ -71,7 +75,9 @@ impl Interpreter<'_> {
                 },
                 None => Ok(Vec::new()),
             };
-            let (add, remove) = (named("add")?, named("remove")?);
+            let add = named("add")?;
+            let remove = named("remove")?;
+
             let mut items = match set.get(list) {
                 Some(Item::Array(items)) => items.clone(),
                 _ => Vec::new(),
@@ -82,6 +88,7 @@ impl Interpreter<'_> {
             items.dedup();
             set.insert(list.into(), Item::Array(items));
         }
+
         for (field, json) in change.get("set").and_then(Json::as_object).into_iter().flatten() {
             set.insert(field.clone(), self.scope.item(json)?);
         }
@@ -104,6 +111,7 @@ impl Interpreter<'_> {
             let sig = self.scope.run.sign(&key, &message).unwrap_or_default();
             sigs.push(Item::Array(vec![Item::Bytes(key.to_vec()), Item::Bytes(sig)]));
         }
+
         match set.get_mut("quorum") {
             Some(Item::Array(parts)) if parts.len() == 3 => {
                 parts[2] = Item::Array(sigs);
