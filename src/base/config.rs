@@ -53,7 +53,7 @@ pub(crate) use typed::path_argument;
 
 use crate::base::handoff_key::HandoffKey;
 use drover_client::internal::{Proxy, UnusableProxy};
-use stated::{Place, SecretFiles, Written};
+use stated::SecretFiles;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -126,13 +126,10 @@ impl ConfigError {
 
 /// Whether these bytes are a setting's name or alias, or the name for a secret's file.
 pub(crate) fn is_setting(name: &[u8]) -> bool {
-    let name = name
-        .strip_suffix(secrets::SUFFIX.as_bytes())
-        .into_iter()
-        .chain([name]);
+    let without_suffix = name.strip_suffix(secrets::SUFFIX.as_bytes());
     let names = table::keys().flat_map(|key| key.aliases.iter().copied().chain([key.name]));
     let mut names = names.chain(secrets::BUCKET_SECRETS);
-    names.any(|known| name.clone().any(|name| name == known.as_bytes()))
+    names.any(|known| name == known.as_bytes() || without_suffix == Some(known.as_bytes()))
 }
 
 /// What `--check-config` prints for this environment and this relay.toml, without opening the files that they name. A
@@ -208,16 +205,18 @@ impl Config {
     /// As [`Config::load`].
     #[cfg(any(test, feature = "bench"))]
     pub(crate) fn without_file(environment: &Environment) -> Result<Self, ConfigError> {
-        Self::resolve(environment, file::Stated::default())
+        Self::resolve(environment, file::FileSettings::default())
     }
 
-    fn resolve(environment: &Environment, file: file::Stated) -> Result<Self, ConfigError> {
+    fn resolve(environment: &Environment, file: file::FileSettings) -> Result<Self, ConfigError> {
         Self::resolve_with(environment, file, SecretFiles::Read)
     }
 
+    /// Parses every setting from the environment, `file` and the defaults, and then checks the rules over several settings.
+    /// `files` says whether the files of secrets are opened.
     fn resolve_with(
         environment: &Environment,
-        mut file: file::Stated,
+        mut file: file::FileSettings,
         files: SecretFiles,
     ) -> Result<Self, ConfigError> {
         let stated = environment::read(environment)?;
@@ -230,6 +229,7 @@ impl Config {
             image_digest: stated.image_digest,
             unread_secrets: Vec::new(),
         };
+
         let mut warnings = Vec::new();
         for key in SECTIONS.iter().flat_map(|section| section.not_in_file) {
             if file.values.remove(key.name).is_some() {
@@ -239,53 +239,14 @@ impl Config {
                 ));
             }
         }
+
         for section in SECTIONS {
-            let is_implied = section.implied_by.is_some_and(|key| {
-                let mut names = key.aliases.iter().chain([&key.name]);
-                file.values.contains_key(key.name) || names.any(|name| config.variable(name).is_some())
-            });
-            // Errors in these three are reported first, and the switch decides whether aliases are read.
-            let first = [Key::Hostname, Key::DatabaseUrl, Key::StorageUrl]
-                .into_iter()
-                .chain(section.switch);
-            for key in first.chain(section.keys.iter().copied()) {
-                if config.values.contains_key(key.name) {
-                    continue;
-                }
-                let aliases = if config.serves(section) { key.aliases } else { &[] };
-                let mut places = config.places(key, aliases, &stated.values, &file.values);
-                let default = if is_implied && section.switch == Some(key) {
-                    Some("on")
-                } else {
-                    key.default
-                };
-                places.extend(default.map(|text| Place {
-                    name: key.name,
-                    written: Written::Value(text.to_owned()),
-                    source: Source::Default,
-                }));
-                let Some(place) = places.first() else { continue };
-                let parsed = place.parse(key, files, &mut warnings).map_err(|error| {
-                    match (place.source, &place.written) {
-                        (Source::File, Written::Value(_)) => ConfigError(format!(
-                            "{error} ({} under [{}])",
-                            section.short(key),
-                            section.table
-                        )),
-                        _ => error,
-                    }
-                })?;
-                if let Some(parsed) = parsed {
-                    warnings.extend(stated::conflicts(key, &places, &parsed.0));
-                    config.values.insert(key.name, parsed);
-                } else {
-                    config.unread_secrets.push(key);
-                }
-            }
+            config.resolve_section(section, &stated.values, &file.values, files, &mut warnings)?;
         }
         if files != SecretFiles::Skip {
             config.read_bucket_secrets()?;
         }
+
         for ((table, profile), stated) in file.profiles {
             let mut values = Values::new();
             for (key, text) in stated {
@@ -297,6 +258,7 @@ impl Config {
             config.profiles.insert((table, profile), values);
         }
         config.warnings = warnings;
+
         // The rules are about serving, and would take an unread secret for one that was never stated.
         if files == SecretFiles::ForData && !config.unread_secrets.is_empty() {
             return Ok(config);
@@ -317,6 +279,7 @@ impl Config {
             // An address that systemd's socket has supplied is no change.
             new.listen_by_default(self.address(Key::Listen).clone());
         }
+
         let changed = table::keys()
             .filter(|key| {
                 self.value(*key) != new.value(*key) || !self.overrides(*key).eq(new.overrides(*key))
@@ -340,6 +303,8 @@ impl Config {
             // QUIC may share the clients' port number, since it uses UDP.
             ![Key::Listen, Key::QuicListen].contains(key)
         });
+
+        // `PORT` is no setting, but it moves Skald's listener.
         let is_skalds = self.on(Key::Skald) && self.variable("PORT") == Some(&port.to_string());
         is_skalds || others.any(|key| matches!(self.value(*key), Value::HostPort(it) if it.port == port))
     }
@@ -357,9 +322,10 @@ impl Config {
 
     /// The profiles that state this setting, with their values.
     fn overrides(&self, key: Key) -> impl Iterator<Item = (&str, &Value)> {
-        self.profiles
-            .iter()
-            .filter_map(move |((_, name), values)| Some((name.as_str(), &values.get(key.name)?.0)))
+        self.profiles.iter().filter_map(move |((_, name), values)| {
+            let (value, _) = values.get(key.name)?;
+            Some((name.as_str(), value))
+        })
     }
 
     /// A warning if no hostname is stated, so that invite links name `localhost`.
@@ -377,16 +343,17 @@ impl Config {
         warnings.extend(self.secret_warnings());
         warnings.extend(self.token_warnings());
         warnings.extend(unused::warnings(self, serves_weald));
-        warnings.extend(
-            self.hostname_warning()
-                .filter(|_| serves_weald)
-                .map(str::to_owned),
-        );
+        if serves_weald {
+            warnings.extend(self.hostname_warning().map(str::to_owned));
+        }
+
         if self.push_register_url().is_some_and(|url| url.contains('?'))
             && !self.is_stated(Key::PushRegisterUrl)
         {
             warnings.push("WEALD_RELAY_PUSH_URL has a query, which devices get as part of the derived registration URL: set WEALD_RELAY_PUSH_REGISTER_URL".to_owned());
         }
+
+        // The colons within the brackets of an IPv6 address do not begin a port.
         let after_address = self.hostname().rsplit(']').next().unwrap_or_default();
         if let Some((_, port)) = after_address.split_once(':')
             && !matches!(port.parse::<u16>(), Ok(1..))
@@ -413,15 +380,18 @@ impl Config {
             self.store_dir().components().as_path().into(),
         ]
         .map(|folder| folder.display().to_string());
+        let blob_folder = match self.storage() {
+            Storage::Folder(folder) => Some(folder.display().to_string()),
+            Storage::S3 { .. } => None,
+        };
+
         keys.filter_map(|key| self.text(key).map(str::to_owned))
             .chain(folders)
-            .chain(match self.storage() {
-                Storage::Folder(folder) => Some(folder.display().to_string()),
-                Storage::S3 { .. } => None,
-            })
+            .chain(blob_folder)
             .collect()
     }
 
+    /// Whether the section's feature is on. A section without a switch always is.
     fn serves(&self, section: &Section) -> bool {
         section
             .switch
@@ -452,6 +422,7 @@ impl Config {
         Proxy::from_variables(|name| self.variable(name).map(str::to_owned))
     }
 
+    /// As [`Config::variable`], but quotes and surrounding blanks are kept.
     fn raw_variable(&self, name: &str) -> Option<&str> {
         let (_, value) = self.environment.iter().rfind(|(other, _)| other == name)?;
         value.to_str().filter(|value| !value.is_empty())
@@ -463,7 +434,7 @@ impl Config {
         names.filter_map(|name| Some((name.to_owned(), self.variable(name)?.to_owned())))
     }
 
-    /// Its value, of whatever kind.
+    /// The setting's value, of whatever kind.
     pub(crate) fn value(&self, key: Key) -> &Value {
         self.values
             .get(key.name)
@@ -477,7 +448,7 @@ impl Config {
             .map_or(Source::Default, |(_, source)| *source)
     }
 
-    /// A duration that is set.
+    /// The value of a duration setting that has a default.
     #[allow(dead_code)]
     pub(crate) fn duration(&self, key: Key) -> Duration {
         match self.value(key) {
@@ -491,12 +462,12 @@ impl Config {
         self.is_stated(Key::DataDir) || self.is_stated(Key::DatabaseUrl)
     }
 
-    /// Whether the operator set it, in the environment or in relay.toml.
+    /// Whether the operator has stated the setting, in the environment or in relay.toml.
     pub(crate) fn is_stated(&self, key: Key) -> bool {
         self.source(key) != Source::Default
     }
 
-    /// Whether it has a value, stated or by default.
+    /// Whether the setting has a value, stated or by default.
     pub(crate) fn is_set(&self, key: Key) -> bool {
         self.value(key) != &Value::Unset
     }
@@ -513,7 +484,7 @@ impl Config {
         }
     }
 
-    /// One of the setting's allowed words.
+    /// The value of a setting that takes one of several words.
     pub(crate) fn word(&self, key: Key) -> &'static str {
         match self.value(key) {
             Value::Word(word) => word,
@@ -521,12 +492,12 @@ impl Config {
         }
     }
 
-    /// An on/off switch.
+    /// Whether an on/off setting is on.
     pub(crate) fn on(&self, key: Key) -> bool {
         self.word(key) == "on"
     }
 
-    /// A limit; `None`: off.
+    /// The value of a limit, in the unit that its name states. `None` if the limit is off.
     pub(crate) fn limit(&self, key: Key) -> Option<u64> {
         match self.value(key) {
             Value::Number(number) => Some(*number),
@@ -535,7 +506,7 @@ impl Config {
         }
     }
 
-    /// A limit that is a size, in bytes whatever its name counts; `None`: off.
+    /// The value of a size limit in bytes, whichever unit its name states. `None` if the limit is off.
     pub(crate) fn bytes(&self, key: Key) -> Option<u64> {
         match self.value(key) {
             Value::Bytes(bytes) => Some(*bytes),
@@ -543,7 +514,7 @@ impl Config {
         }
     }
 
-    /// A number that can't be turned off.
+    /// The value of a numeric setting that has a default and can't be turned off.
     pub(crate) fn number(&self, key: Key) -> u64 {
         match self.value(key) {
             Value::Number(number) => *number,
@@ -565,7 +536,7 @@ impl Config {
         }
     }
 
-    /// The public name.
+    /// The relay's public host name, with its port if one was stated.
     pub(crate) fn hostname(&self) -> &str {
         self.text(Key::Hostname).unwrap_or_default()
     }
@@ -637,7 +608,7 @@ impl Config {
         }
     }
 
-    /// The digest the image was given, if any.
+    /// The container image's digest from `WEALD_RELAY_IMAGE_DIGEST`, if that is set.
     pub(crate) fn image_digest(&self) -> Option<&str> {
         self.image_digest.as_deref()
     }

@@ -64,7 +64,7 @@ const CIRCLES: &[(&str, &str)] = &[
     ),
     (
         "src/base/config",
-        "the table lists the sections, which are declared with it",
+        "the table lists every section, and each section declares its settings and rules with the table's types",
     ),
     (
         "src/server/private",

@@ -5,10 +5,10 @@
 
 use super::secrets::{self, BUCKET_SECRETS, SUFFIX};
 use super::stated::SecretFiles;
-use super::{Config, ConfigError, Environment, Key, Source, file};
+use super::{Config, ConfigError, Environment, Key, file};
 use std::path::Path;
 
-/// Before the name of an `AWS_*` variable, this makes it one for the bucket of the backups.
+/// The prefix of the `AWS_*` variables that apply to the bucket of the backups, as in `BACKUP_AWS_REGION`.
 const BACKUP_PREFIX: &str = "BACKUP_";
 
 impl Key {
@@ -50,12 +50,13 @@ impl Config {
                 variables.push((name.to_owned(), value));
             }
         }
+
         for secret in BUCKET_SECRETS {
             let name = format!("{prefix}{secret}");
             if self.variable(&name).is_none()
                 && let Some(path) = self.raw_variable(&format!("{name}{SUFFIX}"))
             {
-                let value = secrets::read(&name, false, path, Source::Environment)?;
+                let value = secrets::read_bucket_secret(&name, path)?;
                 variables.push((secret.to_owned(), value));
             }
         }

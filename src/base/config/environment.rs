@@ -4,7 +4,7 @@
 use super::ConfigError;
 use super::hints::{distance, nearest};
 use super::secrets::SUFFIX;
-use super::stated::{Texts, Written};
+use super::stated::{RawValue, RawValues};
 use super::table::{IMAGE_DIGEST, PREFIXES, Section, keys};
 use std::ffi::OsString;
 
@@ -16,8 +16,8 @@ pub type Environment = Vec<(OsString, OsString)>;
 
 /// The settings found in the environment.
 #[derive(Debug, Default)]
-pub(crate) struct Stated {
-    pub(super) values: Texts,
+pub(crate) struct EnvironmentSettings {
+    pub(super) values: RawValues,
     /// `WEALD_RELAY_IMAGE_DIGEST`, unless blank.
     pub(crate) image_digest: Option<String>,
 }
@@ -26,37 +26,41 @@ pub(crate) struct Stated {
 ///
 /// # Errors
 /// An unknown name, a value that is not UTF-8, or both a secret and its file.
-pub(crate) fn read(environment: &Environment) -> Result<Stated, ConfigError> {
-    let mut stated = Stated::default();
+pub(crate) fn read(environment: &Environment) -> Result<EnvironmentSettings, ConfigError> {
+    let mut stated = EnvironmentSettings::default();
     for (name, value) in environment {
         let name = name.to_string_lossy().replace('\u{feff}', "");
         let ours = PREFIXES.iter().any(|p| name.starts_with(p)) && !name.starts_with(TEST_PREFIX);
         if !ours || is_service_link(&name, &value.to_string_lossy()) {
             continue;
         }
-        // An earlier name is read with the other aliases.
+        // A setting's earlier name has our prefix too, but is read later, with the other aliases.
         if keys().any(|key| key.aliases.contains(&&*name)) {
             continue;
         }
-        let row = keys().find(|row| row.name == name);
-        let secret = keys().find(|row| row.is_secret() && name.strip_suffix(SUFFIX) == Some(row.name));
-        if row.or(secret).is_none() && name != IMAGE_DIGEST {
+
+        // The name is that of a setting, of a secret's file, or of the image digest.
+        let setting = keys().find(|key| key.name == name);
+        let secret = keys().find(|key| key.is_secret() && name.strip_suffix(SUFFIX) == Some(key.name));
+        if setting.or(secret).is_none() && name != IMAGE_DIGEST {
             return Err(unknown(&name, nearest(&name).as_deref()));
         }
         let Some(value) = value.to_str() else {
             return Err(ConfigError::of_name(&name, "is not UTF-8"));
         };
-        let Some(key) = row.or(secret) else {
+        let Some(key) = setting.or(secret) else {
             stated.image_digest = Some(value.trim().to_owned()).filter(|v| !v.is_empty());
             continue;
         };
-        let written = if secret.is_some() {
-            Written::File
+
+        let is_file = secret.is_some();
+        let written = if is_file {
+            RawValue::File(value.to_owned())
         } else {
-            Written::Value
+            RawValue::Value(value.to_owned())
         };
-        if let Some(other) = stated.values.insert(key.name, written(value.to_owned()))
-            && matches!(other, Written::File(_)) != secret.is_some()
+        if let Some(other) = stated.values.insert(key.name, written)
+            && matches!(other, RawValue::File(_)) != is_file
         {
             let what = format!("and {}{SUFFIX} are both set: remove one of them", key.name);
             return Err(ConfigError::of_key(key, &what));
@@ -70,6 +74,7 @@ pub(super) fn check_aliases(environment: &Environment, section: &Section) -> Res
     let Some(prefix) = section.alias_prefix else {
         return Ok(());
     };
+
     let aliases = || section.keys.iter().flat_map(|key| key.aliases).copied();
     for (name, value) in environment {
         let name = name.to_string_lossy();
@@ -79,10 +84,8 @@ pub(super) fn check_aliases(environment: &Environment, section: &Section) -> Res
             && !is_service_link(&name, &value.to_string_lossy())
         {
             let near = aliases().filter_map(|alias| {
-                Some((
-                    distance(name.strip_prefix(prefix)?, alias.strip_prefix(prefix)?)?,
-                    alias,
-                ))
+                let edits = distance(name.strip_prefix(prefix)?, alias.strip_prefix(prefix)?)?;
+                Some((edits, alias))
             });
             return Err(unknown(&name, near.min().map(|(_, alias)| alias)));
         }
@@ -90,6 +93,7 @@ pub(super) fn check_aliases(environment: &Environment, section: &Section) -> Res
     Ok(())
 }
 
+/// The error for a variable that is no setting. It suggests `nearest`, the name that was probably meant.
 fn unknown(name: &str, nearest: Option<&str>) -> ConfigError {
     match nearest {
         Some(nearest) if name.trim() == nearest => {
@@ -104,6 +108,7 @@ fn unknown(name: &str, nearest: Option<&str>) -> ConfigError {
 /// and more in every container of its namespace. Those are not misspelt settings.
 fn is_service_link(name: &str, value: &str) -> bool {
     let address = value.starts_with("tcp://") || value.starts_with("udp://") || value.starts_with("sctp://");
+    // Each port has variables such as `DROVER_PORT_8443_TCP` and `DROVER_PORT_8443_TCP_ADDR`.
     let of_port = ["_TCP", "_UDP", "_SCTP"].iter().any(|transport| {
         name.split_once("_PORT_").is_some_and(|(_, rest)| {
             rest.starts_with(|c: char| c.is_ascii_digit())
@@ -112,6 +117,7 @@ fn is_service_link(name: &str, value: &str) -> bool {
                     .any(|end| rest.ends_with(&format!("{transport}{end}")))
         })
     });
+
     name.ends_with("_SERVICE_HOST")
         || name.ends_with("_SERVICE_PORT")
         || name.contains("_SERVICE_PORT_")
@@ -123,7 +129,7 @@ fn is_service_link(name: &str, value: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn read_one(name: &str, value: &str) -> Result<Stated, ConfigError> {
+    fn read_one(name: &str, value: &str) -> Result<EnvironmentSettings, ConfigError> {
         read(&vec![(name.into(), value.into())])
     }
 

@@ -6,7 +6,7 @@
 use super::ConfigError;
 use super::hints::{distance, nearest, wanted};
 use super::secrets::SUFFIX;
-use super::stated::{Texts, Written};
+use super::stated::{RawValue, RawValues};
 use super::table::{Key, Kind, PREFIXES, SECTIONS, Section, keys};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -17,8 +17,8 @@ pub(crate) const DEFAULT: &str = "relay.toml";
 
 /// The settings found in a file, with their values still unparsed.
 #[derive(Debug, Default)]
-pub(crate) struct Stated {
-    pub(super) values: Texts,
+pub(crate) struct FileSettings {
+    pub(super) values: RawValues,
     /// The overrides in each `[TABLE.profile.NAME]`, such as a further QUIC port, by table and profile name.
     pub(crate) profiles: BTreeMap<(&'static str, String), Vec<(Key, String)>>,
 }
@@ -27,12 +27,12 @@ pub(crate) struct Stated {
 ///
 /// # Errors
 /// If the file is unreadable or not TOML, or holds an unknown name, a value of the wrong type or a setting twice.
-pub(crate) fn read(named: Option<&Path>) -> Result<Stated, ConfigError> {
+pub(crate) fn read(named: Option<&Path>) -> Result<FileSettings, ConfigError> {
     let path = named.unwrap_or(Path::new(DEFAULT));
     let refuse = |what: &str| ConfigError::of_name(&path.display().to_string(), what);
     match std::fs::read(path) {
         Ok(bytes) => parse(&bytes, &refuse),
-        Err(error) if error.kind() == ErrorKind::NotFound && named.is_none() => Ok(Stated::default()),
+        Err(error) if error.kind() == ErrorKind::NotFound && named.is_none() => Ok(FileSettings::default()),
         Err(error) => Err(refuse(&format!("cannot be read: {}", error.kind()))),
     }
 }
@@ -41,75 +41,98 @@ pub(crate) fn read(named: Option<&Path>) -> Result<Stated, ConfigError> {
 ///
 /// # Errors
 /// As [`read`]. `refuse` builds the error from the message.
-pub(super) fn parse(bytes: &[u8], refuse: &dyn Fn(&str) -> ConfigError) -> Result<Stated, ConfigError> {
+pub(super) fn parse(bytes: &[u8], refuse: &dyn Fn(&str) -> ConfigError) -> Result<FileSettings, ConfigError> {
     let text = std::str::from_utf8(bytes).map_err(|_| refuse("is not UTF-8"))?;
-    let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
-        // The error's own text quotes the line, which may hold a secret.
-        let at = error.span().map_or(0, |span| span.start.min(text.len()));
-        let line = 1 + text.as_bytes()[..at].iter().filter(|b| **b == b'\n').count();
-        let mut cause = error.message().replace(char::is_control, " ");
-        if cause.starts_with("duplicate key")
-            && let Some(name) = error.span().and_then(|span| text.get(span))
-        {
-            cause = format!("{} is stated twice", name.escape_debug());
-        } else if ["quoted", "float", "number", "boolean"]
-            .iter()
-            .any(|word| cause.contains(word))
-        {
-            cause.push_str(" (text needs quotes)");
-        }
-        refuse(&format!("is not TOML, see line {line}: {cause}"))
-    })?;
-    let mut stated = Stated::default();
+    let table: toml::Table = text
+        .parse()
+        .map_err(|error: toml::de::Error| refuse(&describe_syntax_error(text, &error)))?;
+
+    let mut stated = FileSettings::default();
     for (name, value) in &table {
         stated.top_level(name, value).map_err(|what| refuse(&what))?;
     }
-    for section in SECTIONS
-        .iter()
-        .filter(|section| section.on_with_table && table.contains_key(section.table))
-    {
-        if let Some(switch) = section.switch {
+
+    // Some features are turned on by the presence of their table, unless the file states their switch.
+    for section in SECTIONS {
+        if section.on_with_table
+            && table.contains_key(section.table)
+            && let Some(switch) = section.switch
+        {
             stated
                 .values
                 .entry(switch.name)
-                .or_insert(Written::Value("on".into()));
+                .or_insert(RawValue::Value("on".into()));
         }
     }
     Ok(stated)
 }
 
-impl Stated {
+/// Describes a syntax error in `text` by its line number and cause. The error's own text quotes the line, which may hold a
+/// secret.
+fn describe_syntax_error(text: &str, error: &toml::de::Error) -> String {
+    let at = error.span().map_or(0, |span| span.start.min(text.len()));
+    let line = 1 + text.as_bytes()[..at].iter().filter(|b| **b == b'\n').count();
+
+    let mut cause = error.message().replace(char::is_control, " ");
+    if cause.starts_with("duplicate key")
+        && let Some(name) = error.span().and_then(|span| text.get(span))
+    {
+        cause = format!("{} is stated twice", name.escape_debug());
+    } else if ["quoted", "float", "number", "boolean"]
+        .iter()
+        .any(|word| cause.contains(word))
+    {
+        cause.push_str(" (text needs quotes)");
+    }
+    format!("is not TOML, see line {line}: {cause}")
+}
+
+impl FileSettings {
+    /// Reads one entry at the file's top level, which is a section's table or a setting under its full name.
     fn top_level(&mut self, name: &str, value: &toml::Value) -> Result<(), String> {
-        let sections = || SECTIONS.iter().filter(|section| section.table == name);
-        if sections().next().is_none() {
-            if let Some(key) = keys().find(|key| key.file_name().as_deref() == Some(name)) {
-                return self.insert_path(key, value);
-            }
-            let key = keys().find(|key| key.own_names().any(|own| own == name));
-            let is_near = |table: &&str| distance(&name.to_ascii_lowercase(), table).is_some();
-            if value.is_table()
-                && let Some(table) = SECTIONS.iter().map(|section| section.table).find(is_near)
-            {
-                return Err(format!(
-                    "has a table [{}]; did you mean [{table}]?",
-                    name.escape_debug()
-                ));
-            }
-            // For the error's suggestion only: `cert_file` in the unknown table `[tls]` is probably `tls_cert_file`.
-            let joined = value
-                .as_table()
-                .and_then(|table| table.keys().next())
-                .map(|short| format!("{name}_{short}"));
-            let joined = joined.filter(|joined| {
-                SECTIONS
-                    .iter()
-                    .any(|section| find(section, section.keys, joined).is_some())
-            });
-            return self.insert(
-                key.ok_or_else(|| not_a_setting("", joined.as_deref().unwrap_or(name)))?,
-                value,
-            );
+        if SECTIONS.iter().any(|section| section.table == name) {
+            self.read_table(name, value)
+        } else {
+            self.read_full_name(name, value)
         }
+    }
+
+    /// Reads a setting, or the path of a secret's file, that is written under its full name.
+    fn read_full_name(&mut self, name: &str, value: &toml::Value) -> Result<(), String> {
+        if let Some(key) = keys().find(|key| key.file_name().as_deref() == Some(name)) {
+            return self.insert_path(key, value);
+        }
+
+        let is_near = |table: &&str| distance(&name.to_ascii_lowercase(), table).is_some();
+        if value.is_table()
+            && let Some(table) = SECTIONS.iter().map(|section| section.table).find(is_near)
+        {
+            return Err(format!(
+                "has a table [{}]; did you mean [{table}]?",
+                name.escape_debug()
+            ));
+        }
+
+        if let Some(key) = keys().find(|key| key.own_names().any(|own| own == name)) {
+            return self.insert(key, value);
+        }
+
+        // The name is unknown. For the error's suggestion, `cert_file` in a table `[tls]` is taken as `tls_cert_file`.
+        let joined = value
+            .as_table()
+            .and_then(|table| table.keys().next())
+            .map(|short| format!("{name}_{short}"));
+        let joined = joined.filter(|joined| {
+            SECTIONS
+                .iter()
+                .any(|section| find(section, section.keys, joined).is_some())
+        });
+        Err(not_a_setting("", joined.as_deref().unwrap_or(name)))
+    }
+
+    /// Reads the settings and the profiles in the table `name`, which several sections may share.
+    fn read_table(&mut self, name: &str, value: &toml::Value) -> Result<(), String> {
+        let sections = || SECTIONS.iter().filter(|section| section.table == name);
         for (short, value) in as_table(name, value)? {
             match sections().find(|section| !section.profile_keys.is_empty()) {
                 Some(section) if short == "profile" => {
@@ -119,13 +142,12 @@ impl Stated {
                 }
                 _ => {
                     let key = |short| sections().find_map(|section| find(section, section.keys, short));
-                    match short
-                        .strip_suffix("_file")
-                        .and_then(key)
-                        .filter(|key| key.is_secret())
-                    {
-                        Some(secret) => self.insert_path(secret, value)?,
-                        None => self.insert(key(short).ok_or_else(|| not_a_setting(name, short))?, value)?,
+                    let file_of = short.strip_suffix("_file").and_then(key);
+                    if let Some(secret) = file_of.filter(|key| key.is_secret()) {
+                        self.insert_path(secret, value)?;
+                    } else {
+                        let setting = key(short).ok_or_else(|| not_a_setting(name, short))?;
+                        self.insert(setting, value)?;
                     }
                 }
             }
@@ -133,29 +155,32 @@ impl Stated {
         Ok(())
     }
 
+    /// Records a setting's value. An empty array leaves a list setting unstated.
     fn insert(&mut self, key: Key, value: &toml::Value) -> Result<(), String> {
         if matches!(key.kind, Kind::List(..)) && value.as_array().is_some_and(Vec::is_empty) {
             return Ok(());
         }
-        self.insert_once(key, Written::Value(as_text(key, value)?))
+        self.insert_once(key, RawValue::Value(as_text(key, value)?))
     }
 
+    /// Records the path of the file that holds a secret.
     fn insert_path(&mut self, key: Key, value: &toml::Value) -> Result<(), String> {
         let path = value.as_str();
         let path = path.ok_or_else(|| format!("must give {}{SUFFIX} as a path, in quotes", key.name))?;
-        self.insert_once(key, Written::File(path.to_owned()))
+        self.insert_once(key, RawValue::File(path.to_owned()))
     }
 
-    fn insert_once(&mut self, key: Key, written: Written) -> Result<(), String> {
+    fn insert_once(&mut self, key: Key, written: RawValue) -> Result<(), String> {
         match self.values.insert(key.name, written) {
             None => Ok(()),
             Some(_) => Err(format!("states {} twice", key.name)),
         }
     }
 
+    /// Reads the overrides in the section's table `[TABLE.profile.NAME]`.
     fn profile(&mut self, section: &Section, name: &str, value: &toml::Value) -> Result<(), String> {
         let table = format!("{}.profile.{}", section.table, name.escape_debug());
-        // The name becomes a metric label.
+        // A profile's name is restricted because it becomes a metric label.
         if name.is_empty()
             || !name
                 .bytes()
@@ -163,6 +188,7 @@ impl Stated {
         {
             return Err(format!("must name [{table}] with letters, digits, - and _"));
         }
+
         let overrides = self.profiles.entry((section.table, name.to_owned())).or_default();
         for (short, value) in as_table(&table, value)? {
             let key = find(section, section.profile_keys, short).ok_or_else(|| {
@@ -183,6 +209,7 @@ impl Stated {
     }
 }
 
+/// Finds the setting in `among` that is spelt `short` in the section's table.
 fn find(section: &Section, among: &[Key], short: &str) -> Option<Key> {
     among
         .iter()
@@ -196,6 +223,7 @@ fn as_table<'a>(name: &str, value: &'a toml::Value) -> Result<&'a toml::Table, S
         .ok_or_else(|| format!("must have {name} as a table: [{name}]"))
 }
 
+/// Converts a TOML value to the text that would state it in the environment.
 fn as_text(key: Key, value: &toml::Value) -> Result<String, String> {
     match value {
         toml::Value::Array(items) if matches!(key.kind, Kind::List(..)) => {
@@ -225,6 +253,7 @@ fn not_a_setting(table: &str, name: &str) -> String {
     let elsewhere = SECTIONS
         .iter()
         .find_map(|section| find(section, section.keys, name));
+
     // Also suggest a setting of this table that ends with the name: `tls_cert_file` for `cert_file` in `[relay]`.
     let here = || SECTIONS.iter().filter(|section| section.table == table);
     let longer = here().find_map(|section| {
@@ -234,6 +263,8 @@ fn not_a_setting(table: &str, name: &str) -> String {
             .map(|key| section.short(*key))
             .find(|short| short.ends_with(&format!("_{name}")))
     });
+
+    // If the name could mean several settings, the error lists them all.
     let tables: Vec<_> = SECTIONS
         .iter()
         .filter(|section| find(section, section.keys, name).is_some())
@@ -248,6 +279,8 @@ fn not_a_setting(table: &str, name: &str) -> String {
             tables.join(" or ")
         );
     }
+
+    // Otherwise it suggests one: the setting of this name in another table, or the one with the nearest full name.
     let full = match (elsewhere, table) {
         (Some(key), _) => Some(key.name.to_owned()),
         (None, _) if PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => nearest(name),
@@ -257,16 +290,19 @@ fn not_a_setting(table: &str, name: &str) -> String {
     let Some(full) = full else {
         return format!("names {shown}, which is not a setting");
     };
+
     let spellings = SECTIONS.iter().find_map(|section| {
         let is_meant = |key: &Key| key.name == full || key.file_name().as_ref() == Some(&full);
-        let (short, table) = (section.shorten(&full), section.table);
+        let short = section.shorten(&full);
+        let table = section.table;
         let right = || format!("{short} under [{table}], or {full} above the first table");
         section.keys.iter().any(is_meant).then(right)
     });
-    match (elsewhere.is_some() || full == name, spellings) {
-        (_, None) => format!("names {shown}; {full} is read from the environment only"),
-        (true, Some(right)) => format!("has {shown} in the wrong place: write {right}"),
-        (false, Some(right)) => format!("names {shown}, which is not a setting; did you mean {right}?"),
+    let is_misplaced = elsewhere.is_some() || full == name;
+    match spellings {
+        None => format!("names {shown}; {full} is read from the environment only"),
+        Some(right) if is_misplaced => format!("has {shown} in the wrong place: write {right}"),
+        Some(right) => format!("names {shown}, which is not a setting; did you mean {right}?"),
     }
 }
 
@@ -274,7 +310,7 @@ fn not_a_setting(table: &str, name: &str) -> String {
 mod tests {
     use super::*;
 
-    fn parse_text(text: &str) -> Result<Stated, String> {
+    fn parse_text(text: &str) -> Result<FileSettings, String> {
         parse(text.as_bytes(), &|what| ConfigError::of_name(DEFAULT, what)).map_err(|e| e.to_string())
     }
 
@@ -291,7 +327,7 @@ mod tests {
             (Key::Calls, "true"),
             (Key::DataDir, "/d"),
         ] {
-            assert_eq!(values.values[key.name], Written::Value(text.into()));
+            assert_eq!(values.values[key.name], RawValue::Value(text.into()));
         }
     }
 
@@ -365,7 +401,7 @@ mod tests {
         std::fs::write(&path, "[relay]\nshards = 3\n").unwrap();
         assert_eq!(
             read(Some(&path)).unwrap().values[Key::Shards.name],
-            Written::Value("3".into())
+            RawValue::Value("3".into())
         );
         assert!(read(Some(folder.path())).is_err(), "a folder is not a file");
     }

@@ -8,24 +8,28 @@ use super::table::{IMAGE_DIGEST, Kind, PREFIXES, keys};
 const TYPOS_MAX: usize = 3;
 
 /// By how many edits `typed` misses `known`, if it is near. One letter in three may be wrong, in the words that differ.
-pub(super) fn distance(typed: &str, known: &str) -> Option<usize> {
+pub(super) fn distance(mut typed: &str, mut known: &str) -> Option<usize> {
     // A missing end counts as one edit.
     if typed != known && known.starts_with(typed) && typed.len() >= 3.max(known.len().div_ceil(3)) {
         return Some(1);
     }
-    let (mut typed, mut known) = (typed, known);
+
+    // Equal words at the start and at the end are left out, so that they do not raise the number of typos allowed.
     while let (Some((ours, typed_rest)), Some((theirs, known_rest))) =
         (typed.split_once('_'), known.split_once('_'))
         && ours == theirs
     {
-        (typed, known) = (typed_rest, known_rest);
+        typed = typed_rest;
+        known = known_rest;
     }
     while let (Some((typed_rest, ours)), Some((known_rest, theirs))) =
         (typed.rsplit_once('_'), known.rsplit_once('_'))
         && ours == theirs
     {
-        (typed, known) = (typed_rest, known_rest);
+        typed = typed_rest;
+        known = known_rest;
     }
+
     let allowed = (typed.len().max(known.len()) / 3).clamp(1, TYPOS_MAX);
     Some(strsim::damerau_levenshtein(typed, known)).filter(|edits| *edits <= allowed)
 }
@@ -38,8 +42,12 @@ pub(super) fn nearest(name: &str) -> Option<String> {
             .find_map(|prefix| name.strip_prefix(prefix))
             .unwrap_or(name)
     }
+
+    // A name that ends in `_PATH` is also tried with `_FILE` in its place.
     let as_file = name.strip_suffix("_PATH").map(|name| format!("{name}{SUFFIX}"));
     let spellings = [Some(name.trim()), as_file.as_deref()];
+
+    // Candidates are ranked by their distance without the prefix. The distance of the whole name only breaks ties.
     let names = keys()
         .map(|key| key.name)
         .chain([IMAGE_DIGEST])
@@ -59,7 +67,7 @@ pub(super) fn nearest(name: &str) -> Option<String> {
 
 /// The form of a setting's value, as the rest of a sentence that begins with its name.
 pub(super) fn wanted(key: super::Key) -> String {
-    // Each parser describes its form when it refuses a value.
+    // Each parser describes its form when it refuses a value, so it is given a nonsensical one.
     match super::typed::with_unit(key, "?!".into()) {
         Err(form) if !matches!(key.kind, Kind::Host) => form,
         _ => "must be text, in quotes".to_owned(),

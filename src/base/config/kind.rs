@@ -13,13 +13,13 @@ use std::time::Duration;
 /// The largest number a setting can hold.
 pub(crate) const U64: u64 = u64::MAX;
 
-/// How the error about a number ends.
+/// The last words of the error about an invalid number. For a size they are replaced, since a size may have a unit.
 pub(super) const PLAIN: &str = "without sign or unit";
 
 /// Which values turn a limit off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Off {
-    /// None.
+    /// No value turns the limit off.
     Never,
     /// `unlimited`, in any case.
     Unlimited,
@@ -60,11 +60,11 @@ pub(crate) enum Kind {
     Word(&'static [&'static str]),
     /// Unsigned decimal within bounds.
     Number {
-        /// Smallest.
+        /// The smallest value allowed.
         min: u64,
-        /// Largest.
+        /// The largest value allowed.
         max: u64,
-        /// What turns it off.
+        /// Which values turn the limit off.
         off: Off,
     },
     /// `host:port`, split at the last colon.
@@ -82,7 +82,7 @@ pub(crate) enum Kind {
 /// A host and a port, not resolved yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HostPort {
-    /// Name or address; an IPv6 address keeps its brackets. Empty: see [`Kind::BindAll`].
+    /// The host's name or address; an IPv6 address keeps its brackets. Empty means every address ([`Kind::BindAll`]).
     pub(crate) host: String,
     /// Port; 0 lets the system choose.
     pub(crate) port: u16,
@@ -92,7 +92,9 @@ impl HostPort {
     /// Whether binding both would conflict: the same port on the same host, or on a wildcard address of its family.
     /// `[::]` usually includes IPv4, and an empty host includes everything. Port 0 never conflicts.
     pub(crate) fn overlaps(&self, other: &Self) -> bool {
-        let [ours, theirs] = [self, other].map(|it| it.host.trim_matches(['[', ']']));
+        let ours = self.host.trim_matches(['[', ']']);
+        let theirs = other.host.trim_matches(['[', ']']);
+
         let is_local = |host: &str| ["localhost", "127.0.0.1", "::1", "0.0.0.0", "::"].contains(&host);
         let same = match (ours.parse::<IpAddr>(), theirs.parse::<IpAddr>()) {
             (Ok(ours), Ok(theirs)) => {
@@ -109,6 +111,7 @@ impl HostPort {
             _ if ours.is_empty() || theirs.is_empty() => true,
             _ => ours.eq_ignore_ascii_case(theirs) || (is_local(ours) && is_local(theirs)),
         };
+
         // Port 0 gets a different free port each time.
         same && self.port == other.port && self.port != 0
     }
@@ -164,7 +167,7 @@ pub(crate) enum Value {
     Word(&'static str),
     /// A number.
     Number(u64),
-    /// Bytes that are no whole number of the gigabytes that the setting counts.
+    /// The exact bytes of a setting that counts gigabytes, if its value is not a whole number of them.
     Bytes(u64),
     /// A duration, and how it was written.
     Duration(Duration, String),
@@ -189,6 +192,7 @@ impl Kind {
         if text.trim().is_empty() {
             return Err("is blank: unset it instead".to_owned());
         }
+
         match self {
             Self::Text | Self::Path => Ok(Value::Text(text.to_owned())),
             Self::Checked(_, check) | Self::List(_, check) => {
@@ -240,30 +244,33 @@ impl Kind {
 }
 
 fn parse_number(text: &str, min: u64, max: u64, off: Off) -> Result<Value, String> {
-    let limit = |value| match value {
-        0 if off == Off::UnlimitedOrZero => Value::Unlimited,
-        value => Value::Number(value),
-    };
     if off != Off::Never && size::is_unlimited(text) {
         return Ok(Value::Unlimited);
     }
-    let digits = text.bytes().all(|b| b.is_ascii_digit());
-    match text.parse::<u64>() {
-        Ok(value) if digits && (min..=max).contains(&value) => Ok(limit(value)),
-        _ => {
-            let range = if max == U64 {
-                format!("of at least {min}")
-            } else {
-                format!("from {min} to {max}")
-            };
-            let words = match off {
-                Off::Never => "",
-                Off::Unlimited => ", or unlimited",
-                Off::UnlimitedOrZero => ", or unlimited (as 0 is)",
-            };
-            Err(format!("must be a whole number {range}{words}, {PLAIN}"))
+
+    // `parse` alone would accept a leading `+`.
+    let is_digits = text.bytes().all(|b| b.is_ascii_digit());
+    if let Ok(value) = text.parse::<u64>()
+        && is_digits
+        && (min..=max).contains(&value)
+    {
+        if value == 0 && off == Off::UnlimitedOrZero {
+            return Ok(Value::Unlimited);
         }
+        return Ok(Value::Number(value));
     }
+
+    let range = if max == U64 {
+        format!("of at least {min}")
+    } else {
+        format!("from {min} to {max}")
+    };
+    let words = match off {
+        Off::Never => "",
+        Off::Unlimited => ", or unlimited",
+        Off::UnlimitedOrZero => ", or unlimited (as 0 is)",
+    };
+    Err(format!("must be a whole number {range}{words}, {PLAIN}"))
 }
 
 /// A duration in Go's syntax or with days, up to Go's limit of about 292 years.
@@ -273,7 +280,7 @@ pub(crate) fn parse_duration(mut text: &str) -> Option<Duration> {
     while !text.is_empty() {
         let (number, rest) = text.split_at(text.find(|c| !numeric(c))?);
         let (unit, rest) = rest.split_at(rest.find(numeric).unwrap_or(rest.len()));
-        let unit = match unit {
+        let unit_nanos = match unit {
             "ns" => 1.0,
             "us" | "µs" | "μs" => 1e3,
             "ms" => 1e6,
@@ -283,7 +290,7 @@ pub(crate) fn parse_duration(mut text: &str) -> Option<Duration> {
             "d" => 86_400e9,
             _ => return None,
         };
-        nanos += number.parse::<f64>().ok()? * unit;
+        nanos += number.parse::<f64>().ok()? * unit_nanos;
         text = rest;
     }
     (nanos < i64::MAX as f64).then(|| Duration::from_nanos(nanos.round() as u64))
@@ -314,6 +321,7 @@ fn is_host(host: &str) -> bool {
         .and_then(|rest| rest.strip_suffix(']'))
         .unwrap_or(host);
     let address = bare.split_once('%').map_or(bare, |(address, _zone)| address);
+
     let is_label = |label: &str| {
         !label.is_empty()
             && label
@@ -321,7 +329,8 @@ fn is_host(host: &str) -> bool {
                 .all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
     };
     let is_name = host.trim_end_matches('.').split('.').all(is_label) && host.contains(char::is_alphabetic);
-    // The resolver accepts these two abbreviations.
+
+    // The system's resolver accepts `0` and `127.1` as abbreviated IPv4 addresses.
     is_name || address.parse::<IpAddr>().is_ok() || matches!(host, "0" | "127.1")
 }
 
@@ -390,6 +399,7 @@ fn parse_http_url(text: &str) -> Result<String, String> {
             && uri.authority().is_some_and(|a| !a.as_str().contains('@'))
             && !text.contains(['?', '#'])
     });
+
     if text.contains("//$") {
         return Err("holds a $VARIABLE, which is not expanded".to_owned());
     }
@@ -410,6 +420,7 @@ pub(crate) fn check_push_url(text: &str, https_only: bool) -> Result<(), String>
     if authority.as_str().contains('@') || authority.host().is_empty() {
         return Err("must be an address without user and password".to_owned());
     }
+
     match (uri.scheme_str(), authority.host()) {
         (Some("https"), _) => Ok(()),
         (Some("http"), "127.0.0.1" | "localhost" | "[::1]") if !https_only => Ok(()),
@@ -422,9 +433,12 @@ fn handoff_key(text: &str) -> Result<HandoffKey, String> {
     let config = GeneralPurposeConfig::new()
         .with_decode_padding_mode(DecodePaddingMode::Indifferent)
         .with_decode_allow_trailing_bits(true);
+
+    // The padding is cut off, and the URL-safe symbols are converted to the standard ones.
     let text = text.trim();
     let text = text.split_once('=').map_or(text, |(symbols, _)| symbols);
     let text = text.replace('-', "+").replace('_', "/");
+
     let decoded = GeneralPurpose::new(&alphabet::STANDARD, config).decode(text).ok();
     let bytes = decoded.and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
     let bytes = bytes.ok_or("must be the base64 of a 32-byte X25519 public key")?;

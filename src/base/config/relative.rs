@@ -21,9 +21,12 @@ impl Config {
     pub(super) fn found_elsewhere(&self, key: Key) -> Option<PathBuf> {
         let missing = self.missing(key)?;
         let data = self.data_dir();
-        // Only a data folder of the default name shows where the relay runs. Beside another, the key may be another relay's.
+
+        // Only a data folder of the default name shows where the relay runs. A key beside any other may be another relay's.
         let default = Path::new(Key::DataDir.default.unwrap_or_default());
-        let home = data.parent().filter(|_| data.file_name() == default.file_name());
+        let has_default_name = data.file_name() == default.file_name();
+        let home = if has_default_name { data.parent() } else { None };
+
         let found = [self.file_folder().as_deref(), Some(&data), home]
             .into_iter()
             .flatten()
@@ -32,7 +35,8 @@ impl Config {
         Some(found.components().collect())
     }
 
-    /// Call this before creating the setting's path.
+    /// Guards against creating a second key or data folder in the wrong working directory. Call it before creating the
+    /// setting's path.
     ///
     /// # Errors
     /// The path is missing here, but exists relative to the settings file or the data folder. The error names both paths.

@@ -6,11 +6,11 @@ use super::table::{Key, SECTIONS, Section, Shown};
 use super::{Config, Source};
 use std::fmt::Write as _;
 
-/// The whole report.
+/// The text that `--check-config` prints: one line for each setting, with its value and its source.
 pub(crate) fn report(config: &Config) -> String {
     let mut out = String::new();
     let listed = |section: &'static Section| {
-        // Of a feature that is off, only the switch and what was stated.
+        // A feature that is off lists only its switch and the settings that were stated.
         section.keys.iter().copied().filter(move |key| {
             config.serves(section) || section.switch == Some(*key) || config.is_stated(*key)
         })
@@ -21,6 +21,7 @@ pub(crate) fn report(config: &Config) -> String {
         .map(|key| key.name.len())
         .max()
         .unwrap_or_default();
+
     let mut line = |name: &str, config: &Config, key| {
         let source = match config.source(key) {
             Source::Environment => "environment",
@@ -30,17 +31,17 @@ pub(crate) fn report(config: &Config) -> String {
         };
         let _ = writeln!(out, "{name:<width$} {:<34} {source}", shown(config, key));
     };
+
     for section in SECTIONS {
         for key in listed(section) {
-            key.own_names().for_each(|name| line(name, config, key));
+            for name in key.own_names() {
+                line(name, config, key);
+            }
         }
         for (name, profile) in config.profiles(section.table) {
             for &key in section.profile_keys {
-                line(
-                    &format!("{}.profile.{name}.{}", section.table, section.short(key)),
-                    &profile,
-                    key,
-                );
+                let full_name = format!("{}.profile.{name}.{}", section.table, section.short(key));
+                line(&full_name, &profile, key);
             }
         }
     }
@@ -86,7 +87,7 @@ fn without_secrets(url: &str) -> String {
     plain(&url.replacen(authority, host, 1)) + query
 }
 
-/// Free text on one line.
+/// Replaces control characters with `?`, so that free text stays on one line.
 fn plain(text: &str) -> String {
     text.chars()
         .map(|c| if c.is_control() { '?' } else { c })

@@ -6,7 +6,7 @@
 
 use super::kind::check_push_url;
 use super::table::{Key, Kind, SECTIONS};
-use super::{Config, ConfigError};
+use super::{Config, ConfigError, HostPort};
 use std::fs::File;
 
 /// The default of `WEALD_RELAY_PUSH_QUEUE` in earlier releases. Settings may spell it out while push is off.
@@ -32,15 +32,21 @@ pub(super) fn servable(config: &Config) -> Result<(), ConfigError> {
 
 /// Refuses a setting whose file cannot be opened, naming the file, the cause and its owner.
 pub(crate) fn readable(config: &Config, key: Key) -> Result<(), ConfigError> {
-    let Some((path, Err(error))) = config.text(key).map(|path| (path, File::open(path))) else {
+    let Some(path) = config.text(key) else {
         return Ok(());
     };
+    let Err(error) = File::open(path) else {
+        return Ok(());
+    };
+
     let owner = crate::base::owner::owner_hint(path.as_ref(), &error);
     // If the setting holds the key itself instead of a path, keep it out of the log.
-    let path = match path.contains("-----") {
-        true => "PEM instead of a path".to_owned(),
-        false if path.starts_with('{') => "JSON instead of a path".to_owned(),
-        false => path.escape_debug().to_string(),
+    let path = if path.contains("-----") {
+        "PEM instead of a path".to_owned()
+    } else if path.starts_with('{') {
+        "JSON instead of a path".to_owned()
+    } else {
+        path.escape_debug().to_string()
     };
     let found = config
         .found_elsewhere(key)
@@ -56,14 +62,11 @@ pub(crate) fn readable(config: &Config, key: Key) -> Result<(), ConfigError> {
 
 fn tokens(config: &Config) -> Result<(), ConfigError> {
     let operators = config.tokens(Key::OperatorToken);
-    match config
-        .tokens(Key::ReadToken)
-        .iter()
-        .any(|token| operators.contains(token))
-    {
-        true => refuse(Key::ReadToken, "must differ from WEALD_RELAY_OPERATOR_TOKEN"),
-        false => Ok(()),
+    let readers = config.tokens(Key::ReadToken);
+    if readers.iter().any(|token| operators.contains(token)) {
+        return refuse(Key::ReadToken, "must differ from WEALD_RELAY_OPERATOR_TOKEN");
     }
+    Ok(())
 }
 
 fn refuse(key: Key, what: &str) -> Result<(), ConfigError> {
@@ -72,15 +75,18 @@ fn refuse(key: Key, what: &str) -> Result<(), ConfigError> {
 
 /// Refuses overlapping listeners. Host names are not resolved; binding reveals any conflict that this misses.
 fn listeners(config: &Config) -> Result<(), ConfigError> {
-    let [public, private] = [Key::Listen, Key::ObservabilityListen].map(|key| config.address(key));
-    match public.overlaps(private) {
-        true => refuse(
+    let public = config.address(Key::Listen);
+    let private = config.address(Key::ObservabilityListen);
+    if public.overlaps(private) {
+        return refuse(
             Key::ObservabilityListen,
             "must be another address than WEALD_RELAY_LISTEN: the private listener has a port of its own",
-        ),
-        // TrueSeal and the hub can run without Weald's listeners.
-        false => other_listeners(config, config.on(Key::TrueSeal) || config.on(Key::Federation)),
+        );
     }
+
+    // TrueSeal and the hub can run without Weald's listeners.
+    let may_be_alone = config.on(Key::TrueSeal) || config.on(Key::Federation);
+    other_listeners(config, may_be_alone)
 }
 
 /// Refuses two TCP listeners whose addresses overlap. With `may_be_alone`, another protocol may be running without
@@ -90,9 +96,10 @@ pub(crate) fn other_listeners(config: &Config, may_be_alone: bool) -> Result<(),
         key if [Key::Listen, Key::ObservabilityListen].contains(&key) => {
             !may_be_alone || config.is_stated(key)
         }
-        // The first two are UDP, and the edge gateway is another process.
+        // QUIC and the link between nodes use UDP, and the edge gateway is another process.
         key if [Key::QuicListen, Key::NodeListen, Key::FederationEdgeListen].contains(&key) => false,
         key => {
+            // With the common listener's address, Skald shares that listener and binds nothing.
             matches!(key.kind, Kind::HostPort | Kind::Bind | Kind::BindAll)
                 && config.is_set(key)
                 && (key != Key::SkaldListen || config.address(key) != config.address(Key::Listen))
@@ -104,14 +111,9 @@ pub(crate) fn other_listeners(config: &Config, may_be_alone: bool) -> Result<(),
         .copied()
         .filter(is_bound)
         .collect();
-    let port = config
-        .variable("PORT")
-        .and_then(|port| port.parse().ok())
-        .filter(|_| config.on(Key::Skald) && !config.is_set(Key::SkaldListen));
-    if let Some(skald) = port.map(|port| super::HostPort {
-        host: "0.0.0.0".into(),
-        port,
-    }) && skald != *config.address(Key::Listen)
+
+    if let Some(skald) = skald_address_from_port(config)
+        && skald != *config.address(Key::Listen)
         && let Some(other) = keys.iter().find(|key| config.address(**key).overlaps(&skald))
     {
         return Err(ConfigError::of_name(
@@ -119,6 +121,7 @@ pub(crate) fn other_listeners(config: &Config, may_be_alone: bool) -> Result<(),
             &format!("must be another port than that of {}", other.name),
         ));
     }
+
     for (at, &key) in keys.iter().enumerate() {
         if let Some(other) = keys[..at]
             .iter()
@@ -130,6 +133,19 @@ pub(crate) fn other_listeners(config: &Config, may_be_alone: bool) -> Result<(),
     Ok(())
 }
 
+/// The address that the variable `PORT` gives Skald, if Skald is on and has no stated address.
+fn skald_address_from_port(config: &Config) -> Option<HostPort> {
+    let port = config.variable("PORT")?.parse().ok()?;
+    if !config.on(Key::Skald) || config.is_set(Key::SkaldListen) {
+        return None;
+    }
+    Some(HostPort {
+        host: "0.0.0.0".into(),
+        port,
+    })
+}
+
+/// Checks that the certificate and key files are set if, and only if, TLS uses files.
 fn tls(config: &Config) -> Result<(), ConfigError> {
     let files = [Key::TlsCertFile, Key::TlsKeyFile];
     let from_files = config.word(Key::Tls) == "file";
@@ -147,6 +163,7 @@ fn tls(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
+/// Checks the settings which declare that several processes share the work.
 fn processes(config: &Config) -> Result<(), ConfigError> {
     if config.text(Key::LiveFanout) != Some("process") {
         return refuse(
@@ -154,8 +171,7 @@ fn processes(config: &Config) -> Result<(), ConfigError> {
             "must be process: a shared fan-out is not implemented",
         );
     }
-    let shared = !config.is_embedded();
-    if config.is_set(Key::RedisUrl) && !shared {
+    if config.is_set(Key::RedisUrl) && config.is_embedded() {
         return refuse(
             Key::RedisUrl,
             "declares several processes, and the embedded store belongs to exactly one: unset it",
@@ -176,19 +192,23 @@ fn calls(config: &Config) -> Result<(), ConfigError> {
     }
 }
 
+/// With push on, checks the gateway's URLs. With push off, refuses push settings, which nothing would use.
 fn push(config: &Config) -> Result<(), ConfigError> {
     if config.on(Key::Push) {
         let Some(url) = config.text(Key::PushUrl) else {
             return refuse(Key::PushUrl, "is needed with WEALD_RELAY_PUSH=on");
         };
-        check_push_url(url, false).map_err(|what| ConfigError::of_key(Key::PushUrl, &what))?;
+        let https_only = false;
+        check_push_url(url, https_only).map_err(|what| ConfigError::of_key(Key::PushUrl, &what))?;
+
         let register = config.push_register_url().unwrap_or_default();
         if register.len() > REGISTER_URL_BYTES_MAX {
             return refuse(Key::PushRegisterUrl, "must be at most 512 bytes");
         }
-        return check_push_url(&register, false)
+        return check_push_url(&register, https_only)
             .map_err(|what| ConfigError::of_key(Key::PushRegisterUrl, &what));
     }
+
     let off = "is set while WEALD_RELAY_PUSH is off";
     for key in [Key::PushUrl, Key::PushToken, Key::PushRegisterUrl] {
         if config.is_set(key) {
@@ -207,11 +227,14 @@ fn push(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
+/// Checks what the `hosted` profile requires of other settings.
 fn hosted(config: &Config) -> Result<(), ConfigError> {
     if config.word(Key::Profile) != "hosted" {
         return Ok(());
     }
-    let broken = [
+
+    // Each rule has its setting, whether it is broken, what the setting must be, and why.
+    let rules = [
         (
             Key::SmtpUrl,
             config.is_set(Key::SmtpUrl),
@@ -243,7 +266,7 @@ fn hosted(config: &Config) -> Result<(), ConfigError> {
             "without the caps on calls, one customer can overload the relay",
         ),
     ];
-    for (key, is_broken, must, reason) in broken {
+    for (key, is_broken, must, reason) in rules {
         if is_broken {
             return refuse(
                 key,
@@ -251,12 +274,14 @@ fn hosted(config: &Config) -> Result<(), ConfigError> {
             );
         }
     }
+
+    let https_only = true;
     let urls = [
         (Key::PushUrl, config.text(Key::PushUrl).map(str::to_owned)),
         (Key::PushRegisterUrl, config.push_register_url()),
     ];
     for (key, url) in urls {
-        if url.is_some_and(|url| check_push_url(&url, true).is_err()) {
+        if url.is_some_and(|url| check_push_url(&url, https_only).is_err()) {
             return refuse(
                 key,
                 "must be https with WEALD_RELAY_PROFILE=hosted: this machine is no exception there",

@@ -17,7 +17,7 @@ pub(crate) const DEFAULT_FILE: &str = file::DEFAULT;
 pub(crate) struct SavedSettings(pub(crate) BTreeMap<String, String>);
 
 impl SavedSettings {
-    /// What the operator has stated, wherever it was stated.
+    /// Collects the settings that the operator has stated, in the environment, in relay.toml or in a secret's file.
     pub(crate) fn of(config: &Config) -> Self {
         let mut saved = Self::default();
         for section in SECTIONS {
@@ -58,7 +58,8 @@ impl SavedSettings {
             let is_known =
                 file::parse(line.as_bytes(), &|what| super::ConfigError::of_name(name, what)).is_ok();
             let prefix = if is_known { prefix } else { "# " };
-            // A value may have several lines.
+
+            // A value may have several lines, and each needs the prefix.
             for part in line.lines() {
                 text += &format!("{prefix}{part}\n");
             }

@@ -6,26 +6,26 @@ use super::{Config, ConfigError, Source, Storage, typed};
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 
-/// Appended to a secret's name, it gives the name for its file.
+/// The suffix that turns a secret's name into the name of the variable that holds the path of its file.
 pub(super) const SUFFIX: &str = "_FILE";
 /// The credentials of a bucket, which are not settings.
 pub(super) const BUCKET_SECRETS: [&str; 3] =
     ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
-/// Far above any secret. It keeps a wrong file out of memory.
+/// The size limit of a secret's file. It is far above any secret, and keeps a wrong file out of memory.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
 impl Key {
-    /// Whether `--check-config` withholds its value, or a part of it.
+    /// Whether `--check-config` withholds this setting's value, or a part of it.
     pub(super) fn is_secret(self) -> bool {
         self.shown != Shown::Plain || self == Key::PushUrl
     }
 
-    /// Whether its value is a list, so that its file may have several lines.
+    /// Whether this setting's value is a list, so that its file may have several lines.
     pub(super) fn is_list(self) -> bool {
         matches!(self.kind, Kind::List(..)) || self == Key::OperatorToken || self == Key::ReadToken
     }
 
-    /// The name that takes the path of a file with its value.
+    /// The name `NAME_FILE`, which takes the path of a file with this setting's value. `None` if the setting is no secret.
     pub(super) fn file_name(self) -> Option<String> {
         self.is_secret().then(|| format!("{}{SUFFIX}", self.name))
     }
@@ -35,8 +35,9 @@ impl Key {
 pub(super) fn read(name: &str, is_list: bool, path: &str, source: Source) -> Result<String, ConfigError> {
     let refuse = |what: &str| ConfigError::of_name(&format!("{name}{SUFFIX}"), what);
     let path = typed::clean(Kind::Path, path, source).map_err(|what| refuse(&what))?;
+
     let read = || {
-        // Opening a named pipe would block.
+        // The file's type is checked first, since opening a named pipe would block.
         let file = fs::metadata(&path)?;
         if !file.is_file() || file.len() > FILE_BYTES_MAX {
             return Err(io::Error::other("not a regular file of at most 64 KiB"));
@@ -47,6 +48,7 @@ pub(super) fn read(name: &str, is_list: bool, path: &str, source: Source) -> Res
         let owner = crate::base::owner::owner_hint(path.as_ref(), &error);
         refuse(&format!("names a file that can't be read: {error}{owner}"))
     })?;
+
     let lines = Vec::from_iter(text.lines().map(typed::trim).filter(|line| !line.is_empty()));
     match lines.len() {
         0 => Err(refuse("names an empty file")),
@@ -57,26 +59,32 @@ pub(super) fn read(name: &str, is_list: bool, path: &str, source: Source) -> Res
     }
 }
 
-/// What a value seems to be, if not a secret.
+/// Reads one of a bucket's credentials from the file that the environment names for it.
+pub(super) fn read_bucket_secret(name: &str, path: &str) -> Result<String, ConfigError> {
+    let is_list = false;
+    read(name, is_list, path, Source::Environment)
+}
+
+/// Describes a value that seems to be a path or an unexpanded variable instead of a secret. `None` for any other value.
 fn mistake(value: &str) -> Option<&'static str> {
     let is_name =
         |name: &str| name.len() > 1 && name.chars().all(|c| matches!(c, 'A'..='Z' | '0'..='9' | '_'));
     let between = |sign| value.strip_prefix(sign)?.strip_suffix(sign);
-    // Random base64 has slashes too, but it has many capitals, and none of these signs.
-    let is_base64 =
-        !value.contains(['.', '-', '_', '~']) && value.matches(char::is_uppercase).count() * 8 >= value.len();
-    let is_url = value.contains("://") && !value.starts_with("file:");
-    if ["${", "$(", "{{"].iter().any(|sign| value.contains(sign))
+    let is_unexpanded = ["${", "$(", "{{"].iter().any(|sign| value.contains(sign))
         || value
             .strip_prefix('$')
             .is_some_and(|rest| rest.split('/').next().is_some_and(is_name))
         || between('%').is_some_and(is_name)
-        || between('`').is_some()
-    {
-        Some("a variable or a command that was not expanded")
-    } else {
-        (value.contains('/') && !is_base64 && !is_url).then_some("a path")
+        || between('`').is_some();
+    if is_unexpanded {
+        return Some("a variable or a command that was not expanded");
     }
+
+    // Random base64 has slashes like a path, but it has many capitals, and none of these signs.
+    let is_base64 =
+        !value.contains(['.', '-', '_', '~']) && value.matches(char::is_uppercase).count() * 8 >= value.len();
+    let is_url = value.contains("://") && !value.starts_with("file:");
+    (value.contains('/') && !is_base64 && !is_url).then_some("a path")
 }
 
 fn warning(name: &str, value: &str) -> Option<String> {
@@ -94,20 +102,23 @@ impl Config {
                 && self.variable(name).is_none()
                 && let Some(path) = self.raw_variable(&format!("{name}{SUFFIX}"))
             {
-                let secret = read(name, false, path, Source::Environment)?;
+                let secret = read_bucket_secret(name, path)?;
                 self.environment.push((name.into(), secret.into()));
             }
         }
         Ok(())
     }
 
+    /// A warning for each secret whose value looks like a path or an unexpanded variable.
     pub(super) fn secret_warnings(&self) -> impl Iterator<Item = String> {
         let settings = super::table::keys().filter(|key| key.is_secret());
         let settings = settings.map(|key| (key.name, self.text(key)));
-        let bucket = BUCKET_SECRETS.map(|name| (name, self.variable(name)));
-        let bucket = bucket
-            .into_iter()
-            .filter(|_| matches!(self.storage(), Storage::S3 { .. }));
+
+        let mut bucket = Vec::new();
+        if matches!(self.storage(), Storage::S3 { .. }) {
+            bucket.extend(BUCKET_SECRETS.map(|name| (name, self.variable(name))));
+        }
+
         settings
             .chain(bucket)
             .filter_map(|(name, value)| warning(name, value?))

@@ -1,38 +1,41 @@
 //! Chooses among the places that state one setting: its name or its file in the environment, its other names there, and
 //! then relay.toml.
 
-use super::table::Key;
+use super::table::{Key, Section};
 use super::{Config, ConfigError, Source, Value, secrets, typed};
 use std::collections::BTreeMap;
 
 /// A setting's value as it was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Written {
+pub(super) enum RawValue {
     Value(String),
-    /// The path of a file that holds it.
+    /// The path of a file that holds the value.
     File(String),
 }
 
-/// By the setting's full name.
-pub(super) type Texts = BTreeMap<&'static str, Written>;
+/// The unparsed values from one source, by the setting's full name.
+pub(super) type RawValues = BTreeMap<&'static str, RawValue>;
 
 /// Whether the files of secrets are opened. If not, those settings stay unset.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SecretFiles {
+    /// Every file is read, and one that cannot be read is an error.
     Read,
     /// As `Read`, but a secret that only serving needs stays unset if its file cannot be read.
     ForData,
+    /// No file is opened.
     Skip,
 }
 
 /// One place that states a setting.
 pub(super) struct Place {
     pub(super) name: &'static str,
-    pub(super) written: Written,
+    pub(super) written: RawValue,
     pub(super) source: Source,
 }
 
 impl Place {
+    /// Parses the value in this place. Returns `None` for a secret whose file is not read, as `files` decides.
     pub(super) fn parse(
         &self,
         key: Key,
@@ -40,20 +43,19 @@ impl Place {
         warnings: &mut Vec<String>,
     ) -> Result<Option<(Value, Source)>, ConfigError> {
         match &self.written {
-            Written::Value(text) => {
+            RawValue::Value(text) => {
                 let value = typed::parse(key, text, self.source, warnings);
-                Ok(Some((
-                    value.map_err(|what| ConfigError::of_name(self.name, &what))?,
-                    self.source,
-                )))
+                let value = value.map_err(|what| ConfigError::of_name(self.name, &what))?;
+                Ok(Some((value, self.source)))
             }
-            Written::File(_) if files == SecretFiles::Skip => Ok(None),
-            Written::File(path) => {
-                let value = match secrets::read(key.name, key.is_list(), path, self.source) {
-                    Err(_) if files == SecretFiles::ForData && !key.is_needed_for_data() => return Ok(None),
-                    text => key.kind.parse(&text?),
-                };
-                let value = value.map_err(|what| {
+            RawValue::File(_) if files == SecretFiles::Skip => Ok(None),
+            RawValue::File(path) => {
+                let text = secrets::read(key.name, key.is_list(), path, self.source);
+                if text.is_err() && files == SecretFiles::ForData && !key.is_needed_for_data() {
+                    return Ok(None);
+                }
+
+                let value = key.kind.parse(&text?).map_err(|what| {
                     ConfigError(format!(
                         "{}{} names a file whose content {what}",
                         key.name,
@@ -67,15 +69,74 @@ impl Place {
 }
 
 impl Config {
-    /// The places that state `key`, the one that counts first.
-    pub(super) fn places(
+    /// Parses each setting of `section` from the place that takes precedence, or from its default.
+    pub(super) fn resolve_section(
+        &mut self,
+        section: &Section,
+        environment: &RawValues,
+        file: &RawValues,
+        files: SecretFiles,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), ConfigError> {
+        let is_implied = section.implied_by.is_some_and(|key| {
+            let mut names = key.aliases.iter().chain([&key.name]);
+            file.contains_key(key.name) || names.any(|name| self.variable(name).is_some())
+        });
+
+        // These three settings go first, so that their errors are the ones reported. The switch is next, since it decides
+        // whether aliases are read.
+        let first = [Key::Hostname, Key::DatabaseUrl, Key::StorageUrl]
+            .into_iter()
+            .chain(section.switch);
+        for key in first.chain(section.keys.iter().copied()) {
+            if self.values.contains_key(key.name) {
+                continue;
+            }
+
+            let aliases = if self.serves(section) { key.aliases } else { &[] };
+            let mut places = self.places(key, aliases, environment, file);
+            let default = if is_implied && section.switch == Some(key) {
+                Some("on")
+            } else {
+                key.default
+            };
+            places.extend(default.map(|text| Place {
+                name: key.name,
+                written: RawValue::Value(text.to_owned()),
+                source: Source::Default,
+            }));
+            let Some(place) = places.first() else { continue };
+
+            // An error about a value in relay.toml also gives the setting's spelling in its table.
+            let parsed = place.parse(key, files, warnings);
+            let parsed = parsed.map_err(|error| match (place.source, &place.written) {
+                (Source::File, RawValue::Value(_)) => ConfigError(format!(
+                    "{error} ({} under [{}])",
+                    section.short(key),
+                    section.table
+                )),
+                _ => error,
+            })?;
+
+            if let Some((value, source)) = parsed {
+                warnings.extend(conflicts(key, &places, &value));
+                self.values.insert(key.name, (value, source));
+            } else {
+                self.unread_secrets.push(key);
+            }
+        }
+        Ok(())
+    }
+
+    /// The places that state `key`, in order of precedence.
+    fn places(
         &self,
         key: Key,
         aliases: &[&'static str],
-        environment: &Texts,
-        file: &Texts,
+        environment: &RawValues,
+        file: &RawValues,
     ) -> Vec<Place> {
-        let under_name = |texts: &Texts, source| {
+        let under_name = |texts: &RawValues, source| {
             let written = texts.get(key.name)?.clone();
             Some(Place {
                 name: key.name,
@@ -84,13 +145,14 @@ impl Config {
             })
         };
         let aliases = aliases.iter().filter_map(|&name| {
-            let written = Written::Value(self.raw_variable(name)?.to_owned());
+            let written = RawValue::Value(self.raw_variable(name)?.to_owned());
             Some(Place {
                 name,
                 written,
                 source: Source::Environment,
             })
         });
+
         let first = under_name(environment, Source::Environment).into_iter();
         first
             .chain(aliases)
@@ -101,12 +163,14 @@ impl Config {
 
 /// A warning for each further name of `key` in the environment whose value differs from the one in use. Earlier releases
 /// accepted that, so it is no error.
-pub(super) fn conflicts(key: Key, places: &[Place], value: &Value) -> Vec<String> {
+fn conflicts(key: Key, places: &[Place], value: &Value) -> Vec<String> {
+    // Durations are compared by their length and not their spelling: `60s` agrees with `1m`.
     let differs = |place: &&Place| match (place.parse(key, SecretFiles::Skip, &mut Vec::new()), value) {
         (Ok(Some((Value::Duration(theirs, _), _))), Value::Duration(ours, _)) => theirs != *ours,
         (Ok(Some((theirs, _))), ours) => theirs != *ours,
         _ => true,
     };
+
     let others = places
         .iter()
         .skip(1)

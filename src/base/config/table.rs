@@ -38,19 +38,19 @@ pub(super) const SECTIONS: &[Section] = &[
 
 /// The settings of one feature.
 pub(crate) struct Section {
-    /// Its heading in docs/reference/configuration.md.
+    /// The section's heading in docs/reference/configuration.md.
     #[cfg_attr(not(test), allow(dead_code))]
     pub(crate) title: &'static str,
-    /// Markdown below that heading.
+    /// The Markdown text that introduces the section in docs/reference/configuration.md.
     #[cfg_attr(not(test), allow(dead_code))]
     pub(crate) intro: &'static str,
-    /// Its table in relay.toml. Several sections may share `relay`.
+    /// The name of the section's table in relay.toml. Several sections may share `relay`.
     pub(crate) table: &'static str,
-    /// Its settings.
+    /// The section's settings, in the order in which they are printed.
     pub(crate) keys: &'static [Key],
     /// The setting that turns the feature on. While it is off, aliases are not read.
     pub(crate) switch: Option<Key>,
-    /// Whether having its table in relay.toml turns the switch on, unless that is stated.
+    /// Whether the presence of the section's table in relay.toml turns the feature on, unless its switch is stated.
     pub(crate) on_with_table: bool,
     /// A setting that, if stated under any name, makes `on` the default of the switch.
     pub(crate) implied_by: Option<Key>,
@@ -91,7 +91,7 @@ impl Section {
         self.shorten(key.name)
     }
 
-    /// The same for one of [`Key::own_names`].
+    /// As [`Section::short`], for any of a setting's [`Key::own_names`].
     pub(super) fn shorten(&self, name: &str) -> String {
         let bare = PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix));
         let bare = bare.unwrap_or(name).to_ascii_lowercase();
@@ -122,17 +122,17 @@ pub(crate) enum Shown {
 /// One setting.
 #[derive(Debug)]
 pub(crate) struct Row {
-    /// Its full name, as in the environment.
+    /// The setting's full name, as in the environment.
     pub(crate) name: &'static str,
     /// Other names, read from the environment while the section is on: those of other servers, and our earlier ones.
     pub(crate) aliases: &'static [&'static str],
-    /// The type of its value.
+    /// The type of the setting's value.
     pub(crate) kind: Kind,
-    /// The default value; `None`: unset.
+    /// The default value, or `None` if the setting is unset by default.
     pub(crate) default: Option<&'static str>,
-    /// Whether its value may be printed.
+    /// Whether the setting's value may be printed.
     pub(crate) shown: Shown,
-    /// What it does, for docs/reference/configuration.md.
+    /// The setting's description in docs/reference/configuration.md.
     #[cfg_attr(
         not(test),
         expect(dead_code, reason = "docs/reference/configuration.md is checked by a test")
@@ -150,8 +150,12 @@ impl Key {
         self.0.name
     }
 
-    /// If it is a size, the bytes that a plain number counts. Its name says so.
+    /// The bytes in one unit of a size setting, or `None` for any other setting. A word in the setting's name gives the unit.
     pub(super) fn unit_bytes(self) -> Option<u64> {
+        if !matches!(self.kind, Kind::Number { .. }) {
+            return None;
+        }
+
         let unit = |word| match word {
             "BYTES" | "BPS" | "BUFFER" | "MTU" | "BELOW" => Some(1),
             "WINDOW" if self.0.name.starts_with("DROVER_QUIC_") => Some(1),
@@ -160,8 +164,7 @@ impl Key {
             "GB" => Some(GIGABYTE),
             _ => None,
         };
-        let is_number = matches!(self.kind, Kind::Number { .. });
-        self.0.name.split('_').find_map(unit).filter(|_| is_number)
+        self.0.name.split('_').find_map(unit)
     }
 
     /// The full name, then the aliases that have one of our prefixes. These work in relay.toml too.

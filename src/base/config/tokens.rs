@@ -10,7 +10,8 @@ const LISTED_CHARS_MIN: usize = 16;
 
 /// The parts between the commas; none if there is no comma.
 fn parts(text: &str) -> impl Iterator<Item = &str> {
-    text.split(',').filter(|_| text.contains(',')).map(str::trim)
+    let parts = text.contains(',').then(|| text.split(','));
+    parts.into_iter().flatten().map(str::trim)
 }
 
 fn is_long(part: &&str) -> bool {
@@ -23,13 +24,19 @@ impl Config {
         let Some(text) = self.text(key) else {
             return Vec::new();
         };
+
+        // The whole text is always accepted. It comes first, and so is sent by commands, unless it is a list of long parts.
         let mut tokens = Vec::from_iter(parts(text).filter(is_long));
         let is_list = tokens.len() == parts(text).count();
-        tokens.insert(if is_list { tokens.len() } else { 0 }, text);
+        if is_list {
+            tokens.push(text);
+        } else {
+            tokens.insert(0, text);
+        }
         tokens
     }
 
-    /// One for each list with a part that is no token.
+    /// A warning for each token setting that has a comma and a part too short to be a token by itself.
     pub(super) fn token_warnings(&self) -> impl Iterator<Item = String> {
         let has_short_part = |key: &Key| !self.text(*key).into_iter().flat_map(parts).all(|it| is_long(&it));
         [Key::OperatorToken, Key::ReadToken].into_iter().filter(has_short_part).map(|key| {

@@ -28,17 +28,22 @@ pub(super) fn parse(
     }
 }
 
-/// A setting that is a size also takes one with a unit, such as `10GiB`. A quota in gigabytes is then exact, and the others are
-/// rounded up to what they count.
+/// Parses a cleaned value, which for a size setting may have a unit, such as `10GiB`. A quota in gigabytes is then exact, and
+/// other sizes are rounded up to the unit that their setting counts.
 pub(super) fn with_unit(key: Key, text: String) -> Result<Value, String> {
     let Some(unit) = key.unit_bytes() else {
         return key.kind.parse(&in_seconds(key, text));
     };
-    let value = match size::parse(&text).filter(|_| text.ends_with(char::is_alphabetic)) {
+
+    // A plain number counts the setting's own unit, and not bytes.
+    let has_unit = text.ends_with(char::is_alphabetic);
+    let stated_bytes = if has_unit { size::parse(&text) } else { None };
+    let value = match stated_bytes {
         Some(bytes) if unit == GIGABYTE && !bytes.is_multiple_of(unit) => Ok(Value::Bytes(bytes)),
         Some(bytes) => key.kind.parse(&bytes.div_ceil(unit).to_string()),
         None => key.kind.parse(&text),
     };
+
     value.map_err(|what| {
         what.replace(
             kind::PLAIN,
@@ -47,7 +52,7 @@ pub(super) fn with_unit(key: Key, text: String) -> Result<Value, String> {
     })
 }
 
-/// A setting that counts seconds also takes a duration of whole seconds, such as `7d`.
+/// Converts a duration of whole seconds, such as `7d`, to a number if the setting counts seconds. Other text is unchanged.
 fn in_seconds(key: Key, text: String) -> String {
     match kind::parse_duration(&text) {
         Some(duration)
@@ -76,6 +81,7 @@ pub(crate) fn path_argument(path: PathBuf) -> Result<PathBuf, String> {
     }
 }
 
+/// Whether the value names a file or folder that exists and, for a data folder or a store, already holds Drover's data.
 fn holds_data(key: Key, value: &Value) -> bool {
     match value {
         Value::Text(path) if key == Key::DataDir => {
@@ -83,7 +89,7 @@ fn holds_data(key: Key, value: &Value) -> bool {
             let mut entries = folder.read_dir().into_iter().flatten().flatten();
             Embedded::is_in(&folder.join("store"))
                 || folder.join("operator.key").exists()
-                // A federation gateway's.
+                // A federation gateway keeps its journal in a subfolder.
                 || entries.any(|entry| entry.path().join("journal").exists())
         }
         Value::Text(path) => matches!(key.kind, Kind::Path) && Path::new(path).exists(),
@@ -93,6 +99,7 @@ fn holds_data(key: Key, value: &Value) -> bool {
     }
 }
 
+/// Removes surrounding whitespace, byte order marks and zero-width spaces.
 pub(super) fn trim(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}'))
 }
@@ -105,47 +112,67 @@ fn unquote(text: &str) -> Option<&str> {
     })
 }
 
-pub(super) fn clean(kind: Kind, text: &str, source: Source) -> Result<String, String> {
-    let is_path = matches!(kind, Kind::Path | Kind::Database | Kind::Storage);
+/// Whether a value of this kind is a path, or a URL that may hold one.
+fn may_hold_path(kind: Kind) -> bool {
+    matches!(kind, Kind::Path | Kind::Database | Kind::Storage)
+}
+
+/// Removes the blanks, the quotes and the trailing comment from a value in the environment. An ambiguous comment is refused.
+fn strip_quotes_and_comment(kind: Kind, text: &str) -> Result<&str, String> {
+    let is_path = may_hold_path(kind);
     let is_after_blank = text.starts_with([' ', '\t']);
-    let mut text = trim(text);
-    // TOML has its own quotes and comments.
-    if source == Source::Environment {
-        // A token may begin with one of these signs.
-        if text
-            .strip_prefix(['#', ';'])
-            .is_some_and(|rest| is_after_blank || is_path || rest.starts_with([' ', '\t']))
-        {
-            return Err("holds only a comment: give it a value, or remove the line".to_owned());
-        } else if let Some(inside) = unquote(text) {
-            text = inside;
-        } else if let Some(at) = [" #", "\t#", " ;", "\t;"]
-            .iter()
-            .filter_map(|sign| text.find(sign))
-            .min()
-        {
-            // A list may have been written with semicolons.
-            let is_list = matches!(kind, Kind::List(..)) && trim(&text[at..]).starts_with(';');
-            if is_path || is_list || matches!(kind, Kind::Text) {
-                return Err(
-                    "seems to end in a comment: move it to its own line, or quote the value".to_owned(),
-                );
-            }
-            text = trim(&text[..at]);
-        }
+    let text = trim(text);
+
+    // A token may begin with `#` or `;`. Except in a path, these signs therefore start a comment only next to a blank.
+    if let Some(rest) = text.strip_prefix(['#', ';'])
+        && (is_after_blank || is_path || rest.starts_with([' ', '\t']))
+    {
+        return Err("holds only a comment: give it a value, or remove the line".to_owned());
     }
-    if is_path {
+    if let Some(inside) = unquote(text) {
+        return Ok(inside);
+    }
+
+    let comment_signs = [" #", "\t#", " ;", "\t;"];
+    let Some(at) = comment_signs.iter().filter_map(|sign| text.find(sign)).min() else {
+        return Ok(text);
+    };
+
+    // The sign may belong to a path or to free text, and a list may have been written with semicolons.
+    let is_list = matches!(kind, Kind::List(..)) && trim(&text[at..]).starts_with(';');
+    if is_path || is_list || matches!(kind, Kind::Text) {
+        return Err("seems to end in a comment: move it to its own line, or quote the value".to_owned());
+    }
+    Ok(trim(&text[..at]))
+}
+
+/// Whether a path holds something that a shell or systemd was meant to expand.
+fn is_unexpanded(path: &str) -> bool {
+    path.starts_with(['~', '$', '`'])
+        || path.starts_with("/~/")
+        || path.contains("/$")
+        || path.contains("/`")
+        || path.contains("${")
+        // A specifier of systemd, such as %S, is expanded only in unit files.
+        || matches!(path.as_bytes(), [b'%', letter, b'/', ..] if letter.is_ascii_alphabetic())
+}
+
+/// The value that was meant: without surrounding blanks, quotes and comments, and for a path without `file://`.
+///
+/// # Errors
+/// What is ambiguous or unexpanded, as the rest of a sentence that begins with the setting's name.
+pub(super) fn clean(kind: Kind, text: &str, source: Source) -> Result<String, String> {
+    // TOML has its own quotes and comments, so only a value from the environment can still have them.
+    let text = if source == Source::Environment {
+        strip_quotes_and_comment(kind, text)?
+    } else {
+        trim(text)
+    };
+
+    if may_hold_path(kind) {
         let path = text.strip_prefix("file://").unwrap_or(text);
         let is_local = matches!(kind, Kind::Path) || path != text;
-        if is_local
-            && (path.starts_with(['~', '$', '`'])
-                || path.starts_with("/~/")
-                || path.contains("/$")
-                || path.contains("/`")
-                || path.contains("${")
-                // A specifier of systemd, such as %S, which only unit files expand.
-                || matches!(path.as_bytes(), [b'%', letter, b'/', ..] if letter.is_ascii_alphabetic()))
-        {
+        if is_local && is_unexpanded(path) {
             return Err(
                 "holds ~, a $VARIABLE, a `command` or a %specifier, which is not expanded: write the full path".to_owned(),
             );
@@ -157,6 +184,7 @@ pub(super) fn clean(kind: Kind, text: &str, source: Source) -> Result<String, St
             return Err("has a stray quote".to_owned());
         }
     }
+
     match (kind, text.split_once("://")) {
         (Kind::Path, Some(("file", path))) => Ok(kind::absolute(path)?.display().to_string()),
         (Kind::Path, None) if text.starts_with("file:") => {

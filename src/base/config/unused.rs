@@ -9,7 +9,7 @@ struct Feature {
     title: &'static str,
     is_off: bool,
     settings: Vec<Key>,
-    /// How to turn it on.
+    /// The settings that would turn the feature on, as the warning names them.
     remedy: String,
 }
 
@@ -23,7 +23,7 @@ fn feature(title: &'static str, prefix: &str, is_off: bool, remedy: &str) -> Fea
     }
 }
 
-/// What `drover serve` can serve. A feature comes before its parts.
+/// The optional features of `drover serve`. A feature comes before its parts, so that one warning covers them too.
 fn served(config: &Config) -> Vec<Feature> {
     let sections = SECTIONS.iter().filter_map(|section| {
         let switch = section.switch?;
@@ -39,6 +39,7 @@ fn served(config: &Config) -> Vec<Feature> {
             remedy: format!("{}=on, or enabled = true under [{}]", switch.name, section.table),
         })
     });
+
     let lacks_quic = match config.word(Key::Quic) {
         "auto" => config.word(Key::Tls) == "off" || config.word(Key::Profile) == "hosted",
         word => word == "off",
@@ -54,11 +55,12 @@ fn served(config: &Config) -> Vec<Feature> {
         feature("FCM", "DROVER_SKALD_PUSH_FCM_", lacks_push("fcm"), "DROVER_SKALD_PUSH_MODE=fcm or apns,fcm"),
         feature("The push webhook", "DROVER_SKALD_PUSH_WEBHOOK_", lacks_push("webhook"), "DROVER_SKALD_PUSH_MODE=webhook"),
     ];
+
     sections.chain(parts).collect()
 }
 
-/// One line for each feature that is off and has stated settings. Only `drover serve` has all features.
-pub(super) fn warnings(config: &Config, serves_weald: bool) -> Vec<String> {
+/// The optional features of this process. Only `drover serve`, which serves Weald, has them all.
+fn optional_features(config: &Config, serves_weald: bool) -> Vec<Feature> {
     let database = "WEALD_RELAY_DATABASE_URL=scylla://HOST/KEYSPACE";
     let mut features = vec![feature(
         "The database",
@@ -66,6 +68,7 @@ pub(super) fn warnings(config: &Config, serves_weald: bool) -> Vec<String> {
         config.is_embedded(),
         database,
     )];
+
     let is_alone = !config.is_set(Key::NodeSecret);
     let mut cluster = feature("The cluster", "DROVER_NODE_", is_alone, "DROVER_NODE_SECRET");
     // A relay that is alone on a database has a lease too.
@@ -73,6 +76,7 @@ pub(super) fn warnings(config: &Config, serves_weald: bool) -> Vec<String> {
         .settings
         .retain(|key| *key != Key::NodeLease || config.is_embedded());
     features.push(cluster);
+
     if serves_weald {
         let is_folder = matches!(config.storage(), Storage::Folder(_));
         features.push(feature(
@@ -83,6 +87,14 @@ pub(super) fn warnings(config: &Config, serves_weald: bool) -> Vec<String> {
         ));
         features.extend(served(config));
     }
+    features
+}
+
+/// One warning for each feature that is off and has stated settings.
+pub(super) fn warnings(config: &Config, serves_weald: bool) -> Vec<String> {
+    let features = optional_features(config, serves_weald);
+
+    // A setting is named as the operator wrote it, which may be an alias.
     let stated_as = |key: &Key| {
         let alias = key
             .aliases
@@ -91,7 +103,10 @@ pub(super) fn warnings(config: &Config, serves_weald: bool) -> Vec<String> {
             .find(|alias| config.variable(alias).is_some());
         alias.or(config.is_stated(*key).then_some(key.name))
     };
-    let (mut warnings, mut covered) = (Vec::new(), Vec::new());
+
+    let mut warnings = Vec::new();
+    // The settings of the earlier features that are off. A part of such a feature does not name them again.
+    let mut covered = Vec::new();
     for feature in features.into_iter().filter(|feature| feature.is_off) {
         let uncovered = feature.settings.iter().filter(|key| !covered.contains(*key));
         let mut names: Vec<_> = uncovered.filter_map(stated_as).map(str::to_owned).collect();
@@ -103,6 +118,7 @@ pub(super) fn warnings(config: &Config, serves_weald: bool) -> Vec<String> {
                     .map(|(name, _)| format!("[quic.profile.{name}]")),
             );
         }
+
         if !names.is_empty() {
             warnings.push(format!(
                 "{} is configured but off, so the relay ignores {}. To turn it on, set {}",

@@ -42,6 +42,7 @@ pub(crate) fn cluster(config: &Config) -> Result<Option<Options>, ConfigError> {
     let Some((hosts, keyspace)) = config.keyspace() else {
         return Ok(None);
     };
+
     let mut options = Options::new(hosts.split(',').map(str::to_owned).collect(), keyspace);
     options.credentials = both(config, Key::ScyllaUser, Key::ScyllaPassword)?;
     options.tls = tls(config)?.map(Arc::new);
@@ -51,6 +52,7 @@ pub(crate) fn cluster(config: &Config) -> Result<Option<Options>, ConfigError> {
         .text(Key::ScyllaReplication)
         .and_then(|text| text.parse().ok());
     options.timeout = config.duration(Key::ScyllaTimeout);
+
     if config.word(Key::Profile) == "hosted" {
         options.replicas_min = HOSTED_REPLICAS;
     }
@@ -65,6 +67,7 @@ pub(crate) fn cluster(config: &Config) -> Result<Option<Options>, ConfigError> {
     Ok(Some(options))
 }
 
+/// The values of two settings that must be set together; `None` if neither is set.
 fn both(config: &Config, one: Key, other: Key) -> Result<Option<(String, String)>, ConfigError> {
     match (config.text(one), config.text(other)) {
         (Some(one), Some(other)) => Ok(Some((one.to_owned(), other.to_owned()))),
@@ -76,20 +79,20 @@ fn both(config: &Config, one: Key, other: Key) -> Result<Option<(String, String)
     }
 }
 
+/// Builds the TLS configuration for connections to the database from the certificate files; `None` if TLS is off.
 fn tls(config: &Config) -> Result<Option<rustls::ClientConfig>, ConfigError> {
-    let (ca, client) = (
-        config.text(Key::ScyllaCaFile),
-        both(config, Key::ScyllaCertFile, Key::ScyllaKeyFile)?,
-    );
+    let ca = config.text(Key::ScyllaCaFile);
+    let client = both(config, Key::ScyllaCertFile, Key::ScyllaKeyFile)?;
     if !config.on(Key::ScyllaTls) {
-        return match ca.is_some() || client.is_some() {
-            true => Err(ConfigError::of_key(
+        if ca.is_some() || client.is_some() {
+            return Err(ConfigError::of_key(
                 Key::ScyllaTls,
                 "must be on for certificates to be used",
-            )),
-            false => Ok(None),
-        };
+            ));
+        }
+        return Ok(None);
     }
+
     for key in [Key::ScyllaCaFile, Key::ScyllaCertFile, Key::ScyllaKeyFile] {
         crate::base::config::readable(config, key)?;
     }
@@ -101,6 +104,7 @@ fn tls(config: &Config) -> Result<Option<rustls::ClientConfig>, ConfigError> {
             .filter(|found| !found.is_empty())
             .ok_or_else(|| ConfigError::of_key(key, "must name a readable file of PEM certificates"))
     };
+
     let mut roots = rustls::RootCertStore::empty();
     roots.add_parsable_certificates(match ca {
         Some(path) => certificates(Key::ScyllaCaFile, path)?,
@@ -111,6 +115,7 @@ fn tls(config: &Config) -> Result<Option<rustls::ClientConfig>, ConfigError> {
             .with_safe_default_protocol_versions()
             .map_err(|error| ConfigError::of_key(Key::ScyllaTls, &error.to_string()))?
             .with_root_certificates(roots);
+
     let Some((chain, key)) = client else {
         return Ok(Some(builder.with_no_client_auth()));
     };

@@ -80,7 +80,9 @@ settings! {
 
 /// Checks the key file, the trust file with its hub's URL, and the CA file.
 pub(crate) fn check_files(config: &Config) -> Result<(), ConfigError> {
-    let (identity, trust) = (identity(config)?, trust(config)?);
+    let identity = identity(config)?;
+    let trust = trust(config)?;
+
     // A hub does not use its own URL.
     if trust.hub().is_some_and(|(hub, _)| hub != identity.edge_id())
         && let Some(fault) = hub_url_fault(&trust)
@@ -90,20 +92,24 @@ pub(crate) fn check_files(config: &Config) -> Result<(), ConfigError> {
             &format!("is unusable: {fault}"),
         ));
     }
+
     edge(config).map(drop)
 }
 
 /// The errors that would keep an edge gateway from starting. `drover serve` does not read these settings.
 pub(crate) fn gateway_faults(config: &Config) -> impl Iterator<Item = String> {
-    let listen = config
-        .is_set(Key::FederationEdgeListen)
-        .then(|| edge_listen(config).err());
-    [listen.flatten(), edge(config).err()]
+    let listen_error = if config.is_set(Key::FederationEdgeListen) {
+        edge_listen(config).err()
+    } else {
+        None
+    };
+    [listen_error, edge(config).err()]
         .into_iter()
         .flatten()
         .map(|error| format!("a gateway would not start: {error}"))
 }
 
+/// The address of the edge gateway's HTTP interface. The setting must be set.
 pub(crate) fn edge_listen(config: &Config) -> Result<&HostPort, ConfigError> {
     require_loopback(config, Key::FederationEdgeListen, "it has no authentication")?;
     Ok(config.address(Key::FederationEdgeListen))
@@ -111,7 +117,8 @@ pub(crate) fn edge_listen(config: &Config) -> Result<&HostPort, ConfigError> {
 
 /// Why an edge could not use the hub's URL.
 pub(crate) fn hub_url_fault(trust: &Trust) -> Option<String> {
-    let error = drover_client::federation::Link::check_url(trust.hub()?.1).err()?;
+    let (_, url) = trust.hub()?;
+    let error = drover_client::federation::Link::check_url(url).err()?;
     Some(format!("the hub's url: {error}"))
 }
 
@@ -119,8 +126,10 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     if !config.on(Key::Federation) {
         return Ok(());
     }
+
     path(config, Key::FederationKeyFile)?;
     path(config, Key::FederationTrustFile)?;
+
     match (config.word(Key::Tls), quic_address(config)) {
         ("off", Some(_)) => Err(ConfigError::of_key(
             Key::FederationListenQuic,
@@ -144,14 +153,13 @@ fn require_loopback(config: &Config, key: Key, because: &str) -> Result<(), Conf
     ))
 }
 
+/// The address of the hub's QUIC listener as `host:port`; `None` if that listener is off.
 pub(crate) fn quic_address(config: &Config) -> Option<String> {
     let text = config
         .text(Key::FederationListenQuic)
         .filter(|text| *text != "off")?;
-    Some(format!(
-        "{}{text}",
-        if text.starts_with(':') { "0.0.0.0" } else { "" }
-    ))
+    let default_host = if text.starts_with(':') { "0.0.0.0" } else { "" };
+    Some(format!("{default_host}{text}"))
 }
 
 /// The setting that limits the hub's connections.
@@ -194,19 +202,22 @@ pub(crate) fn millis(config: &Config, key: Key) -> u64 {
 
 pub(crate) fn hub(config: &Config, first_seq: u64) -> Result<hub::Config, ConfigError> {
     let mut hub = hub::Config::new(identity(config)?);
-    (hub.shards, hub.first_seq) = (config.shards(), first_seq);
+    hub.shards = config.shards();
+    hub.first_seq = first_seq;
     hub.limits = Limits {
         max_envelope_bytes: config.number(Key::FederationMaxEnvelopeBytes),
         max_frame_bytes: config.number(Key::FederationMaxFrameBytes),
         submit_window: config.number(Key::FederationSubmitWindow),
         deliver_window: config.number(Key::FederationDeliverWindow),
     };
+
     hub.seen_retention_ms = millis(config, Key::FederationSeenRetention);
     hub.routing_log_retention_ms = millis(config, Key::FederationLogRetention);
     hub.outbox_retention_ms = millis(config, Key::FederationOutboxRetention);
     hub.hello_timeout_ms = millis(config, Key::FederationHelloTimeout);
     hub.ping_interval_ms = millis(config, Key::FederationPingInterval);
     hub.idle_timeout_ms = millis(config, Key::FederationIdleTimeout);
+
     hub.verify_signatures = config.on(Key::FederationVerifySignatures);
     Ok(with_reloaded(hub, config))
 }
@@ -220,6 +231,7 @@ pub(crate) fn with_reloaded(mut hub: hub::Config, config: &Config) -> hub::Confi
     hub
 }
 
+/// Converts the settings to an edge's options. It reads the CA file, if one is set.
 pub(crate) fn edge(config: &Config) -> Result<Options, ConfigError> {
     let mut edge = Options::default();
     if config.is_set(Key::FederationCaFile) {
@@ -230,6 +242,7 @@ pub(crate) fn edge(config: &Config) -> Result<Options, ConfigError> {
                 .map_err(|error| format!("{}: {error}", path.display()))
         })?);
     }
+
     edge.allow_insecure = config.on(Key::FederationAllowInsecure);
     edge.seen_retention = config.duration(Key::FederationSeenRetention);
     edge.idempotency_retention = config.duration(Key::FederationIdempotencyRetention);

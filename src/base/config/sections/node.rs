@@ -15,17 +15,18 @@ pub(crate) const SECTION: Section = Section {
     ..Section::new("Cluster", "node", KEYS)
 };
 
-/// Enough for 128 bits in hexadecimal.
+/// The length of the shortest node secret, which is enough for 128 bits in hexadecimal.
 const SECRET_CHARS_MIN: usize = 32;
-/// A shorter lease would end during an ordinary pause of the database.
+/// The allowed lengths of a node's lease. A shorter lease would end during an ordinary pause of the database.
 const LEASES: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(60);
 
 const SECRETS: Kind = Kind::List("secrets of at least 32 characters", |text| {
-    match split(text).all(|secret| secret.chars().count() >= SECRET_CHARS_MIN) {
-        true => Ok(()),
-        false => Err(format!(
+    if split(text).all(|secret| secret.chars().count() >= SECRET_CHARS_MIN) {
+        Ok(())
+    } else {
+        Err(format!(
             "must have at least {SECRET_CHARS_MIN} characters, also between commas: openssl rand -hex 32 makes one"
-        )),
+        ))
     }
 });
 const DIALLED: Kind = Kind::Checked("host:port", |text| match Kind::HostPort.parse(text)? {
@@ -71,12 +72,9 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     if !config.is_set(Key::NodeSecret) {
         return Ok(());
     }
+
+    // Each rule has its setting, whether it is broken, what a cluster requires, and why.
     let listen = config.address(Key::NodeListen);
-    let profiles = quic::profiles(config).into_iter();
-    let mut quic_addresses = profiles
-        .map(|(_, profile)| Value::HostPort(profile.address(quic::listen(&profile)).clone()))
-        .filter(|_| config.word(Key::Tls) != "off" && config.word(Key::Quic) != "off")
-        .chain(federation::quic_address(config).and_then(|text| Kind::HostPort.parse(&text).ok()));
     #[rustfmt::skip]
     let rules = [
         (Key::DatabaseUrl, config.is_embedded(), "must start with scylla://", "the embedded store belongs to one process"),
@@ -85,7 +83,7 @@ fn check(config: &Config) -> Result<(), ConfigError> {
             all nodes its files with WEALD_RELAY_TLS=file and DROVER_TLS_CERT_DIR"),
         (Key::TrueSealMaxStoreBytes, config.limit(Key::TrueSealMaxStoreBytes).is_some(), "must be unset", "no node knows the size of all inboxes"),
         (Key::NodeListen, listen.port == 0, "needs a port other than 0", "other nodes dial it"),
-        (Key::NodeListen, quic_addresses.any(|other| matches!(other, Value::HostPort(other) if other.overlaps(listen))),
+        (Key::NodeListen, quic_addresses(config).iter().any(|other| other.overlaps(listen)),
             "needs a UDP port of its own", "QUIC listens there"),
     ];
     match rules.into_iter().find(|(_, is_broken, ..)| *is_broken) {
@@ -94,18 +92,35 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     }
 }
 
-/// Refuses the default blob folder. For a relay that serves Weald.
+/// The UDP addresses on which the QUIC profiles and the hub may listen.
+fn quic_addresses(config: &Config) -> Vec<HostPort> {
+    let mut addresses = Vec::new();
+    if config.word(Key::Tls) != "off" && config.word(Key::Quic) != "off" {
+        for (_, profile) in quic::profiles(config) {
+            addresses.push(profile.address(quic::listen(&profile)).clone());
+        }
+    }
+    if let Some(text) = federation::quic_address(config)
+        && let Ok(Value::HostPort(hub)) = Kind::HostPort.parse(&text)
+    {
+        addresses.push(hub);
+    }
+    addresses
+}
+
+/// Refuses the default blob folder in a cluster. Call it for a relay that serves Weald.
 pub(crate) fn check_storage(config: &Config) -> Result<(), ConfigError> {
-    match config.is_set(Key::NodeSecret) && !config.is_stated(Key::StorageUrl) {
-        true => Err(with_secret(
+    if config.is_set(Key::NodeSecret) && !config.is_stated(Key::StorageUrl) {
+        return Err(with_secret(
             Key::StorageUrl,
             "must name a bucket or a shared folder",
             "all nodes serve the same objects",
-        )),
-        false => Ok(()),
+        ));
     }
+    Ok(())
 }
 
+/// The error for a setting that breaks a rule which applies once the node secret is set.
 fn with_secret(key: Key, must: &str, reason: &str) -> ConfigError {
     ConfigError::of_key(key, &format!("{must} with {}: {reason}", Key::NodeSecret.name()))
 }
@@ -120,8 +135,9 @@ pub(crate) fn advertised(config: &Config) -> Result<SocketAddr, &'static str> {
     let bound = (listen.host.trim_matches(['[', ']']), listen.port).to_socket_addrs();
     let bound = bound.ok().and_then(|mut all| all.next());
     let bound = bound.ok_or("cannot be derived: the host of DROVER_NODE_LISTEN has no address")?;
-    // `[::]` usually includes IPv4.
+    // An IPv6 listener counts for both versions, since `[::]` usually includes IPv4.
     let is_heard = |address: &SocketAddr| address.is_ipv4() || bound.is_ipv6();
+
     if let Some(stated) = config.text(Key::NodeAdvertise) {
         let found = resolve(stated).into_iter().find(is_heard);
         return found.ok_or("has no address of the IP version that DROVER_NODE_LISTEN has");
@@ -129,6 +145,9 @@ pub(crate) fn advertised(config: &Config) -> Result<SocketAddr, &'static str> {
     if !bound.ip().is_unspecified() {
         return Ok(bound);
     }
+
+    // Other nodes cannot dial a wildcard, so they get the local address from which the database is reached. A host of the
+    // database without a port has the default one.
     let (hosts, _) = config.keyspace().unwrap_or_default();
     let database = hosts.split(',').flat_map(|host| match resolve(host) {
         found if found.is_empty() => resolve(&format!("{host}:9042")),
@@ -140,7 +159,7 @@ pub(crate) fn advertised(config: &Config) -> Result<SocketAddr, &'static str> {
     Ok(SocketAddr::new(local, listen.port))
 }
 
-/// Connecting a UDP socket chooses a route, and sends nothing.
+/// The local address from which `peer` is reached. Connecting a UDP socket chooses the route, and sends nothing.
 fn local_address_towards(peer: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = match peer {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),

@@ -46,7 +46,7 @@ const fn between(min: u64, max: u64) -> Kind {
     }
 }
 
-/// From a few packets to the bound of an outbox.
+/// The size of a window or a buffer, which may range from a few packets to the limit of an outbox.
 const BYTES: Kind = between(4096, 8 << 20);
 const ADDRESS: Kind = Kind::Checked("an IP address", |text| {
     text.parse::<IpAddr>()
@@ -131,6 +131,8 @@ fn check(config: &Config) -> Result<(), ConfigError> {
             "must be unset with WEALD_RELAY_PROFILE=hosted",
         ));
     }
+
+    // The first profile is `[quic]` itself. Each further one needs another name and an address of its own.
     let profiles = profiles(config);
     for (at, (name, profile)) in profiles.iter().enumerate().skip(1) {
         let is_taken = profiles[..at].iter().any(|(_, other)| {
@@ -148,6 +150,7 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
+/// Converts a profile's settings to the transport's QUIC tuning.
 pub(crate) fn tuning(profile: &Config) -> Tuning {
     let number = |key| profile.number(key) as u32;
     let mut tuning = Tuning::default();
@@ -157,9 +160,11 @@ pub(crate) fn tuning(profile: &Config) -> Tuning {
     tuning.min_window_bytes = number(Key::QuicMinWindow);
     tuning.packet_threshold = number(Key::QuicPacketThreshold);
     tuning.time_threshold_permille = number(Key::QuicTimeThreshold);
+
     tuning.mtu_discovery = profile.on(Key::QuicMtuDiscovery);
     tuning.mtu_max = number(Key::QuicMtuMax) as u16;
     tuning.ack_frequency = number(Key::QuicAckFrequency);
+
     tuning.datagram_send_bytes = number(Key::QuicDatagramSendBuffer);
     tuning.datagram_receive_bytes = number(Key::QuicDatagramReceiveBuffer);
     tuning.send_window_bytes = number(Key::QuicSendWindow);
@@ -172,10 +177,10 @@ pub(crate) fn tuning(profile: &Config) -> Tuning {
 /// Opens the directory of traces, if one is set.
 pub(crate) fn qlog(config: &Config) -> std::io::Result<Option<Arc<Qlog>>> {
     let bytes_max = config.number(Key::QuicQlogMaxMb).saturating_mul(1_000_000);
-    let qlog = config
-        .text(Key::QuicQlogDir)
-        .map(|dir| Qlog::open(dir.as_ref(), bytes_max));
-    qlog.transpose()
+    let Some(dir) = config.text(Key::QuicQlogDir) else {
+        return Ok(None);
+    };
+    Qlog::open(dir.as_ref(), bytes_max).map(Some)
 }
 
 /// Which of a profile's connections are traced.

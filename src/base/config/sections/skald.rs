@@ -25,28 +25,31 @@ const NETWORKS: Kind = Kind::List("addresses or CIDR networks, separated by comm
     drover_transport::source::Network::list(text).map(drop)
 });
 const WEBHOOK_URL: Kind = Kind::Checked("an http or https URL", |text| {
-    let without_query = text
-        .split('?')
-        .next()
-        .filter(|_| text.parse::<hyper::Uri>().is_ok());
-    let parsed = without_query.and_then(|url| Kind::HttpUrl.parse(url).ok());
-    parsed
-        .map(drop)
-        .ok_or_else(|| "must be an http or https URL without a user".to_owned())
+    // A webhook may have a query, which `Kind::HttpUrl` refuses.
+    let without_query = text.split_once('?').map_or(text, |(url, _)| url);
+    if text.parse::<hyper::Uri>().is_ok() && Kind::HttpUrl.parse(without_query).is_ok() {
+        Ok(())
+    } else {
+        Err("must be an http or https URL without a user".to_owned())
+    }
 });
 const PUSH_MODE: Kind = Kind::List(
     "`none`, `log`, `webhook`, or one or both of `apns` and `fcm`",
     |text| {
         let is_direct = text.split(',').all(|word| matches!(word.trim(), "apns" | "fcm"));
-        match is_direct || matches!(text, "none" | "log" | "webhook") {
-            true => Ok(()),
-            false => Err("must be none, log, webhook, apns, fcm or apns,fcm".to_owned()),
+        if is_direct || matches!(text, "none" | "log" | "webhook") {
+            Ok(())
+        } else {
+            Err("must be none, log, webhook, apns, fcm or apns,fcm".to_owned())
         }
     },
 );
-const APPLE_ID: Kind = Kind::Checked("10 capitals and digits", |text| match is_apple_id(text) {
-    true => Ok(()),
-    false => Err("must be 10 capital letters and digits, as the Apple developer account shows it".to_owned()),
+const APPLE_ID: Kind = Kind::Checked("10 capitals and digits", |text| {
+    if is_apple_id(text) {
+        Ok(())
+    } else {
+        Err("must be 10 capital letters and digits, as the Apple developer account shows it".to_owned())
+    }
 });
 
 settings! {
@@ -126,18 +129,30 @@ settings! {
 /// The address of Skald's own listener; `None` if it uses the common one.
 pub(crate) fn listen_address(config: &Config) -> Result<Option<String>, ConfigError> {
     let common = config.address(Key::Listen);
-    let own = match config.variable("PORT") {
-        _ if !config.on(Key::Skald) => return Ok(None),
-        _ if config.is_set(Key::SkaldListen) => config.address(Key::SkaldListen).to_string(),
-        Some(port) if port.parse::<u16>().is_ok() => format!("0.0.0.0:{port}"),
-        Some(_) => return Err(ConfigError::of_name("PORT", "must be a number from 0 to 65535")),
-        None => return Ok(None),
+    if !config.on(Key::Skald) {
+        return Ok(None);
+    }
+
+    let own = if config.is_set(Key::SkaldListen) {
+        config.address(Key::SkaldListen).to_string()
+    } else {
+        match config.variable("PORT") {
+            Some(port) if port.parse::<u16>().is_ok() => format!("0.0.0.0:{port}"),
+            Some(_) => return Err(ConfigError::of_name("PORT", "must be a number from 0 to 65535")),
+            None => return Ok(None),
+        }
     };
+
+    // Equal addresses mean the common listener, except with port 0, which gets a different free port each time.
     Ok((common.port == 0 || own != common.to_string()).then_some(own))
 }
 
+/// Converts the settings to the configuration of Skald's engine.
 pub(crate) fn engine_config(config: &Config) -> skald::Config {
-    let (size, ms) = (|key| config.number(key) as usize, |key| config.number(key) * 1000);
+    let size = |key| config.number(key) as usize;
+    // Skald's time settings count seconds.
+    let ms = |key| config.number(key) * 1000;
+
     let mut engine = skald::Config::default();
     engine.frame_bytes_max = size(Key::SkaldMaxFrameBytes);
     engine.live_frame_bytes_max = size(Key::SkaldMaxLiveFrameBytes);
@@ -145,6 +160,7 @@ pub(crate) fn engine_config(config: &Config) -> skald::Config {
     engine.ping_interval_ms = ms(Key::SkaldPingInterval);
     engine.idle_timeout_ms = ms(Key::SkaldIdleTimeout);
     engine.messages_per_minute = config.number(Key::SkaldConnMsgPerMin);
+
     engine.queue_max = size(Key::SkaldQueueMax);
     engine.queue_ttl_ms = ms(Key::SkaldQueueTtl);
     engine.namespace_ttl_ms = ms(Key::SkaldNamespaceTtl);
@@ -153,6 +169,7 @@ pub(crate) fn engine_config(config: &Config) -> skald::Config {
     engine.pairing_ttl_max_secs = config.number(Key::SkaldPairingTtlMax) as u32;
     engine.gc_interval_ms = ms(Key::SkaldGcInterval);
     engine.namespace_token = config.text(Key::SkaldNamespaceToken).map(str::to_owned);
+
     engine.pipes_max = size(Key::SkaldPipeMaxPerNs);
     engine.pipe_frame_bytes_max = size(Key::SkaldPipeMaxFrameBytes);
     engine.pipe_bytes_per_sec = config.number(Key::SkaldPipeMaxBps);
@@ -169,13 +186,14 @@ pub(crate) fn push_mode(config: &Config) -> &str {
         && config
             .text(Key::SkaldApnsKeyFile)
             .is_some_and(|path| Path::new(path).exists());
-    match implies_apns {
-        true => "apns",
-        false => config.text(Key::SkaldPushMode).unwrap_or_default(),
+    if implies_apns {
+        "apns"
+    } else {
+        config.text(Key::SkaldPushMode).unwrap_or_default()
     }
 }
 
-/// Whether this has the form of a team id or a key id.
+/// Whether `text` has the form of an Apple team id or key id.
 pub(crate) fn is_apple_id(text: &str) -> bool {
     text.len() == 10 && text.bytes().all(|b| b.is_ascii_uppercase() || b.is_ascii_digit())
 }

@@ -11,9 +11,10 @@ pub(crate) const SECTION: Section = Section {
 };
 
 const HTTPS: Kind = Kind::Checked("an https address", |text| {
-    match text.starts_with("https://") && Kind::HttpUrl.parse(text).is_ok() {
-        true => Ok(()),
-        false => Err("must be an https address without user, query and fragment".to_owned()),
+    if text.starts_with("https://") && Kind::HttpUrl.parse(text).is_ok() {
+        Ok(())
+    } else {
+        Err("must be an https address without user, query and fragment".to_owned())
     }
 });
 
@@ -66,13 +67,15 @@ fn split_port(config: &Config) -> (&str, &str) {
 
 /// The relay's own host name, in lower case and without a port.
 pub(crate) fn own_host(config: &Config) -> String {
-    split_port(config).0.to_ascii_lowercase()
+    let (host, _) = split_port(config);
+    host.to_ascii_lowercase()
 }
 
 /// The port that links name. `None` if the one in `WEALD_RELAY_HOSTNAME` is invalid.
 pub(crate) fn link_port(config: &Config) -> Option<u16> {
     const HTTPS_PORT: u16 = 443;
-    match split_port(config).1.strip_prefix(':') {
+    let (_, port_suffix) = split_port(config);
+    match port_suffix.strip_prefix(':') {
         Some(port) => port.parse().ok(),
         None => Some(HTTPS_PORT),
     }
@@ -81,7 +84,8 @@ pub(crate) fn link_port(config: &Config) -> Option<u16> {
 /// The workspace's name, if that is a DNS name other than the relay's.
 pub(crate) fn dns_name<'a>(config: &Config, realm: &'a RealmId) -> Option<&'a str> {
     let name = workspace_name(&realm.0)?;
-    (is_dns_name(name) && !name.eq_ignore_ascii_case(split_port(config).0)).then_some(name)
+    let (relay_host, _) = split_port(config);
+    (is_dns_name(name) && !name.eq_ignore_ascii_case(relay_host)).then_some(name)
 }
 
 /// Whether the operator's folder has a certificate for `host`. It looks at the disk.
@@ -95,13 +99,11 @@ pub(crate) fn workspace_host<'a>(config: &Config, realm: &'a RealmId) -> Option<
     dns_name(config, realm).filter(|name| config.on(Key::WorkspaceHostnames) || is_in_folder(config, name))
 }
 
-/// The same with the relay's port.
+/// The workspace's own host name, if it has one, followed by the port that `WEALD_RELAY_HOSTNAME` states.
 pub(crate) fn workspace_hostname(config: &Config, realm: &RealmId) -> Option<String> {
-    Some(format!(
-        "{}{}",
-        workspace_host(config, realm)?,
-        split_port(config).1
-    ))
+    let host = workspace_host(config, realm)?;
+    let (_, port_suffix) = split_port(config);
+    Some(format!("{host}{port_suffix}"))
 }
 
 /// The host name in a workspace's invite links.

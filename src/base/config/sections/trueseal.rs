@@ -104,6 +104,8 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     if !config.on(Key::TrueSeal) {
         return Ok(());
     }
+
+    // These variables choose the store of TrueSeal's own relay.
     let mut store_names = ["TYPE", "SQLITE_PATH", "POSTGRES_DSN"]
         .into_iter()
         .map(|name| format!("TRUESEAL_RELAY_STORE_{name}"));
@@ -112,6 +114,7 @@ fn check(config: &Config) -> Result<(), ConfigError> {
                     WEALD_RELAY_DATABASE_URL); docs/operating/switching.md says how `drover import` moves them";
         return Err(ConfigError::of_name(&name, what));
     }
+
     if !config.is_set(Key::TrueSealKeypairPath) {
         return Err(error(
             config,
@@ -122,6 +125,7 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     if config.duration(Key::TrueSealTtl) > Duration::from_millis(TTL_MS_MAX) {
         return Err(error(config, Key::TrueSealTtl, "must be at most 720h (30 days)"));
     }
+
     let ports = [
         Key::TrueSealListenReceive,
         Key::TrueSealListenPush,
