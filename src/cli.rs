@@ -139,6 +139,7 @@ Exit codes:
 pub fn main(args: &[OsString]) -> ExitCode {
     crate::base::syscall_filter::probe();
     let environment = std::env::vars_os().collect();
+
     let ended = run(args, &environment, &mut std::io::stdout());
     logging::flush();
     match ended {
@@ -157,6 +158,7 @@ fn run(args: &[OsString], environment: &Environment, out: &mut dyn Write) -> Res
     out.end(ended)
 }
 
+/// Parses the arguments and runs the command that they name.
 fn command(args: &[OsString], environment: &Environment, out: &mut Output<'_>) -> Result<(), Failure> {
     let mut print = |text: &str| {
         let _ = out.print(text);
@@ -169,11 +171,14 @@ fn command(args: &[OsString], environment: &Environment, out: &mut Output<'_>) -
         }
         Ok(config::report(&config))
     };
+
     // `drover -- demo` is what remains of `cargo run -- demo`.
     if args.len() > 2 && args[1] == "--" {
         return command(&[&args[..1], &args[2..]].concat(), environment, out);
     }
-    // With `--code`, the word after the link is not the code: it may be the scenario.
+
+    // `bench --invite LINK CODE` takes two words. With `--code`, the word after the link is not the code and may be the
+    // scenario, so the option is rewritten as `--invite=LINK`, which takes no further word.
     if args.get(1).is_some_and(|first| first == "bench")
         && args.iter().any(|arg| arg.to_string_lossy().starts_with("--code"))
         && let Some(at) = args.windows(2).position(|pair| pair[0] == "--invite")
@@ -185,13 +190,15 @@ fn command(args: &[OsString], environment: &Environment, out: &mut Output<'_>) -
             out,
         );
     }
-    // These bypass the parser, since they ignore what follows, except that `--check-config` takes `--config`.
+
+    // These first arguments bypass the parser, since they ignore what follows, except that `--check-config` takes `--config`.
     match args.get(1).and_then(|first| first.to_str()) {
         Some("--version" | "-V" | "version") => return print(VERSION),
         Some("--help" | "-h") => return print(&Cli::command().render_help().to_string()),
         Some("--check-config") => return print(&check(config_argument(&args[2..]).as_deref())?),
         _ => {}
     }
+
     let matches = with_checked_paths(Cli::command()).try_get_matches_from(trueseal::with_two_dashes(args));
     let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
@@ -200,6 +207,7 @@ fn command(args: &[OsString], environment: &Environment, out: &mut Output<'_>) -
         }
         Err(error) => return Err(archive::name_command(args, usage(&error))),
     };
+
     if cli.version {
         return print(VERSION);
     }
@@ -227,7 +235,8 @@ fn usage(error: &clap::Error) -> Failure {
 
 /// The value of `--config`. Other arguments are ignored with a warning.
 fn config_argument(args: &[OsString]) -> Option<PathBuf> {
-    let (mut args, mut file) = (args.iter(), None);
+    let mut args = args.iter();
+    let mut file = None;
     while let Some(arg) = args.next() {
         let text = arg.to_string_lossy();
         match text.split_once('=') {
@@ -246,9 +255,11 @@ fn config_argument(args: &[OsString]) -> Option<PathBuf> {
 /// Applies [`crate::base::config::path_argument`] to every path of every command.
 fn with_checked_paths(command: clap::Command) -> clap::Command {
     command.mut_subcommands(with_checked_paths).mut_args(|arg| {
-        match arg.get_value_parser().type_id() == std::any::TypeId::of::<PathBuf>() {
-            true => arg.value_parser(PathBufValueParser::new().try_map(crate::base::config::path_argument)),
-            false => arg,
+        let is_path = arg.get_value_parser().type_id() == std::any::TypeId::of::<PathBuf>();
+        if is_path {
+            arg.value_parser(PathBufValueParser::new().try_map(crate::base::config::path_argument))
+        } else {
+            arg
         }
     })
 }

@@ -6,7 +6,7 @@ use mimalloc::MiMalloc;
 #[global_allocator]
 static GLOBAL: MiMalloc = MiMalloc;
 
-/// Slightly shorter than mimalloc's own purge delay.
+/// How often freed memory is returned to the system. It is slightly shorter than mimalloc's own purge delay.
 const PURGE_EVERY: std::time::Duration = std::time::Duration::from_millis(900);
 
 /// Returns freed memory to the system. mimalloc would do that on whichever thread next frees a page: not at all in a quiet
@@ -14,10 +14,11 @@ const PURGE_EVERY: std::time::Duration = std::time::Duration::from_millis(900);
 fn purge() {
     // Only a thread that has allocated can collect.
     drop(std::hint::black_box(Box::new(0)));
+
     loop {
         std::thread::sleep(PURGE_EVERY);
         #[allow(unsafe_code)]
-        // SAFETY: it has no preconditions, and any thread may call it.
+        // SAFETY: `mi_collect` has no preconditions, and any thread may call it.
         unsafe {
             libmimalloc_sys::mi_collect(true)
         };

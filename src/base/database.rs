@@ -29,7 +29,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) enum Opened {
     /// The store, for this process alone.
     Store(Arc<dyn Store>),
-    /// Another process has it. The failure is for a command that cannot ask that process.
+    /// Another process has the store open. A command that cannot ask that process instead reports this failure.
     InUse(Failure),
 }
 
@@ -69,20 +69,26 @@ pub(crate) fn open_embedded(config: &Config) -> Result<Result<Embedded, OpenErro
     if !config.is_stated(Key::DatabaseUrl) {
         config.refuse_duplicate(Key::DataDir)?;
     }
+
     make_private(Key::DataDir, &config.data_dir())?;
-    let named_by = match config.is_stated(Key::DatabaseUrl) {
-        true => Key::DatabaseUrl,
-        false => Key::DataDir,
+    let named_by = if config.is_stated(Key::DatabaseUrl) {
+        Key::DatabaseUrl
+    } else {
+        Key::DataDir
     };
     make_private(named_by, &folder)?;
-    Ok(Embedded::open(&folder).inspect(|store| {
+
+    let opened = Embedded::open(&folder);
+    if let Ok(store) = &opened {
         store.set_erase_interval(config.duration(Key::EraseInterval));
         let mib_per_s = config.limit(Key::DirectIoMibPerS);
         store.set_direct_io_rate(mib_per_s.map_or(u64::MAX, |mib| mib << 20));
-    }))
+    }
+    Ok(opened)
 }
 
-/// 69 if another process holds the store or I/O fails; 78 if access is denied or the contents are unusable.
+/// Converts an error of opening the embedded store to a failure. Its exit code is 69 if another process holds the store or
+/// I/O fails, and 78 if access is denied or the contents are unusable.
 pub(crate) fn store_failure(error: OpenError) -> Failure {
     if let OpenError::Io { file, error: cause } = &error
         && cause.kind() == ErrorKind::PermissionDenied
@@ -103,11 +109,13 @@ pub(crate) async fn probe(store: &dyn Store) -> Result<(), String> {
     if let Some(problem) = store.health().problem() {
         return Err(store.cause().unwrap_or_else(|| problem.to_owned()));
     }
+
     let (sender, receiver) = oneshot::channel();
     let done = Box::new(move |answer: Result<_, _>| {
         let _ = sender.send(answer.is_ok());
     });
     store.get(Partition::main(RealmId("probe".into())), b"probe".to_vec(), done);
+
     match tokio::time::timeout(PROBE_TIMEOUT, receiver).await {
         Ok(Ok(true)) => Ok(()),
         _ => Err(match store.cause() {
@@ -122,13 +130,14 @@ pub(crate) fn read_keyspace(options: Options) -> Result<Arc<dyn Store>, Failure>
     complete(Scylla::open_read_only(options)?)
 }
 
+/// Returns the keyspace as a store, unless an import into it did not finish.
 fn complete(store: Scylla) -> Result<Arc<dyn Store>, Failure> {
-    match store.was_interrupted() {
-        true => Err(Failure::config(
+    if store.was_interrupted() {
+        return Err(Failure::config(
             "the database: an import did not finish: run drover import --replace again",
-        )),
-        false => Ok(Arc::new(store)),
+        ));
     }
+    Ok(Arc::new(store))
 }
 
 /// Takes the keyspace for the rest of this process's life.
@@ -170,6 +179,7 @@ fn with_identity<T>(
     let path = lock_path(config, &options.keyspace);
     options.internal_set_shards(config.shards());
     options.internal_set_witness(path.with_extension("seen"));
+
     let file = File::create(&path)
         .map_err(|error| Failure::unavailable(format!("{}: {error}", path.display())).writing(&error))?;
     match (
@@ -178,13 +188,23 @@ fn with_identity<T>(
         fs::read("/proc/sys/kernel/random/boot_id"),
     ) {
         (Err(TryLockError::WouldBlock), ..) => return Ok(Err(ConnectError::InUse)),
-        (Ok(()), Ok(file), Ok(boot)) => {
-            let hash = Hash::of(&[&boot, &file.dev().to_le_bytes(), &file.ino().to_le_bytes()]);
+        (Ok(()), Ok(metadata), Ok(boot_id)) => {
+            let hash = Hash::of(&[
+                &boot_id,
+                &metadata.dev().to_le_bytes(),
+                &metadata.ino().to_le_bytes(),
+            ]);
             options.identity = hash.0.first_chunk().copied().map(i64::from_le_bytes);
         }
         _ => {}
     }
-    Ok(open(options).inspect(|_| std::mem::forget(file)))
+
+    let opened = open(options);
+    if opened.is_ok() {
+        // The lock must be held until the process ends, so the file is never closed.
+        std::mem::forget(file);
+    }
+    Ok(opened)
 }
 
 /// The file that [`with_identity`] locks.

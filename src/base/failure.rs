@@ -74,7 +74,7 @@ impl Failure {
         Self::new(Kind::Config, message)
     }
 
-    /// Adds the [`write_hint`] for the error that has caused it.
+    /// Adds the [`write_hint`] for `error`, the failed write that has caused this failure.
     pub(crate) fn writing(self, error: &(dyn Error + 'static)) -> Self {
         Self {
             hint: write_hint(error),
@@ -112,12 +112,11 @@ impl Failure {
 /// A further line with advice if a read-only file system is among the causes of `error`, and otherwise nothing.
 pub(crate) fn write_hint(error: &(dyn Error + 'static)) -> &'static str {
     let causes = std::iter::successors(Some(error), |&error| error.source());
-    let mut system = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
-    match system.any(|cause| cause.kind() == ErrorKind::ReadOnlyFilesystem) {
-        true => {
-            "\nUnder systemd, add the folder to the unit's ReadWritePaths=; in a container, use a volume."
-        }
-        false => "",
+    let mut io_errors = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
+    if io_errors.any(|cause| cause.kind() == ErrorKind::ReadOnlyFilesystem) {
+        "\nUnder systemd, add the folder to the unit's ReadWritePaths=; in a container, use a volume."
+    } else {
+        ""
     }
 }
 

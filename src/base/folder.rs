@@ -36,7 +36,7 @@ pub(crate) fn make_private(key: Key, folder: &Path) -> Result<(), Failure> {
 /// # Errors
 /// The error of either step.
 pub(crate) fn probe_folder(folder: &Path) -> std::io::Result<()> {
-    // Not the process id: nodes in containers share the folder, and have equal ids.
+    // The name is random, not the process id: nodes in containers share the folder, and have equal ids.
     let file = folder.join(format!(".drover-probe-{:x}", u64::from_le_bytes(super::random())));
     std::fs::write(&file, b"probe")?;
     std::fs::remove_file(&file)

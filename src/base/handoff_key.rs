@@ -31,7 +31,7 @@ impl fmt::Debug for HandoffKey {
 pub(crate) struct SealError(#[from] Unspecified);
 
 impl HandoffKey {
-    /// `None` for a low-order point, which yields no shared secret.
+    /// Takes the bytes of a public key. Returns `None` for a low-order point, which yields no shared secret.
     pub(crate) fn new(bytes: [u8; 32]) -> Option<Self> {
         let key = Self(bytes);
         key.seal(b"").is_ok().then_some(key)
@@ -47,7 +47,7 @@ impl HandoffKey {
         digest(&SHA256, &self.0).as_ref().try_into().unwrap_or_default()
     }
 
-    /// Seals to a fresh ephemeral key.
+    /// Seals `text` to this key, with a fresh ephemeral key.
     pub(crate) fn seal(&self, text: &[u8]) -> Result<String, SealError> {
         self.seal_from(&PrivateKey::generate(&X25519)?, text)
     }

@@ -14,7 +14,8 @@ use std::os::fd::AsRawFd as _;
 /// store: for its journals, the tables being written or merged, and the files that it keeps open.
 const OPEN_FILES_MIN: u64 = 128;
 
-/// The sum of the connection limits of the served protocols, leaving out unlimited ones; `None` if all are.
+/// The sum of the connection limits of the served protocols, leaving out unlimited ones; `None` if all are unlimited.
+/// `alone` is the switch of a protocol that runs without Weald and the others.
 pub(crate) fn connections(config: &Config, alone: Option<Key>) -> Option<u64> {
     let serves = |switch| alone.map_or(config.on(switch), |only| only == switch);
     // TrueSeal's limit applies to each of its two ports.
@@ -29,9 +30,8 @@ pub(crate) fn connections(config: &Config, alone: Option<Key>) -> Option<u64> {
         (serves(Key::TrueSeal), Key::TrueSealMaxConnections, 2),
     ]
     .into_iter()
-    .filter_map(|(is_served, key, ports)| {
-        Some(config.limit(key).filter(|_| is_served)?.saturating_mul(ports))
-    })
+    .filter(|(is_served, ..)| *is_served)
+    .filter_map(|(_, key, ports)| Some(config.limit(key)?.saturating_mul(ports)))
     .reduce(u64::saturating_add)
 }
 
@@ -43,6 +43,7 @@ pub(crate) fn connections(config: &Config, alone: Option<Key>) -> Option<u64> {
 pub(crate) fn raise_open_files(max_connections: Option<u64>, shards: usize) -> Result<(), Failure> {
     let limit = raise();
     let for_shards = descriptors_of_shards(shards);
+
     // The unreserved half of a low limit must hold the shards' own descriptors and at least 16 client sockets.
     let needed = OPEN_FILES_MIN.max(2 * (for_shards + 16));
     if let Some(open_files) = limit
@@ -53,6 +54,7 @@ pub(crate) fn raise_open_files(max_connections: Option<u64>, shards: usize) -> R
              (ulimit -n, LimitNOFILE=)"
         )));
     }
+
     if let (Some(open_files), Some(max_connections)) = (limit, max_connections)
         && is_too_low(open_files - for_shards, max_connections)
     {

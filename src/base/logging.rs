@@ -30,6 +30,7 @@ pub(crate) const AUDIT: &str = "drover::audit";
 /// How long a flush waits for a blocked output.
 const FLUSH: Duration = Duration::from_secs(1);
 
+/// The queue of the log and of [`Console`]. It leads to standard error if [`ON_STDERR`] is set.
 static STDOUT: LazyLock<Queue> = LazyLock::new(|| {
     let output: Box<dyn std::os::fd::AsFd + Send> = match ON_STDERR.get() {
         Some(()) => Box::new(io::stderr()),
@@ -41,7 +42,7 @@ static STDOUT: LazyLock<Queue> = LazyLock::new(|| {
 });
 /// The configured paths and hostname, which are safe in every line. Set once logging is installed.
 static CONFIGURED: OnceLock<Vec<String>> = OnceLock::new();
-/// Set if the log goes to standard error instead.
+/// Set if the log goes to standard error instead of standard output.
 static ON_STDERR: OnceLock<()> = OnceLock::new();
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
@@ -83,9 +84,10 @@ pub(crate) fn fatal(message: impl fmt::Display) {
 
 fn say(level: Level, message: impl fmt::Display) {
     let text = format!("drover: {message}\n");
-    let priority = match journal::is_at(io::stderr()) {
-        true => journal::priority(level),
-        false => "",
+    let priority = if journal::is_at(io::stderr()) {
+        journal::priority(level)
+    } else {
+        ""
     };
     prompt(&String::from_iter(
         text.split_inclusive('\n').flat_map(|line| [priority, line]),
@@ -99,6 +101,8 @@ pub(crate) fn prompt(text: &str) {
         let _ = io::stderr().write_all(line.as_bytes());
         return;
     }
+
+    // Standard error may be blocked. Writing through a queue limits the wait.
     let queue = Queue::start(io::stderr(), |_| ());
     queue.push(line.as_bytes());
     let _ = queue.flush(FLUSH);
@@ -133,15 +137,14 @@ pub(crate) fn install(config: &Config) {
         Some(()) => journal::is_at(io::stderr()),
         None => journal::is_at(io::stdout()),
     };
-    let _ = subscriber(
-        level(config),
-        config.word(Key::LogFormat) == "json",
-        Scrubbed {
-            output: || Console,
-            is_journal,
-        },
-    )
-    .try_init();
+
+    let is_json = config.word(Key::LogFormat) == "json";
+    let writer = Scrubbed {
+        output: || Console,
+        is_journal,
+    };
+    let _ = subscriber(level(config), is_json, writer).try_init();
+
     if log::set_logger(&StoreErrors).is_ok() {
         log::set_max_level(log::LevelFilter::Error);
     }
@@ -169,15 +172,15 @@ impl log::Log for StoreErrors {
     fn flush(&self) {}
 }
 
-/// Other crates never log below info, because their debug output may contain secrets.
+/// The log filter for this level. Other crates never log below info, because their debug output may contain secrets.
 fn filter(level: LevelFilter) -> Targets {
     Targets::new()
         .with_default(level.min(LevelFilter::INFO))
         .with_target("drover", level)
         .with_target(AUDIT, LevelFilter::INFO)
-        // Peers can provoke its warnings, and they may hold addresses.
+        // Peers can provoke quinn's warnings, which may hold addresses.
         .with_target("quinn_proto", LevelFilter::OFF)
-        // It repeats the database's warnings, which can quote keys. The store logs failures itself.
+        // The driver repeats the database's warnings, which can quote keys. The store logs failures itself.
         .with_target("scylla", LevelFilter::OFF)
 }
 
@@ -187,6 +190,7 @@ where
 {
     let (filter, handle) = reload::Layer::new(filter(level));
     let _ = FILTER.set(handle);
+
     let registry = tracing_subscriber::registry().with(filter);
     let lines = tracing_subscriber::fmt::layer()
         .with_ansi(false)
@@ -213,19 +217,27 @@ where
     type Writer = Line<W>;
 
     fn make_writer(&'a self) -> Self::Writer {
-        Line((self.output)(), "")
+        Line {
+            output: (self.output)(),
+            prefix: "",
+        }
     }
 
     fn make_writer_for(&'a self, event: &Metadata<'_>) -> Self::Writer {
-        match self.is_journal {
-            true => Line((self.output)(), journal::priority(*event.level())),
-            false => self.make_writer(),
+        let mut line = self.make_writer();
+        if self.is_journal {
+            line.prefix = journal::priority(*event.level());
         }
+        line
     }
 }
 
 /// Scrubs one line, and writes it after a prefix. The formatter always passes whole lines.
-struct Line<W>(W, &'static str);
+struct Line<W> {
+    output: W,
+    /// The line's priority if the output is systemd's journal, and otherwise empty.
+    prefix: &'static str,
+}
 
 impl<W: Write> Write for Line<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
@@ -233,15 +245,21 @@ impl<W: Write> Write for Line<W> {
         safe.extend(CONFIGURED.get().into_iter().flatten().cloned());
         let renamed = target::rename(line);
         let mut scrubbed = scrub::scrub(renamed.as_ref().map_or(line, String::as_bytes), &safe);
-        // In the text format, a line end within a field could forge an entry.
-        let inner = scrubbed.iter_mut().rev().skip(1);
-        inner.filter(|byte| **byte == b'\n').for_each(|byte| *byte = b' ');
-        self.0.write_all(&[self.1.as_bytes(), &scrubbed].concat())?;
+
+        // In the text format, a line end within a field could forge an entry. Only the last byte may be one.
+        for byte in scrubbed.iter_mut().rev().skip(1) {
+            if *byte == b'\n' {
+                *byte = b' ';
+            }
+        }
+
+        self.output
+            .write_all(&[self.prefix.as_bytes(), &scrubbed].concat())?;
         Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
+        self.output.flush()
     }
 }
 
@@ -375,7 +393,13 @@ mod tests {
             }
         }
         assert_eq!(
-            Line(Full, "").write(b"x").unwrap_err().kind(),
+            Line {
+                output: Full,
+                prefix: ""
+            }
+            .write(b"x")
+            .unwrap_err()
+            .kind(),
             io::ErrorKind::StorageFull
         );
     }

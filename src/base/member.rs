@@ -6,16 +6,16 @@ use drover_storage::cluster::{Owner, Slot};
 use drover_transport::link::Link;
 use std::sync::Arc;
 
-/// The membership, and the way to the other nodes.
+/// This relay's membership in its cluster, and its link to the other nodes.
 #[derive(Clone)]
 pub(crate) struct Member {
     pub(crate) node: Arc<Node>,
-    /// `None` without a secret.
+    /// The link to the other nodes. `None` if the relay has no node secret, and so serves alone.
     pub(crate) link: Option<Link>,
 }
 
 impl Member {
-    /// Whether it takes new clients: it has joined, has not lapsed, is not cut off, and does not drain.
+    /// Whether this node takes new clients: it has joined, has not lapsed, is not cut off, and does not drain.
     pub(crate) fn is_ready(&self) -> bool {
         self.node.state() == NodeState::Live
     }
@@ -26,7 +26,7 @@ impl Member {
         matches!(owner, Some(Owner::Here(_)))
     }
 
-    /// Its state, for the readiness document.
+    /// This node's state, as the readiness document names it.
     pub(crate) fn state(&self) -> &'static str {
         match self.node.state() {
             NodeState::Joining => "joining",

@@ -10,14 +10,16 @@ use std::io::{self, ErrorKind, Write};
 /// Standard output, or its replacement in tests.
 pub(crate) struct Output<'a> {
     inner: &'a mut dyn Write,
+    /// The error of the first write that failed.
     failed: Option<io::Error>,
+    /// Whether characters that could control a terminal are escaped.
     escapes: bool,
     /// The start of a character whose end has not been written yet.
     partial: Vec<u8>,
 }
 
 impl<'a> Output<'a> {
-    /// For data, which is written as it is.
+    /// An output for data, which is written as it is.
     pub(crate) fn new(inner: &'a mut dyn Write) -> Self {
         Self {
             inner,
@@ -27,7 +29,7 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// For text, which is escaped. Every command gets one of these.
+    /// An output for text, which is escaped. Every command gets one of these.
     pub(crate) fn text(inner: &'a mut dyn Write) -> Self {
         Self {
             escapes: true,
@@ -63,7 +65,7 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// Writes all of it, except for an unfinished last character.
+    /// Escapes and writes `bytes`. An unfinished last character is kept for the next write.
     fn write_escaped(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut bytes = [&self.partial, bytes].concat();
         let tail = bytes
@@ -73,10 +75,12 @@ impl<'a> Output<'a> {
         let is_unfinished = str::from_utf8(tail).is_err_and(|error| error.error_len().is_none());
         let end = bytes.len() - if is_unfinished { tail.len() } else { 0 };
         self.partial = bytes.split_off(end);
+
         self.inner
             .write_all(terminal::escape(&String::from_utf8_lossy(&bytes)).as_bytes())
     }
 
+    /// Passes a write's result on, and keeps a copy of the first error for [`end`](Self::end).
     fn remember<T>(&mut self, done: io::Result<T>) -> io::Result<T> {
         if let Err(error) = &done
             && error.kind() != ErrorKind::Interrupted
@@ -93,9 +97,10 @@ impl<'a> Output<'a> {
 
 impl Write for Output<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let done = match self.escapes {
-            true => self.write_escaped(bytes).map(|()| bytes.len()),
-            false => self.inner.write(bytes),
+        let done = if self.escapes {
+            self.write_escaped(bytes).map(|()| bytes.len())
+        } else {
+            self.inner.write(bytes)
         };
         self.remember(done)
     }

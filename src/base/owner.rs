@@ -13,22 +13,22 @@ pub(crate) fn owner_hint(path: &Path, error: &std::io::Error) -> String {
     let visible = path
         .ancestors()
         .find_map(|path| Some((path, path.metadata().ok()?.uid())));
-    match visible.filter(|_| error.kind() == std::io::ErrorKind::PermissionDenied) {
-        Some((path, owner)) => format!(
+    match visible {
+        Some((path, owner)) if error.kind() == std::io::ErrorKind::PermissionDenied => format!(
             "; {path:?} is owned by {}, and Drover runs as {}",
             user(owner),
             user(rustix::process::geteuid().as_raw())
         ),
-        None => String::new(),
+        _ => String::new(),
     }
 }
 
 /// The user's name, or the number if it has none.
 pub(crate) fn user(uid: u32) -> String {
-    let (uid, users) = (
-        uid.to_string(),
-        std::fs::read_to_string("/etc/passwd").unwrap_or_default(),
-    );
+    let uid = uid.to_string();
+    let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
+
+    // Each line has the form `NAME:PASSWORD:UID:…`.
     let entry = users.lines().find(|line| line.split(':').nth(2) == Some(&uid));
     entry
         .and_then(|line| line.split(':').next())

@@ -8,7 +8,7 @@
 pub(crate) fn yield_to_shards() {
     #[cfg(target_os = "linux")]
     if drover_storage::internal::priority::may_set_priority() {
-        /// Several times the kernel's default.
+        /// The time slice that this thread asks for, which is several times the kernel's default.
         const SLICE_NS: u64 = 20_000_000;
         const BYTES: usize = size_of::<libc::sched_attr>();
         // SAFETY: all zeros are a valid `sched_attr`. The first call writes at most `BYTES` to it, and the second reads it.

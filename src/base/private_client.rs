@@ -67,6 +67,7 @@ fn reachable(mut address: SocketAddr) -> SocketAddr {
     address
 }
 
+/// Sends one request on `stream`, and reads the response until the relay closes the connection.
 fn exchange<P: Payload + ?Sized>(
     mut stream: TcpStream,
     method: &str,
@@ -75,6 +76,7 @@ fn exchange<P: Payload + ?Sized>(
     body: &P,
 ) -> io::Result<Response> {
     stream.set_write_timeout(Some(STEP))?;
+
     let authorization = bearer
         .map(|token| format!("Authorization: Bearer {token}\r\n"))
         .unwrap_or_default();
@@ -85,6 +87,7 @@ fn exchange<P: Payload + ?Sized>(
         body.as_ref().len()
     );
     stream.write_all(&[head.as_bytes(), body.as_ref()].concat())?;
+
     let mut answer = String::new();
     stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer)?;
     if answer.len() as u64 == ANSWER_BYTES_MAX {
@@ -95,6 +98,7 @@ fn exchange<P: Payload + ?Sized>(
         let what = "the relay went away before it had answered; what was asked for may be half done";
         return Err(io::Error::new(io::ErrorKind::UnexpectedEof, what));
     }
+
     parse(&answer)
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "what answers there is not this relay"))
 }

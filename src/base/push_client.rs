@@ -58,7 +58,7 @@ impl Options {
     pub(crate) fn of(config: &Config) -> Self {
         Self {
             http2_only: false,
-            // An unusable one is among the configuration's warnings.
+            // An unusable proxy is ignored here, since the configuration's warnings report it.
             proxy: config.proxy().unwrap_or_default(),
         }
     }
@@ -108,9 +108,8 @@ impl Service<Name> for Resolver {
     fn call(&mut self, name: Name) -> Self::Future {
         let resolver = self.clone();
         async move {
-            Ok(resolver
-                .rotate(GaiResolver::new().call(name).await?.collect())
-                .into_iter())
+            let addresses = GaiResolver::new().call(name).await?.collect();
+            Ok(resolver.rotate(addresses).into_iter())
         }
         .boxed()
     }
@@ -149,8 +148,8 @@ impl Service<Uri> for Connector {
 /// A client with its connection pool. It runs on the caller's tokio runtime.
 pub(crate) struct PushClient {
     pooled: Http,
-    /// For second tries, since the pool's other HTTP/1.1 connections may be stale too. `None` with HTTP/2 only: there
-    /// they share one new connection, because APNs takes many connections for an attack.
+    /// The client for second tries. It has no pool, since the pool's other HTTP/1.1 connections may be stale too. `None`
+    /// with HTTP/2 only: second tries then share one new connection, because APNs treats many connections as an attack.
     unpooled: Option<Http>,
     resolver: Resolver,
     /// Local addresses of the connections that have answered, oldest first.
@@ -174,6 +173,7 @@ impl PushClient {
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_no_client_auth();
+
         let resolver = Resolver::default();
         let mut tcp = HttpConnector::new_with_resolver(resolver.clone());
         tcp.enforce_http(false);
@@ -188,6 +188,7 @@ impl PushClient {
                 direct: tcp,
                 proxy: options.proxy,
             });
+
         let mut builder = Client::builder(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())
@@ -198,12 +199,19 @@ impl PushClient {
         if options.http2_only {
             // APNs asks providers to keep their connection.
             builder.pool_idle_timeout(None);
-            // It allows one stream until it has seen a valid token, and refuses those that come before its settings.
+            // APNs allows one stream until it has seen a valid token, and refuses streams that come before its settings.
             builder.http2_initial_max_send_streams(1);
         }
+
+        let pooled = builder.build(connector.clone());
+        let unpooled = if options.http2_only {
+            None
+        } else {
+            Some(builder.pool_max_idle_per_host(0).build(connector))
+        };
         Ok(Self {
-            pooled: builder.build(connector.clone()),
-            unpooled: (!options.http2_only).then(|| builder.pool_max_idle_per_host(0).build(connector)),
+            pooled,
+            unpooled,
             resolver,
             answered: Mutex::default(),
             body_bytes_max: BODY_BYTES_MAX,
@@ -231,6 +239,8 @@ impl PushClient {
             }
             result
         };
+
+        // A second try is made only if the server cannot have processed the request.
         match attempt(&self.pooled).await {
             Err(Error::Connect(_)) => sleep(RECONNECT_PAUSE).await,
             Err(Error::NotProcessed) => {}
@@ -239,6 +249,7 @@ impl PushClient {
         attempt(self.unpooled.as_ref().unwrap_or(&self.pooled)).await
     }
 
+    /// Sends the request once through `client`, with the deadlines of [`Self::post`].
     async fn attempt(
         &self,
         client: &Http,
@@ -247,16 +258,20 @@ impl PushClient {
     ) -> Result<Response<Bytes>, Error> {
         let mut connection = capture_connection(&mut request);
         let mut response = pin!(maybe_done(client.request(request.map(Full::new))));
+
         // A connection that is there at the first poll was idle in the pool, though it may never have been used.
         _ = response.as_mut().now_or_never();
         let was_idle = connection.connection_metadata().is_some();
-        let captured = connection.clone();
+
         // Later requests must not use a connection that may be dead.
+        let captured = connection.clone();
         let retire = || {
             if let Some(connected) = &*captured.connection_metadata() {
                 connected.poison();
             }
         };
+
+        // The deadline for the response's head starts once there is a connection.
         let expired = async {
             let connected = async { drop(connection.wait_for_connection_metadata().await) };
             if timeout(CONNECT + deadline, connected).await.is_err() {
@@ -271,23 +286,17 @@ impl PushClient {
             () = &mut response => {}
             error = expired => return Err(error),
         }
+
         let response = response.take_output().ok_or(Error::NoResponse)?;
-        let (mut head, body) = response
-            .map_err(|error| self.classify(&error, was_idle))
-            .inspect_err(|error| {
-                if *error == Error::NotProcessed {
-                    retire();
-                }
-            })?
-            .into_parts();
-        if let Some(local) = local_address(&head.extensions) {
-            let mut answered = self.answered();
-            answered.retain(|other| *other != local);
-            if answered.len() == REMEMBERED {
-                answered.pop_front();
-            }
-            answered.push_back(local);
+        let response = response.map_err(|error| self.classify(&error, was_idle));
+        if matches!(response, Err(Error::NotProcessed)) {
+            retire();
         }
+        let (mut head, body) = response?.into_parts();
+        if let Some(local) = local_address(&head.extensions) {
+            self.remember_answered(local);
+        }
+
         let body = match timeout(deadline, Limited::new(body, self.body_bytes_max).collect()).await {
             Ok(Ok(body)) => body.to_bytes(),
             _ => {
@@ -302,16 +311,29 @@ impl PushClient {
         self.answered.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Records that the connection with this local address has answered, so that [`Self::classify`] knows it as reused.
+    fn remember_answered(&self, local: SocketAddr) {
+        let mut answered = self.answered();
+        answered.retain(|other| *other != local);
+        if answered.len() == REMEMBERED {
+            answered.pop_front();
+        }
+        answered.push_back(local);
+    }
+
+    /// Decides whether a failed request had no connection, was not processed, or may have been processed.
     fn classify(&self, error: &legacy::Error, was_idle: bool) -> Error {
         let Some(connected) = error.connect_info() else {
             let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last();
             return Error::Connect(cause.map_or_else(|| error.to_string(), ToString::to_string));
         };
+
         let mut extras = Extensions::new();
         connected.get_extras(&mut extras);
         // A pooled connection that ends instead of answering was closed while the request was on its way.
         let is_reused =
             was_idle || local_address(&extras).is_some_and(|local| self.answered().contains(&local));
+
         let not_processed = std::iter::successors(error.source(), |cause| (*cause).source()).any(|cause| {
             if let Some(error) = cause.downcast_ref::<h2::Error>() {
                 error.is_remote()
@@ -341,7 +363,8 @@ pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     if let Ok(seconds) = text(header::RETRY_AFTER)?.parse() {
         return Some(Duration::from_secs(seconds));
     }
-    // The gateway's clock may differ from ours.
+
+    // A date is compared with the response's own `Date`, since the gateway's clock may differ from ours.
     let now = date(header::DATE).unwrap_or_else(SystemTime::now);
     date(header::RETRY_AFTER)?.duration_since(now).ok()
 }

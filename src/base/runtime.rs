@@ -6,7 +6,7 @@ use tokio::runtime::{Builder, Runtime};
 /// Builds the tokio runtime for everything outside the shards.
 ///
 /// # Errors
-/// 69 if the runtime cannot be created.
+/// Exit code 69 if the runtime cannot be created.
 pub(crate) fn runtime() -> Result<Runtime, Failure> {
     let mut builder = Builder::new_multi_thread();
     let runtime = builder

@@ -16,7 +16,7 @@ pub(crate) fn hint(path: &Path) -> Option<String> {
     ))
 }
 
-/// The place at which the way to `path` ends, with all links resolved.
+/// The deepest part of `path` that this process can see, with all symbolic links resolved.
 fn last_visible(path: &Path) -> Option<PathBuf> {
     let mut path = std::path::absolute(path).ok()?;
     for _ in 0..LINKS_MAX {

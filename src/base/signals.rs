@@ -7,17 +7,12 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// On SIGINT, SIGTERM or SIGHUP, runs `clean_up` and exits with 128 plus the signal's number.
 ///
 /// # Errors
-/// 69 if the runtime cannot be created.
+/// Exit code 69 if the runtime cannot be created.
 #[cfg(feature = "bench")]
 pub(crate) fn on_interruption(clean_up: fn()) -> Result<(), Failure> {
     let runtime = crate::base::runtime::runtime()?;
     std::thread::spawn(move || {
         runtime.block_on(async {
-            let kinds = [
-                SignalKind::interrupt(),
-                SignalKind::terminate(),
-                SignalKind::hangup(),
-            ];
             let wait = |kind: SignalKind| async move {
                 match signal(kind) {
                     Ok(mut signal) => drop(signal.recv().await),
@@ -26,10 +21,11 @@ pub(crate) fn on_interruption(clean_up: fn()) -> Result<(), Failure> {
                 kind.as_raw_value()
             };
             let number = tokio::select! {
-                number = wait(kinds[0]) => number,
-                number = wait(kinds[1]) => number,
-                number = wait(kinds[2]) => number,
+                number = wait(SignalKind::interrupt()) => number,
+                number = wait(SignalKind::terminate()) => number,
+                number = wait(SignalKind::hangup()) => number,
             };
+
             clean_up();
             std::process::exit(128 + number);
         })
@@ -53,7 +49,8 @@ pub(crate) struct Signals {
 impl Signals {
     /// Installs the handlers. None of the other signals ends the process from now on.
     pub(crate) fn new() -> Result<Self, Failure> {
-        // A handler stays installed when its stream is dropped. With SIGXFSZ handled, the write fails instead.
+        // A handler stays installed when its stream is dropped. With SIGXFSZ handled, a write beyond the limit on file
+        // size fails instead of ending the process.
         for kind in [
             SignalKind::hangup(),
             SignalKind::user_defined1(),
@@ -62,6 +59,7 @@ impl Signals {
         ] {
             drop(listen(kind)?);
         }
+
         Ok(Self {
             terminate: listen(SignalKind::terminate())?,
             interrupt: listen(SignalKind::interrupt())?,

@@ -12,8 +12,9 @@ pub(crate) fn parse(text: &str) -> Option<u64> {
         [prefix, b'i', b'b'] => 1024_u128.pow(power(*prefix)?),
         _ => return None,
     };
+
     let number = number.strip_suffix(' ').unwrap_or(number);
-    // Less than a byte is more likely a missing unit.
+    // A fraction of a byte is refused, since it more likely means that the unit is missing.
     let (whole, fraction) = match number.split_once('.') {
         Some(_) if factor == 1 => return None,
         parts => parts.unwrap_or((number, "0")),
@@ -22,12 +23,15 @@ pub(crate) fn parse(text: &str) -> Option<u64> {
     if !is_digits(whole) || !is_digits(fraction) {
         return None;
     }
+
+    // `1.5` is computed as 15 / 10, in integers. Adding half the divisor rounds to the nearest byte.
     let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
     let scaled = format!("{whole}{fraction}").parse::<u128>().ok()?;
     let bytes = scaled.checked_mul(factor)?.checked_add(divisor / 2)? / divisor;
     bytes.try_into().ok()
 }
 
+/// The exponent of a unit prefix: 1 for `k`, 2 for `m`, and so on.
 fn power(prefix: u8) -> Option<u32> {
     Some(PREFIXES.find(char::from(prefix))? as u32 + 1)
 }

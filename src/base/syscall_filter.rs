@@ -26,7 +26,7 @@ pub(crate) fn report() {
     }
 }
 
-/// Whether `fchown` returns, if only with an error.
+/// Whether the process may call `fchown` without being killed. The call may still fail with an error.
 pub(crate) fn may_change_owner() -> bool {
     #[cfg(target_os = "linux")]
     return survives(&[libc::SYS_fchown]);
@@ -46,15 +46,17 @@ fn survives(calls: &[libc::c_long]) -> bool {
         if libc::prctl(libc::PR_GET_SECCOMP, ZERO, ZERO, ZERO, ZERO) <= 0 {
             return true;
         }
+
         let child = libc::fork();
         if child == 0 {
-            // Its death leaves no core dump.
+            // If the filter kills the child, that must leave no core dump.
             libc::prctl(libc::PR_SET_DUMPABLE, ZERO, ZERO, ZERO, ZERO);
             for call in calls {
                 libc::syscall(*call, ZERO - 1, ZERO, ZERO, ZERO);
             }
             libc::_exit(0);
         }
+
         let mut status = 0;
         child > 0 && libc::waitpid(child, &raw mut status, 0) == child && libc::WIFEXITED(status)
     }

@@ -22,29 +22,32 @@ struct Line<Time, Job> {
     served: Time,
     /// Orders the lines that are otherwise equal. It is renewed with `served`.
     ticket: u64,
-    /// All its jobs are due at this time at the latest.
+    /// If set, all jobs of the line are due at this time at the latest.
     all_due: Option<Time>,
 }
 
 impl<Time: Copy + Ord, Job> Line<Time, Job> {
-    /// When it has its next turn; `None` if it is empty.
+    /// The line's key in `by_turn`: the time of its next turn, and its ticket. `None` if the line is empty.
     fn turn(&self) -> Option<(Time, u64)> {
         let (first, _) = self.jobs.first_key_value()?;
         let due = self.all_due.map_or(first.due, |all_due| all_due.min(first.due));
         Some((due.max(self.served), self.ticket))
     }
 
+    /// The line's key in `by_length`: the number of its jobs, and its ticket.
     fn length(&self) -> (usize, u64) {
         (self.jobs.len(), self.ticket)
     }
 }
 
-/// Jobs by tenant. Times are passed in.
+/// A queue of jobs in which the tenants take turns. It reads no clock: callers pass the time in.
 #[derive(Debug)]
 pub(crate) struct TenantQueue<Tenant, Time, Job> {
-    /// No line is empty.
+    /// Each tenant's line. A line is removed when it becomes empty.
     lines: HashMap<Tenant, Line<Time, Job>>,
+    /// The tenants in the order of their next turns.
     by_turn: BTreeMap<(Time, u64), Tenant>,
+    /// The tenants in the order of their lines' lengths.
     by_length: BTreeMap<(usize, u64), Tenant>,
     next_ticket: u64,
     len: usize,
@@ -122,6 +125,7 @@ impl<Tenant: Clone + Eq + Hash, Time: Copy + Ord, Job> TenantQueue<Tenant, Time,
         if *due > now {
             return None;
         }
+
         let tenant = tenant.clone();
         let ticket = self.new_ticket();
         self.change(&tenant, |line| {

@@ -28,10 +28,12 @@ impl Body {
             .unwrap_or(bytes)
             .trim_ascii();
         let mut json = serde_json::Deserializer::from_slice(if bytes.is_empty() { b"{}" } else { bytes });
+
         let fields = json
             .deserialize_map(UniqueFields)
             .and_then(|fields| json.end().map(|()| fields))
             .map_err(|error| bad_request(format_args!("the body must be one JSON object: {error}")))?;
+
         let ignored = fields.keys().filter(|name| !known.contains(&name.as_str()));
         Ok(Self {
             ignored: ignored.cloned().collect(),
@@ -42,10 +44,10 @@ impl Body {
     /// As [`Self::parse`], but an unknown field is refused.
     pub(crate) fn strict(bytes: &[u8], known: &[&str]) -> Result<Self, Refusal> {
         let body = Self::parse(bytes, known)?;
-        match body.ignored.is_empty() {
-            true => Ok(body),
-            false => Err(body.refuse(format_args!("the fields are {known:?}"))),
+        if !body.ignored.is_empty() {
+            return Err(body.refuse(format_args!("the fields are {known:?}")));
         }
+        Ok(body)
     }
 
     /// Whether the field is present, even as `null`.
@@ -58,6 +60,7 @@ impl Body {
         let Some(value) = self.fields.get(name) else {
             return Err(self.refuse(format_args!("{name:?} is missing; it must be {form}")));
         };
+
         // Some JSON writers have only floats, and write 5000 as 5000.0 or 5e3.
         let value = match value.as_f64() {
             Some(n) if value.is_f64() && n.fract() == 0.0 && n.abs() < EXACT_FLOAT_MAX => (n as i64).into(),
@@ -68,22 +71,26 @@ impl Body {
 
     /// A field that may be absent or `null`.
     pub(crate) fn optional<T: DeserializeOwned>(&self, name: &str, form: &str) -> Result<Option<T>, Refusal> {
-        match self.fields.contains_key(name) {
-            true => self.required(name, form),
-            false => Ok(None),
+        if self.has(name) {
+            self.required(name, form)
+        } else {
+            Ok(None)
         }
     }
 
-    /// Has the response name this field as ignored, if it is present.
+    /// Adds a field to those that the response lists as ignored, if the body has it.
     pub(crate) fn ignore(&mut self, name: &str) {
-        self.ignored.extend(self.has(name).then(|| name.to_owned()));
+        if self.has(name) {
+            self.ignored.push(name.to_owned());
+        }
     }
 
     /// A 400 response. It also names the unknown fields, which are a likely cause.
     pub(crate) fn refuse(&self, cause: impl fmt::Display) -> Refusal {
-        match self.ignored.is_empty() {
-            true => bad_request(cause),
-            false => bad_request(format_args!("{cause}; unknown fields: {:?}", self.ignored)),
+        if self.ignored.is_empty() {
+            bad_request(cause)
+        } else {
+            bad_request(format_args!("{cause}; unknown fields: {:?}", self.ignored))
         }
     }
 
@@ -97,9 +104,10 @@ impl Body {
 
     /// A text response: `lines`, and one more that names the ignored fields if there are any.
     pub(crate) fn reply_text(self, lines: String) -> String {
-        match self.ignored.is_empty() {
-            true => lines,
-            false => format!("{lines}ignored fields: {:?}\n", self.ignored),
+        if self.ignored.is_empty() {
+            lines
+        } else {
+            format!("{lines}ignored fields: {:?}\n", self.ignored)
         }
     }
 }

@@ -30,13 +30,15 @@ const CONNECTIONS_MAX: u32 = 64;
 pub(crate) const HEADERS: Duration = Duration::from_secs(10);
 /// The request body limit. Bodies hold only a few short fields.
 const BODY_BYTES_MAX: usize = 16 << 10;
-/// The one route that takes data, and its limit.
-const IMPORT: (&str, usize) = ("/import", 1 << 20);
+/// The one route that takes bulk data, and so has a body limit of its own.
+const IMPORT_PATH: &str = "/import";
+/// The request body limit of [`IMPORT_PATH`].
+const IMPORT_BYTES_MAX: usize = 1 << 20;
 /// The pause after a failed accept. The usual cause is a lack of file descriptors, which an immediate retry does not
 /// cure.
-const REFUSED: Duration = Duration::from_secs(1);
+const ACCEPT_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The extension of a request whose body was refused with this status, and has been left out.
+/// A request extension which says that the body was refused with this status, and has been left out.
 #[derive(Clone, Copy)]
 pub(crate) struct Unread(pub(crate) StatusCode);
 
@@ -48,13 +50,14 @@ pub(crate) async fn serve(
     headers: Duration,
     ended: oneshot::Receiver<()>,
 ) {
+    let is_audited = true;
     serve_with_limits(
         sockets,
         router,
         headers,
         BODY_BYTES_MAX,
         CONNECTIONS_MAX,
-        true,
+        is_audited,
         ended,
     )
     .await;
@@ -77,11 +80,14 @@ pub(crate) async fn serve_with_limits(
         .timer(TokioTimer::new())
         .header_read_timeout(headers);
     let router = router.layer(from_fn(move |request, next| {
-        whole(request, next, headers, bytes_max, is_audited)
+        buffer_body(request, next, headers, bytes_max, is_audited)
     }));
+
+    // Each connection holds a permit. Dropping `ending` tells all connections to shut down.
     let permits = Arc::new(Semaphore::new(connections_max as usize));
     let (ending, end) = watch::channel(());
     loop {
+        // The permit is taken first, so that connections beyond the limit wait in the accept backlog.
         let accept = async {
             let permit = permits.clone().acquire_owned().await;
             let any = std::future::poll_fn(|cx| {
@@ -101,11 +107,13 @@ pub(crate) async fn serve_with_limits(
             Ok((stream, _)) => stream,
             Err(error) => {
                 tracing::warn!(error = %error.kind(), "the private listener could not accept a connection");
-                tokio::time::sleep(REFUSED).await;
+                tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
                 continue;
             }
         };
-        let (builder, mut end) = (builder.clone(), end.clone());
+
+        let builder = builder.clone();
+        let mut end = end.clone();
         let service = TowerToHyperService::new(router.clone());
         tokio::spawn(async move {
             let _permit = permit;
@@ -119,13 +127,16 @@ pub(crate) async fn serve_with_limits(
             let _ = connection.await;
         });
     }
-    drop((sockets, ending));
+
+    // Once all permits are back, every connection has ended.
+    drop(sockets);
+    drop(ending);
     let _ = permits.acquire_many(connections_max).await;
 }
 
 /// Buffers the request body within a time and size limit, then runs the handler. hyper's own deadline covers only the
 /// head.
-async fn whole(
+async fn buffer_body(
     request: Request,
     next: Next,
     patience: Duration,
@@ -133,8 +144,8 @@ async fn whole(
     is_audited: bool,
 ) -> Response {
     let (mut head, body) = request.into_parts();
-    let bytes_max = if head.uri.path() == IMPORT.0 {
-        bytes_max.max(IMPORT.1)
+    let bytes_max = if head.uri.path() == IMPORT_PATH {
+        bytes_max.max(IMPORT_BYTES_MAX)
     } else {
         bytes_max
     };
@@ -142,11 +153,14 @@ async fn whole(
         Ok(body) => return next.run(Request::from_parts(head, body)).await,
         Err(status) => status,
     };
+
+    // A refused request that may change something still reaches the router, so that it is audited.
     if is_audited && !matches!(head.method, Method::GET | Method::HEAD) {
         head.extensions.insert(Unread(refused));
         next.run(Request::from_parts(head, Body::empty())).await;
     }
-    // Close, or the rest of the body would be parsed as the next request.
+
+    // The connection is closed, or the rest of the body would be parsed as the next request.
     (refused, [(header::CONNECTION, "close")]).into_response()
 }
 
@@ -169,12 +183,14 @@ async fn read(body: Body, patience: Duration, bytes_max: usize) -> Result<Body, 
     }
 }
 
-/// Binds an HTTP port on each address of a name such as `localhost` that can be bound; 69 if none can.
+/// Binds an HTTP port on each address of a name such as `localhost` that can be bound. Fails with exit code 69 if none can.
 pub(crate) fn listen_http(address: &HostPort) -> Result<(Vec<TcpListener>, SocketAddr), Failure> {
     let host = address.host.trim_matches(['[', ']']);
     let bind = || -> io::Result<_> {
         let first = std::net::TcpListener::bind((host, address.port))?;
         let local = first.local_addr()?;
+
+        // The other addresses take the first one's port, which the system may have chosen.
         let others = (host, local.port())
             .to_socket_addrs()?
             .filter(|other| *other != local)

@@ -19,10 +19,12 @@ use drover_transport::link::{CALL_BYTES_MAX, Link};
 use std::sync::{Arc, Weak};
 use tower_service::Service as _;
 
+/// The response to a request that was not delivered to the other node, and so had no effect.
 pub(crate) const UNREACHED: (StatusCode, &str) = (
     StatusCode::SERVICE_UNAVAILABLE,
     "the node that serves this cannot be reached; try again\n",
 );
+/// The response to a request that the other node may have carried out, but did not answer.
 const UNANSWERED: (StatusCode, &str) = (
     StatusCode::SERVICE_UNAVAILABLE,
     "the node that serves this did not answer; the request may have had its effect\n",
@@ -66,14 +68,17 @@ where
     }))
 }
 
+/// The middleware of [`at_owner`]: sends the request to its realm's owner, or runs `next` if it is to be answered here.
 async fn to_owner(realm_of: RealmOf, request: Request, next: Next) -> Response {
     let Some(Some(link)) = request.extensions().get::<Option<Link>>().cloned() else {
         return next.run(request).await;
     };
+
     let (mut head, body) = request.into_parts();
     let Ok(body) = to_bytes(body, CALL_BYTES_MAX).await else {
         return StatusCode::PAYLOAD_TOO_LARGE.into_response();
     };
+
     let parameters = RawPathParams::from_request_parts(&mut head, &()).await.ok();
     let parameter = parameters.iter().flatten().next().map(|(_, value)| value);
     let Some(realm) = realm_of(&Asked {
@@ -82,8 +87,9 @@ async fn to_owner(realm_of: RealmOf, request: Request, next: Next) -> Response {
     }) else {
         return next.run(Request::from_parts(head, body.into())).await;
     };
+
     let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
-    // Otherwise the response would have the length of its empty body.
+    // HEAD is forwarded as GET, or the response would have the length of its empty body.
     let method = if head.method == Method::HEAD {
         &Method::GET
     } else {
@@ -120,6 +126,7 @@ pub(crate) async fn ask(
         Err(CallError::NotDelivered) => UNREACHED,
         Err(CallError::Unknown) => UNANSWERED,
     };
+
     let refusal = (status, Extension(NoAnswer), text).into_response();
     refusal.map(|_| Bytes::from_static(text.as_bytes()))
 }
@@ -137,12 +144,15 @@ pub(crate) fn serve(link: &Link, routes: Router) -> Arc<Router> {
     routes
 }
 
+/// Runs another node's encoded request on `routes`, and returns the encoded response.
 async fn answer(routes: Weak<Router>, request: Bytes) -> Option<Bytes> {
     let mut routes = Router::clone(&*routes.upgrade()?);
     let (method, target, body) = decode(&request)?;
     let request = Request::builder().method(method).uri(target);
     let request = request.body(Body::from(body)).ok()?;
+
     let Ok(response) = routes.call(request).await;
+
     let (head, body) = response.into_parts();
     let body = to_bytes(body, CALL_BYTES_MAX).await.ok()?;
     let content_type = head.headers.get(header::CONTENT_TYPE);

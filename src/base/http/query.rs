@@ -19,6 +19,7 @@ impl Query {
                     .into_owned(),
             )
         };
+
         let mut parsed = Self(Vec::new());
         for pair in query
             .unwrap_or_default()
@@ -37,6 +38,7 @@ impl Query {
             if parsed.get(&name).is_some() {
                 return Err(Self::refuse(&name, "is given twice"));
             }
+
             let value = decode(value).ok_or_else(|| Self::refuse(&name, "must be UTF-8"))?;
             parsed.0.push((name, value));
         }
@@ -52,13 +54,14 @@ impl Query {
     pub(crate) fn number(&self, name: &str, range: RangeInclusive<usize>) -> Result<Option<usize>, Refusal> {
         let parse = |text: &str| {
             let number = text.parse().ok().filter(|number| range.contains(number));
-            let (min, max) = (range.start(), range.end());
+            let min = range.start();
+            let max = range.end();
             number.ok_or_else(|| Self::refuse(name, &format!("must be a whole number from {min} to {max}")))
         };
         self.text(name).map(parse).transpose()
     }
 
-    /// The value that belongs to one of these words.
+    /// Reads a parameter that must be one of `words`, and returns the value that is paired with that word.
     pub(crate) fn word<T, const N: usize>(
         &self,
         name: &str,
@@ -72,7 +75,8 @@ impl Query {
             words.each_ref().map(|(word, _)| *word).join(", ")
         );
         let found = words.into_iter().find(|(word, _)| *word == text);
-        Ok(Some(found.ok_or_else(|| Self::refuse(name, &cause))?.1))
+        let (_, value) = found.ok_or_else(|| Self::refuse(name, &cause))?;
+        Ok(Some(value))
     }
 
     /// A 400 response about one parameter.

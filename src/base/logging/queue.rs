@@ -16,7 +16,7 @@ const LINES_MAX: usize = 4096;
 
 enum Item {
     Line(Vec<u8>),
-    /// Answered with the result of the last write.
+    /// A request to flush, which the writer answers with the result of its last write.
     Flush(SyncSender<io::Result<()>>),
 }
 
@@ -33,25 +33,32 @@ impl Queue {
             items,
             lost: Arc::default(),
         };
+
         let lost = queue.lost.clone();
         let write = move || {
-            let (mut reported, mut last) = (0, Ok(()));
+            let mut reported = 0;
+            let mut last_write = Ok(());
             while let Ok(first) = queued.recv() {
                 for item in std::iter::once(first).chain(queued.try_iter()) {
                     match item {
                         Item::Line(line) => {
-                            last = write_all(&out, &line).map_err(|errno| errno.kind());
-                            lost.fetch_add(last.is_err().into(), Relaxed);
+                            last_write = write_all(&out, &line).map_err(|errno| errno.kind());
+                            if last_write.is_err() {
+                                lost.fetch_add(1, Relaxed);
+                            }
                         }
-                        Item::Flush(done) => drop(done.send(last.map_err(io::Error::from))),
+                        Item::Flush(done) => drop(done.send(last_write.map_err(io::Error::from))),
                     }
                 }
+
                 let total = lost.load(Relaxed);
-                if last.is_ok() && total > reported {
-                    report(total - std::mem::replace(&mut reported, total));
+                if last_write.is_ok() && total > reported {
+                    report(total - reported);
+                    reported = total;
                 }
             }
         };
+
         // Without the thread every line counts as lost.
         let _ = std::thread::Builder::new().name("drover-log".into()).spawn(write);
         queue

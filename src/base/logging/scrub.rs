@@ -35,7 +35,7 @@ const NAMES: [&[u8]; 15] = [
 /// The shortest run of key characters that counts as a key.
 const RUN_BYTES_MIN: usize = 20;
 
-/// More passes than any line needs; each one has fewer hits left to find.
+/// The limit on repeated passes over a line. No line needs so many, since each pass has fewer hits left to find.
 const PASSES_MAX: usize = 16;
 
 /// Returns the line with every match redacted. Texts in `safe` are kept where they appear between delimiters. Scrubbing
@@ -53,6 +53,7 @@ pub(super) fn scrub(line: &[u8], safe: &[String]) -> Vec<u8> {
     line
 }
 
+/// Scrubs the line once: copies the safe texts, and redacts the pieces between them.
 fn pass(line: &[u8], safe: &[String]) -> Vec<u8> {
     let mut out = Vec::with_capacity(line.len() + MARKER.len());
     let mut from = 0;
@@ -72,6 +73,7 @@ fn next_safe(line: &[u8], from: usize, safe: &[String]) -> Option<Range<usize>> 
         line.get(at)
             .is_none_or(|b| matches!(b, b'"' | b' ' | b'\n' | b'/') || line[at..].starts_with(b": "))
     };
+
     (from..line.len()).filter(|at| opens(*at)).find_map(|at| {
         let here = safe.iter().map(|text| text.as_bytes());
         let fits =
@@ -81,8 +83,8 @@ fn next_safe(line: &[u8], from: usize, safe: &[String]) -> Option<Range<usize>> 
     })
 }
 
-/// The length of a segment's `/log/NUMBER` at the start of `rest`, which follows a safe folder. It would be taken for a
-/// key.
+/// The length of a segment file's `/log/NUMBER` at the start of `rest`, which follows a safe folder; 0 if there is none.
+/// That name counts as safe too, since it would otherwise be taken for a key.
 fn segment_name(rest: &[u8]) -> usize {
     match rest
         .strip_prefix(b"/log/")
@@ -95,6 +97,7 @@ fn segment_name(rest: &[u8]) -> usize {
     }
 }
 
+/// Appends `piece` to `out`, with one marker in place of each group of hits that overlap or touch.
 fn scrub_piece(piece: &[u8], out: &mut Vec<u8>) {
     let mut hits = Vec::new();
     for at in 0..piece.len() {
@@ -104,6 +107,7 @@ fn scrub_piece(piece: &[u8], out: &mut Vec<u8>) {
     }
     hits.extend(key_runs(piece));
     hits.sort_by_key(|hit| (hit.bytes.start, hit.bytes.end));
+
     let mut done = 0;
     let mut hits = hits.into_iter().peekable();
     while let Some(mut hit) = hits.next() {
@@ -111,6 +115,7 @@ fn scrub_piece(piece: &[u8], out: &mut Vec<u8>) {
             hit.bytes.end = hit.bytes.end.max(next.bytes.end);
             hit.quote |= next.quote && next.bytes == hit.bytes;
         }
+
         out.extend_from_slice(&piece[done..hit.bytes.start]);
         let quote: &[u8] = if hit.quote { b"\"" } else { b"" };
         out.extend([quote, MARKER, quote].concat());
@@ -119,9 +124,10 @@ fn scrub_piece(piece: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&piece[done..]);
 }
 
+/// A range of a line that is to be redacted.
 struct Hit {
     bytes: Range<usize>,
-    /// The marker needs quotes, or a JSON line would not be JSON any more.
+    /// Whether the marker needs quotes, because it replaces an unquoted JSON value and the line must stay JSON.
     quote: bool,
 }
 
@@ -175,32 +181,20 @@ fn named_value(line: &[u8], at: usize) -> Option<Hit> {
             .is_some_and(|text| text.eq_ignore_ascii_case(name))
     };
     let name = NAMES.iter().copied().filter(fits).max_by_key(|name| name.len())?;
+
     let (_, after_name) = skip_quote(line, at + name.len());
     let quoted_name = after_name > at + name.len();
     let sign = skip_blanks(line, after_name);
     if !matches!(line.get(sign)?, b'=' | b':') {
         return None;
     }
+
     let value = skip_blanks(line, sign + 1);
-    let (quote, start) = skip_quote(line, value);
-    if start > value {
-        // The value ends at the same quote character, escaped by no more backslashes than the opening one.
+    if let (Some(quote), start) = skip_quote(line, value) {
         let depth = start - value - 1;
-        let mut backslashes = 0;
-        let end = (start..line.len()).find(|i| {
-            let closes = Some(line[*i]) == quote && backslashes <= depth;
-            backslashes = if line[*i] == b'\\' { backslashes + 1 } else { 0 };
-            closes || line[*i] == b'\n'
-        });
-        let end = end.unwrap_or(line.len());
-        let escapes = line[start..end]
-            .iter()
-            .rev()
-            .take(depth)
-            .take_while(|b| **b == b'\\')
-            .count();
-        return Hit::of(start..end - escapes);
+        return Hit::of(start..start + quoted_length(&line[start..], quote, depth));
     }
+
     let ends = |b: &u8| ends_word(*b) || matches!(b, b',' | b';' | b'&' | b'}' | b')');
     let end = line[value..]
         .iter()
@@ -210,6 +204,24 @@ fn named_value(line: &[u8], at: usize) -> Option<Hit> {
         quote: quoted_name && line[at + name.len()] == b'"',
         ..hit
     })
+}
+
+/// The length of the quoted value at the start of `rest`, which follows an opening `quote` that was escaped by `depth`
+/// backslashes. The value ends at the same quote character with no more backslashes than that, or at the line's end.
+fn quoted_length(rest: &[u8], quote: u8, depth: usize) -> usize {
+    let mut end = rest.len();
+    let mut backslashes = 0;
+    for (at, &byte) in rest.iter().enumerate() {
+        let closes = byte == quote && backslashes <= depth;
+        if closes || byte == b'\n' {
+            end = at;
+            break;
+        }
+        backslashes = if byte == b'\\' { backslashes + 1 } else { 0 };
+    }
+
+    // The backslashes that escape the closing quote are not part of the value.
+    end - backslashes.min(depth)
 }
 
 fn skip_blanks(line: &[u8], mut at: usize) -> usize {
@@ -237,7 +249,7 @@ fn key_runs(line: &[u8]) -> Vec<Hit> {
         let is_key =
             run.len() >= RUN_BYTES_MIN && run.iter().any(|b| b.is_ascii_digit() || b.is_ascii_uppercase());
         if is_key && !is_setting(run) && !is_short_field(run) {
-            // A JSON number: it follows a member name whose closing quote is not escaped.
+            // A run that follows a member name whose closing quote is not escaped is a JSON number.
             let is_value = line[..at].ends_with(b"\":") && !line[..at].ends_with(b"\\\":");
             hits.extend(Hit::of(at..at + run.len()).map(|hit| Hit {
                 quote: is_value,

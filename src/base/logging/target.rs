@@ -20,11 +20,14 @@ const RENAMED: [(&str, &str); 11] = [
 pub(super) fn rename(line: &[u8]) -> Option<String> {
     const JSON_KEY: &str = r#""target":""#;
     let line = str::from_utf8(line).ok()?;
+
     // The target follows the fields in JSON, and precedes them in text.
-    let start = match line.starts_with('{') {
-        true => line.rfind(JSON_KEY)? + JSON_KEY.len(),
-        false => line[..line.find(": ")?].rfind(' ')? + 1,
+    let start = if line.starts_with('{') {
+        line.rfind(JSON_KEY)? + JSON_KEY.len()
+    } else {
+        line[..line.find(": ")?].rfind(' ')? + 1
     };
+
     let (before, target) = line.split_at(start);
     RENAMED
         .iter()
