@@ -56,7 +56,9 @@ fn start_hub(identity: Identity, trust: Trust, dir: &Path) -> anyhow::Result<(Re
     let mut options = RelayOptions::new(store, Arc::default(), drover_engine::Config::default());
     options.max_connections = Some(64);
     let mut relay = Bound::new(options)?;
-    let (config, trust) = (Arc::new(Config::new(identity)), Arc::new(trust));
+
+    let config = Arc::new(Config::new(identity));
+    let trust = Arc::new(trust);
     let address = relay.listen(federation::websocket(
         "127.0.0.1:0".into(),
         TlsSource::Off,
@@ -71,6 +73,7 @@ fn start_hub(identity: Identity, trust: Trust, dir: &Path) -> anyhow::Result<(Re
             random(),
         ))
     });
+
     Ok((relay.start()?, format!("ws://{address}")))
 }
 

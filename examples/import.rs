@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-/// What one command took.
+/// The time and memory that one command took.
 #[derive(Clone, Copy)]
 struct Cost {
     wall_s: f64,
@@ -35,9 +35,11 @@ impl Bench {
             .env_clear()
             .env("DROVER_DATA_DIR", "data")
             .stdout(Stdio::null());
+
         let started = Instant::now();
         let (status, usage) = wait(command.spawn()?.id());
         ensure!(status == 0, "drover {} failed", arguments.join(" "));
+
         let seconds = |time: libc::timeval| time.tv_sec as f64 + time.tv_usec as f64 / 1e6;
         Ok(Cost {
             wall_s: started.elapsed().as_secs_f64(),
@@ -96,7 +98,8 @@ fn wait(pid: u32) -> (i32, libc::rusage) {
 }
 
 fn compare(what: &str, small: Cost, large: Cost) {
-    let (time, memory) = (large.wall_s / small.wall_s, large.peak_mib / small.peak_mib);
+    let time = large.wall_s / small.wall_s;
+    let memory = large.peak_mib / small.peak_mib;
     println!("  ten times the {what}: {time:.1} times the time, {memory:.2} times the memory\n");
 }
 
@@ -110,23 +113,24 @@ fn main() -> Result<()> {
         folder: tempfile::tempdir()?,
     };
 
-    let (small, large) = (bench.backup(10, envelopes / 10)?, bench.backup(10, envelopes)?);
+    let small = bench.backup(10, envelopes / 10)?;
+    let large = bench.backup(10, envelopes)?;
     compare("envelopes", small, large);
+
+    // The store still holds the large backup's data.
     bench.run(&["export", "--database-only", "input"])?;
     let archive = bench.import("the same from Drover's archive")?;
     println!(
         "  the backup takes {:.2} times the CPU\n",
         large.cpu_s / archive.cpu_s
     );
-    let (small, large) = (
-        bench.backup(envelopes / 5000, envelopes / 10)?,
-        bench.backup(envelopes / 500, envelopes)?,
-    );
+
+    let small = bench.backup(envelopes / 5000, envelopes / 10)?;
+    let large = bench.backup(envelopes / 500, envelopes)?;
     compare("workspaces", small, large);
-    compare(
-        "inboxes",
-        bench.inboxes(envelopes / 10)?,
-        bench.inboxes(envelopes)?,
-    );
+
+    let small = bench.inboxes(envelopes / 10)?;
+    let large = bench.inboxes(envelopes)?;
+    compare("inboxes", small, large);
     Ok(())
 }

@@ -16,7 +16,9 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
+/// Injects the fault planned for a sync, if any, and returns the failed call's result.
 fn sync(name: &str, fd: c_int) -> Option<c_int> {
+    // For a file that is no directory, this gives the empty path, which matches no fault.
     let directory = || {
         Some(path_of(fd))
             .filter(|path| Path::new(OsStr::from_bytes(path)).is_dir())
@@ -26,6 +28,7 @@ fn sync(name: &str, fd: c_int) -> Option<c_int> {
     Some(fail(fault.errno) as c_int)
 }
 
+/// Injects the fault planned for a call that changes a file's size, if any, and returns the failed call's result.
 fn grow(name: &str, fd: c_int) -> Option<c_int> {
     let fault = fault(Call::Grow, name, || path_of(fd))?;
     Some(fail(fault.errno) as c_int)
@@ -93,7 +96,7 @@ pub unsafe extern "C" fn writev(fd: c_int, pieces: *const iovec, count: c_int) -
         .unwrap_or_else(|| unsafe { libc::syscall(libc::SYS_writev, fd, pieces, count) } as ssize_t)
 }
 
-/// The kernel takes the offset as two words; on 64-bit targets the first holds all of it.
+/// Makes the system call `pwritev2`. The kernel takes the offset as two words; on 64-bit targets the first holds all of it.
 unsafe fn system_pwritev2(
     fd: c_int,
     pieces: *const iovec,
@@ -120,18 +123,20 @@ pub unsafe extern "C" fn pwritev64v2(
     let half = || unsafe {
         system_pwritev2(fd, pieces, half_of(count), at, flags);
     };
-    // With these flags the write is a sync as well.
+
+    // With these flags the write is a sync as well. If that sync is to fail, the data is still written, without them.
     if flags & (libc::RWF_DSYNC | libc::RWF_SYNC) != 0
         && let Some(failed) = sync("pwritev2", fd)
     {
         unsafe { system_pwritev2(fd, pieces, count, at, 0) };
         return fail_again(failed);
     }
+
     write_fault("pwritev2", fd, half)
         .unwrap_or_else(|| unsafe { system_pwritev2(fd, pieces, count, at, flags) })
 }
 
-/// Sets `errno` again, since the partial write may have changed it.
+/// Sets `errno` to `EIO` after a failed sync, since the write that followed may have changed it, and returns `failed`.
 fn fail_again(failed: c_int) -> ssize_t {
     fail(libc::EIO);
     failed as ssize_t
@@ -201,7 +206,7 @@ pub unsafe extern "C" fn flock(fd: c_int, operation: c_int) -> c_int {
     }
 }
 
-// The mode argument is present only with some flags. Otherwise the kernel ignores whatever is in its place.
+// The `open` functions get a mode argument only with some flags. Otherwise the kernel ignores whatever is in its place.
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn openat64(folder: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {

@@ -16,6 +16,20 @@ pub(crate) enum Call {
     Lock,
 }
 
+impl Call {
+    /// The family's name in the control file.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Sync => "sync",
+            Self::Write => "write",
+            Self::Grow => "grow",
+            Self::Open => "open",
+            Self::DirSync => "dirsync",
+            Self::Lock => "lock",
+        }
+    }
+}
+
 /// The failure to inject into a call.
 pub(crate) struct Fault {
     pub(crate) errno: c_int,
@@ -23,19 +37,20 @@ pub(crate) struct Fault {
     pub(crate) half: bool,
 }
 
+/// The paths of the control file, and of the file that records each injected failure.
 struct Paths {
     control: CString,
     hits: CString,
 }
 
 /// The control file's text when last read, and the number of matching calls since it changed.
-struct Counted {
+struct CallCounts {
     text: Vec<u8>,
     seen: u64,
     failed: u64,
 }
 
-static COUNTED: Mutex<Counted> = Mutex::new(Counted {
+static CALL_COUNTS: Mutex<CallCounts> = Mutex::new(CallCounts {
     text: Vec::new(),
     seen: 0,
     failed: 0,
@@ -138,24 +153,19 @@ pub(crate) fn fault(call: Call, name: &str, path: impl FnOnce() -> Vec<u8>) -> O
     let paths = paths()?;
     let text = read_control(paths)?;
     let line = std::str::from_utf8(&text).ok()?;
+
+    // The line has the form `CALLS ERRNO [skip N] [times N] [half] [in PART]`.
     let mut words = line.split_whitespace();
     let calls = words.next()?;
-    let is_named = calls.split(',').any(|named| {
-        matches!(
-            (named, call),
-            ("sync", Call::Sync)
-                | ("write", Call::Write)
-                | ("grow", Call::Grow)
-                | ("open", Call::Open)
-                | ("dirsync", Call::DirSync)
-                | ("lock", Call::Lock)
-        )
-    });
-    if !is_named {
+    if !calls.split(',').any(|named| named == call.name()) {
         return None;
     }
     let errno = errno_named(words.next()?)?;
-    let (mut skip, mut times, mut half, mut part) = (0, u64::MAX, false, None);
+
+    let mut skip = 0;
+    let mut times = u64::MAX;
+    let mut half = false;
+    let mut part = None;
     while let Some(word) = words.next() {
         match word {
             "skip" => skip = words.next()?.parse().ok()?,
@@ -165,29 +175,34 @@ pub(crate) fn fault(call: Call, name: &str, path: impl FnOnce() -> Vec<u8>) -> O
             _ => return None,
         }
     }
+
+    // Sockets and pipes have no absolute path, and never fail.
     let path = path();
     if !path.starts_with(b"/") || !contains(&path, part.unwrap_or_default().as_bytes()) {
         return None;
     }
+
     {
-        let mut counted = COUNTED.lock().unwrap_or_else(PoisonError::into_inner);
-        if counted.text != text {
-            *counted = Counted {
+        let mut counts = CALL_COUNTS.lock().unwrap_or_else(PoisonError::into_inner);
+        if counts.text != text {
+            *counts = CallCounts {
                 text: text.clone(),
                 seen: 0,
                 failed: 0,
             };
         }
-        counted.seen += 1;
-        if counted.seen <= skip || counted.failed >= times {
+        counts.seen += 1;
+        if counts.seen <= skip || counts.failed >= times {
             return None;
         }
-        counted.failed += 1;
+        counts.failed += 1;
     }
+
     report(paths, name, &path);
     Some(Fault { errno, half })
 }
 
+/// Appends the failed call to the `.hits` file, so that a test can wait for it.
 fn report(paths: &Paths, name: &str, path: &[u8]) {
     let line = [name.as_bytes(), b" ", path, b"\n"].concat();
     if let Some(fd) = open(&paths.hits, libc::O_WRONLY | libc::O_CREAT | libc::O_APPEND) {

@@ -12,7 +12,7 @@ static AT_LOAD: extern "C" fn() = at_load;
 
 /// The offset of the system call number in `seccomp_data`.
 const NUMBER: u32 = 0;
-/// That of the lower half of the third argument.
+/// The offset in `seccomp_data` of the lower half of the call's third argument.
 const THIRD_ARGUMENT: u32 = if cfg!(target_endian = "little") { 32 } else { 36 };
 
 /// The calls of x86-64 and AArch64 that are not in systemd's `@system-service`, or are in `@privileged` or `@resources`.
@@ -36,6 +36,7 @@ const OUTSIDE_THE_UNIT: &[c_long] = {
     ]
 };
 
+/// One BPF instruction with the operand `k`. A comparison that is false skips the next `jf` instructions.
 fn step(code: u32, jf: u8, k: u32) -> sock_filter {
     sock_filter {
         code: code as u16,
@@ -45,32 +46,53 @@ fn step(code: u32, jf: u8, k: u32) -> sock_filter {
     }
 }
 
-/// Takes `action` if two words of `seccomp_data` both have their value.
-fn rule([first, second]: [(u32, u32); 2], action: u32) -> [sock_filter; 5] {
+/// The condition that the word at `offset` in `seccomp_data` equals `value`.
+#[derive(Clone, Copy)]
+struct Condition {
+    offset: u32,
+    value: u32,
+}
+
+/// The condition that the system call has this number.
+fn is_call(number: c_long) -> Condition {
+    Condition {
+        offset: NUMBER,
+        value: number as u32,
+    }
+}
+
+/// The instructions that take `action` if both conditions hold. A rule with only one condition states it twice.
+fn rule([first, second]: [Condition; 2], action: u32) -> [sock_filter; 5] {
+    // A false comparison skips the rest of this rule.
     [
-        step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, first.0),
-        step(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 3, first.1),
-        step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, second.0),
-        step(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 1, second.1),
+        step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, first.offset),
+        step(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 3, first.value),
+        step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, second.offset),
+        step(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 1, second.value),
         step(libc::BPF_RET | libc::BPF_K, 0, action),
     ]
 }
 
+/// Installs the seccomp filter that `FAULTS_FORBID` asks for, when the library is loaded.
 extern "C" fn at_load() {
     const REFUSE: u32 = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
     let mut filter = match std::env::var("FAULTS_FORBID").as_deref() {
-        Ok("io_uring") => rule([(NUMBER, libc::SYS_io_uring_setup as u32); 2], REFUSE).to_vec(),
+        Ok("io_uring") => rule([is_call(libc::SYS_io_uring_setup); 2], REFUSE).to_vec(),
         Ok("steering") => {
-            let option = (THIRD_ARGUMENT, libc::SO_ATTACH_REUSEPORT_CBPF as u32);
-            rule([(NUMBER, libc::SYS_setsockopt as u32), option], REFUSE).to_vec()
+            let is_steering_option = Condition {
+                offset: THIRD_ARGUMENT,
+                value: libc::SO_ATTACH_REUSEPORT_CBPF as u32,
+            };
+            rule([is_call(libc::SYS_setsockopt), is_steering_option], REFUSE).to_vec()
         }
         Ok("systemd") => OUTSIDE_THE_UNIT
             .iter()
-            .flat_map(|call| rule([(NUMBER, *call as u32); 2], libc::SECCOMP_RET_KILL_PROCESS))
+            .flat_map(|call| rule([is_call(*call); 2], libc::SECCOMP_RET_KILL_PROCESS))
             .collect(),
         _ => return,
     };
     filter.push(step(libc::BPF_RET | libc::BPF_K, 0, libc::SECCOMP_RET_ALLOW));
+
     let program = sock_fprog {
         len: filter.len() as u16,
         filter: filter.as_mut_ptr(),
