@@ -10,6 +10,7 @@ mod copies;
 pub(crate) mod database;
 mod encryption;
 mod export;
+mod fault;
 mod fetch;
 mod foreign;
 mod history;
@@ -88,7 +89,7 @@ enum Location {
 }
 
 impl Location {
-    /// The last part of its path or key.
+    /// The last part of the path or key.
     fn name(&self) -> Option<&str> {
         match self {
             Self::Pipe => None,
@@ -109,7 +110,7 @@ impl Location {
         }
     }
 
-    /// For a file that exists, its path without links.
+    /// The location with symbolic links resolved, if it is a file that exists.
     fn resolved(&self) -> Self {
         match self {
             Self::File(path) => Self::File(path.canonicalize().unwrap_or_else(|_| path.clone())),
@@ -117,7 +118,7 @@ impl Location {
         }
     }
 
-    /// Whether it is a pipe or a device, whose content passes only once.
+    /// Whether the location is a pipe or a device, whose content passes only once.
     fn is_stream(&self) -> bool {
         match self {
             Self::Pipe => true,

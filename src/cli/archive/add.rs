@@ -7,6 +7,8 @@
 mod sender;
 
 use self::sender::Sender;
+use super::fault::Fault;
+use super::foreign::Chunks;
 use super::reader::Member;
 use super::source::Source;
 use super::tenants::{Items, Sorter};
@@ -15,7 +17,7 @@ use super::watch::Watch;
 use super::{Location, foreign};
 use crate::base::config::{Config, Key};
 use crate::base::database::{self, Opened};
-use crate::base::failure::{Failure, Kind};
+use crate::base::failure::Failure;
 use crate::base::logging::complain;
 use crate::base::output::Output;
 use crate::cli::remote::refuse_a_stray_default_store;
@@ -27,10 +29,9 @@ use drover_engine::internal::adding::inbox::runs;
 use drover_storage::RealmId;
 use drover_storage::blob::ObjectName;
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::fs;
-use std::io;
+use std::{fmt, fs, io};
 
-/// Refusals that are named.
+/// The largest number of refusals that a message names.
 const NAMED_MAX: usize = 100;
 /// What follows the names of tenants that clients or an operator have created since an import was interrupted.
 const TAKEN: &str = "Each was created on this relay meanwhile, and does not have this file's data";
@@ -39,6 +40,7 @@ fn scratch_failure(error: io::Error) -> Failure {
     Failure::unavailable(format!("no scratch space for the import: {error}")).writing(&error)
 }
 
+/// Adds the tenants in `files`. If `replaced` names workspaces, it takes only those, and they replace the relay's.
 pub(super) fn run(
     config: &Config,
     files: Vec<Location>,
@@ -50,47 +52,21 @@ pub(super) fn run(
     if drover_storage::internal::priority::may_set_priority() {
         let _ = rustix::process::setpriority_process(None, 10);
     }
+
     let watch = Watch::new(config);
     let source = &Source::open(config, files, watch.is_busy())?;
     let wanted: Result<BTreeSet<_>, _> = replaced.iter().map(|name| workspace::realm(name)).collect();
-    let (wanted, from) = (wanted.map_err(Failure::usage)?, source.last());
+    let wanted = wanted.map_err(Failure::usage)?;
+    let from = source.last();
+
     let folder = foreign::scratch(config);
     let scratch = tempfile::tempfile_in(&folder).map_err(scratch_failure)?;
     let mut sorter = Sorter::new(watch.file(scratch, folder), wanted.clone());
-    let (mut object_bytes, mut unwritten) = (HashMap::<String, u64>::new(), None);
-    source.verify(true, |member| {
-        match member {
-            Member::Chunk(chunk) if unwritten.is_none() => unwritten = sorter.add(&chunk).err(),
-            Member::Chunk(_) => {}
-            Member::Object(name, bytes, _) => *object_bytes.entry(owner(&name).into()).or_default() += bytes,
-        }
-        Ok(())
-    })?;
-    unwritten
-        .map_or_else(|| sorter.finish(), Err)
-        .map_err(scratch_failure)?;
-    if let Some(missing) = wanted.iter().find(|realm| !sorter.has(realm)) {
-        return Err(Failure::bad_input(format!(
-            "{from} does not hold {}",
-            describe(missing)
-        )));
-    }
-    for realm in sorter.partial() {
-        complain(format_args!(
-            "left out {}: it was being added or deleted",
-            describe(realm)
-        ));
-    }
-    if sorter.has_hub && wanted.is_empty() {
-        complain("left out the federation hub's data: only a whole relay's import takes it");
-    }
+    let object_bytes = verify_and_sort(source, &mut sorter)?;
+    check_selection(&sorter, &wanted, from)?;
 
-    refuse_a_stray_default_store(config)?;
-    match database::is_missing(config) {
-        true if only_checks => return Err(crate::cli::remote::no_store(config)),
-        true => complain("no store found: adding to a new one. If the relay has one, check DROVER_DATA_DIR"),
-        false => {}
-    }
+    // Without a running relay, this command opens the store and runs the steps itself.
+    check_store_exists(config, only_checks)?;
     let store = match database::try_open(config)? {
         Opened::Store(store) => Some(store),
         Opened::InUse(_) => None,
@@ -110,33 +86,14 @@ pub(super) fn run(
         steps: Vec::new(),
         problems: Vec::new(),
     };
-    let mut problems = sender.check()?;
-    let skipped = problems.extract_if(.., |(_, problem)| *problem == Problem::Added);
-    let skipped: HashSet<_> = skipped.map(|(realm, _)| realm).collect();
-    // They must not keep the rest of an interrupted import out.
-    let taken = problems.extract_if(.., |(_, problem)| {
-        sender.is_repeated && *problem == Problem::Exists
-    });
-    let taken = Vec::from_iter(taken);
-    report(&problems, "Nothing was added")?;
-    let left_out: HashSet<_> = skipped
-        .iter()
-        .chain(taken.iter().map(|(realm, _)| realm))
-        .collect();
+
+    let LeftOut { skipped, taken } = check_tenants(&mut sender)?;
+    let taken_realms = taken.iter().map(|(realm, _)| realm);
+    let left_out: HashSet<_> = skipped.iter().chain(taken_realms).collect();
     let tenants = || sorter.tenants().filter(|items| !left_out.contains(&items.realm));
-    let [workspaces, namespaces, inboxes] = count(tenants());
-    for (count, what, switch) in [
-        (namespaces, "namespace(s)", Key::Skald),
-        (inboxes, "inbox(es)", Key::TrueSeal),
-    ] {
-        if count > 0 && !config.on(switch) {
-            complain(format_args!(
-                "warning: {count} {what} will not be served until their protocol is turned on with {}",
-                switch.name()
-            ));
-        }
-    }
-    let counts = format!("{workspaces} workspace(s), {namespaces} namespace(s), {inboxes} inbox(es)");
+    let counts = Counts::of(tenants());
+    counts.warn_of_unserved(config);
+
     if only_checks {
         report(&taken, &format!("{TAKEN}. The others can be added ({counts})"))?;
         let _ = out.print(&format!(
@@ -146,55 +103,179 @@ pub(super) fn run(
         return Ok(());
     }
 
-    let prefixes = tenants().map(|items| ObjectName::realm_prefix(&items.realm));
-    let prefixes: HashSet<_> = prefixes
+    let prefixes: HashSet<_> = tenants()
+        .map(|items| ObjectName::realm_prefix(&items.realm))
         .filter(|prefix| object_bytes.contains_key(prefix))
         .collect();
-    let bytes = tenants().map(|items| items.bytes()).sum();
-    super::room::check_stores(
-        config,
-        bytes,
-        prefixes.iter().map(|prefix| object_bytes[prefix]).sum(),
-    )?;
+    let record_bytes = tenants().map(|items| items.bytes()).sum();
+    let media_bytes = prefixes.iter().map(|prefix| object_bytes[prefix]).sum();
+    super::room::check_stores(config, record_bytes, media_bytes)?;
+
     fs::write(&begun, "").map_err(scratch_failure)?;
-    let added = store_objects(config, source, &prefixes).and_then(|(objects, skipped)| {
-        sender.add(tenants(), bytes)?;
-        replace_collected(config, source, &prefixes, &skipped)?;
-        report(
-            &sender.problems,
-            "The tenants before it were added. Run the same command again for the others",
-        )?;
-        Ok(objects)
-    });
-    let objects = added.map_err(|mut failure| {
-        if failure.kind == Kind::Unavailable {
-            failure.message += ". Run the same command again to finish";
-        }
-        failure
-    })?;
+    let objects = write(&mut sender, source, tenants(), &prefixes, record_bytes)?;
     report(&taken, &format!("{TAKEN}. All other tenants were added"))?;
     let _ = fs::remove_file(begun);
     sender.finish();
-    let mut text = source.report();
-    for items in sorter
-        .tenants()
-        .filter(|items| Tenant::of(&items.realm) == Some(Tenant::Workspace))
-    {
-        let verb = match skipped.contains(&items.realm) {
-            true => "already added:",
-            false if sender.replace => "restored",
-            false => "added",
+
+    let text = source.report() + &describe_outcome(&sender, &skipped);
+    let _ = out.print(&format!("{text}added {counts}, {objects} blob(s) from {from}\n"));
+    Ok(())
+}
+
+/// Verifies the source, and sorts its items by tenant. Returns the total length of each workspace's objects, by their
+/// [prefix](owner).
+fn verify_and_sort(source: &Source, sorter: &mut Sorter<'_>) -> Result<HashMap<String, u64>, Failure> {
+    let mut object_bytes = HashMap::<String, u64>::new();
+    // This error is held back, because `verify` would blame it on the file.
+    let mut scratch_error = None;
+    source.verify(Chunks::Needed, |member| {
+        match member {
+            Member::Chunk(chunk) if scratch_error.is_none() => scratch_error = sorter.add(&chunk).err(),
+            Member::Chunk(_) => {}
+            Member::Object(name, bytes, _) => *object_bytes.entry(owner(&name).into()).or_default() += bytes,
+        }
+        Ok(())
+    })?;
+
+    if let Some(error) = scratch_error {
+        return Err(scratch_failure(error));
+    }
+    sorter.finish().map_err(scratch_failure)?;
+    Ok(object_bytes)
+}
+
+/// Fails if the source lacks a wanted workspace. Names what the source holds and cannot be added.
+fn check_selection(sorter: &Sorter<'_>, wanted: &BTreeSet<RealmId>, from: &Location) -> Result<(), Failure> {
+    if let Some(missing) = wanted.iter().find(|realm| !sorter.has(realm)) {
+        return Err(Failure::bad_input(format!(
+            "{from} does not hold {}",
+            describe(missing)
+        )));
+    }
+
+    for realm in sorter.partial() {
+        complain(format_args!(
+            "left out {}: it was being added or deleted",
+            describe(realm)
+        ));
+    }
+    if sorter.has_hub && wanted.is_empty() {
+        complain("left out the federation hub's data: only a whole relay's import takes it");
+    }
+    Ok(())
+}
+
+/// If there is no store, fails a check, and warns an import that it creates one.
+fn check_store_exists(config: &Config, only_checks: bool) -> Result<(), Failure> {
+    refuse_a_stray_default_store(config)?;
+    if database::is_missing(config) {
+        if only_checks {
+            return Err(crate::cli::remote::no_store(config));
+        }
+        complain("no store found: adding to a new one. If the relay has one, check DROVER_DATA_DIR");
+    }
+    Ok(())
+}
+
+/// The tenants that a repeated import does not add.
+struct LeftOut {
+    /// The tenants that the interrupted import has added.
+    skipped: HashSet<RealmId>,
+    /// The tenants that clients or an operator have created since.
+    taken: Vec<(RealmId, Problem)>,
+}
+
+/// Checks every tenant against the relay, and fails if one is refused.
+fn check_tenants(sender: &mut Sender<'_>) -> Result<LeftOut, Failure> {
+    let mut skipped = HashSet::new();
+    let mut taken = Vec::new();
+    let mut refused = Vec::new();
+    for (realm, problem) in sender.check()? {
+        match problem {
+            Problem::Added => {
+                skipped.insert(realm);
+            }
+            // Such a tenant must not keep the rest of an interrupted import out.
+            Problem::Exists if sender.is_repeated => taken.push((realm, problem)),
+            _ => refused.push((realm, problem)),
+        }
+    }
+
+    report(&refused, "Nothing was added")?;
+    Ok(LeftOut { skipped, taken })
+}
+
+/// Why an import has stopped after it began to write.
+enum Interruption {
+    /// The relay or a store has failed, and the same command can finish the import.
+    Resumable(Failure),
+    /// Any other failure, such as a tenant's refusal.
+    Other(Failure),
+}
+
+impl From<Failure> for Interruption {
+    fn from(failure: Failure) -> Self {
+        match Fault::of(&failure) {
+            Fault::Dependency => Self::Resumable(failure),
+            Fault::Input | Fault::Destination | Fault::Other => Self::Other(failure),
+        }
+    }
+}
+
+impl From<Interruption> for Failure {
+    fn from(interruption: Interruption) -> Self {
+        match interruption {
+            Interruption::Resumable(cause) => Self {
+                message: format!("{cause}. Run the same command again to finish"),
+                ..cause
+            },
+            Interruption::Other(failure) => failure,
+        }
+    }
+}
+
+/// Stores the objects below `prefixes`, and then adds the tenants. Returns the number of objects.
+fn write(
+    sender: &mut Sender<'_>,
+    source: &Source,
+    tenants: impl Iterator<Item = Items>,
+    prefixes: &HashSet<String>,
+    record_bytes: u64,
+) -> Result<u64, Interruption> {
+    let config = sender.config;
+    let (objects, already_held) = store_objects(config, source, prefixes)?;
+    sender.add(tenants, record_bytes)?;
+    replace_collected(config, source, prefixes, &already_held)?;
+
+    report(
+        &sender.problems,
+        "The tenants before it were added. Run the same command again for the others",
+    )?;
+    Ok(objects)
+}
+
+/// A line for each workspace, and one for the number of skipped tenants.
+fn describe_outcome(sender: &Sender<'_>, skipped: &HashSet<RealmId>) -> String {
+    let mut text = String::new();
+    let is_workspace = |items: &Items| Tenant::of(&items.realm) == Some(Tenant::Workspace);
+    for items in sender.sorter.tenants().filter(is_workspace) {
+        let verb = if skipped.contains(&items.realm) {
+            "already added:"
+        } else if sender.replace {
+            "restored"
+        } else {
+            "added"
         };
         text += &format!("{verb} {}\n", describe(&items.realm));
     }
+
     if !skipped.is_empty() {
         text += &format!(
             "skipped {} tenant(s) that exist since an interrupted import of this file\n",
             skipped.len()
         );
     }
-    let _ = out.print(&format!("{text}added {counts}, {objects} blob(s) from {from}\n"));
-    Ok(())
+    text
 }
 
 /// The [`ObjectName::realm_prefix`] of an object's workspace.
@@ -202,20 +283,55 @@ fn owner(name: &ObjectName) -> &str {
     name.as_str().split('/').next().unwrap_or_default()
 }
 
-/// The numbers of workspaces, namespaces and inboxes.
-fn count(tenants: impl Iterator<Item = Items>) -> [u64; 3] {
-    let (mut workspaces, mut namespaces, mut inboxes) = (0, 0, 0);
-    for items in tenants {
-        match Tenant::of(&items.realm) {
-            Some(Tenant::Workspace) => workspaces += 1,
-            Some(Tenant::Namespace) => namespaces += 1,
-            _ => inboxes += 1,
-        }
-    }
-    [workspaces, namespaces, inboxes]
+/// The number of tenants of each kind.
+#[derive(Default)]
+struct Counts {
+    workspaces: u64,
+    namespaces: u64,
+    inboxes: u64,
 }
 
-/// Fails if there is a problem: as bad input if it is a refusal, which `consequence` follows.
+impl Counts {
+    fn of(tenants: impl Iterator<Item = Items>) -> Self {
+        let mut counts = Self::default();
+        for items in tenants {
+            match Tenant::of(&items.realm) {
+                Some(Tenant::Workspace) => counts.workspaces += 1,
+                Some(Tenant::Namespace) => counts.namespaces += 1,
+                _ => counts.inboxes += 1,
+            }
+        }
+        counts
+    }
+
+    /// Warns of the tenants whose protocol is turned off.
+    fn warn_of_unserved(&self, config: &Config) {
+        for (count, what, switch) in [
+            (self.namespaces, "namespace(s)", Key::Skald),
+            (self.inboxes, "inbox(es)", Key::TrueSeal),
+        ] {
+            if count > 0 && !config.on(switch) {
+                complain(format_args!(
+                    "warning: {count} {what} will not be served until their protocol is turned on with {}",
+                    switch.name()
+                ));
+            }
+        }
+    }
+}
+
+impl fmt::Display for Counts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} workspace(s), {} namespace(s), {} inbox(es)",
+            self.workspaces, self.namespaces, self.inboxes
+        )
+    }
+}
+
+/// Fails if there is any problem. A failure of the relay is reported alone. Refusals are listed as bad input, and
+/// `consequence` follows the list.
 fn report(problems: &[(RealmId, Problem)], consequence: &str) -> Result<(), Failure> {
     let mut lines = Vec::new();
     for (realm, problem) in problems {
@@ -233,10 +349,11 @@ fn report(problems: &[(RealmId, Problem)], consequence: &str) -> Result<(), Fail
     if problems.len() > lines.len() {
         lines.push(format!("and {} more", problems.len() - lines.len()));
     }
-    match lines.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::bad_input(format!("{}\n{consequence}", lines.join("\n")))),
+
+    if lines.is_empty() {
+        return Ok(());
     }
+    Err(Failure::bad_input(format!("{}\n{consequence}", lines.join("\n"))))
 }
 
 /// Stores the objects of the workspaces with these prefixes. Returns their number, and what the bucket already had.

@@ -11,7 +11,7 @@ use drover_storage::blob::ObjectName;
 use std::collections::HashMap;
 use std::io;
 
-/// Objects that the warning names.
+/// The largest number of objects that the warning names.
 const NAMED_MAX: usize = 100;
 
 /// The objects of a new archive that do not hash to their names.
@@ -59,6 +59,7 @@ impl Suspects {
                 break;
             }
         }
+
         if changes.is_empty() {
             return false;
         }

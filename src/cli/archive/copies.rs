@@ -25,21 +25,21 @@ const RETURN_WITHIN_MS: u64 = 50 * 3600 * 1000;
 /// How the exporting store is related to the one that wrote the newest archive.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Relation {
-    /// It is that store, as far as anything tells.
+    /// The exporting store wrote the archive, as far as anything tells.
     Same,
-    /// It is a copy, and the other has not backed up since the copy was made.
+    /// The exporting store is a copy, and the archive's writer has not backed up since the copy was made.
     Successor,
-    /// The other is a recent copy of it.
+    /// The archive's writer is a recent copy of the exporting store.
     Predecessor,
-    /// Both are in use, and the backups are the other's.
+    /// Both stores are in use, and the backups belong to the archive's writer.
     Rival,
 }
 
 /// The permission to write after an archive of the same identity.
 pub(super) struct Admission {
-    /// [`Relation::Rival`] only if the operator takes over.
+    /// The relation to the archive's writer. It is [`Relation::Rival`] only if the operator takes over.
     pub(super) relation: Relation,
-    /// For the label of the new archive.
+    /// The stores that may still take their backups back, for the label of the new archive.
     pub(super) predecessors: Vec<Predecessor>,
 }
 
@@ -63,7 +63,7 @@ pub(super) fn admit(
                 until_ms: now_ms + RETURN_WITHIN_MS,
             });
             if subject.history.includes(newest) {
-                // The relay has gone back in time, or was repaired. Its operator has only one.
+                // The relay was restored or repaired in its own data folder, so there is no second relay.
                 relation = Relation::Same;
             } else {
                 complain(format_args!(
@@ -104,6 +104,7 @@ fn relation(subject: &Subject, newest: &Label, now_ms: u64) -> Relation {
     let Some(own) = subject.identity.as_ref().and_then(|it| it.instance.as_ref()) else {
         return Relation::Same;
     };
+
     let is_same = match &newest.instance {
         // A workspace keeps its backups when it moves to an unrelated store.
         Some(theirs) => theirs == own || theirs.store != own.store,

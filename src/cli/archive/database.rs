@@ -60,8 +60,14 @@ pub(crate) fn read(config: &Config) -> Result<Reading, Failure> {
 /// What an export reads.
 pub(super) enum Records<'a> {
     Store(&'a dyn Store, Source),
-    /// What a running relay has read for it: the chunks, the state after them, and whether objects seem to be lost.
-    Read(Frames, Vec<u8>, bool),
+    /// What a running relay has read for the export.
+    Read {
+        chunks: Frames,
+        /// The encoded state after the chunks.
+        state: Vec<u8>,
+        /// Whether claimed objects seem to be lost.
+        lacks_objects: bool,
+    },
     NoSuchWorkspace,
 }
 
@@ -130,7 +136,8 @@ impl<'a> Origin<'a> {
         matches!(self.reading, Reading::Locked)
     }
 
-    /// Calls `read`, or asks the relay for `field`. `None` from a relay of an earlier release that does not know it.
+    /// Calls `read` with the store or, if a relay has locked the store, asks that relay for `field`. Returns `None` if the
+    /// relay is of an earlier release that does not know the field.
     fn ask<T: DeserializeOwned>(
         &self,
         field: &str,
@@ -141,7 +148,8 @@ impl<'a> Origin<'a> {
         if let Reading::Frozen(store) | Reading::Live(store) = &self.reading {
             return read(&**store).map_err(|error| unreadable(&**store, error));
         }
-        // Without `incarnations`, such a relay would begin an export.
+
+        // Without `incarnations`, a relay of an earlier release would begin an export.
         let mut body = json!({ "workspace": workspace.map(name), "after": after, "incarnations": true, "detailed": true });
         body[field] = true.into();
         let answer = request_with_retries(
@@ -161,6 +169,7 @@ impl<'a> Origin<'a> {
                 _ => return Err(failure),
             },
         };
+
         let value =
             |mut all: Value| serde_json::from_value(all.get_mut(field).map(Value::take).unwrap_or_default());
         match (answer.status, serde_json::from_str(&answer.body).and_then(value)) {
@@ -188,25 +197,27 @@ impl<'a> Origin<'a> {
             let page = self
                 .ask("claims", workspace, after.as_deref(), read)?
                 .unwrap_or_default();
-            after = page
-                .last()
-                .filter(|_| page.len() >= CLAIMS_PAGE)
-                .map(|last| last.name.clone());
-            page.into_iter().for_each(&mut visit);
-            if after.is_none() {
+            let is_last_page = page.len() < CLAIMS_PAGE;
+            after = page.last().map(|last| last.name.clone());
+
+            for claim in page {
+                visit(claim);
+            }
+            if is_last_page {
                 return Ok(());
             }
         }
     }
 
-    /// `None` from a relay of an earlier release, which deletes and replaces nothing while it runs.
+    /// The workspaces' incarnations. Returns `None` for a relay of an earlier release, which deletes and replaces nothing
+    /// while it runs.
     fn incarnations(&self, workspace: Option<&RealmId>) -> Result<Option<Incarnations>, Failure> {
         let read = |store: &dyn Store| Incarnations::read(store, workspace).map(Some);
         self.ask("incarnations", workspace, None, read)
     }
 
-    /// The realms of the workspaces that were deleted while they were read, and names them. Fails if one was imported
-    /// meanwhile, or is the only one of the export.
+    /// Returns the realms of the workspaces that were deleted while they were read, and tells the operator of each. Fails if
+    /// a workspace was imported meanwhile, or if the deleted one is the only one of the export.
     pub(super) fn deleted_since(
         &self,
         watch: &Watch,
@@ -225,6 +236,7 @@ impl<'a> Origin<'a> {
             Watch::Objects(_) => before.gone(&now),
             _ => before.changed(&now),
         };
+
         for name in &changed {
             let realm = RealmId((*name).into());
             let is_deleted = |alone| before.was_deleted(name, &alone);
@@ -242,26 +254,25 @@ impl<'a> Origin<'a> {
         Ok(changed.into_iter().map(Into::into).collect())
     }
 
-    /// Calls `reader` with the store. If a running relay has locked that, and `previous` has the encoding of a state, it gets
-    /// what the relay has read since that, and otherwise a snapshot.
-    pub(super) fn read_consistently<T>(
+    /// Calls `reader` with the store's records. If a running relay has locked the store, `reader` gets what the relay has
+    /// read since the encoded state `previous`, or a snapshot if there is no such state.
+    pub(super) fn read_consistently<T, E: From<Failure>>(
         &self,
         workspace: Option<&RealmId>,
         previous: Option<&[u8]>,
-        reader: impl FnOnce(Records<'_>) -> T,
-    ) -> Result<(T, Watch), Failure> {
+        reader: impl FnOnce(Records<'_>) -> Result<T, E>,
+    ) -> Result<(T, Watch), E> {
         let config = self.config;
-        let watch_all = || {
-            Ok::<_, Failure>(
-                self.incarnations(workspace)?
-                    .map_or(Watch::Nothing, Watch::Everything),
-            )
-        };
         match &self.reading {
-            Reading::Frozen(store) => Ok((reader(Records::Store(&**store, Source::Frozen)), Watch::Nothing)),
+            Reading::Frozen(store) => {
+                let read = reader(Records::Store(&**store, Source::Frozen))?;
+                Ok((read, Watch::Nothing))
+            }
             Reading::Live(store) => {
-                let (scratch, watch) = (tempfile::tempfile().map_err(failed)?, watch_all()?);
-                Ok((reader(Records::Store(&**store, Source::Live(scratch))), watch))
+                let scratch = tempfile::tempfile().map_err(failed)?;
+                let watch = self.watch_everything(workspace)?;
+                let read = reader(Records::Store(&**store, Source::Live(scratch)))?;
+                Ok((read, watch))
             }
             Reading::Locked => {
                 // One export at a time, so each can remove what a killed one left.
@@ -271,32 +282,45 @@ impl<'a> Origin<'a> {
                 let folder = std::path::absolute(config.data_dir().join(EXPORT_FOLDER)).map_err(failed)?;
                 let _ = fs::remove_dir_all(&folder);
                 crate::server::preflight::check_owner(&folder, rustix::fs::Access::WRITE_OK, 2)?;
+
                 let read = match previous {
                     Some(previous) => {
-                        let watch = watch_all()?;
-                        read_part(config, workspace, previous, &folder)
-                            .map(|records| (reader(records), watch))
+                        let watch = self.watch_everything(workspace)?;
+                        let records = read_part(config, workspace, previous, &folder).map_err(E::from);
+                        records.and_then(reader).map(|read| (read, watch))
                     }
-                    None => snapshot(config, &folder).and_then(|store| {
-                        let before =
-                            Incarnations::with_objects(&store).map_err(|error| unreadable(&store, error))?;
-                        Ok((
-                            reader(Records::Store(&store, Source::Frozen)),
-                            Watch::Objects(before),
-                        ))
-                    }),
+                    None => read_snapshot(config, &folder, reader),
                 };
+
                 let _ = fs::remove_dir_all(&folder);
                 read
             }
         }
     }
+
+    fn watch_everything(&self, workspace: Option<&RealmId>) -> Result<Watch, Failure> {
+        let incarnations = self.incarnations(workspace)?;
+        Ok(incarnations.map_or(Watch::Nothing, Watch::Everything))
+    }
+}
+
+/// Has the running relay write a snapshot into `folder`, and calls `reader` with its records.
+fn read_snapshot<T, E: From<Failure>>(
+    config: &Config,
+    folder: &Path,
+    reader: impl FnOnce(Records<'_>) -> Result<T, E>,
+) -> Result<(T, Watch), E> {
+    let store = snapshot(config, folder)?;
+    let before = Incarnations::with_objects(&store).map_err(|error| unreadable(&store, error))?;
+    let read = reader(Records::Store(&store, Source::Frozen))?;
+    Ok((read, Watch::Objects(before)))
 }
 
 fn failed(error: io::Error) -> Failure {
     Failure::unavailable(format!("no scratch space for the export: {error}")).writing(&error)
 }
 
+/// Has the running relay write into `folder` what has changed since the encoded `state`.
 fn read_part<'a>(
     config: &Config,
     workspace: Option<&RealmId>,
@@ -309,16 +333,18 @@ fn read_part<'a>(
     fs::write(&previous, state).map_err(failed)?;
     // The relay must be able to read what root has written.
     fs::set_permissions(&previous, fs::Permissions::from_mode(0o644)).map_err(failed)?;
+
     let body = json!({ "workspace": workspace.map(name) }).to_string();
     let answer = request_with_retries(config, "POST", "/export", &body, SNAPSHOT_TIMEOUT);
     let _ = fs::remove_file(previous);
+
     let answer = answer?;
     match (answer.status, serde_json::from_str::<Value>(&answer.body)) {
-        (201, Ok(read)) => Ok(Records::Read(
-            Frames::File(File::open(folder.join(CHUNKS_FILE)).map_err(failed)?),
-            fs::read(folder.join(STATE_FILE)).map_err(failed)?,
-            read["lacks_objects"] == true,
-        )),
+        (201, Ok(read)) => Ok(Records::Read {
+            chunks: Frames::File(File::open(folder.join(CHUNKS_FILE)).map_err(failed)?),
+            state: fs::read(folder.join(STATE_FILE)).map_err(failed)?,
+            lacks_objects: read["lacks_objects"] == true,
+        }),
         (404, _) if answer.body.trim() == NO_SUCH => Ok(Records::NoSuchWorkspace),
         _ => Err(unexpected(&answer)),
     }

@@ -28,7 +28,7 @@ pub(super) struct LacksKey;
 #[derive(Default)]
 pub(super) struct BackupKey {
     identities: Vec<Box<dyn Identity + Send + Sync>>,
-    /// That of the first identity.
+    /// The recipient of the first identity, to which new archives are encrypted.
     recipient: Option<Box<dyn Recipient + Send>>,
 }
 
@@ -38,6 +38,7 @@ impl BackupKey {
             return Ok(Self::default());
         };
         let unusable = |what: &str| Failure::config(format!("{}: {path} {what}", Key::BackupKeyFile.name()));
+
         let mut bytes = Vec::new();
         File::open(path)
             .and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut bytes))
@@ -45,6 +46,7 @@ impl BackupKey {
                 let hint = crate::base::owner::owner_hint(path.as_ref(), &error);
                 unusable(&format!("cannot be read: {error}{hint}"))
             })?;
+
         Self::parse(&drover_wire::text_file::decode(&bytes))
             .ok_or_else(|| unusable("must hold age identities, which `age-keygen` makes"))
     }
@@ -61,7 +63,7 @@ impl BackupKey {
         self.recipient.is_some()
     }
 
-    /// A writer that must be finished. Fails without a key.
+    /// Wraps `out` in an encrypting writer, which the caller must finish. Fails without a key.
     pub(super) fn encrypt<W: Write>(&self, out: W) -> io::Result<StreamWriter<W>> {
         let recipients = self.recipient.iter().map(|it| &**it as &dyn Recipient);
         let encryptor = Encryptor::with_recipients(recipients).map_err(io::Error::other)?;
@@ -75,10 +77,12 @@ impl BackupKey {
         }
         let damaged = || io::Error::other("its age header is damaged");
         let mut input = BufReader::with_capacity(HEADER_BYTES, input);
-        // The library would read a header of any length.
+
+        // The library would read a header of any length, so the header's last line is looked for first.
         let mut lines = (&mut input).take(HEADER_BYTES_MAX).split(b'\n');
         while !lines.next().ok_or_else(damaged)??.starts_with(b"---") {}
         input.rewind()?;
+
         let identities = self.identities.iter().map(|it| &**it as &dyn Identity);
         match Decryptor::new_buffered(input).and_then(|it| it.decrypt(identities)) {
             Ok(plain) => Ok(Box::new(plain)),
@@ -97,7 +101,7 @@ pub(super) fn starts_with(input: &mut dyn Seekable, magic: &[u8]) -> io::Result<
     input.rewind().map(|()| start == magic)
 }
 
-/// Rewinds the input.
+/// Whether the input is in the age format. Rewinds it.
 pub(super) fn is_encrypted(input: &mut dyn Seekable) -> io::Result<bool> {
     starts_with(input, MAGIC)
 }

@@ -2,6 +2,8 @@
 //! is collected meanwhile or `--database-only` is given. The export names the claimed objects that are missing and the
 //! tenants that are not whole, and fails if a workspace was replaced meanwhile. Output to a pipe or device is not verified.
 
+mod chain;
+
 use super::changed::Suspects;
 use super::database::{Origin, Records, name};
 use super::history::History;
@@ -9,13 +11,13 @@ use super::manifest::{Draft, Label};
 use super::missing::Absent;
 use super::previous::{Previous, Subject};
 use super::repository::{Policy, Repository};
-use super::room::Sparing;
-use super::staging::{Staged, Unwritten};
+use super::room::ReserveKeepingWriter;
+use super::staging::{ExportFailure, IfExists, Staged};
 use super::stored::Access;
 use super::writer::Writer;
 use super::{Location, copies, setup, target, transfer};
 use crate::base::config::Config;
-use crate::base::failure::{self, Failure};
+use crate::base::failure::Failure;
 use crate::base::logging::complain;
 use crate::base::output::Output;
 use crate::protocols::weald::{blob, workspace};
@@ -67,6 +69,7 @@ pub(crate) struct Args {
     allow_missing: bool,
 }
 
+/// One export: what it reads, what it follows and where it writes.
 struct Export<'a> {
     access: &'a Access<'a>,
     origin: &'a Origin<'a>,
@@ -76,7 +79,7 @@ struct Export<'a> {
     /// The earlier archives of the subject that are at hand, newest first.
     earlier: Vec<Location>,
     to: Location,
-    /// As far as it is known beforehand.
+    /// The new archive's label, as far as it is known beforehand.
     label: Label,
 }
 
@@ -91,10 +94,11 @@ struct Findings {
 /// What an export notes of each object in the object store.
 #[derive(Default)]
 struct Inventory {
-    /// The objects' part of the next state, and their versions.
+    /// The objects' part of the next state.
     state: Vec<u8>,
+    /// The [version](Previous::version) of each object.
     versions: Vec<u8>,
-    /// Hashes of name and length.
+    /// A hash of each object's name and length.
     seen: HashSet<[u8; 8]>,
 }
 
@@ -110,20 +114,44 @@ impl Inventory {
 /// An archive that was written.
 #[derive(Default)]
 struct Written {
-    /// 0 for a pipe or a device.
+    /// The archive's length, or 0 for a pipe or a device.
     bytes: u64,
     findings: Findings,
-    /// It lacks objects, and so got another name than that of the archive that it was to replace.
+    /// Set if the archive lacks objects, and so got another name than that of the archive that it was to replace.
     is_set_aside: bool,
+}
+
+/// Why the members of an archive were not all written.
+enum WriteError {
+    /// Reading the data or writing it has failed. Only the destination can tell which.
+    Copying(io::Error),
+    /// A store could not be opened or asked, or the archive could be incomplete.
+    Aborted(Failure),
+}
+
+impl From<io::Error> for WriteError {
+    fn from(error: io::Error) -> Self {
+        Self::Copying(error)
+    }
+}
+
+impl From<Failure> for WriteError {
+    fn from(failure: Failure) -> Self {
+        Self::Aborted(failure)
+    }
 }
 
 pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(), Failure> {
     let workspace = args.workspace.as_deref().map(workspace::realm);
     let workspace = workspace.transpose().map_err(Failure::usage)?;
     let access = &Access::new(config)?;
+
     let repository = args.chain.as_ref().map(|place| Repository::open(access, place));
     let mut repository = repository.transpose()?;
-    repository.as_mut().map_or(Ok(()), Repository::lock)?;
+    if let Some(repository) = &mut repository {
+        repository.lock()?;
+    }
+
     let origin = &Origin::open(config)?;
     origin.save_totals();
     let subject = &Subject {
@@ -133,6 +161,7 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
         is_stopped: origin.is_frozen(),
         history: History::read(&config.data_dir()),
     };
+
     let export = Export {
         access,
         origin,
@@ -144,7 +173,7 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
         label: Label::default(),
     };
     match repository {
-        Some(repository) => to_repository(export, repository, &args, out),
+        Some(repository) => chain::to_repository(export, repository, &args, out),
         None => to_file(export, &args, out),
     }
 }
@@ -155,13 +184,14 @@ fn to_file(mut export: Export<'_>, args: &Args, out: &mut Output<'_>) -> Result<
     let to = export.to.clone();
 
     if let Some(since) = &args.since {
-        (export.previous, export.earlier) = Previous::since(access, subject, [since, &to], args.take_over)?;
+        (export.previous, export.earlier) = Previous::since(access, subject, since, &to, args.take_over)?;
         let name_beside = since.name().filter(|name| to.sibling(name).is_same(since));
         export.label.previous = name_beside.map(Into::into);
         if let Some(label) = &export.previous.label {
             export.label.predecessors = copies::admit(subject, label, since, args.take_over)?.predecessors;
         }
     }
+
     let follows = export.previous.label.as_ref();
     if let Some(replaced) = target::replaced_archive(access, subject, &to, follows, args.take_over)? {
         let admission = copies::admit(subject, &replaced, &to, args.take_over)?;
@@ -171,70 +201,9 @@ fn to_file(mut export: Export<'_>, args: &Args, out: &mut Output<'_>) -> Result<
         }
     }
 
-    let written = export.deliver(true, out).map_err(|it| it.failure)?;
-    export.conclude(
-        &written.findings.absent,
-        args.since.is_some() || written.is_set_aside,
-    )
-}
-
-/// Writes the repository's next archive, and deletes old chains.
-fn to_repository(
-    mut export: Export<'_>,
-    mut repository: Repository<'_>,
-    args: &Args,
-    out: &mut Output<'_>,
-) -> Result<(), Failure> {
-    let (next, previous) = repository.next(export.subject, &args.policy, args.take_over)?;
-    export.to = repository.location(next.number);
-    export.earlier = repository.archives_from(next.first_chain);
-    export.label.first_chain = next.first_chain;
-    export.label.predecessors = next.predecessors.clone();
-    export.label.previous = previous.label.as_ref().and_then(|it| it.name.clone());
-    export.previous = previous;
-
-    let keep = args.policy.keep();
-    let Written { bytes, findings, .. } = loop {
-        let mut unwritten = match repository
-            .prepare(&next)
-            .and_then(|()| export.deliver(false, out))
-        {
-            Ok(written) => break written,
-            Err(Unwritten { failure, .. })
-                if !matches!(
-                    failure.kind,
-                    failure::Kind::Unavailable | failure::Kind::Unwritten
-                ) =>
-            {
-                return Err(failure);
-            }
-            Err(unwritten) => unwritten,
-        };
-        // A bucket's quota and the relay's own disk fail in other ways, so any failure is a reason to prune first.
-        match repository.make_room(&next, keep, unwritten.lacks_room, || export.find_absent(), out) {
-            Ok(true) => continue,
-            Ok(false) if unwritten.lacks_room => {
-                unwritten.failure.message +=
-                    ". Make room, or lower --keep so that old chains are deleted. The last good one never is"
-            }
-            Ok(false) => {}
-            Err(failure) => complain(format_args!("warning: no room was made: {failure}")),
-        }
-        return Err(unwritten.failure);
-    };
-    repository.add(&next, bytes)?;
-
-    // The warning about changed objects points to the chain before this one, so that must outlive this export.
-    let keep = if findings.has_changed_objects {
-        keep.max(2)
-    } else {
-        keep
-    };
-    match repository.prune(&next, keep, &findings.absent, out) {
-        // An increment of a damaged chain is no backup.
-        Err(failure) if failure.kind == failure::Kind::BadInput => Err(failure),
-        pruned => export.conclude(&findings.absent, true).and(pruned),
-    }
+    let written = export.deliver(IfExists::Replace, out)?;
+    let supersedes_others = args.since.is_some() || written.is_set_aside;
+    export.conclude(&written.findings.absent, supersedes_others)
 }
 
 /// Names a tenant that an import was writing when it was read.
@@ -276,6 +245,7 @@ impl Export<'_> {
                 return Ok(());
             }
         }
+
         let writer = self.subject.identity.as_ref().and_then(|it| it.instance.clone());
         // Beside a database, the machine may have no relay and no data folder.
         if self.subject.workspace.is_none()
@@ -289,7 +259,8 @@ impl Export<'_> {
         Ok(())
     }
 
-    fn deliver(&self, may_replace: bool, out: &mut Output<'_>) -> Result<Written, Unwritten> {
+    /// Writes the archive to its location: directly to a pipe or a device, and otherwise through a [`Staged`] file.
+    fn deliver(&self, if_exists: IfExists, out: &mut Output<'_>) -> Result<Written, ExportFailure> {
         let streamed = |findings| Written {
             findings,
             ..Written::default()
@@ -301,23 +272,27 @@ impl Export<'_> {
             Location::Pipe => return self.write(out.verbatim()).map(streamed),
             // A device or a named pipe.
             Location::File(path) if fs::metadata(path).is_ok_and(|meta| !meta.is_file()) => {
-                let mut device = File::create(path).map_err(|error| Unwritten::new(&self.to, &error))?;
+                let mut device = File::create(path).map_err(|error| ExportFailure::new(&self.to, &error))?;
                 return self.write(&mut device).map(streamed);
             }
             _ => {}
         }
+
         let staged = Staged::new(&self.to)?;
         let relay = self.origin.is_locked().then_some(self.access.config);
-        let findings = self.write(&mut Sparing::new(&staged.file, relay))?;
-        let mut to = self.to.clone();
-        // The archive that is there may hold the last copies.
+        let findings = self.write(&mut ReserveKeepingWriter::new(&staged.file, relay))?;
+
+        // The archive that would be replaced may hold the last copies of the missing objects.
         let lacks_objects = !findings.absent.missing.is_empty();
-        let is_set_aside = may_replace && lacks_objects && !self.allows_missing && self.exists()?;
+        let is_set_aside =
+            if_exists == IfExists::Replace && lacks_objects && !self.allows_missing && self.exists()?;
+        let mut to = self.to.clone();
         if is_set_aside {
             to = to.resolved();
             to = to.sibling(&format!("{}.incomplete", to.name().unwrap_or_default()));
         }
-        let bytes = staged.publish(self.access, &to, may_replace)?;
+
+        let bytes = staged.publish(self.access, &to, if_exists)?;
         let _ = out.print(&format!("wrote {to} ({bytes} bytes)\n"));
         Ok(Written {
             bytes,
@@ -337,47 +312,56 @@ impl Export<'_> {
         })
     }
 
-    fn write(&self, destination: &mut dyn Write) -> Result<Findings, Unwritten> {
+    /// Writes the archive, encrypted if there is a backup key and compressed if its name asks for that.
+    fn write(&self, destination: &mut dyn Write) -> Result<Findings, ExportFailure> {
         // Records whether an error came from the destination.
         let mut destination = Output::new(destination);
-        let written = match self.access.key.is_set() {
-            true => self.encrypted(&mut destination)?,
-            false => self.compressed(&mut destination)?,
+        let written = if self.access.key.is_set() {
+            self.write_encrypted(&mut destination)
+        } else {
+            self.write_plain(&mut destination)
         };
-        written.map_err(|error| match destination.is_closed() {
-            true => Unwritten::new(&self.to, &error),
-            false => Failure::unavailable(format!("cannot read the relay's data: {error}")).into(),
+
+        written.map_err(|error| match error {
+            WriteError::Aborted(failure) => failure.into(),
+            WriteError::Copying(error) if destination.is_closed() => ExportFailure::new(&self.to, &error),
+            WriteError::Copying(error) => {
+                Failure::unavailable(format!("cannot read the relay's data: {error}")).into()
+            }
         })
     }
 
-    fn encrypted(&self, destination: &mut dyn Write) -> Result<io::Result<Findings>, Failure> {
-        let mut encrypted = match self.access.key.encrypt(destination) {
-            Ok(encrypted) => encrypted,
-            Err(error) => return Ok(Err(error)),
-        };
-        let written = self.compressed(&mut encrypted)?;
-        Ok(written.and_then(|findings| encrypted.finish()?.flush().map(|()| findings)))
+    fn write_encrypted(&self, destination: &mut dyn Write) -> Result<Findings, WriteError> {
+        let mut encrypted = self.access.key.encrypt(destination)?;
+        let findings = self.write_plain(&mut encrypted)?;
+        encrypted.finish()?.flush()?;
+        Ok(findings)
     }
 
-    fn compressed(&self, destination: &mut dyn Write) -> Result<io::Result<Findings>, Failure> {
+    /// Writes the tar stream, through gzip if the archive's name asks for that.
+    fn write_plain(&self, destination: &mut dyn Write) -> Result<Findings, WriteError> {
         let name = self.to.to_string().to_ascii_lowercase();
         if !name.ends_with(".gz") && !name.ends_with(".tgz") {
-            return self.members(destination);
+            return self.write_members(destination);
         }
-        // Most of it is ciphertext, which no level compresses.
+
+        // Most of the data is ciphertext, which no level compresses.
         let mut gzip = GzEncoder::new(destination, Compression::fast());
-        let written = self.members(&mut gzip)?;
-        Ok(written.and_then(|findings| gzip.try_finish().map(|()| findings)))
+        let findings = self.write_members(&mut gzip)?;
+        gzip.try_finish()?;
+        Ok(findings)
     }
 
     /// Opens the object store. Fails if it is empty although objects are claimed, like a mount point without its mount.
     fn objects(&self, records: &Records<'_>) -> Result<BlobStore, Failure> {
-        let (config, workspace) = (self.access.config, &self.subject.workspace);
+        let config = self.access.config;
+        let workspace = &self.subject.workspace;
         let objects = blob::open_existing(config)?;
+
         let lacks_claimed = match records {
             _ if self.allows_missing => false,
             Records::Store(store, _) => workspace.is_none() && blob::lacks_claimed(*store, &objects),
-            Records::Read(.., lacks_claimed) => *lacks_claimed,
+            Records::Read { lacks_objects, .. } => *lacks_objects,
             Records::NoSuchWorkspace => false,
         };
         if lacks_claimed && objects.list("").is_ok_and(|mut all| all.next().is_none()) {
@@ -389,7 +373,7 @@ impl Export<'_> {
         Ok(objects)
     }
 
-    /// The absent objects, when there is no archive to tell.
+    /// Finds the absent objects after a failed export, which has left no inventory.
     fn find_absent(&self) -> Result<Absent, Failure> {
         if self.subject.database_only {
             return Ok(Absent::default());
@@ -430,49 +414,31 @@ impl Export<'_> {
         }
     }
 
-    /// The outer error is one of opening the stores, or a workspace that may be incomplete.
-    fn members(&self, destination: &mut dyn Write) -> Result<io::Result<Findings>, Failure> {
-        let (config, time_ms) = (self.access.config, workspace::now_ms());
+    /// Writes the members in order: the records, the objects, the key files and the manifest.
+    fn write_members(&self, destination: &mut dyn Write) -> Result<Findings, WriteError> {
+        let config = self.access.config;
+        let workspace = self.subject.workspace.as_ref();
+        let time_ms = workspace::now_ms();
         let mut archive = Writer::new(BufWriter::with_capacity(256 << 10, destination));
-        let (previous, workspace) = (&self.previous, self.subject.workspace.as_ref());
-        let since = (previous.label.is_some() || workspace.is_some()).then_some(&previous.encoded[..]);
-        let (read, watch) = self.origin.read_consistently(workspace, since, |records| {
-            // Only once the store is found, because this creates the default blob folder.
-            let objects = (!self.subject.database_only)
-                .then(|| self.objects(&records))
-                .transpose()?;
-            let mut add = |chunk: &[u8]| {
-                each_item(chunk, |item| {
-                    warn_if_unfinished(item);
-                    Ok(())
-                })?;
-                archive.add_chunk(chunk)
+
+        let is_partial = self.previous.label.is_some() || workspace.is_some();
+        let since = is_partial.then_some(&self.previous.encoded[..]);
+        let ((objects, state), watch) = self.origin.read_consistently(workspace, since, |records| {
+            // The object store is opened only once the store is found, because that creates the default blob folder.
+            let objects = if self.subject.database_only {
+                None
+            } else {
+                Some(self.objects(&records)?)
             };
-            let state = match records {
-                Records::Store(store, source) => {
-                    relay::read(store, source, workspace, &previous.state, &mut add)
-                }
-                Records::Read(chunks, state, _) => chunks.each(|chunk| add(&chunk)).map(|()| Some(state)),
-                Records::NoSuchWorkspace => Ok(None),
-            };
-            let state = state
-                .transpose()
-                .ok_or_else(|| Failure::usage("there is no workspace of that name"))?;
-            Ok::<_, Failure>((objects, state))
+            let state = self.add_records(records, &mut archive)?;
+            Ok::<_, WriteError>((objects, state))
         })?;
-        let (objects, state) = read?;
+
         let mut inventory = Inventory::default();
         let mut suspects = Suspects::default();
-        let added = state.and_then(|state| {
-            if let Some(objects) = &objects {
-                self.add_objects(objects, &mut inventory, &mut suspects, &mut archive)?;
-            }
-            Ok(state)
-        });
-        let state = match added {
-            Ok(state) => state,
-            Err(error) => return Ok(Err(error)),
-        };
+        if let Some(objects) = &objects {
+            self.add_objects(objects, &mut inventory, &mut suspects, &mut archive)?;
+        }
 
         let deleted = self.origin.deleted_since(&watch, workspace, objects.is_some())?;
         let findings = Findings {
@@ -489,9 +455,7 @@ impl Export<'_> {
             None => setup::collect(config, self.access.key.is_set(), self.subject.database_only),
         };
         for (name, key) in &collected.keys {
-            if let Err(error) = archive.add(&format!("keys/{name}"), key.len() as u64, &key[..]) {
-                return Ok(Err(error));
-            }
+            archive.add(&format!("keys/{name}"), key.len() as u64, &key[..])?;
         }
 
         let draft = Draft {
@@ -507,7 +471,36 @@ impl Export<'_> {
             versions: inventory.versions,
             setup: collected.setup,
         };
-        Ok(archive.finish(Some(draft)).map(|()| findings))
+        archive.finish(Some(draft))?;
+        Ok(findings)
+    }
+
+    /// Adds the records that have changed since the previous archive. Returns their part of the next state.
+    fn add_records(
+        &self,
+        records: Records<'_>,
+        archive: &mut Writer<impl Write>,
+    ) -> Result<Vec<u8>, WriteError> {
+        let mut add = |chunk: &[u8]| -> io::Result<()> {
+            each_item(chunk, |item| {
+                warn_if_unfinished(item);
+                Ok(())
+            })?;
+            archive.add_chunk(chunk)
+        };
+
+        let state = match records {
+            Records::Store(store, source) => {
+                let workspace = self.subject.workspace.as_ref();
+                relay::read(store, source, workspace, &self.previous.state, &mut add)?
+            }
+            Records::Read { chunks, state, .. } => {
+                chunks.each(|chunk| add(&chunk))?;
+                Some(state)
+            }
+            Records::NoSuchWorkspace => None,
+        };
+        state.ok_or_else(|| Failure::usage("there is no workspace of that name").into())
     }
 
     /// Adds the objects that are new or were stored again, and notes all in `inventory`. Leaves out unfinished uploads, and

@@ -1,7 +1,7 @@
 //! Gets an archive from where it lies, as a file.
 
 use super::Location;
-use super::room::Sparing;
+use super::room::ReserveKeepingWriter;
 use crate::base::config::Config;
 use crate::base::failure::Failure;
 use crate::cli::progress::Progress;
@@ -9,40 +9,69 @@ use crate::protocols::weald::blob;
 use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read};
 
+/// The failure for a file that the operator has named and that cannot be used.
 pub(super) fn unusable(what: impl std::fmt::Display, error: &io::Error) -> Failure {
     Failure::bad_input(format!("{what}: {error}"))
 }
 
+/// Why an archive was not fetched.
+pub(super) enum FetchError {
+    /// The file or the object does not exist, or cannot be opened.
+    Unusable(Failure),
+    /// The bucket, the stream or the scratch file has failed.
+    NotReceived(Failure),
+}
+
+impl From<FetchError> for Failure {
+    fn from(error: FetchError) -> Self {
+        match error {
+            FetchError::Unusable(failure) | FetchError::NotReceived(failure) => failure,
+        }
+    }
+}
+
 /// The archive as a file that can be read twice. A stream is saved in a [`scratch`] file.
-pub(super) fn fetch(config: &Config, from: &Location) -> Result<File, Failure> {
-    let failed =
-        |error: io::Error| Failure::unavailable(format!("cannot receive {from}: {error}")).writing(&error);
+pub(super) fn fetch(config: &Config, from: &Location) -> Result<File, FetchError> {
+    /// The room that is asked for a pipe, whose length is unknown.
+    const PIPE_BYTES: u64 = 1;
+
+    let not_opened = |error: io::Error| FetchError::Unusable(unusable(from, &error));
+    let not_received = |error: io::Error| {
+        let failure = Failure::unavailable(format!("cannot receive {from}: {error}"));
+        FetchError::NotReceived(failure.writing(&error))
+    };
+
     let (bytes, stream): (u64, Box<dyn Read>) = match from {
-        Location::Pipe => (1, Box::new(io::stdin())),
-        Location::File(path) => match File::open(path).map_err(|error| unusable(from, &error))? {
+        Location::Pipe => (PIPE_BYTES, Box::new(io::stdin())),
+        Location::File(path) => match File::open(path).map_err(not_opened)? {
             file if path.is_file() || path.is_dir() => return Ok(file),
-            pipe => (1, Box::new(pipe)),
+            pipe => (PIPE_BYTES, Box::new(pipe)),
         },
         Location::S3 { bucket, key } => {
-            let found = blob::bucket(config, bucket, "")?.read(key).map_err(failed)?;
-            found.ok_or_else(|| unusable(from, &ErrorKind::NotFound.into()))?
+            let found = blob::bucket(config, bucket, "")
+                .map_err(FetchError::NotReceived)?
+                .read(key)
+                .map_err(not_received)?;
+            found.ok_or_else(|| not_opened(ErrorKind::NotFound.into()))?
         }
     };
-    let file = scratch(config, bytes).map_err(failed)?;
+
+    let file = scratch(config, bytes).map_err(not_received)?;
     let progress = Progress::new("receiving");
     io::copy(
         &mut BufReader::with_capacity(256 << 10, progress.reader(stream, 0, None)),
-        &mut Sparing::new(&file, Some(config)),
+        &mut ReserveKeepingWriter::new(&file, Some(config)),
     )
-    .map_err(failed)?;
+    .map_err(not_received)?;
     Ok(file)
 }
 
 /// An unnamed file for at least `bytes`. It is in the temporary directory if they would take the relay's reserve.
 fn scratch(config: &Config, bytes: u64) -> io::Result<File> {
     let near = tempfile::tempfile_in(super::foreign::scratch(config))?;
-    match Sparing::new(&near, Some(config)).has_room(bytes) {
-        true => Ok(near),
-        false => tempfile::tempfile(),
+    if ReserveKeepingWriter::new(&near, Some(config)).has_room(bytes) {
+        Ok(near)
+    } else {
+        tempfile::tempfile()
     }
 }

@@ -14,13 +14,23 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 
+/// Whether a reading has to pass the store's chunks to its visitor.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Chunks {
+    Needed,
+    /// The chunks of a converted file, which the conversion has checked, are not read again.
+    Optional,
+}
+
+/// An unencrypted file to import.
 pub(super) struct Input {
     file: File,
+    /// The result of the conversion, if the file is another relay's.
     converted: Option<Converted>,
 }
 
 impl Input {
-    /// `file` has the content of `from`.
+    /// Takes `file`, which has the content of `from`, and converts it if it is another relay's.
     pub(super) fn open(
         config: &Config,
         from: &Location,
@@ -36,13 +46,14 @@ impl Input {
             Location::File(path) if path.is_file() => Some(path.as_path()),
             _ => None,
         };
+
+        // Each step of the conversion gets a progress bar of its own.
         let bar = RefCell::new(None::<(&str, Progress)>);
         let show = |step, done, total| {
             let mut bar = bar.borrow_mut();
             bar.take_if(|(shown, _)| *shown != step);
-            bar.get_or_insert_with(|| (step, Progress::new(step)))
-                .1
-                .show(done, Some(total));
+            let (_, progress) = bar.get_or_insert_with(|| (step, Progress::new(step)));
+            progress.show(done, Some(total));
         };
         let converted =
             drover_import::convert(&file, path, &options, &show).map_err(|error| match error {
@@ -53,6 +64,7 @@ impl Input {
                 .writing(cause),
                 _ => Failure::bad_input(format!("{from}: {error}")),
             })?;
+
         if let Some(report) = converted.as_ref().map(Converted::report)
             && let claimed @ [_, ..] = report.some_claimed()
             && !report.has_objects()
@@ -68,42 +80,50 @@ impl Input {
         Ok(Self { file, converted })
     }
 
-    /// As [`reader::read`]. Converted chunks are not read again unless it `needs_chunks`.
+    /// Passes each member to `visit`, as [`reader::read`] does for one of our archives.
     pub(super) fn read(
         &self,
         label: &'static str,
-        needs_chunks: bool,
+        chunks: Chunks,
         mut visit: impl FnMut(Member<'_>) -> io::Result<()>,
     ) -> io::Result<Summary> {
         let Some(converted) = &self.converted else {
             return reader::read(&self.file, label, visit).map_err(|error| explain(&self.file, error));
         };
-        let (progress, mut done) = (Progress::new(label), 0);
+
+        let progress = Progress::new(label);
+        let mut done = 0;
         let mut advance = |bytes| {
             done += bytes;
             progress.show(done, Some(converted.bytes()));
         };
-        let (chunks, chunk_bytes) = converted.chunk_sizes();
+        let (chunk_count, chunk_bytes) = converted.chunk_sizes();
         let mut summary = Summary {
-            chunks,
+            chunks: chunk_count,
             chunk_bytes,
             relay_version: converted.report().relay_version().into(),
             ..Summary::default()
         };
-        for chunk in converted.chunks().take(if needs_chunks { usize::MAX } else { 0 }) {
-            let chunk = chunk?;
-            let bytes = chunk.len() as u64;
-            visit(Member::Chunk(chunk.into()))?;
-            advance(bytes);
+
+        if chunks == Chunks::Needed {
+            for chunk in converted.chunks() {
+                let chunk = chunk?;
+                let bytes = chunk.len() as u64;
+                visit(Member::Chunk(chunk.into()))?;
+                advance(bytes);
+            }
         }
+
         converted.objects(&self.file, |name, bytes, content| {
             summary.objects += 1;
-            visit(Member::Object(name, bytes, content)).map(|()| advance(bytes))
+            visit(Member::Object(name, bytes, content))?;
+            advance(bytes);
+            Ok(())
         })?;
         Ok(summary)
     }
 
-    /// What was taken and left out; nothing for one of our archives.
+    /// The conversion's report of what was taken and left out. It is empty for one of our archives.
     pub(super) fn report(&self) -> String {
         self.converted
             .as_ref()
@@ -117,7 +137,8 @@ pub(super) fn explain(file: &File, error: io::Error) -> io::Error {
     drover_import::internal::explain_form(file).map_or(error, io::Error::other)
 }
 
-/// By preference the data directory or its parent, because the temporary directory is often in memory.
+/// The folder for scratch files: by preference the data directory or its parent, because the temporary directory is often in
+/// memory.
 pub(super) fn scratch(config: &Config) -> PathBuf {
     let data_dir = config.data_dir();
     let near = [data_dir.to_path_buf(), data_dir.with_file_name(".")];

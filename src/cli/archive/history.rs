@@ -8,14 +8,14 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::{fs, io};
 
-/// In the data folder: the [`History`], as JSON.
+/// The file in the data folder that holds the [`History`], as JSON.
 const FILE: &str = "backup-history";
 
 /// The exports that have succeeded with a data folder.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct History {
-    /// When the last one ended, in Unix seconds; 0 if there was none.
+    /// When the last export ended, in Unix seconds; 0 if there was none.
     pub(super) last_backup_s: u64,
     /// The stores that were exported, as their labels name them. `None` stands for an earlier release.
     pub(super) writers: Vec<Option<Instance>>,

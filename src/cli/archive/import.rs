@@ -6,9 +6,12 @@
 //! added are deleted. A successful import marks the store as restored, which for some listing passes keeps the
 //! collector from deleting objects that the archive does not know. Last, the key files and the setup are put in place.
 
+use super::fault::Fault;
 use super::fetch::unusable;
+use super::foreign::Chunks;
+use super::manifest::Label;
 use super::objects::Added;
-use super::reader::Member;
+use super::reader::{Member, Summary};
 use super::replace::{Consent, replace};
 use super::repository::Repository;
 use super::repository::points::{parse_time, show_time};
@@ -19,7 +22,7 @@ use super::stored::Access;
 use super::transfer::{Held, Upload};
 use super::{Location, add, room, target};
 use crate::base::config::{Config, Environment};
-use crate::base::failure::{Failure, Kind};
+use crate::base::failure::Failure;
 use crate::base::logging::complain;
 use crate::base::output::Output;
 use crate::cli::context::Context;
@@ -27,6 +30,7 @@ use crate::cli::remote::refuse_a_stray_default_store;
 use crate::protocols::weald::blob;
 use crate::server::identity::Instance;
 use crate::server::services::load_config;
+use drover_backends::objects::BlobStore;
 use drover_engine::weald::blob::{RESTORE_MARKER_PASSES, set_restore_marker};
 use drover_storage::StoreError;
 use drover_storage::archive::Loader;
@@ -67,6 +71,18 @@ pub(crate) struct Args {
     receipt: Option<Location>,
 }
 
+impl Args {
+    fn consent(&self) -> Consent {
+        if !self.replace {
+            Consent::None
+        } else if self.discard_damaged {
+            Consent::DiscardDamaged
+        } else {
+            Consent::Replace
+        }
+    }
+}
+
 pub(super) fn run(context: &Context<'_>, args: Args, out: &mut Output<'_>) -> Result<(), Failure> {
     let config = &context.config_for_data()?;
     crate::cli::store::telling_of_rise(config, || {
@@ -84,21 +100,25 @@ fn import_files_or_chain(
         let files = args.file.iter().chain(&args.from).cloned().collect();
         return import(config, environment, args, files, out);
     };
+
     let access = Access::new(config)?;
     let repository = Repository::open(&access, place)?;
     let point = repository.point(args.at)?;
     if args.check {
         let _ = out.print(&repository.describe()?);
     }
+
     let imported = repository
         .files(point)
         .and_then(|files| import(config, environment, args, files, out));
-    imported.map_err(|failure| match failure.kind {
-        Kind::BadInput => repository.name_last_good(point, failure),
-        _ => failure,
+    imported.map_err(|failure| match Fault::of(&failure) {
+        // An archive may be damaged, and then an earlier point may help.
+        Fault::Input => repository.name_last_good(point, failure),
+        Fault::Dependency | Fault::Destination | Fault::Other => failure,
     })
 }
 
+/// Imports one archive, or a full archive and its increments.
 fn import(
     config: &Config,
     environment: &Environment,
@@ -113,83 +133,122 @@ fn import(
         return add::run(config, files, &args.replace_workspace, args.check, out);
     }
     if let Some(receipt) = &args.receipt {
-        target::refuse_the_backup_key(config, receipt)?;
-        if files.iter().any(|file| file.is_same(receipt)) {
-            return Err(Failure::usage(format!(
-                "the receipt would replace the archive {receipt}"
-            )));
-        }
+        refuse_harmful_receipt(config, receipt, &files)?;
     }
-    let source = Source::open(config, files, false)?;
-    let (from, mut added) = (source.last(), Added::default());
-    let mut summary = source.verify(false, |member| {
+
+    // The first reading checks the whole archive.
+    let is_gentle = false;
+    let source = Source::open(config, files, is_gentle)?;
+    let from = source.last();
+    let mut added = Added::default();
+    let mut summary = source.verify(Chunks::Optional, |member| {
         if let Member::Object(name, bytes, _) = member {
             added.insert(&name, bytes);
         }
         Ok(())
     })?;
+
     let counts = format!("{} table(s), {} blob(s)", summary.chunks, summary.objects);
     let setup = Setup::take(config, &mut summary.link).map_err(|error| unusable(from, &error))?;
-    let (link, mut report) = (&summary.link, source.report());
-    // Not on standard output, whose lines scripts match.
-    if let Some(ms) = link.label.time_ms.filter(|_| args.check || args.at.is_some()) {
-        complain(format_args!("the backup is of {}", show_time(ms)));
-    }
-    if link.label.missing_objects > 0 {
-        complain(format_args!(
-            "warning: {from} lacks {} claimed object(s), which the object store had lost. An earlier backup may hold them",
-            link.label.missing_objects
-        ));
-    }
-    if !link.label.predecessors.is_empty() {
-        complain(format_args!(
-            "{from} was written by a relay that had recently been restored. If that was only a rehearsal, choose an earlier point"
-        ));
-    }
+    let mut report = source.report();
+    tell_of_label(&summary.link.label, from, args);
     if args.check {
         let _ = out.print(&format!("{report}{from} is intact ({counts})\n"));
         return Ok(());
     }
+
     if args.replace && summary.link.workspace.is_some() {
         return Err(Failure::usage(format!(
             "{from} holds only one workspace, and --replace would discard all others: use --replace-workspace NAME, or --add"
         )));
     }
     refuse_a_stray_default_store(config)?;
-    if let Some(Location::File(path)) = &args.receipt
-        && !path.exists()
-    {
-        let writable = tempfile::tempfile_in(path.with_file_name("."));
-        writable.map_err(|error| unusable(format!("the receipt {}", path.display()), &error))?;
+    if let Some(receipt) = &args.receipt {
+        check_receipt_folder(receipt)?;
     }
+
+    // The second reading loads it.
     let objects = (summary.objects > 0).then(|| blob::open(config)).transpose()?;
-    let held = match &objects {
+    load(
+        config,
+        args.consent(),
+        &source,
+        &summary,
+        objects.as_ref(),
+        &mut added,
+    )?;
+
+    let restored = restore(config, environment, std::mem::take(&mut summary.keys), setup)?;
+    report += &restored.report;
+    if let Err(error) = load_config(environment, restored.settings_file.as_deref()) {
+        complain(format_args!("warning: the relay will not start yet: {error}"));
+    }
+
+    if let Some(to) = &args.receipt {
+        write_receipt(config, to, from, &summary, out)?;
+    }
+    let _ = out.print(&format!(
+        "{report}restored {} from {from} ({counts})\n",
+        restored.hostname
+    ));
+    Ok(())
+}
+
+/// Tells the operator what an archive's label says about the backup. None of it goes to standard output, whose lines scripts
+/// match.
+fn tell_of_label(label: &Label, from: &Location, args: &Args) {
+    if (args.check || args.at.is_some())
+        && let Some(ms) = label.time_ms
+    {
+        complain(format_args!("the backup is of {}", show_time(ms)));
+    }
+    if label.missing_objects > 0 {
+        complain(format_args!(
+            "warning: {from} lacks {} claimed object(s), which the object store had lost. An earlier backup may hold them",
+            label.missing_objects
+        ));
+    }
+    if !label.predecessors.is_empty() {
+        complain(format_args!(
+            "{from} was written by a relay that had recently been restored. If that was only a rehearsal, choose an earlier point"
+        ));
+    }
+}
+
+/// Replaces the store with the source's records, and stores the source's objects, which `added` lists. After a failure it
+/// deletes the objects that the object store did not have before.
+fn load(
+    config: &Config,
+    consent: Consent,
+    source: &Source,
+    summary: &Summary,
+    objects: Option<&BlobStore>,
+    added: &mut Added,
+) -> Result<(), Failure> {
+    let held = match objects {
         Some(objects) => added
             .subtract(objects)
             .map_err(|error| blob::unavailable(config, &error))?,
         None => Held::default(),
     };
-    // The last object whose write was started.
-    let mut last = None;
-    let check = || room::check_stores(config, summary.chunk_bytes, added.bytes());
-    let consent = match (args.replace, args.discard_damaged) {
-        (false, _) => Consent::None,
-        (true, false) => Consent::Replace,
-        (true, true) => Consent::DiscardDamaged,
-    };
-    let replaced = replace(config, consent, check, |store| {
+
+    let mut last_started = None;
+    let check_room = || room::check_stores(config, summary.chunk_bytes, added.bytes());
+    let replaced = replace(config, consent, check_room, |store| {
         let mut loader = Loader::new(store);
-        let mut upload = objects.as_ref().map(|objects| Upload::new(objects, &held));
+        let mut upload = objects.map(|objects| Upload::new(objects, &held));
         let not_stored = |error| io::Error::other(blob::unavailable(config, &error));
         source.read("importing", |member| match member {
             Member::Chunk(chunk) => loader.load(&chunk),
             Member::Object(name, bytes, content) => {
                 let upload = upload.as_mut().ok_or(ErrorKind::InvalidData)?;
-                last = Some(name.clone());
+                last_started = Some(name.clone());
                 upload.add(name, bytes, content).map_err(not_stored)
             }
         })?;
-        upload.map_or(Ok(()), Upload::finish).map_err(not_stored)?;
+        if let Some(upload) = upload {
+            upload.finish().map_err(not_stored)?;
+        }
 
         let failed = |error: StoreError| io::Error::other(error.explain(store));
         set_restore_marker(store, RESTORE_MARKER_PASSES).map_err(failed)?;
@@ -197,41 +256,63 @@ fn import(
         Instance::begin(store).map_err(failed)?;
         Ok(loader.first_seq())
     });
-    if let Err(failure) = &replaced
-        && let Some((objects, last)) = objects.zip(last)
-        && let Err(error) = added.remove(config, &objects, &last)
+    let Err(failure) = replaced else {
+        return Ok(());
+    };
+
+    if let Some(objects) = objects
+        && let Some(last_started) = &last_started
+        && let Err(error) = added.remove(config, objects, last_started)
     {
         return Err(Failure::unavailable(format!(
             "{failure}. Objects of this import are left ({error}): drover blob orphans lists them"
         )));
     }
-    replaced?;
+    Err(failure)
+}
 
-    let restored = restore(config, environment, summary.keys, setup)?;
-    report += &restored.report;
-    if let Err(error) = load_config(environment, restored.settings_file.as_deref()) {
-        complain(format_args!("warning: the relay will not start yet: {error}"));
+/// Refuses a receipt that would replace the backup key or one of the archives.
+fn refuse_harmful_receipt(config: &Config, receipt: &Location, files: &[Location]) -> Result<(), Failure> {
+    target::refuse_the_backup_key(config, receipt)?;
+    if files.iter().any(|file| file.is_same(receipt)) {
+        return Err(Failure::usage(format!(
+            "the receipt would replace the archive {receipt}"
+        )));
     }
-    if let Some(to) = &args.receipt {
-        let receipt = serde_json::json!({
-            "restored_from": from.to_string(),
-            "tables": summary.chunks,
-            "blobs": summary.objects,
-            "relay_version": summary.relay_version,
-        });
-        let receipt = format!("{receipt:#}\n");
-        let written = match to {
-            Location::Pipe => out.print(&receipt),
-            Location::File(path) => std::fs::write(path, receipt),
-            Location::S3 { bucket, key } => {
-                blob::bucket(config, bucket, "")?.write(key, &mut receipt.as_bytes())
-            }
-        };
-        written.map_err(|error| unusable(format!("the import is complete, but the receipt {to}"), &error))?;
+    Ok(())
+}
+
+/// Fails if the receipt is to be a new file in a folder that cannot be written.
+fn check_receipt_folder(receipt: &Location) -> Result<(), Failure> {
+    if let Location::File(path) = receipt
+        && !path.exists()
+    {
+        let writable = tempfile::tempfile_in(path.with_file_name("."));
+        writable.map_err(|error| unusable(format!("the receipt {}", path.display()), &error))?;
     }
-    let _ = out.print(&format!(
-        "{report}restored {} from {from} ({counts})\n",
-        restored.hostname
-    ));
+    Ok(())
+}
+
+fn write_receipt(
+    config: &Config,
+    to: &Location,
+    from: &Location,
+    summary: &Summary,
+    out: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let receipt = serde_json::json!({
+        "restored_from": from.to_string(),
+        "tables": summary.chunks,
+        "blobs": summary.objects,
+        "relay_version": summary.relay_version,
+    });
+    let receipt = format!("{receipt:#}\n");
+
+    let written = match to {
+        Location::Pipe => out.print(&receipt),
+        Location::File(path) => std::fs::write(path, receipt),
+        Location::S3 { bucket, key } => blob::bucket(config, bucket, "")?.write(key, &mut receipt.as_bytes()),
+    };
+    written.map_err(|error| unusable(format!("the import is complete, but the receipt {to}"), &error))?;
     Ok(())
 }

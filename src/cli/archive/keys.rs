@@ -17,6 +17,8 @@ const DEV_KEY: &str = "dev-key.pem";
 const ACME: &str = "acme";
 const ACME_ACCOUNT: &str = "account.pem";
 const ACME_PAIR: [&str; 2] = ["privkey.pem", "fullchain.pem"];
+/// The number of parts in the longest name of a key file, `acme/hosts/HOST/FILE`.
+const NAME_PARTS_MAX: usize = 4;
 
 /// A key file's name in an archive, and its content.
 pub(super) type KeyFile = (String, Vec<u8>);
@@ -47,7 +49,9 @@ fn path(config: &Config, name: &str) -> Option<PathBuf> {
 
 /// The names of all kinds of key files. The ACME folder counts as one.
 fn all_names() -> impl Iterator<Item = &'static str> {
-    [DEV_KEY, ACME].into_iter().chain(BY_SETTING.map(|it| it.0))
+    [DEV_KEY, ACME]
+        .into_iter()
+        .chain(BY_SETTING.map(|(name, _)| name))
 }
 
 /// The names and paths of this machine's key files.
@@ -57,10 +61,11 @@ fn present(config: &Config) -> impl Iterator<Item = (&'static str, PathBuf)> {
         .filter(|(_, path)| path.try_exists().unwrap_or(true))
 }
 
+/// Adds to `files` the key file at `path`, or the key files within that folder.
 fn read(name: &str, path: &Path, files: &mut Vec<KeyFile>) -> io::Result<()> {
     if is_name(name) {
         files.push((name.into(), fs::read(path)?));
-    } else if name.split('/').count() < 4 && path.is_dir() {
+    } else if name.split('/').count() < NAME_PARTS_MAX && path.is_dir() {
         for entry in fs::read_dir(path)? {
             let entry = entry?;
             read(
@@ -75,18 +80,20 @@ fn read(name: &str, path: &Path, files: &mut Vec<KeyFile>) -> io::Result<()> {
 
 /// The key files for an archive, and the paths of those that are left out.
 pub(super) fn collect(config: &Config, is_encrypted: bool) -> (Vec<KeyFile>, Vec<String>) {
-    let (mut files, mut left_out) = (Vec::new(), Vec::new());
+    let mut files = Vec::new();
+    let mut left_out = Vec::new();
     for (name, path) in present(config) {
-        match is_encrypted.then(|| read(name, &path, &mut files)) {
-            Some(Ok(())) => continue,
-            // The messages must still be backed up.
-            Some(Err(error)) => complain(format_args!("warning: left out {}: {error}", path.display())),
-            None => {}
+        if is_encrypted {
+            match read(name, &path, &mut files) {
+                Ok(()) => continue,
+                // The messages must still be backed up.
+                Err(error) => complain(format_args!("warning: left out {}: {error}", path.display())),
+            }
         }
         left_out.push(std::path::absolute(&path).unwrap_or(path).display().to_string());
     }
 
-    // Devices pin this key just as one from a file.
+    // Devices pin a key that a setting states just as one from a file.
     if is_encrypted
         && let Some(hex) = config.text(Key::TrueSealKeypairHex)
         && !files.iter().any(|(name, _)| name == TRUESEAL)
@@ -104,7 +111,7 @@ pub(super) fn collect(config: &Config, is_encrypted: bool) -> (Vec<KeyFile>, Vec
     (files, left_out)
 }
 
-/// What an archive of an earlier release lacks, as far as the settings tell.
+/// The paths of the key files that the settings call for. An archive of an earlier release lacks these.
 pub(super) fn configured(config: &Config) -> Vec<String> {
     let tls = match config.word(Key::Tls) {
         "acme" => Some(ACME),
@@ -112,7 +119,7 @@ pub(super) fn configured(config: &Config) -> Vec<String> {
         _ => None,
     };
     let is_stated = |name: &&str| *name == TRUESEAL && config.is_set(Key::TrueSealKeypairHex);
-    let names = tls.into_iter().chain(BY_SETTING.map(|it| it.0));
+    let names = tls.into_iter().chain(BY_SETTING.map(|(name, _)| name));
     let paths = names
         .filter(|name| !is_stated(name))
         .flat_map(|name| path(config, name));

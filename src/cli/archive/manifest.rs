@@ -16,17 +16,20 @@ use std::io::{self, BufRead as _, BufReader, Cursor, Error, Read, Seek as _, Wri
 use tempfile::SpooledTempFile;
 
 pub(super) const MANIFEST: &str = "manifest.json";
-/// Version 1 is the PostgreSQL relay's.
+/// The manifest version of the PostgreSQL relay's backups.
+const POSTGRES_VERSION: u64 = 1;
+/// The manifest version of a full archive.
 const VERSION: u64 = 2;
-/// That of an increment, which earlier releases must refuse.
+/// The manifest version of an increment, which earlier releases must refuse.
 const INCREMENT_VERSION: u64 = 3;
-/// That of an archive with [`Link::deleted`], of which earlier releases would restore a part.
+/// The manifest version of an archive with [`Link::deleted`] workspaces, of which earlier releases would restore a part.
 const DELETED_VERSION: u64 = 4;
 /// Bytes of the state in one line.
 const STATE_LINE_BYTES: usize = 48 << 10;
 pub(super) const POSTGRES: &str = "this is a PostgreSQL backup of wealdrelay, not an archive of drover";
 const IN_MEMORY_BYTES: usize = 4 << 20;
 
+/// A member of an archive, as the manifest lists it.
 #[derive(PartialEq, Serialize, Deserialize)]
 pub(super) struct Entry {
     pub(super) name: String,
@@ -44,27 +47,28 @@ impl Entry {
 /// A store whose backups a restored copy has continued, although it may still be running ([`super::copies`]).
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Predecessor {
-    /// `None` if it ran an earlier release.
+    /// The store's instance, or `None` if it ran an earlier release.
     pub(super) instance: Option<Instance>,
-    /// Until when it may take its backups back, in Unix milliseconds.
+    /// The time until which the store may take its backups back, in Unix milliseconds.
     pub(super) until_ms: u64,
 }
 
-/// What an archive is, in a few hundred bytes. Of an earlier release's, only `id` and `follows` are known.
+/// Describes an archive in a few hundred bytes. For an archive of an earlier release, only `id` and `follows` are known.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Label {
-    /// A hash of its members and its state.
+    /// A hash of the archive's members and its state.
     #[serde(rename = "archive")]
     pub(super) id: String,
     /// For an increment, the id of the archive before it.
     pub(super) follows: Option<String>,
-    /// The [identity](crate::server::identity) of its store or its workspace.
+    /// The [identity](crate::server::identity) of the exported store or workspace.
     pub(super) owner: Option<String>,
-    /// Which of the stores with that identity wrote it, and which ones wrote shortly before that one.
+    /// Which of the stores with the owner's identity wrote the archive.
     pub(super) instance: Option<Instance>,
+    /// The stores with the owner's identity that wrote shortly before this archive's writer.
     pub(super) predecessors: Vec<Predecessor>,
-    /// When its export began, in Unix milliseconds. It holds all that was acknowledged before.
+    /// When the export began, in Unix milliseconds. The archive holds all that was acknowledged before.
     pub(super) time_ms: Option<u64>,
     /// The number of claimed objects that the object store lacked.
     pub(super) missing_objects: u64,
@@ -77,11 +81,13 @@ pub(super) struct Label {
     pub(super) objects_left_in: Option<String>,
     /// In a repository, the first chain that is known to be the owner's. Earlier ones are never deleted.
     pub(super) first_chain: u32,
-    /// The name that it was written under, and that of the archive before it if that lay beside it.
+    /// The name that the archive was written under.
     pub(super) name: Option<String>,
+    /// The name of the archive that this one follows, if the two lay beside each other.
     pub(super) previous: Option<String>,
-    /// The length of the link's text, and a hash of its fields.
+    /// The length of the link's text.
     pub(super) link_bytes: u64,
+    /// A hash of the link's fields.
     pub(super) link_hash: String,
     /// The hash of the encoded setup, if the archive holds one.
     pub(super) setup_hash: Option<String>,
@@ -94,11 +100,11 @@ type LabelFields = BTreeMap<String, Value>;
 #[derive(Default)]
 pub(super) struct Link {
     pub(super) label: Label,
-    /// The workspace, if it holds only one.
+    /// The workspace, if the archive holds only one.
     pub(super) workspace: Option<String>,
-    /// The realms of the workspaces that were deleted during the export. It may hold a part of each.
+    /// The realms of the workspaces that were deleted during the export. The archive may hold a part of each.
     pub(super) deleted: Vec<String>,
-    /// The paths of the key files that it does not hold.
+    /// The paths of the key files that the archive does not hold.
     pub(super) keys_left_out: Vec<String>,
     state: Option<Lines>,
     versions: Option<Lines>,
@@ -144,7 +150,8 @@ pub(super) struct Draft {
 impl Draft {
     /// The text of the setup, the link and the label, for a list of members with this checksum.
     fn into_text(self, checksum: &str) -> io::Result<String> {
-        let (mut label, state) = (self.label, blake3::hash(&self.state));
+        let mut label = self.label;
+        let state = blake3::hash(&self.state);
         label.id = link_id(
             checksum,
             label.follows.as_deref(),
@@ -157,6 +164,8 @@ impl Draft {
             lists,
             [state, blake3::hash(&self.versions)],
         );
+
+        // The link comes first. Its empty fields are left out.
         let mut text = format!("\"id\":{}", json!(label.id));
         for (name, value) in [
             ("follows", json!(label.follows)),
@@ -173,11 +182,16 @@ impl Draft {
         }
         text += ",\n";
         label.link_bytes = text.len() as u64;
+
+        // The setup goes before the link, so that the link can be read without it.
         if let Some(setup) = &self.setup {
             label.setup_hash = Some(blake3::hash(setup).to_string());
             text.insert_str(0, &format!("\"setup\":{},", Lines::encode(setup)));
         }
-        let label = serde_json::to_string(&serde_json::from_value::<LabelFields>(json!(label))?)?;
+
+        // The label is hashed in the form in which a reader encodes it again.
+        let fields: LabelFields = serde_json::from_value(json!(label))?;
+        let label = serde_json::to_string(&fields)?;
         let hash = blake3::hash(label.as_bytes());
         Ok(text + &format!("\"label\":{label},\"label_hash\":\"{hash}\""))
     }
@@ -193,8 +207,11 @@ fn link_hash(workspace: Option<&str>, lists: [&[String]; 2], lines: [blake3::Has
     blake3::hash(fields.to_string().as_bytes()).to_string()
 }
 
-/// Bytes that were read from lines of Base64, and their hash.
-struct Lines(SpooledTempFile, blake3::Hasher);
+/// Bytes that were read from lines of Base64.
+struct Lines {
+    file: SpooledTempFile,
+    hasher: blake3::Hasher,
+}
 
 impl Lines {
     /// The bytes as a JSON array of Base64, one element in a line.
@@ -208,60 +225,76 @@ impl Lines {
         text + "\n]"
     }
 
+    fn digest(&self) -> blake3::Hash {
+        self.hasher.finalize()
+    }
+
     fn into_bytes(mut self) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
-        self.0.rewind()?;
-        self.0.read_to_end(&mut bytes).map(|_| bytes)
+        self.file.rewind()?;
+        self.file.read_to_end(&mut bytes).map(|_| bytes)
     }
 }
 
-/// Hashes what is read through it.
-pub(super) struct Hashed<R>(R, blake3::Hasher);
+/// A reader that hashes what is read through it.
+pub(super) struct Hashed<R> {
+    inner: R,
+    hasher: blake3::Hasher,
+}
 
 impl<R> Hashed<R> {
     pub(super) fn new(inner: R) -> Self {
-        Self(inner, blake3::Hasher::new())
+        Self {
+            inner,
+            hasher: blake3::Hasher::new(),
+        }
     }
 
     pub(super) fn digest(&self) -> blake3::Hash {
-        self.1.finalize()
+        self.hasher.finalize()
     }
 
     pub(super) fn entry(self, name: &str) -> Entry {
         Entry {
             name: name.into(),
-            bytes: self.1.count(),
-            blake3: self.1.finalize().to_string(),
+            bytes: self.hasher.count(),
+            blake3: self.digest().to_string(),
         }
     }
 }
 
 impl<R: Read> Read for Hashed<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.0.read(buffer)?;
-        self.1.update(&buffer[..read]);
+        let read = self.inner.read(buffer)?;
+        self.hasher.update(&buffer[..read]);
         Ok(read)
     }
 }
 
-/// The elements of a JSON array, one per line, and their hash.
-pub(super) struct Entries(SpooledTempFile, blake3::Hasher);
+/// A manifest's list of members: the elements of a JSON array, one per line.
+pub(super) struct Entries {
+    file: SpooledTempFile,
+    hasher: blake3::Hasher,
+}
 
 impl Entries {
     pub(super) fn new() -> Self {
-        Self(SpooledTempFile::new(IN_MEMORY_BYTES), blake3::Hasher::new())
+        Self {
+            file: SpooledTempFile::new(IN_MEMORY_BYTES),
+            hasher: blake3::Hasher::new(),
+        }
     }
 
     pub(super) fn push(&mut self, entry: &Entry) -> io::Result<()> {
-        let separator = if self.1.count() == 0 { "" } else { ",\n" };
+        let separator = if self.hasher.count() == 0 { "" } else { ",\n" };
         let line = format!("{separator}{}", serde_json::to_string(entry)?);
-        self.1.update(line.as_bytes());
-        self.0.write_all(line.as_bytes())
+        self.hasher.update(line.as_bytes());
+        self.file.write_all(line.as_bytes())
     }
 
     /// The checksum of the manifest itself.
     fn checksum(&self, relay: &str, version: &str) -> String {
-        self.1
+        self.hasher
             .clone()
             .update(relay.as_bytes())
             .update(version.as_bytes())
@@ -271,9 +304,11 @@ impl Entries {
 
     /// The length and text of the manifest.
     pub(super) fn into_manifest(mut self, draft: Option<Draft>) -> io::Result<(u64, impl Read + use<>)> {
-        let (relay, version) = ("drover", env!("CARGO_PKG_VERSION"));
+        let relay = "drover";
+        let version = env!("CARGO_PKG_VERSION");
         let checksum = self.checksum(relay, version);
         let format = (draft.as_ref()).map_or(VERSION, |it| format_of(&it.label.follows, &it.deleted));
+
         let head = format!(
             "{{\"manifest_version\":{format},\"relay\":\"{relay}\",\"relay_version\":\"{version}\",\"hash\":\"blake3\",\
              \"checksum\":\"{checksum}\",\"entries\":[\n"
@@ -282,23 +317,23 @@ impl Entries {
             Some(draft) => format!("\n],{}}}\n", draft.into_text(&checksum)?),
             None => "\n]}\n".into(),
         };
-        self.0.rewind()?;
-        Ok((
-            (head.len() + tail.len()) as u64 + self.1.count(),
-            Cursor::new(head).chain(self.0).chain(Cursor::new(tail)),
-        ))
+
+        self.file.rewind()?;
+        let bytes = (head.len() + tail.len()) as u64 + self.hasher.count();
+        Ok((bytes, Cursor::new(head).chain(self.file).chain(Cursor::new(tail))))
     }
 
     pub(super) fn read(&mut self) -> io::Result<impl Iterator<Item = io::Result<Entry>>> {
-        self.0.rewind()?;
-        Ok(BufReader::new(&mut self.0)
+        self.file.rewind()?;
+        Ok(BufReader::new(&mut self.file)
             .lines()
             .map(|line| Ok(serde_json::from_str(line?.trim_end_matches(','))?)))
     }
 
     /// Compares the members that were read with those that a manifest lists.
     pub(super) fn verify(mut self, listed: &mut Self) -> io::Result<()> {
-        let (mut listed, mut found) = (listed.read()?, self.read()?);
+        let mut listed = listed.read()?;
+        let mut found = self.read()?;
         let problem = loop {
             match (listed.next().transpose()?, found.next().transpose()?) {
                 (None, None) => return Ok(()),
@@ -330,7 +365,7 @@ fn altered() -> Error {
 /// A manifest that is intact by itself.
 pub(super) struct Manifest {
     pub(super) entries: Entries,
-    /// That of the relay that wrote it.
+    /// The version of the relay that wrote the archive.
     pub(super) relay_version: String,
     pub(super) link: Link,
 }
@@ -343,17 +378,19 @@ pub(super) fn parse(manifest: impl Read, line_bytes_max: u64) -> io::Result<Mani
             return Err(Error::other(format!("{MANIFEST} names an unknown hash")));
         }
         VERSION..=DELETED_VERSION => {}
-        1 => return Err(Error::other(POSTGRES)),
+        POSTGRES_VERSION => return Err(Error::other(POSTGRES)),
         other => {
             return Err(Error::other(format!(
                 "manifest version {other} needs a newer drover"
             )));
         }
     }
+
     let entries = fields.entries.take().unwrap_or_else(Entries::new);
-    let (follows, workspace) = (fields.follows.as_deref(), fields.workspace.as_deref());
-    let id = (fields.state.as_ref())
-        .map(|state| link_id(&fields.checksum, follows, workspace, state.1.finalize()));
+    let follows = fields.follows.as_deref();
+    let workspace = fields.workspace.as_deref();
+    let id =
+        (fields.state.as_ref()).map(|state| link_id(&fields.checksum, follows, workspace, state.digest()));
     let is_intact = fields.checksum == entries.checksum(&fields.relay, &fields.relay_version)
         && id == fields.id
         && fields.manifest_version == format_of(&fields.follows, &fields.deleted)
@@ -361,14 +398,19 @@ pub(super) fn parse(manifest: impl Read, line_bytes_max: u64) -> io::Result<Mani
     if !is_intact {
         return Err(altered());
     }
+
     if id.is_none() {
-        // A tool that rewrites an archive in the first form may keep fields that it does not know. They describe the original.
-        (fields.label, fields.label_hash, fields.versions) = (None, String::new(), None);
+        // A tool that rewrites an archive in the oldest form, without a link, may keep fields that it does not know. They
+        // describe the original.
+        fields.label = None;
+        fields.label_hash = String::new();
+        fields.versions = None;
         fields.setup = None;
     }
+
     let relay_version = std::mem::take(&mut fields.relay_version);
     let link = fields.into_link()?;
-    if link.label.setup_hash != link.setup.as_ref().map(|setup| setup.1.finalize().to_string()) {
+    if link.label.setup_hash != link.setup.as_ref().map(|setup| setup.digest().to_string()) {
         return Err(altered());
     }
     Ok(Manifest {
@@ -385,26 +427,34 @@ pub(super) fn parse_link(text: impl Read, line_bytes_max: u64) -> io::Result<Lin
 
 /// Reads the last line of a manifest. `None` if that is not a label.
 pub(super) fn parse_label(line: &[u8]) -> io::Result<Option<Label>> {
-    match line.starts_with(b"\"label\":") {
-        true => Fields::read(b"{".chain(line), u64::MAX)?.label(),
-        false => Ok(None),
+    if !line.starts_with(b"\"label\":") {
+        return Ok(None);
     }
+    Fields::read(b"{".chain(line), u64::MAX)?.label()
 }
 
-/// A reader, the limit of a line, and what is left of it.
-struct ShortLines<R>(R, u64, u64);
+/// A reader that fails if a line is too long.
+struct ShortLines<R> {
+    inner: R,
+    line_bytes_max: u64,
+    /// How many more bytes the current line may have.
+    bytes_left: u64,
+}
 
 impl<R: Read> Read for ShortLines<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.0.read(buffer)?;
-        self.2 = match buffer[..read].contains(&b'\n') {
-            true => self.1,
-            false => (self.2.checked_sub(read as u64)).ok_or_else(|| Error::other("a line is too long"))?,
+        let read = self.inner.read(buffer)?;
+        self.bytes_left = if buffer[..read].contains(&b'\n') {
+            self.line_bytes_max
+        } else {
+            let left = self.bytes_left.checked_sub(read as u64);
+            left.ok_or_else(|| Error::other("a line is too long"))?
         };
         Ok(read)
     }
 }
 
+/// A manifest, or its end, as it was read and before it is checked.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Fields {
@@ -428,11 +478,16 @@ struct Fields {
 
 impl Fields {
     fn read(text: impl Read, line_bytes_max: u64) -> io::Result<Self> {
-        let lines = ShortLines(text, line_bytes_max, line_bytes_max);
+        let lines = ShortLines {
+            inner: text,
+            line_bytes_max,
+            bytes_left: line_bytes_max,
+        };
         serde_json::from_reader(BufReader::with_capacity(64 << 10, lines))
             .map_err(|error| Error::other(format!("{MANIFEST} is damaged: {error}")))
     }
 
+    /// The label, if there is one. Fails unless it matches its hash.
     fn label(&self) -> io::Result<Option<Label>> {
         match self.label.as_ref().map(serde_json::to_string).transpose()? {
             Some(text) if blake3::hash(text.as_bytes()).to_string() == self.label_hash => {
@@ -447,14 +502,21 @@ impl Fields {
     fn into_link(self) -> io::Result<Link> {
         let lists = [&self.deleted[..], &self.keys_left_out];
         let lines = self.state.as_ref().zip(self.versions.as_ref());
-        let hash =
-            lines.map(|(a, b)| link_hash(self.workspace.as_deref(), lists, [a.1.finalize(), b.1.finalize()]));
+        let hash = lines.map(|(state, versions)| {
+            link_hash(
+                self.workspace.as_deref(),
+                lists,
+                [state.digest(), versions.digest()],
+            )
+        });
+
         let label = match (self.label()?, hash) {
             (Some(it), Some(hash))
                 if it.link_hash == hash && self.id.as_ref() == Some(&it.id) && self.follows == it.follows =>
             {
                 it
             }
+            // An archive of an earlier release has no label.
             (None, None) if lists.iter().all(|list| list.is_empty()) => Label {
                 id: self.id.unwrap_or(self.checksum),
                 follows: self.follows,
@@ -462,6 +524,7 @@ impl Fields {
             },
             _ => return Err(altered()),
         };
+
         Ok(Link {
             label,
             workspace: self.workspace,
@@ -476,7 +539,10 @@ impl Fields {
 
 impl<'de> Deserialize<'de> for Lines {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_seq(Self(SpooledTempFile::new(IN_MEMORY_BYTES), blake3::Hasher::new()))
+        deserializer.deserialize_seq(Self {
+            file: SpooledTempFile::new(IN_MEMORY_BYTES),
+            hasher: blake3::Hasher::new(),
+        })
     }
 }
 
@@ -490,8 +556,8 @@ impl<'de> Visitor<'de> for Lines {
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut list: A) -> Result<Self, A::Error> {
         while let Some(line) = list.next_element::<String>()? {
             let bytes = STANDARD.decode(line).map_err(A::Error::custom)?;
-            self.1.update(&bytes);
-            self.0.write_all(&bytes).map_err(A::Error::custom)?;
+            self.hasher.update(&bytes);
+            self.file.write_all(&bytes).map_err(A::Error::custom)?;
         }
         Ok(self)
     }

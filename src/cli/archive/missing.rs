@@ -18,23 +18,24 @@ use drover_storage::blob::ObjectName;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The collector deletes an object before its claim. This is time for it to catch up.
+/// How long to wait before the claims are read again. The collector deletes an object before its claim, and gets this time
+/// to delete the claim too.
 const SETTLE: Duration = Duration::from_secs(1);
-/// Objects that a message names.
+/// The largest number of objects that a message names.
 const NAMED_MAX: usize = 100;
 
 /// The claims whose objects the object store lacks.
 #[derive(Default)]
 pub(super) struct Absent {
-    /// Those whose objects were once stored.
+    /// The claims whose objects were once stored.
     pub(super) missing: Vec<Claim>,
-    /// Those of which nothing shows that.
+    /// The claims for which nothing shows that their objects were ever stored.
     unproven: Vec<Claim>,
 }
 
 impl Absent {
-    /// Looks for them in the relay or in one workspace. `was_seen` tells the objects that need not be looked for, and
-    /// `earlier` lists the archives that may hold the others, newest first.
+    /// Finds the claims without objects in the relay or in one workspace. `was_seen` tells the objects that need not be
+    /// looked for, and `earlier` lists the archives that may hold the others, newest first.
     pub(super) fn find(
         access: &Access<'_>,
         origin: &Origin<'_>,
@@ -73,7 +74,7 @@ impl Absent {
         self.missing.is_empty() && self.unproven.is_empty()
     }
 
-    /// Whether this archive's point has one of the objects.
+    /// Whether restoring this archive would bring back one of the absent objects.
     pub(super) fn any_is_in(&self, archive: &Previous) -> bool {
         let mut claims = self.missing.iter().chain(&self.unproven);
         claims.any(|claim| holds(archive, claim))
@@ -114,7 +115,7 @@ impl Absent {
     }
 }
 
-/// Whether the archive's point has the object of this claim.
+/// Whether restoring the archive would bring back the object of this claim.
 fn holds(archive: &Previous, claim: &Claim) -> bool {
     // If the object was absent when it was claimed, an archive from before then can only have an upload that the collector
     // has since deleted.

@@ -12,9 +12,10 @@ const DELETE_BATCH: usize = 1000;
 /// A file occupies whole blocks of this size.
 const BLOCK_BYTES: u64 = 4096;
 
-/// Lengths by a hash of the name, which keeps millions of objects within tens of MiB.
+/// The set of objects that an import adds.
 #[derive(Default)]
 pub(super) struct Added {
+    /// Each object's length, by a hash of its name. That keeps millions of objects within tens of MiB.
     lengths: HashMap<[u8; 16], u64>,
     /// The size of the largest object that the store already has. It exists twice while it is overwritten.
     overwritten_bytes_max: u64,
@@ -56,11 +57,18 @@ impl Added {
     /// Deletes the objects that were written, and the folders that this leaves empty. The write of `last` may have
     /// created only its folder.
     pub(super) fn remove(&self, config: &Config, objects: &BlobStore, last: &ObjectName) -> io::Result<()> {
-        let parent = |name: &ObjectName| name.as_str().rsplit_once('/').map(|it| it.0.to_owned());
+        let parent = |name: &ObjectName| {
+            name.as_str()
+                .rsplit_once('/')
+                .map(|(folder, _)| folder.to_owned())
+        };
         let mut folders = BTreeSet::from_iter(parent(last));
-        let mut written = objects.list("")?.filter_map(|object| {
-            let name = object.map(|it| self.lengths.contains_key(&key(&it.name)).then_some(it.name));
-            name.transpose()
+
+        // The objects that the store had before the import were subtracted from the set, so they stay.
+        let mut written = objects.list("")?.filter_map(|listed| match listed {
+            Ok(object) if self.lengths.contains_key(&key(&object.name)) => Some(Ok(object.name)),
+            Ok(_) => None,
+            Err(error) => Some(Err(error)),
         });
         loop {
             let names: Vec<_> = written.by_ref().take(DELETE_BATCH).collect::<io::Result<_>>()?;
@@ -72,6 +80,8 @@ impl Added {
                 break;
             }
         }
+
+        // Removing a folder fails unless it is empty.
         if let Storage::Folder(root) = config.storage() {
             for folder in folders {
                 for folder in root.join(folder).ancestors().take_while(|it| *it != root) {

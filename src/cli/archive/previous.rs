@@ -22,17 +22,18 @@ use std::io;
 pub(super) struct Subject {
     pub(super) workspace: Option<RealmId>,
     pub(super) database_only: bool,
-    /// `None` until a relay of this release has started on the store, and for a workspace that does not exist.
+    /// The identity of the store or workspace. It is `None` until a relay of this release has started on the store, and for
+    /// a workspace that does not exist.
     pub(super) identity: Option<Identity>,
     /// Whether the store is known to have no running relay.
     pub(super) is_stopped: bool,
-    /// That of its data folder.
+    /// The backups that were made with the store's data folder.
     pub(super) history: History,
 }
 
 impl Subject {
-    /// Whether an archive with this label is its own. One of an earlier release does not say, and may be unless the store
-    /// has always had an identity.
+    /// Whether the archive with this label is a backup of the subject. An archive of an earlier release names no owner, and
+    /// counts as the subject's unless the store has always had an identity.
     pub(super) fn owns(&self, label: &Label) -> bool {
         match (&label.owner, &self.identity) {
             (Some(owner), Some(identity)) => *owner == identity.id,
@@ -58,12 +59,14 @@ impl Subject {
         ))
     }
 
-    /// Why `previous`, which was read `from` there, is another kind of backup, if it is.
+    /// If `previous` is another kind of backup than the subject's, says how it differs. `from` is where it was read.
     pub(super) fn other_kind(&self, previous: &Previous, from: &Location) -> Option<String> {
         match &previous.workspace {
-            held if held.as_deref() == self.workspace.as_ref().map(name) => (self.database_only
-                && previous.state.has_objects())
-            .then(|| format!("the chain of {from} has objects, which --database-only leaves out")),
+            held if held.as_deref() == self.workspace.as_ref().map(name) => {
+                let drops_objects = self.database_only && previous.state.has_objects();
+                drops_objects
+                    .then(|| format!("the chain of {from} has objects, which --database-only leaves out"))
+            }
             Some(name) => Some(format!(
                 "{from} holds only one workspace: an increment needs --workspace {name:?}"
             )),
@@ -76,13 +79,14 @@ impl Subject {
 
 /// What an archive follows.
 pub(super) struct Previous {
-    /// `None` before a full archive.
+    /// The label of the archive that is followed, or `None` if the new archive is a full one.
     pub(super) label: Option<Label>,
     pub(super) is_encrypted: bool,
     workspace: Option<String>,
     pub(super) state: State,
+    /// The encoding of `state`.
     pub(super) encoded: Vec<u8>,
-    /// `None` after an archive of an earlier release.
+    /// The [version](Self::version) of each object, or `None` after an archive of an earlier release.
     versions: Option<HashSet<[u8; 8]>>,
 }
 
@@ -116,12 +120,13 @@ impl Previous {
         })
     }
 
-    /// Reads the archive of `--since` for an increment that goes `to` there. Also returns the archives of its chain that
+    /// Reads `from`, the archive of `--since`, for an increment at `to`. Also returns the archives of its chain that
     /// were found, newest first.
     pub(super) fn since(
         access: &Access<'_>,
         subject: &Subject,
-        [from, to]: [&Location; 2],
+        from: &Location,
+        to: &Location,
         takes_over: bool,
     ) -> Result<(Self, Vec<Location>), Failure> {
         let previous = access.read(from, None, Self::read)?;
@@ -132,6 +137,7 @@ impl Previous {
         if !takes_over && !subject.owns(&label) {
             return Err(subject.refuse_foreign(from, "FILE..., with the archives of its chain"));
         }
+
         let chain = check_ancestors(access, from.clone(), label, to)?;
         Ok((previous, chain))
     }
@@ -160,10 +166,12 @@ impl Previous {
     }
 }
 
-/// The state after an archive of an earlier release, which does not have it. Also finds its owner.
+/// Computes the state after an archive of an earlier release, which does not store one. Also sets the label's owner.
 fn derive_state(content: &mut dyn super::encryption::Seekable, label: &mut Label) -> io::Result<Vec<u8>> {
     let empty = State::empty(blake3::hash(label.id.as_bytes()).into());
-    let (mut tracker, mut objects) = (Tracker::new(&empty, ledger_prefixes), Vec::new());
+    let mut tracker = Tracker::new(&empty, ledger_prefixes);
+    let mut objects = Vec::new();
+
     content.rewind()?;
     reader::read_from(content, None, "reading", |member| match member {
         Member::Chunk(chunk) => {
@@ -191,10 +199,9 @@ fn check_ancestors(
     to: &Location,
 ) -> Result<Vec<Location>, Failure> {
     let broken = |problem: Unreadable| {
-        let mut failure = Failure::from(problem);
-        failure.message += ". An increment could not be restored without it: write a full archive";
-        failure
+        problem.with_advice("An increment could not be restored without it: write a full archive")
     };
+
     let mut seen = HashSet::new();
     let mut chain = Vec::new();
     while seen.insert(label.id.clone()) {
@@ -206,13 +213,15 @@ fn check_ancestors(
                 "an increment must not replace the archive that it follows, or an earlier one of its chain",
             ));
         }
-        let Some(name) = label
-            .previous
-            .as_ref()
-            .filter(|_| label.name.as_deref() == at.name())
-        else {
+
+        let was_renamed = label.name.as_deref() != at.name();
+        if was_renamed {
+            break;
+        }
+        let Some(name) = &label.previous else {
             break;
         };
+
         let before = at.sibling(name);
         let found = match access.label(&before, None) {
             Ok(found) if label.follows.as_ref() == Some(&found.id) => found,
@@ -222,7 +231,7 @@ fn check_ancestors(
             }
             Err(problem) if problem.cause == Cause::Damaged => return Err(broken(problem)),
             Err(problem) if problem.cause == Cause::Unavailable => return Err(problem.into()),
-            // The operator may keep it elsewhere.
+            // The operator may keep that archive elsewhere.
             Err(Unreadable { message, .. }) => {
                 complain(format_args!(
                     "warning: {message}. A restore of this increment needs it"
@@ -230,7 +239,8 @@ fn check_ancestors(
                 break;
             }
         };
-        (at, label) = (before, found);
+        at = before;
+        label = found;
     }
     Ok(chain)
 }

@@ -17,7 +17,7 @@ pub(super) const GZIP: &[u8] = &[0x1f, 0x8b];
 const KEYS_BYTES_MAX: u64 = 256 << 20;
 /// Longest extended header, and the manifest's allowance per member.
 const NAME_BYTES_MAX: u64 = 4096;
-/// What the manifest may have beyond that, for the state.
+/// The bytes that a manifest may have for the state, beyond its allowance for the members.
 const STATE_BYTES_MAX: u64 = 1 << 30;
 
 /// A member other than the manifest.
@@ -47,6 +47,7 @@ fn read_manifest(input: &mut dyn Read, bytes: u64, members: u64) -> io::Result<M
     manifest::parse(input.take(bytes.min(limit + STATE_BYTES_MAX)), limit)
 }
 
+/// Replaces an unexpected end of the input with an error that says that the archive is truncated.
 pub(super) fn name_truncation(error: Error) -> Error {
     match error.kind() {
         ErrorKind::UnexpectedEof => Error::other("the archive is truncated"),
@@ -84,18 +85,24 @@ pub(super) fn read_from(
 ) -> io::Result<(Summary, Manifest)> {
     let progress = Progress::new(label);
     let mut input = BufReader::with_capacity(256 << 10, progress.reader(input, 0, bytes));
-    let read = match input.fill_buf()?.starts_with(GZIP) {
-        true => members(&mut BufReader::new(MultiGzDecoder::new(input)), visit),
-        false => members(&mut input, visit),
+    let is_compressed = input.fill_buf()?.starts_with(GZIP);
+    let read = if is_compressed {
+        members(&mut BufReader::new(MultiGzDecoder::new(input)), visit)
+    } else {
+        members(&mut input, visit)
     };
     read.map_err(name_truncation)
 }
 
+/// Reads the members of a tar stream up to the manifest, and checks them against it.
 fn members(
     input: &mut dyn Read,
     mut visit: impl FnMut(Member<'_>) -> io::Result<()>,
 ) -> io::Result<(Summary, Manifest)> {
-    let (mut entries, mut summary, mut key_bytes) = (Entries::new(), Summary::default(), 0);
+    let mut entries = Entries::new();
+    let mut summary = Summary::default();
+    let mut key_bytes = 0;
+
     loop {
         let (name, bytes) = header(input)?;
         if name == MANIFEST {
@@ -103,11 +110,15 @@ fn members(
             let mut manifest = read_manifest(input, bytes, members)?;
             entries.verify(&mut manifest.entries)?;
             padding(input, bytes)?;
-            return match zeros(input)? >= 2 * BLOCK_BYTES && summary.chunks > 0 {
-                true => Ok((summary, manifest)),
-                false => Err(ErrorKind::UnexpectedEof.into()),
-            };
+
+            // A tar file ends with two empty blocks.
+            let has_end_marker = zeros(input)? >= 2 * BLOCK_BYTES;
+            if !has_end_marker || summary.chunks == 0 {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
+            return Ok((summary, manifest));
         }
+
         let mut content = Hashed::new(input.take(bytes));
         if name.ends_with(".copy") || name.ends_with("db.dump") {
             return Err(Error::other(POSTGRES));
@@ -125,6 +136,7 @@ fn members(
         } else if let Some(object) = name.strip_prefix("blobs/").and_then(ObjectName::parse) {
             summary.objects += 1;
             visit(Member::Object(object, bytes, &mut content))?;
+            // What the visitor has not read must still be hashed.
             io::copy(
                 &mut BufReader::with_capacity(64 << 10, &mut content),
                 &mut io::sink(),
@@ -139,6 +151,7 @@ fn members(
         } else {
             return Err(Error::other(format!("{name:?} does not belong in an archive")));
         }
+
         entries.push(&content.entry(&name))?;
         padding(input, bytes)?;
     }
@@ -150,11 +163,13 @@ pub(super) fn header(input: &mut dyn Read) -> io::Result<(String, u64)> {
     loop {
         let mut header = Header::new_old();
         let read = input.read_exact(header.as_mut_bytes());
+        // A PostgreSQL dump is recognised even if it is shorter than a block.
         let block = header.as_bytes();
         if block.starts_with(b"PGDMP") || block.starts_with(b"--\n-- PostgreSQL") {
             return Err(Error::other(POSTGRES));
         }
         read?;
+
         if block.iter().all(|byte| *byte == 0) {
             return Err(Error::other(format!("{MANIFEST} is missing")));
         }
@@ -163,7 +178,9 @@ pub(super) fn header(input: &mut dyn Read) -> io::Result<(String, u64)> {
         if stated != header.cksum().ok() {
             return Err(Error::other("not a tar archive, or a tar header was altered"));
         }
-        let (kind, bytes) = (header.entry_type(), header.entry_size()?);
+
+        let kind = header.entry_type();
+        let bytes = header.entry_size()?;
         if kind == EntryType::Regular {
             let name = long_name.unwrap_or_else(|| header.path_bytes().into_owned());
             return Ok((
@@ -171,6 +188,8 @@ pub(super) fn header(input: &mut dyn Read) -> io::Result<(String, u64)> {
                 bytes,
             ));
         }
+
+        // The only other kind of entry that is allowed gives the next member a long name.
         if !matches!(kind, EntryType::GNULongName | EntryType::XHeader) || bytes > NAME_BYTES_MAX {
             return Err(Error::other("a member is not a regular file"));
         }
@@ -187,6 +206,7 @@ pub(super) fn header(input: &mut dyn Read) -> io::Result<(String, u64)> {
     }
 }
 
+/// Reads the zeros that fill the last block of a member.
 fn padding(input: &mut dyn Read, member_bytes: u64) -> io::Result<()> {
     zeros(&mut input.take(member_bytes.wrapping_neg() % BLOCK_BYTES)).map(drop)
 }

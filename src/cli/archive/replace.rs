@@ -27,10 +27,16 @@ use tempfile::NamedTempFile;
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Consent {
     None,
-    /// What the store holds, once the import has succeeded.
+    /// The store's contents may be discarded, once the import has succeeded.
     Replace,
-    /// Also a damaged keyspace, which cannot be put back if the import fails.
+    /// A damaged keyspace may be discarded too, although it cannot be put back if the import fails.
     DiscardDamaged,
+}
+
+/// What a store holds before it is replaced.
+enum OldContents {
+    Counted(Contents),
+    Unreadable(io::Error),
 }
 
 /// What a store holds besides its identity.
@@ -52,48 +58,77 @@ pub(super) fn replace(
     check: impl FnOnce() -> Result<(), Failure>,
     fill: impl FnOnce(&dyn Store) -> io::Result<u64>,
 ) -> Result<(), Failure> {
-    if let Some(options) = cluster(config)? {
-        let store = open_keyspace(config, options)??;
-        let held = match held(&store) {
-            Err(error) if error.kind() != ErrorKind::InvalidData && !store.was_interrupted() => {
-                return Err(Failure::unavailable(format!(
-                    "the database: cannot read what it holds: {error}. Nothing was changed"
-                )));
-            }
-            held => held,
-        };
-        confirm(&held, consent, check)?;
-        return replace_keyspace(config, &store, consent, fill);
-    }
+    let Some(options) = cluster(config)? else {
+        return replace_embedded(config, consent, check, fill);
+    };
+
+    let store = open_keyspace(config, options)??;
+    let old = match held(&store) {
+        Ok(contents) => OldContents::Counted(contents),
+        Err(error) if is_damage(&error) || store.was_interrupted() => OldContents::Unreadable(error),
+        Err(error) => {
+            return Err(database_failure(format!(
+                "cannot read what it holds: {error}. Nothing was changed"
+            )));
+        }
+    };
+    confirm(&old, consent, check)?;
+    replace_keyspace(config, &store, consent, fill)
+}
+
+fn replace_embedded(
+    config: &Config,
+    consent: Consent,
+    check: impl FnOnce() -> Result<(), Failure>,
+    fill: impl FnOnce(&dyn Store) -> io::Result<u64>,
+) -> Result<(), Failure> {
     let folder = config.store_dir();
-    let (was_missing, before) = (!folder.exists(), entries(&folder));
-    let is_new = !Embedded::is_in(&folder);
-    let held = match open_embedded(config)? {
+    let was_missing = !folder.exists();
+    let entries_before = entries(&folder);
+    let had_no_store = !Embedded::is_in(&folder);
+
+    let counted = match open_embedded(config)? {
         Err(error @ OpenError::Unusable { .. }) => Err(io::Error::other(error)),
         opened => held(&opened.map_err(store_failure)?),
     };
-    let mut is_ours = is_new && held.is_ok();
-    let replaced = confirm(&held, consent, check).and_then(|()| {
-        let replaced = Embedded::replace(&folder, |store| fill(store));
-        is_ours &= !matches!(replaced, Err(OpenError::Locked(_)));
-        replaced.map_err(store_failure)
-    });
+    let old = counted.map_or_else(OldContents::Unreadable, OldContents::Counted);
+    let has_created_store = had_no_store && matches!(old, OldContents::Counted(_));
+
+    let failure = match confirm(&old, consent, check) {
+        Err(refusal) => refusal,
+        Ok(()) => match Embedded::replace(&folder, |store| fill(store)) {
+            Ok(()) => return Ok(()),
+            // Another process has opened the store meanwhile, so nothing in the folder may be removed.
+            Err(error @ OpenError::Locked(_)) => return Err(store_failure(error)),
+            Err(error) => store_failure(error),
+        },
+    };
+
     // If the folder held no store, `open_embedded` created an empty one. Remove it after a failure, or a relay would
     // serve it without a warning.
-    if replaced.is_err() && is_ours {
-        for made in entries(&folder).iter().filter(|it| !before.contains(it)) {
+    if has_created_store {
+        for made in entries(&folder).iter().filter(|it| !entries_before.contains(it)) {
             let _ = fs::remove_dir_all(made).or_else(|_| fs::remove_file(made));
         }
         if was_missing {
             let _ = fs::remove_dir(&folder);
         }
     }
-    replaced
+    Err(failure)
 }
 
 fn entries(folder: &Path) -> Vec<PathBuf> {
     let found = fs::read_dir(folder).into_iter().flatten().flatten();
     found.map(|entry| entry.path()).collect()
+}
+
+/// Whether an error of reading a keyspace means that its data is damaged.
+fn is_damage(error: &io::Error) -> bool {
+    error.kind() == ErrorKind::InvalidData
+}
+
+fn database_failure(what: impl std::fmt::Display) -> Failure {
+    Failure::unavailable(format!("the database: {what}"))
 }
 
 /// A keyspace has to be emptied first, so what it holds is saved in an archive and loaded again after a failure.
@@ -103,39 +138,52 @@ fn replace_keyspace(
     consent: Consent,
     fill: impl FnOnce(&dyn Store) -> io::Result<u64>,
 ) -> Result<(), Failure> {
-    let failed = |what: String| Failure::unavailable(format!("the database: {what}"));
-    // Neither half an import nor damaged data can be put back.
-    let saved = match (!store.was_interrupted()).then(|| save(config, store)) {
-        Some(Err(error)) if error.kind() != ErrorKind::InvalidData => {
-            return Err(failed(format!(
-                "cannot save its contents in {} first: {error}. Nothing was changed. Make room there, or import into a new keyspace",
-                config.data_dir().display()
-            )));
-        }
-        Some(Err(error)) if consent != Consent::DiscardDamaged => {
-            return Err(Failure::usage(format!(
-                "the database: {error}, so its contents cannot be saved first. Nothing was changed. Import into a new keyspace, \
-                 or add --discard-damaged: they are then lost even if the import fails"
-            )));
-        }
-        saved => saved.and_then(Result::ok),
-    };
-    let Some(mut saved) = saved else {
-        return store.refill(fill).map_err(|error| failed(error.to_string()));
-    };
+    let saved = save_unless_lost(config, store, consent)?;
     let Err(error) = store.refill(fill) else {
         return Ok(());
     };
-    Err(failed(match store.refill(|store| load(saved.as_file(), store)) {
+    let Some(mut saved) = saved else {
+        return Err(database_failure(error));
+    };
+
+    let put_back = store.refill(|store| load(saved.as_file(), store));
+    let message = match put_back {
         Ok(()) => format!("{error}. The keyspace holds what it held before"),
         Err(again) => {
+            // The archive is now the only copy.
             saved.disable_cleanup(true);
             format!(
                 "{error}. What it held could not be put back ({again}). To do that, run: drover import --replace {}",
                 saved.path().display()
             )
         }
-    }))
+    };
+    Err(database_failure(message))
+}
+
+/// Saves what a keyspace holds. Returns `None` if that could not be put back: half an import, or damaged data that the
+/// operator has given up.
+fn save_unless_lost(
+    config: &Config,
+    store: &Scylla,
+    consent: Consent,
+) -> Result<Option<NamedTempFile>, Failure> {
+    if store.was_interrupted() {
+        return Ok(None);
+    }
+
+    match save(config, store) {
+        Ok(saved) => Ok(Some(saved)),
+        Err(error) if !is_damage(&error) => Err(database_failure(format!(
+            "cannot save its contents in {} first: {error}. Nothing was changed. Make room there, or import into a new keyspace",
+            config.data_dir().display()
+        ))),
+        Err(_) if consent == Consent::DiscardDamaged => Ok(None),
+        Err(error) => Err(Failure::usage(format!(
+            "the database: {error}, so its contents cannot be saved first. Nothing was changed. Import into a new keyspace, \
+             or add --discard-damaged: they are then lost even if the import fails"
+        ))),
+    }
 }
 
 fn save(config: &Config, store: &dyn Store) -> io::Result<NamedTempFile> {
@@ -147,7 +195,8 @@ fn save(config: &Config, store: &dyn Store) -> io::Result<NamedTempFile> {
     dump(store, Source::Frozen, &mut |chunk| archive.add_chunk(chunk))?;
     archive.finish(None)?;
     saved.as_file().sync_all()?;
-    // Damage to the copy must not pass for damage to the store.
+
+    // The error is wrapped, because damage to the copy must not pass for damage to the store.
     reader::read(saved.as_file(), "verifying", |_| Ok(())).map_err(io::Error::other)?;
     Ok(saved)
 }
@@ -163,13 +212,13 @@ fn load(saved: &File, store: &dyn Store) -> io::Result<u64> {
 
 /// Reports what the store holds, and refuses to replace it without `--replace`. Otherwise runs `check`.
 fn confirm(
-    held: &io::Result<Contents>,
+    old: &OldContents,
     consent: Consent,
     check: impl FnOnce() -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let held = match held {
-        Ok(held) if *held == Contents::default() => return check(),
-        Ok(Contents {
+    let held = match old {
+        OldContents::Counted(held) if *held == Contents::default() => return check(),
+        OldContents::Counted(Contents {
             realms,
             control_records,
             streams,
@@ -180,8 +229,9 @@ fn confirm(
                 "{realms} realm(s), {control_records} control record(s) and {records} message(s) in {streams} stream(s)"
             )
         }
-        Err(error) => format!("data that cannot be read ({error})"),
+        OldContents::Unreadable(error) => format!("data that cannot be read ({error})"),
     };
+
     if consent == Consent::None {
         return Err(Failure::usage(format!(
             "the store is not empty: it holds {held}. --replace discards that"

@@ -14,6 +14,9 @@ mod next;
 pub(super) mod points;
 mod prune;
 
+pub(super) use self::next::Next;
+pub(super) use self::prune::{Deleted, PruneError};
+
 use super::Location;
 use super::manifest::Label;
 use super::stored::{Access, Cause, Unreadable};
@@ -28,7 +31,9 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
+/// The default of `--increments`.
 const INCREMENTS: u32 = 23;
+/// The default of `--keep`.
 const KEEP: u32 = 7;
 
 /// How long chains are, and how many.
@@ -50,17 +55,39 @@ impl Policy {
 
 /// An archive's chain, and its position there.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Number(u32, u32);
+pub(super) struct Number {
+    chain: u32,
+    /// The archive's position in its chain. The full archive has 0.
+    position: u32,
+}
 
 impl Number {
+    /// The number of a chain's full archive.
+    fn first_of(chain: u32) -> Self {
+        Self { chain, position: 0 }
+    }
+
+    fn starts_chain(self) -> bool {
+        self.position == 0
+    }
+
+    /// The number of the archive before this one in its chain.
+    fn before(self) -> Option<Self> {
+        let position = self.position.checked_sub(1)?;
+        Some(Self { position, ..self })
+    }
+
     fn name(self) -> String {
-        format!("{:06}/{:04}.tar", self.0, self.1)
+        format!("{:06}/{:04}.tar", self.chain, self.position)
     }
 
     fn parse(text: &str) -> Option<Self> {
         let (chain, position) = text.strip_suffix(".tar")?.split_once('/')?;
-        let number = Self(chain.parse().ok()?, position.parse().ok()?);
-        (number.name() == text && number.0 < u32::MAX).then_some(number)
+        let number = Self {
+            chain: chain.parse().ok()?,
+            position: position.parse().ok()?,
+        };
+        (number.name() == text && number.chain < u32::MAX).then_some(number)
     }
 }
 
@@ -76,14 +103,16 @@ pub(super) fn is_in_chain(at: &Location, label: &Label) -> bool {
 struct Archive {
     bytes: u64,
     modified_ms: Option<u64>,
-    /// Read when it is first needed.
+    /// The archive's label, which is read when it is first needed.
     label: OnceCell<Result<Label, Unreadable>>,
 }
 
+/// A folder or a bucket's prefix with chains of archives.
 pub(super) struct Repository<'a> {
     access: &'a Access<'a>,
     place: &'a Location,
-    /// A bucket, opened above the last part of the prefix, and that part. Names in it have three parts, as objects do.
+    /// For a repository in S3: the bucket, opened above the last part of the prefix, and that last part. An archive's name
+    /// within it then has three parts, as an [`ObjectName`] does.
     bucket: Option<(BlobStore, &'a str)>,
     archives: BTreeMap<Number, Archive>,
     /// The folder, which its one writer has locked.
@@ -98,7 +127,8 @@ fn list_folder(folder: &Path) -> io::Result<BTreeMap<Number, Archive>> {
         if name.parse::<u32>().is_err() || !chain.path().is_dir() {
             continue;
         }
-        // An export may be deleting it.
+
+        // An export may be deleting this chain.
         let files = match fs::read_dir(chain.path()) {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             files => files?,
@@ -131,8 +161,10 @@ fn list_bucket(bucket: &BlobStore, prefix: &str) -> io::Result<BTreeMap<Number, 
             modified_ms: object.modified_ms,
             ..Archive::default()
         };
-        let within = object.name.as_str().split_once('/').unwrap_or_default().1;
-        archives.extend(Number::parse(within).map(|number| (number, archive)));
+        let (_prefix, within) = object.name.as_str().split_once('/').unwrap_or_default();
+        if let Some(number) = Number::parse(within) {
+            archives.insert(number, archive);
+        }
     }
     Ok(archives)
 }
@@ -146,7 +178,7 @@ impl<'a> Repository<'a> {
             Location::S3 { bucket, key } => {
                 let key = key.trim_matches('/');
                 let (above, last) = key.rsplit_once('/').unwrap_or(("", key));
-                if ObjectName::parse(&format!("{last}/{}", Number(0, 0).name())).is_none() {
+                if ObjectName::parse(&format!("{last}/{}", Number::first_of(0).name())).is_none() {
                     return Err(Failure::usage(format!(
                         "{place}: the prefix must end in a plain name"
                     )));
@@ -154,6 +186,7 @@ impl<'a> Repository<'a> {
                 Some((blob::bucket(access.config, bucket, above)?, last))
             }
         };
+
         let mut repository = Self {
             access,
             place,
@@ -187,20 +220,24 @@ impl<'a> Repository<'a> {
 
     /// The archives from this chain on, newest first.
     pub(super) fn archives_from(&self, first_chain: u32) -> Vec<Location> {
-        let archives = self.archives.range(Number(first_chain, 0)..);
+        let archives = self.archives.range(Number::first_of(first_chain)..);
         archives.rev().map(|(number, _)| self.location(*number)).collect()
     }
 
     /// The numbers of the chains, ascending.
     fn chains(&self) -> Vec<u32> {
-        let mut chains = Vec::from_iter(self.archives.keys().map(|number| number.0));
+        let mut chains = Vec::from_iter(self.archives.keys().map(|number| number.chain));
         chains.dedup();
         chains
     }
 
     /// The archives of a chain, in order.
     fn chain(&self, chain: u32) -> Vec<Number> {
-        let archives = self.archives.range(Number(chain, 0)..=Number(chain, u32::MAX));
+        let end = Number {
+            chain,
+            position: u32::MAX,
+        };
+        let archives = self.archives.range(Number::first_of(chain)..=end);
         archives.map(|(number, _)| *number).collect()
     }
 
@@ -215,11 +252,11 @@ impl<'a> Repository<'a> {
     }
 
     /// Checks from the labels that an archive follows the one before it, or is a full one at the start of its chain.
-    fn check_link(&self, number @ Number(chain, position): Number) -> Result<(), Unreadable> {
-        let before = position.checked_sub(1).map(|position| Number(chain, position));
+    fn check_link(&self, number: Number) -> Result<(), Unreadable> {
+        let before = number.before();
         let expected = match before {
             Some(before) if !self.archives.contains_key(&before) => {
-                let problem = format!("it is missing, so chain {chain} has a gap");
+                let problem = format!("it is missing, so chain {} has a gap", number.chain);
                 return Err(Unreadable::new(Cause::Missing, &self.location(before), problem));
             }
             Some(before) => Some(&self.label(before)?.id),
@@ -228,6 +265,7 @@ impl<'a> Repository<'a> {
         if self.label(number)?.follows.as_ref() == expected {
             return Ok(());
         }
+
         let problem = match before {
             Some(before) => format!("it does not follow {}", self.location(before)),
             None => "it is an increment, and not the full archive of its chain".into(),
@@ -250,10 +288,24 @@ impl<'a> Repository<'a> {
     }
 }
 
-/// Ends the command if it is the bucket that has failed: that is no reason to give up a chain.
-fn unless_unavailable<T>(result: Result<T, Unreadable>) -> Result<Result<T, Unreadable>, Failure> {
-    match result {
-        Err(problem) if problem.cause == Cause::Unavailable => Err(problem.into()),
-        result => Ok(result),
+/// What reading an archive or a chain has shown about it.
+enum Verdict<T> {
+    Usable(T),
+    /// An archive is missing, damaged, in cold storage or encrypted with another key.
+    Unusable(Unreadable),
+}
+
+impl<T> Verdict<T> {
+    /// Fails if it is the bucket that has failed. That says nothing about the archive, and is no reason to give up a chain.
+    fn of(read: Result<T, Unreadable>) -> Result<Self, Failure> {
+        match read {
+            Ok(value) => Ok(Self::Usable(value)),
+            Err(problem) if problem.cause == Cause::Unavailable => Err(problem.into()),
+            Err(problem) => Ok(Self::Unusable(problem)),
+        }
+    }
+
+    fn is_usable(&self) -> bool {
+        matches!(self, Self::Usable(_))
     }
 }

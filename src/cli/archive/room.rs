@@ -13,14 +13,14 @@ use std::path::{Path, PathBuf};
 const MARGIN_BYTES: u64 = 16 << 20;
 
 /// Writes to a file, but not so much that the embedded store on the same disk would refuse writes.
-pub(super) struct Sparing<'a> {
+pub(super) struct ReserveKeepingWriter<'a> {
     file: &'a File,
-    /// The store's folder, if it is on that disk.
+    /// The store's folder, if it is on the same disk as the file.
     store: Option<PathBuf>,
 }
 
-impl<'a> Sparing<'a> {
-    /// Without the settings of a `relay`, it writes until the disk is full.
+impl<'a> ReserveKeepingWriter<'a> {
+    /// A writer that keeps the reserve of the relay with these settings. Without any, it writes until the disk is full.
     pub(super) fn new(file: &'a File, relay: Option<&Config>) -> Self {
         let device = file.metadata().ok().map(|meta| meta.dev());
         let store = relay.filter(|config| config.is_embedded()).map(Config::store_dir);
@@ -29,24 +29,25 @@ impl<'a> Sparing<'a> {
     }
 
     pub(super) fn has_room(&self, bytes: u64) -> bool {
-        let space = self.store.as_deref().and_then(Space::of);
-        space.is_none_or(|it| {
-            it.free_bytes
-                .saturating_sub(Embedded::RESERVE_BYTES + MARGIN_BYTES)
-                >= bytes
-        })
+        let Some(space) = self.store.as_deref().and_then(Space::of) else {
+            return true;
+        };
+        let usable_bytes = space
+            .free_bytes
+            .saturating_sub(Embedded::RESERVE_BYTES + MARGIN_BYTES);
+        usable_bytes >= bytes
     }
 }
 
-impl Write for Sparing<'_> {
+impl Write for ReserveKeepingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self.has_room(bytes.len() as u64) {
-            true => self.file.write(bytes),
-            false => Err(io::Error::new(
+        if !self.has_room(bytes.len() as u64) {
+            return Err(io::Error::new(
                 ErrorKind::StorageFull,
                 "no space is left on the relay's disk, apart from its reserve",
-            )),
+            ));
         }
+        self.file.write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -57,7 +58,10 @@ impl Write for Sparing<'_> {
 /// Checks free disk space. The old embedded store stays until the new one is complete. A database and a bucket do not
 /// report their free space.
 pub(super) fn check_stores(config: &Config, store_bytes: u64, object_bytes: u64) -> Result<(), Failure> {
-    let (store, storage, mut needs) = (config.store_dir(), config.storage(), Vec::new());
+    let store = config.store_dir();
+    let storage = config.storage();
+
+    let mut needs = Vec::new();
     if config.is_embedded() {
         needs.push((store.as_path(), store_bytes + Embedded::RESERVE_BYTES));
     }
@@ -67,25 +71,47 @@ pub(super) fn check_stores(config: &Config, store_bytes: u64, object_bytes: u64)
     check(&needs)
 }
 
+/// The bytes that an import writes to a folder, and the volume that they go to.
+struct Demand<'a> {
+    folder: &'a Path,
+    bytes: u64,
+    device: u64,
+    free_bytes: u64,
+}
+
+impl<'a> Demand<'a> {
+    /// Returns `None` if the volume does not report its free space.
+    fn new(folder: &'a Path, bytes: u64) -> Option<Self> {
+        // The folder need not exist yet.
+        let (existing, meta) = folder.ancestors().find_map(|it| {
+            let it = if it == Path::new("") { Path::new(".") } else { it };
+            Some((it, it.metadata().ok()?))
+        })?;
+        Some(Self {
+            folder,
+            bytes,
+            device: meta.dev(),
+            free_bytes: Space::of(existing)?.free_bytes,
+        })
+    }
+}
+
 /// Fails unless each folder's volume has enough free space. The needs of folders on one volume add up. A file system that
 /// does not report its free space passes.
 fn check(needs: &[(&Path, u64)]) -> Result<(), Failure> {
-    let volumes: Vec<_> = needs
+    let demands: Vec<_> = needs
         .iter()
-        .filter_map(|&(folder, bytes)| {
-            let (existing, meta) = folder.ancestors().find_map(|it| {
-                let it = if it == Path::new("") { Path::new(".") } else { it };
-                Some((it, it.metadata().ok()?))
-            })?;
-            Some((folder, meta.dev(), Space::of(existing)?.free_bytes, bytes))
-        })
+        .filter_map(|&(folder, bytes)| Demand::new(folder, bytes))
         .collect();
-    for &(folder, device, free, _) in &volumes {
-        let needed: u64 = volumes.iter().filter(|it| it.1 == device).map(|it| it.3).sum();
+
+    for demand in &demands {
+        let on_same_volume = demands.iter().filter(|other| other.device == demand.device);
+        let needed: u64 = on_same_volume.map(|other| other.bytes).sum();
+        let free = demand.free_bytes;
         if needed > free {
             return Err(Failure::unavailable(format!(
                 "too little free space for {}: the import needs {} MiB on its disk, and {} MiB are free. Nothing was changed",
-                folder.display(),
+                demand.folder.display(),
                 needed.div_ceil(1 << 20),
                 free >> 20
             )));

@@ -29,7 +29,8 @@ const FILE_SETTINGS: [Key; 10] = [
     Key::ScyllaCertFile,
     Key::ScyllaKeyFile,
 ];
-/// The files are held in memory. This is enough for the certificates of tens of thousands of hosts.
+/// The limit of the setup's files together, which are held in memory. It is enough for the certificates of tens of thousands
+/// of hosts.
 const FILES_BYTES_MAX: u64 = 256 << 20;
 
 /// The setup in an archive, where it is encoded as JSON.
@@ -47,9 +48,9 @@ pub(super) struct Setup {
 
 #[derive(Serialize, Deserialize)]
 struct SavedFile {
-    /// The setting that names it, or its folder.
+    /// The setting that names the file or its folder.
     setting: String,
-    /// Its path within that folder.
+    /// The file's path within the folder, if the setting names a folder.
     within: Option<String>,
     base64: String,
 }
@@ -97,6 +98,7 @@ pub(super) fn collect(config: &Config, is_encrypted: bool, database_only: bool) 
 
     let paths = named_paths(config).map(|(_, path)| path.display().to_string());
     collected.files_left_out.extend(paths);
+
     let mut parts = Vec::new();
     if !collected.files_left_out.is_empty() {
         parts.push(format!("the key files {}", collected.files_left_out.join(", ")));
@@ -219,6 +221,7 @@ impl Setup {
             ),
             None => {}
         }
+
         if let Some(storage) = &link.label.objects_left_in
             && *storage != config.storage().to_string()
         {

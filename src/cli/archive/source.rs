@@ -2,8 +2,8 @@
 
 use super::encryption::{BackupKey, is_encrypted};
 use super::fetch::{fetch, unusable};
-use super::foreign::Input;
-use super::manifest::{Entries, Link};
+use super::foreign::{Chunks, Input};
+use super::manifest::{Entries, Link, Manifest};
 use super::reader::{self, Member, Summary};
 use super::stored::Unreadable;
 use super::transfer::object_key;
@@ -19,6 +19,7 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 
+/// The opened files of an import, in the order of their chain.
 pub(super) struct Source {
     files: Vec<(Location, Content)>,
     key: BackupKey,
@@ -31,44 +32,49 @@ pub(super) struct Source {
 enum Content {
     /// One of our archives, or another relay's file.
     Plain(Box<Input>),
-    /// It is decrypted each time that it is read.
+    /// An encrypted archive, which is decrypted each time that it is read.
     Encrypted(File),
 }
 
+/// An error in reading one of the files.
+struct FileError<'a> {
+    from: &'a Location,
+    error: io::Error,
+}
+
+/// Notes in `newest` that the file at the position `file` of the chain holds the objects of these entries.
 fn note_objects(entries: &mut Entries, file: usize, newest: &mut HashMap<[u8; 16], usize>) -> io::Result<()> {
     for entry in entries.read()? {
         let entry = entry?;
-        newest.extend(
-            entry
-                .name
-                .strip_prefix("blobs/")
-                .map(|name| (object_key(name, entry.bytes), file)),
-        );
+        if let Some(name) = entry.name.strip_prefix("blobs/") {
+            newest.insert(object_key(name, entry.bytes), file);
+        }
     }
     Ok(())
 }
 
 /// The items that mark a workspace as being deleted, so that the relay removes what an archive holds of it.
 fn deletion(realm: &str) -> Vec<u8> {
-    let (batch, mut chunk) = (abandonment(&RealmId(realm.into())), Vec::new());
+    let batch = abandonment(&RealmId(realm.into()));
+    let mut chunk = Vec::new();
+
     for write in &batch.writes {
         if let Some(value) = &write.value {
-            let (partition, key) = (realm, &write.key[..]);
             Item::Control {
-                partition,
-                key,
+                partition: realm,
+                key: &write.key[..],
                 value,
             }
             .write(&mut chunk);
         }
     }
+
     for (key, value) in &batch.directory {
-        let (kind, name, value) = (key.kind, &key.name[..], value.as_deref().unwrap_or_default());
         Item::Name {
-            kind,
-            name,
+            kind: key.kind,
+            name: &key.name[..],
             owner: realm,
-            value,
+            value: value.as_deref().unwrap_or_default(),
         }
         .write(&mut chunk);
     }
@@ -77,12 +83,41 @@ fn deletion(realm: &str) -> Vec<u8> {
 
 const LACKS_FULL: &str = "it is an increment: name its full archive first, and then each increment in order";
 
+/// Why the archive with `link` cannot come after `before` in a chain, if it cannot.
+fn order_problem(before: Option<&(Location, Link)>, link: &Link) -> Option<String> {
+    match (before, &link.label.follows) {
+        (None, Some(_)) => Some(LACKS_FULL.into()),
+        (Some(_), None) => Some("it is a full archive, which must come first".into()),
+        (Some((before, last)), Some(follows)) if *follows != last.label.id => Some(format!(
+            "it does not follow {before}: the chain has a gap, is in the wrong order, or is another one"
+        )),
+        _ => None,
+    }
+}
+
+/// Reads the manifest of a file that was named as a part of a chain.
+fn manifest_in_chain(key: &BackupKey, file: &File, from: &Location) -> Result<Manifest, Failure> {
+    let manifest = key
+        .decrypt(file)
+        .and_then(|mut content| tail::manifest(&mut content));
+    manifest.map_err(|error| {
+        let error = super::foreign::explain(file, error);
+        Failure::bad_input(format!(
+            "{from}: {error}. If it is a deployed relay's file, import it alone"
+        ))
+    })
+}
+
 impl Source {
-    /// Opens the files, and checks that several are a chain. `is_gentle` is for the scratch files of a conversion.
+    /// Opens the files, and checks that several are a chain. If `is_gentle`, a conversion of another relay's file writes its
+    /// scratch files so that they do not delay a running relay.
     pub(super) fn open(config: &Config, locations: Vec<Location>, is_gentle: bool) -> Result<Self, Failure> {
-        let (is_chain, mut files) = (locations.len() > 1, Vec::new());
+        let is_chain = locations.len() > 1;
+        let mut files = Vec::new();
         let mut last: Option<(Location, Link)> = None;
-        let (key, mut newest) = (BackupKey::load(config)?, HashMap::new());
+        let key = BackupKey::load(config)?;
+        let mut newest = HashMap::new();
+
         for from in locations {
             let file = fetch(config, &from)?;
             // A folder cannot be read, and may be another relay's data.
@@ -91,41 +126,31 @@ impl Source {
                 key.decrypt(&file)
                     .map_err(|error| Unreadable::of_content(&from, &error))?;
             }
+
             if is_chain {
-                let manifest = key
-                    .decrypt(&file)
-                    .and_then(|mut content| tail::manifest(&mut content));
-                let mut manifest = manifest.map_err(|error| {
-                    let error = super::foreign::explain(&file, error);
-                    let advice = "If it is a deployed relay's file, import it alone";
-                    unusable(&from, &io::Error::other(format!("{error}. {advice}")))
-                })?;
+                let mut manifest = manifest_in_chain(&key, &file, &from)?;
                 if !files.is_empty() {
                     note_objects(&mut manifest.entries, files.len(), &mut newest)
                         .map_err(|error| unusable(&from, &error))?;
                 }
-                let link = manifest.link;
-                let problem = match (&last, &link.label.follows) {
-                    (None, Some(_)) => Some(LACKS_FULL.into()),
-                    (Some(_), None) => Some("it is a full archive, which must come first".into()),
-                    (Some((before, last)), Some(follows)) if *follows != last.label.id => Some(format!(
-                        "it does not follow {before}: the chain has a gap, is in the wrong order, or is another one"
-                    )),
-                    _ => None,
-                };
-                if let Some(problem) = problem {
-                    return Err(unusable(&from, &io::Error::other::<String>(problem)));
+                if let Some(problem) = order_problem(last.as_ref(), &manifest.link) {
+                    return Err(Failure::bad_input(format!("{from}: {problem}")));
                 }
-                last = Some((from.clone(), link));
+                last = Some((from.clone(), manifest.link));
             }
-            let content = match is_encrypted {
-                true => Content::Encrypted(file),
-                false => Content::Plain(Input::open(config, &from, file, is_gentle)?.into()),
+
+            let content = if is_encrypted {
+                Content::Encrypted(file)
+            } else {
+                Content::Plain(Input::open(config, &from, file, is_gentle)?.into())
             };
             files.push((from, content));
         }
-        let state = |(from, mut link): (Location, Link)| link.state().map_err(|error| unusable(from, &error));
-        let last_state = last.map(state).transpose()?.flatten();
+
+        let last_state = match last {
+            Some((from, mut link)) => link.state().map_err(|error| unusable(from, &error))?,
+            None => None,
+        };
         Ok(Self {
             files,
             key,
@@ -148,34 +173,35 @@ impl Source {
         self.files.iter().map(report).collect()
     }
 
-    /// The first reading, in which a failure is the fault of a file. Unless it `needs_chunks`, `visit` may not get them.
+    /// Reads the files for the first time. Any failure is reported as the fault of a file.
     pub(super) fn verify(
         &self,
-        needs_chunks: bool,
+        chunks: Chunks,
         visit: impl FnMut(Member<'_>) -> io::Result<()>,
     ) -> Result<Summary, Failure> {
-        self.each("verifying", needs_chunks, visit)
-            .map_err(|(from, error)| unusable(from, &error))
+        self.each("verifying", chunks, visit)
+            .map_err(|failed| unusable(failed.from, &failed.error))
     }
 
-    /// As [`reader::read`].
+    /// Passes each member to `visit`, as [`reader::read`] does for one archive.
     pub(super) fn read(
         &self,
         label: &'static str,
         visit: impl FnMut(Member<'_>) -> io::Result<()>,
     ) -> io::Result<Summary> {
-        self.each(label, true, visit).map_err(|(_, error)| error)
+        self.each(label, Chunks::Needed, visit)
+            .map_err(|failed| failed.error)
     }
 
     fn read_file(
         &self,
         content: &Content,
         label: &'static str,
-        needs_chunks: bool,
+        chunks: Chunks,
         visit: impl FnMut(Member<'_>) -> io::Result<()>,
     ) -> io::Result<Summary> {
         match content {
-            Content::Plain(input) => input.read(label, needs_chunks, visit),
+            Content::Plain(input) => input.read(label, chunks, visit),
             Content::Encrypted(file) => {
                 let bytes = Some(file.metadata()?.len());
                 reader::read_from(self.key.decrypt(file)?, bytes, label, visit).map(Summary::with_manifest)
@@ -183,44 +209,68 @@ impl Source {
         }
     }
 
-    /// The members of the last file's moment, and then the marks of the workspaces that were deleted during its export.
+    /// Visits the members of the last file's moment, and then the marks of the workspaces that were deleted during its export.
     fn each(
         &self,
         label: &'static str,
-        needs_chunks: bool,
+        chunks: Chunks,
         mut visit: impl FnMut(Member<'_>) -> io::Result<()>,
-    ) -> Result<Summary, (&Location, io::Error)> {
-        let summary = self.merged(label, needs_chunks, &mut visit)?;
+    ) -> Result<Summary, FileError<'_>> {
+        let summary = match &self.last_state {
+            Some(state) => self.read_chain(state, label, &mut visit)?,
+            None => self.read_single_file(label, chunks, &mut visit)?,
+        };
+
         for realm in &summary.link.deleted {
-            visit(Member::Chunk(deletion(realm).into())).map_err(|error| (self.last(), error))?;
+            visit(Member::Chunk(deletion(realm).into())).map_err(|error| self.error_in_last(error))?;
         }
         Ok(summary)
     }
 
-    fn merged(
+    fn error_in_last(&self, error: io::Error) -> FileError<'_> {
+        FileError {
+            from: self.last(),
+            error,
+        }
+    }
+
+    /// Reads a source of one file, which must not be an increment.
+    fn read_single_file(
         &self,
         label: &'static str,
-        needs_chunks: bool,
+        chunks: Chunks,
+        visit: impl FnMut(Member<'_>) -> io::Result<()>,
+    ) -> Result<Summary, FileError<'_>> {
+        let (from, file) = &self.files[0];
+        let summary = self
+            .read_file(file, label, chunks, visit)
+            .map_err(|error| FileError { from, error })?;
+
+        if summary.link.label.follows.is_some() {
+            let error = io::Error::other(LACKS_FULL);
+            return Err(FileError { from, error });
+        }
+        Ok(summary)
+    }
+
+    /// Reads the files of a chain in order, and visits only what `last_state` still lists.
+    fn read_chain(
+        &self,
+        last_state: &[u8],
+        label: &'static str,
         mut visit: impl FnMut(Member<'_>) -> io::Result<()>,
-    ) -> Result<Summary, (&Location, io::Error)> {
-        let Some(state) = &self.last_state else {
-            let (from, file) = &self.files[0];
-            return match self
-                .read_file(file, label, needs_chunks, visit)
-                .map_err(|error| (from, error))?
-            {
-                summary if summary.link.label.follows.is_some() => Err((from, io::Error::other(LACKS_FULL))),
-                summary => Ok(summary),
-            };
-        };
-        let state = previous_state(state).map_err(|error| (self.last(), error))?;
-        let (mut merge, mut all) = (Merge::new(state, ledger_prefixes), Summary::default());
-        let (mut objects, mut chunk_bytes) = (0, 0);
+    ) -> Result<Summary, FileError<'_>> {
+        let state = previous_state(last_state).map_err(|error| self.error_in_last(error))?;
+        let mut merge = Merge::new(state, ledger_prefixes);
+        let mut all = Summary::default();
+        let mut objects = 0;
+        let mut chunk_bytes = 0;
+
         for (position, (from, file)) in self.files.iter().enumerate() {
             let is_newest = |name: &str, bytes| {
                 (self.newest.get(&object_key(name, bytes))).is_none_or(|it| *it == position)
             };
-            let read = self.read_file(file, label, true, |member| match member {
+            let read = self.read_file(file, label, Chunks::Needed, |member| match member {
                 Member::Chunk(chunk) => {
                     let wanted = merge.chunk(&chunk)?;
                     chunk_bytes += wanted.len() as u64;
@@ -234,9 +284,9 @@ impl Source {
                 }
                 Member::Object(..) => Ok(()),
             });
-            let ended =
-                read.and_then(|summary| visit(Member::Chunk(merge.end_archive().into())).map(|()| summary));
-            let mut summary = ended.map_err(|error| (from, error))?;
+            let mut summary = read.map_err(|error| FileError { from, error })?;
+            visit(Member::Chunk(merge.end_archive().into())).map_err(|error| FileError { from, error })?;
+
             summary.link.inherit_setup(&mut all.link);
             all = Summary {
                 chunks: all.chunks + summary.chunks,
@@ -245,12 +295,10 @@ impl Source {
                 ..summary
             };
         }
-        match merge.is_complete() {
-            true => Ok(all),
-            false => Err((
-                self.last(),
-                io::Error::other("the chain lacks data that this archive lists"),
-            )),
+
+        if !merge.is_complete() {
+            return Err(self.error_in_last(io::Error::other("the chain lacks data that this archive lists")));
         }
+        Ok(all)
     }
 }

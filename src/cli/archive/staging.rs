@@ -1,6 +1,7 @@
 //! An archive on its way to a file or a bucket. It is written to a hidden or temporary file, read back and verified, and only
 //! then given its name, so a failed export never replaces a good archive.
 
+use super::fault::Fault;
 use super::manifest::Label;
 use super::stored::{Access, Cause};
 use super::{Location, reader};
@@ -12,31 +13,36 @@ use std::io::{self, ErrorKind, Seek as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-/// Why an export has written no archive.
-pub(super) struct Unwritten {
-    pub(super) failure: Failure,
-    /// The disk of its folder is full.
-    pub(super) lacks_room: bool,
+/// Why an export has written no archive, by whether deleting old chains could help.
+pub(super) enum ExportFailure {
+    /// The disk of the archive's folder is full.
+    DiskFull(Failure),
+    /// A write or a dependency has failed in another way. That is also how a bucket's quota and the relay's own disk fail.
+    MayLackRoom(Failure),
+    /// More room would not help, as with wrong arguments or settings.
+    UnrelatedToRoom(Failure),
 }
 
-impl Unwritten {
-    /// For an error in writing the file that becomes `to`.
+impl ExportFailure {
+    /// The failure for an error in writing the file that becomes `to`.
     pub(super) fn new(to: &Location, error: &io::Error) -> Self {
-        let (message, is_full) = (
-            format!("cannot write {to}: {error}"),
-            matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded),
-        );
+        let is_full = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
         let message = match to {
-            Location::S3 { .. } if is_full => message + ". It is staged in TMPDIR, which needs room for it",
-            _ => message,
+            Location::S3 { .. } if is_full => {
+                format!("cannot write {to}: {error}. It is staged in TMPDIR, which needs room for it")
+            }
+            _ => format!("cannot write {to}: {error}"),
         };
-        Self {
-            failure: Failure::new(Kind::Unwritten, message).writing(error),
-            lacks_room: is_full && matches!(to, Location::File(_)),
+
+        let failure = Failure::new(Kind::Unwritten, message).writing(error);
+        if is_full && matches!(to, Location::File(_)) {
+            Self::DiskFull(failure)
+        } else {
+            Self::MayLackRoom(failure)
         }
     }
 
-    /// For a name or a folder that another export has taken.
+    /// The failure for a name or a folder that another export has taken.
     pub(super) fn taken(to: &Location) -> Self {
         Self::new(
             to,
@@ -45,33 +51,52 @@ impl Unwritten {
     }
 }
 
-impl From<Failure> for Unwritten {
+impl From<Failure> for ExportFailure {
     fn from(failure: Failure) -> Self {
-        Self {
-            failure,
-            lacks_room: false,
+        match Fault::of(&failure) {
+            Fault::Dependency | Fault::Destination => Self::MayLackRoom(failure),
+            Fault::Input | Fault::Other => Self::UnrelatedToRoom(failure),
         }
     }
 }
 
+impl From<ExportFailure> for Failure {
+    fn from(failure: ExportFailure) -> Self {
+        match failure {
+            ExportFailure::DiskFull(failure)
+            | ExportFailure::MayLackRoom(failure)
+            | ExportFailure::UnrelatedToRoom(failure) => failure,
+        }
+    }
+}
+
+/// What an export does if something already has its archive's name.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum IfExists {
+    Replace,
+    Refuse,
+}
+
+/// An archive that does not have its name yet.
 pub(super) struct Staged {
     pub(super) file: File,
-    /// The hidden name, until it is renamed. What a killed export leaves there is overwritten by the next one.
+    /// The file's hidden name, until it is renamed. What a killed export leaves there is overwritten by the next one.
     partial: Option<PathBuf>,
 }
 
-/// A link stays, and its target is replaced.
+/// The file that an export to `path` replaces. A symbolic link stays, and its target is replaced.
 fn target(path: &Path) -> PathBuf {
     fs::canonicalize(path).unwrap_or_else(|_| path.into())
 }
 
 impl Staged {
-    pub(super) fn new(to: &Location) -> Result<Self, Unwritten> {
-        let unwritable = |error| Unwritten::new(to, &error);
+    pub(super) fn new(to: &Location) -> Result<Self, ExportFailure> {
+        let unwritable = |error| ExportFailure::new(to, &error);
         let Location::File(path) = to else {
             let file = tempfile::tempfile().map_err(unwritable)?;
             return Ok(Self { file, partial: None });
         };
+
         let path = target(path);
         let partial = path.with_file_name(format!(
             ".{}.partial",
@@ -85,13 +110,15 @@ impl Staged {
             .mode(0o600)
             .custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
         let file = options.open(&partial).map_err(unwritable)?;
-        // An export that held the lock until just now has made this file its archive.
+
+        // If the inodes differ, an export that held the lock until just now has made this file its archive.
         let inode = |meta: io::Result<fs::Metadata>| meta.ok().map(|meta| meta.ino());
         if matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock))
             || inode(file.metadata()) != inode(fs::metadata(&partial))
         {
-            return Err(Unwritten::taken(to));
+            return Err(ExportFailure::taken(to));
         }
+
         let partial = Some(partial);
         let staged = Self { file, partial };
         staged.file.set_len(0).map_err(unwritable)?;
@@ -103,41 +130,44 @@ impl Staged {
         mut self,
         access: &Access<'_>,
         to: &Location,
-        may_replace: bool,
-    ) -> Result<u64, Unwritten> {
+        if_exists: IfExists,
+    ) -> Result<u64, ExportFailure> {
         let unwritable = |error: io::Error| match error.kind() {
-            ErrorKind::AlreadyExists => Unwritten::taken(to),
-            _ => Unwritten::new(to, &error),
+            ErrorKind::AlreadyExists => ExportFailure::taken(to),
+            _ => ExportFailure::new(to, &error),
         };
         let (label, bytes) = self.verify(access).map_err(unwritable)?;
+
         match (to, &self.partial) {
             (Location::File(path), Some(partial)) => {
                 let path = target(path);
-                rename(partial, &path, may_replace).map_err(unwritable)?;
+                rename(partial, &path, if_exists).map_err(unwritable)?;
                 self.partial = None;
                 sync_if_supported(&path.with_file_name(".")).map_err(unwritable)?;
                 crate::cli::store_check::warn_if_temporary(access.config, &path);
             }
             (Location::S3 { bucket, key }, _) => {
-                let (bucket, mut file) = (access.bucket(bucket)?, &self.file);
-                let uploaded = file.rewind().and_then(|()| match may_replace {
-                    true => bucket.write_sized(key, &mut file, bytes),
-                    false => bucket.internal_create(key, &mut file, bytes),
+                let bucket = access.bucket(bucket)?;
+                let mut file = &self.file;
+                let uploaded = file.rewind().and_then(|()| match if_exists {
+                    IfExists::Replace => bucket.write_sized(key, &mut file, bytes),
+                    IfExists::Refuse => bucket.internal_create(key, &mut file, bytes),
                 });
-                match uploaded {
-                    Err(error) if error.kind() != ErrorKind::AlreadyExists => {
-                        return Err(
-                            Failure::unavailable(format!("the upload to {to} failed: {error}")).into(),
-                        );
-                    }
-                    _ if may_replace => {}
-                    // A refused upload may have been the retry of our own, and a service may have ignored the condition.
-                    _ => match access.label(to, None) {
+                if let Err(error) = &uploaded
+                    && error.kind() != ErrorKind::AlreadyExists
+                {
+                    return Err(Failure::unavailable(format!("the upload to {to} failed: {error}")).into());
+                }
+
+                // A refused upload may have been the retry of our own, and a service may have ignored the condition. So
+                // only the label tells whose archive is there.
+                if if_exists == IfExists::Refuse {
+                    match access.label(to, None) {
                         Ok(found) if found == label => {}
+                        Ok(_) => return Err(ExportFailure::taken(to)),
                         Err(problem) if problem.cause == Cause::Cold && uploaded.is_ok() => {}
                         Err(problem) => return Err(Failure::from(problem).into()),
-                        Ok(_) => return Err(Unwritten::taken(to)),
-                    },
+                    }
                 }
             }
             _ => return Err(unwritable(ErrorKind::InvalidInput.into())),
@@ -145,6 +175,7 @@ impl Staged {
         Ok(bytes)
     }
 
+    /// Syncs the file and reads it back. Returns the archive's label and length.
     fn verify(&self, access: &Access<'_>) -> io::Result<(Label, u64)> {
         self.file.sync_all()?;
         let bytes = self.file.metadata()?.len();
@@ -162,8 +193,8 @@ impl Drop for Staged {
     }
 }
 
-fn rename(from: &Path, to: &Path, may_replace: bool) -> io::Result<()> {
-    if !may_replace {
+fn rename(from: &Path, to: &Path, if_exists: IfExists) -> io::Result<()> {
+    if if_exists == IfExists::Refuse {
         // Not every file system has this flag.
         if rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE).is_ok() {
             return Ok(());

@@ -2,6 +2,7 @@
 
 use super::Location;
 use super::encryption::{BackupKey, LacksKey, Seekable, is_encrypted};
+use super::fetch::{FetchError, fetch};
 use super::manifest::Label;
 use super::{reader, tail};
 use crate::base::config::Config;
@@ -14,7 +15,8 @@ use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::rc::Rc;
 
 /// The limits of one request to a bucket. While an archive is read in order, each is twice as long as the last.
-const REQUEST_BYTES: (u64, u64) = (512, 8 << 20);
+const REQUEST_BYTES_MIN: u64 = 512;
+const REQUEST_BYTES_MAX: u64 = 8 << 20;
 /// What was read in order is kept up to this size, since the end of an encrypted archive is read more than once.
 const KEPT_BYTES: usize = 256 << 10;
 
@@ -22,10 +24,11 @@ const KEPT_BYTES: usize = 256 << 10;
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Cause {
     Missing,
-    /// Or a local disk fails to read it.
+    /// The archive is damaged, or a local disk fails to read it.
     Damaged,
+    /// The archive is encrypted, and the backup key does not open it.
     LacksKey,
-    /// The provider has to restore it first.
+    /// The archive is in cold storage, from which the provider has to restore it first.
     Cold,
     /// The bucket has failed, which says nothing about the archive.
     Unavailable,
@@ -44,12 +47,23 @@ impl Unreadable {
         Self { cause, message }
     }
 
-    /// For an error that the archive's content has caused.
+    /// The command's failure for this problem, with a sentence that tells the operator what to do.
+    pub(super) fn with_advice(self, advice: &str) -> Failure {
+        Failure::from(Self {
+            cause: self.cause,
+            message: format!("{}. {advice}", self.message),
+        })
+    }
+
+    /// The problem for an error that the archive's content has caused.
     pub(super) fn of_content(at: &Location, error: &io::Error) -> Self {
-        match error.get_ref().is_some_and(|inner| inner.is::<LacksKey>()) {
-            true => Self::new(Cause::LacksKey, at, error),
-            false => Self::new(Cause::Damaged, at, error),
-        }
+        let lacks_key = error.get_ref().is_some_and(|inner| inner.is::<LacksKey>());
+        let cause = if lacks_key {
+            Cause::LacksKey
+        } else {
+            Cause::Damaged
+        };
+        Self::new(cause, at, error)
     }
 
     fn of_bucket(at: &Location, error: &io::Error) -> Self {
@@ -113,6 +127,7 @@ impl<'a> Access<'a> {
             message: failure.message,
         };
         let missing = || Unreadable::new(Cause::Missing, at, "there is no such archive");
+
         let fault = Cell::new(None);
         let mut stored: Box<dyn Seekable + '_> = match at {
             Location::S3 { bucket, key } => {
@@ -124,22 +139,25 @@ impl<'a> Access<'a> {
                     key,
                     length: length.ok_or_else(missing)?,
                     position: 0,
-                    held: (0, Vec::new()),
+                    held: Vec::new(),
+                    held_from: 0,
                     request_bytes: 0,
                     fault: &fault,
                 })
             }
             Location::File(path) if matches!(path.try_exists(), Ok(false)) => return Err(missing()),
-            _ => Box::new(
-                super::fetch::fetch(self.config, at).map_err(|failure| match failure.kind {
-                    Kind::BadInput => Unreadable {
+            _ => match fetch(self.config, at) {
+                Ok(file) => Box::new(file),
+                Err(FetchError::NotReceived(failure)) => return Err(unavailable(failure)),
+                Err(FetchError::Unusable(failure)) => {
+                    return Err(Unreadable {
                         cause: Cause::Damaged,
                         message: failure.message,
-                    },
-                    _ => unavailable(failure),
-                })?,
-            ),
+                    });
+                }
+            },
         };
+
         let read = is_encrypted(&mut stored).and_then(|is_encrypted| {
             let content = &mut self.key.decrypt(stored)?;
             read(Opened {
@@ -171,8 +189,11 @@ struct Remote<'a> {
     key: &'a str,
     length: u64,
     position: u64,
-    /// What was fetched last, and where it begins.
-    held: (u64, Vec<u8>),
+    /// The bytes that were fetched last.
+    held: Vec<u8>,
+    /// The position in the archive at which `held` begins.
+    held_from: u64,
+    /// The length of the last request.
     request_bytes: u64,
     /// Gets the bucket's error, which the parsers above would turn into one of the content.
     fault: &'a Cell<Option<io::Error>>,
@@ -183,13 +204,15 @@ impl Read for Remote<'_> {
         if self.position >= self.length || buffer.is_empty() {
             return Ok(0);
         }
-        let held = self.held.0..self.held.0 + self.held.1.len() as u64;
+
+        let held = self.held_from..self.held_from + self.held.len() as u64;
         if !held.contains(&self.position) {
             let continues = self.position == held.end;
             let ahead = if continues { 2 * self.request_bytes } else { 0 };
             self.request_bytes = ahead
                 .max(buffer.len() as u64)
-                .clamp(REQUEST_BYTES.0, REQUEST_BYTES.1);
+                .clamp(REQUEST_BYTES_MIN, REQUEST_BYTES_MAX);
+
             let range = self.position..self.length.min(self.position + self.request_bytes);
             let part = self
                 .bucket
@@ -198,12 +221,17 @@ impl Read for Remote<'_> {
                     self.fault.set(Some(error));
                     io::Error::other("the bucket has failed")
                 })?;
-            match continues && self.held.1.len() < KEPT_BYTES {
-                true => self.held.1.extend(part),
-                false => self.held = (self.position, part),
+
+            if continues && self.held.len() < KEPT_BYTES {
+                self.held.extend(part);
+            } else {
+                self.held = part;
+                self.held_from = self.position;
             }
         }
-        let read = (&self.held.1[(self.position - self.held.0) as usize..]).read(buffer)?;
+
+        let mut unread = &self.held[(self.position - self.held_from) as usize..];
+        let read = unread.read(buffer)?;
         self.position += read as u64;
         Ok(read)
     }

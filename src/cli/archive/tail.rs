@@ -6,15 +6,27 @@ use super::manifest::{self, Label, Link, MANIFEST, Manifest};
 use super::reader::{self, BLOCK_BYTES, GZIP, name_truncation};
 use std::io::{self, Error, ErrorKind, Read as _, SeekFrom};
 
-/// How much of the end is read, until it holds the last line. The first is enough for the end marker, padding and a label.
+/// The lengths of an archive's end that are tried, until one holds the manifest's last line. The first is enough for the end
+/// marker, padding and a label.
 const TAIL_BYTES: [u64; 3] = [2560, 32 << 10, 1 << 20];
 /// The steps in which the manifest's header is searched for.
 const SEARCH_BYTES: u64 = 64 << 10;
 /// The longest line of a manifest whose members were not counted.
 const LINE_BYTES_MAX: u64 = 64 << 20;
 
-/// Where the manifest's text ends, and the label with the position of its line.
-struct End(u64, Option<(Label, u64)>);
+/// What the last bytes of an uncompressed archive show.
+struct End {
+    /// The position at which the manifest's text ends.
+    text_end: u64,
+    /// The manifest's last line, if that is a label.
+    label_line: Option<LabelLine>,
+}
+
+struct LabelLine {
+    label: Label,
+    /// The position at which the line begins.
+    start: u64,
+}
 
 fn read_at(input: &mut dyn Seekable, from: u64, to: u64) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; (to - from) as usize];
@@ -22,40 +34,56 @@ fn read_at(input: &mut dyn Seekable, from: u64, to: u64) -> io::Result<Vec<u8>> 
     input.read_exact(&mut bytes).map(|()| bytes)
 }
 
-/// `None` if the archive is compressed.
+/// Reads the end of an archive. Returns `None` if the archive is compressed.
 fn end(input: &mut dyn Seekable) -> io::Result<Option<End>> {
     if starts_with(input, GZIP)? {
         return Ok(None);
     }
+    // This fails for a file that is no archive at all.
     reader::header(input)?;
+
     let length = input.seek(SeekFrom::End(0))?;
-    let mut end = Err(ErrorKind::UnexpectedEof.into());
+    let mut without_label = None;
     for from in TAIL_BYTES.map(|bytes| length.saturating_sub(bytes)) {
         let tail = read_at(input, from, length)?;
         let Some(last) = tail.iter().rposition(|byte| *byte != 0) else {
             continue;
         };
+
+        // The manifest's text is followed by its padding, and by two empty blocks that end a tar file.
         let text_end = from + last as u64 + 1;
-        if !tail[..=last].ends_with(b"}\n")
-            || length < text_end.next_multiple_of(BLOCK_BYTES) + 2 * BLOCK_BYTES
-        {
+        let has_end_marker = length >= text_end.next_multiple_of(BLOCK_BYTES) + 2 * BLOCK_BYTES;
+        if !tail[..=last].ends_with(b"}\n") || !has_end_marker {
             break;
         }
-        if let Some(before) = tail[..last].iter().rposition(|byte| *byte == b'\n') {
-            let label = manifest::parse_label(&tail[before + 1..last])?;
-            return Ok(Some(End(text_end, label.zip(Some(from + before as u64 + 1)))));
+
+        if let Some(line_break) = tail[..last].iter().rposition(|byte| *byte == b'\n') {
+            let start = from + line_break as u64 + 1;
+            let label = manifest::parse_label(&tail[line_break + 1..last])?;
+            let label_line = label.map(|label| LabelLine { label, start });
+            return Ok(Some(End { text_end, label_line }));
         }
-        end = Ok(Some(End(text_end, None)));
+        without_label = Some(End {
+            text_end,
+            label_line: None,
+        });
     }
-    end
+
+    match without_label {
+        Some(end) => Ok(Some(end)),
+        None => Err(ErrorKind::UnexpectedEof.into()),
+    }
 }
 
-/// Finds the manifest's header: the last block before its text, which has no zero byte.
+/// Finds and reads the manifest. Without an `end` the archive is compressed, and is read from its start.
 fn find_manifest(input: &mut dyn Seekable, end: Option<End>) -> io::Result<Manifest> {
-    let Some(End(text_end, _)) = end else {
+    let Some(End { text_end, .. }) = end else {
         return reader::read_from(input, None, "verifying", |_| Ok(())).map(|(_, manifest)| manifest);
     };
-    let (mut to, missing) = (text_end, || Error::other(format!("{MANIFEST} is missing")));
+    let missing = || Error::other(format!("{MANIFEST} is missing"));
+
+    // The text has no zero byte, so its tar header is the last block before the end that has one.
+    let mut to = text_end;
     let header = loop {
         let from = to.saturating_sub(SEARCH_BYTES);
         match read_at(input, from, to)?.iter().rposition(|byte| *byte == 0) {
@@ -64,6 +92,7 @@ fn find_manifest(input: &mut dyn Seekable, end: Option<End>) -> io::Result<Manif
             None => to = from,
         }
     };
+
     input.seek(SeekFrom::Start(header))?;
     match reader::header(input)? {
         (name, bytes) if name == MANIFEST => manifest::parse(input.take(bytes), LINE_BYTES_MAX),
@@ -80,8 +109,11 @@ pub(super) fn manifest(input: &mut dyn Seekable) -> io::Result<Manifest> {
 /// The manifest without its list of members.
 pub(super) fn link(input: &mut dyn Seekable) -> io::Result<Link> {
     let found = end(input).and_then(|end| match end {
-        Some(End(text_end, Some((label, at)))) => {
-            let from = at.saturating_sub(label.link_bytes);
+        Some(End {
+            text_end,
+            label_line: Some(line),
+        }) => {
+            let from = line.start.saturating_sub(line.label.link_bytes);
             input.seek(SeekFrom::Start(from))?;
             manifest::parse_link(input.take(text_end - from), LINE_BYTES_MAX)
         }
@@ -93,7 +125,10 @@ pub(super) fn link(input: &mut dyn Seekable) -> io::Result<Link> {
 /// The label. For an archive of an earlier release it is made from the manifest.
 pub(super) fn label(input: &mut dyn Seekable) -> io::Result<Label> {
     let found = end(input).and_then(|end| match end {
-        Some(End(_, Some((label, _)))) => Ok(label),
+        Some(End {
+            label_line: Some(line),
+            ..
+        }) => Ok(line.label),
         end => find_manifest(input, end).map(|manifest| manifest.link.label),
     });
     found.map_err(name_truncation)

@@ -21,7 +21,7 @@ use std::os::unix::fs::FileExt as _;
 
 /// An extent ends with the item that takes it past this size.
 const EXTENT_BYTES: u32 = 128 << 10;
-/// Queues that identify a namespace: those of all members that it may have.
+/// The largest number of queues by which a namespace is identified. It covers all members that a namespace may have.
 const QUEUES_MAX: usize = 4200;
 
 /// Consecutive items in the scratch file.
@@ -31,7 +31,7 @@ pub(super) struct Extent {
     pub(super) bytes: u32,
 }
 
-/// What a workspace or a namespace has.
+/// The items of a workspace or a namespace that have been found so far.
 #[derive(Default)]
 struct Found {
     records: Vec<Extent>,
@@ -39,9 +39,9 @@ struct Found {
     streams: Vec<Stream>,
     /// A workspace's salt.
     salt: Option<Extent>,
-    /// It has the record or the name that says that it exists.
+    /// Whether the archive has the record or the name which says that the tenant exists.
     exists: bool,
-    /// It was being added or deleted.
+    /// Whether the tenant was being added or deleted when the archive was written.
     is_partial: bool,
 }
 
@@ -49,7 +49,7 @@ struct Found {
 pub(super) struct Items {
     pub(super) realm: RealmId,
     pub(super) names: Vec<Extent>,
-    /// Its names come first.
+    /// All of the tenant's extents, beginning with those of its names.
     pub(super) all: Vec<Extent>,
 }
 
@@ -59,30 +59,42 @@ impl Items {
     }
 }
 
+/// Consecutive items of one stream.
+struct StreamExtent {
+    stream: Stream,
+    extent: Extent,
+}
+
+/// Writes an archive's items to a scratch file, and notes where each tenant's lie.
 pub(super) struct Sorter<'a> {
     file: BufWriter<Paced<'a>>,
     bytes: u64,
     /// The only workspaces that are wanted, if there are any.
     wanted: BTreeSet<RealmId>,
     realms: BTreeMap<RealmId, Found>,
-    streams: Vec<(Stream, Extent)>,
+    streams: Vec<StreamExtent>,
     unfinished_inboxes: BTreeSet<Stream>,
     first_seq: u64,
     /// The highest blob id that the source has given out.
     inbox_floor: Option<u64>,
-    /// Of all items: it identifies the source.
+    /// The hash of all items, which identifies the source.
     hash: blake3::Hasher,
+    /// Whether the source has data of the federation hub.
     pub(super) has_hub: bool,
 }
 
-fn extend(last: Option<&mut Extent>, next: Extent) -> Option<Extent> {
-    match last.filter(|last| last.offset + u64::from(last.bytes) == next.offset && last.bytes < EXTENT_BYTES)
-    {
-        Some(last) => {
-            last.bytes += next.bytes;
-            None
-        }
-        None => Some(next),
+impl Extent {
+    /// Whether `next` begins where this extent ends, and this one may still grow.
+    fn can_absorb(self, next: Self) -> bool {
+        self.offset + u64::from(self.bytes) == next.offset && self.bytes < EXTENT_BYTES
+    }
+}
+
+/// Adds `next` to a list, as a part of the last extent if possible.
+fn append(extents: &mut Vec<Extent>, next: Extent) {
+    match extents.last_mut() {
+        Some(last) if last.can_absorb(next) => last.bytes += next.bytes,
+        _ => extents.push(next),
     }
 }
 
@@ -152,9 +164,12 @@ impl<'a> Sorter<'a> {
                 if stream.kind == Kind::INBOX {
                     self.inbox_floor = self.inbox_floor.max(Some(seq));
                 }
-                let last = self.streams.last_mut().filter(|last| last.0 == stream);
-                let next = extend(last.map(|last| &mut last.1), extent);
-                self.streams.extend(next.map(|next| (stream, next)));
+                match self.streams.last_mut() {
+                    Some(last) if last.stream == stream && last.extent.can_absorb(extent) => {
+                        last.extent.bytes += extent.bytes;
+                    }
+                    _ => self.streams.push(StreamExtent { stream, extent }),
+                }
                 return true;
             }
             Item::Control {
@@ -165,6 +180,7 @@ impl<'a> Sorter<'a> {
                 let Some(found) = self.found(partition) else {
                     return false;
                 };
+
                 if workspace_name(partition).is_some() {
                     found.is_partial |= key == UNFINISHED;
                     if key == SALT && partition_named(partition).is_some_and(|it| it.part.is_empty()) {
@@ -172,15 +188,14 @@ impl<'a> Sorter<'a> {
                     }
                 } else {
                     found.exists |= key == skald::HEADER_KEY;
-                    found
-                        .streams
-                        .extend(skald::queue_of(key, value).map(|key| Stream {
-                            kind: Kind::QUEUE,
-                            key,
-                        }));
+                    let queue = skald::queue_of(key, value).map(|key| Stream {
+                        kind: Kind::QUEUE,
+                        key,
+                    });
+                    found.streams.extend(queue);
                 }
-                let next = extend(found.records.last_mut(), extent);
-                found.records.extend(next);
+
+                append(&mut found.records, extent);
                 return true;
             }
             Item::Name {
@@ -192,17 +207,19 @@ impl<'a> Sorter<'a> {
                 let Some(found) = self.found(owner) else {
                     return false;
                 };
+
                 match (kind, name.try_into()) {
                     (DirectoryKind::Realm, _) => {
-                        (found.exists, found.is_partial) = (true, found.is_partial || value == DELETING)
+                        found.exists = true;
+                        found.is_partial |= value == DELETING;
                     }
                     (DirectoryKind::Group, Ok(group)) => found
                         .streams
                         .extend(drover_engine::weald::transfer::streams_of(group)),
                     _ => {}
                 }
-                let next = extend(found.names.last_mut(), extent);
-                found.names.extend(next);
+
+                append(&mut found.names, extent);
                 return true;
             }
             _ => {}
@@ -213,11 +230,11 @@ impl<'a> Sorter<'a> {
     /// Ends the sorting. The methods below may be used from now on.
     pub(super) fn finish(&mut self) -> io::Result<()> {
         self.streams
-            .sort_unstable_by_key(|(stream, extent)| (*stream, extent.offset));
+            .sort_unstable_by_key(|it| (it.stream, it.extent.offset));
         self.file.flush()
     }
 
-    /// The same for the same items and the same choice of workspaces.
+    /// Identifies the import: a hash of the source's items and of the choice of workspaces.
     pub(super) fn identity(&self) -> blake3::Hash {
         self.hash
             .clone()
@@ -241,10 +258,13 @@ impl<'a> Sorter<'a> {
     }
 
     fn extents(&self, stream: Stream) -> impl Iterator<Item = Extent> {
-        let rest = &self.streams[self.streams.partition_point(|it| it.0 < stream)..];
-        rest.iter().take_while(move |it| it.0 == stream).map(|it| it.1)
+        let rest = &self.streams[self.streams.partition_point(|it| it.stream < stream)..];
+        rest.iter()
+            .take_while(move |it| it.stream == stream)
+            .map(|it| it.extent)
     }
 
+    /// The tenants that can be added: first the workspaces and namespaces, then the inboxes.
     pub(super) fn tenants(&self) -> impl Iterator<Item = Items> {
         let realms = self
             .realms
@@ -266,15 +286,16 @@ impl<'a> Sorter<'a> {
                         .collect(),
                 }
             });
-        let inboxes = self.streams.chunk_by(|a, b| a.0 == b.0).filter(|run| {
-            run[0].0.kind == Kind::INBOX
-                && self.wanted.is_empty()
-                && !self.unfinished_inboxes.contains(&run[0].0)
+
+        // An inbox is one stream, so each run of extents of an inbox's stream is a tenant.
+        let inboxes = self.streams.chunk_by(|a, b| a.stream == b.stream).filter(|run| {
+            let stream = run[0].stream;
+            stream.kind == Kind::INBOX && self.wanted.is_empty() && !self.unfinished_inboxes.contains(&stream)
         });
         realms.chain(inboxes.map(|run| Items {
-            realm: trueseal::transfer::realm_of(Key(run[0].0.key)),
+            realm: trueseal::transfer::realm_of(Key(run[0].stream.key)),
             names: Vec::new(),
-            all: run.iter().map(|it| it.1).collect(),
+            all: run.iter().map(|it| it.extent).collect(),
         }))
     }
 
@@ -309,10 +330,11 @@ impl<'a> Sorter<'a> {
 
     /// The realm and the frame that raise the floor of the inboxes, if the source has one.
     pub(super) fn floor(&self) -> Option<(RealmId, Vec<u8>)> {
-        let floor = Kind::INBOX
-            .floor()
-            .zip(self.inbox_floor)
-            .filter(|_| self.wanted.is_empty());
-        floor.map(|(stream, seq)| (RealmId(FLOOR_REALM.into()), frames::of([Item::Head(stream, seq)])))
+        // An import of chosen workspaces takes no inboxes.
+        if !self.wanted.is_empty() {
+            return None;
+        }
+        let head = Item::Head(Kind::INBOX.floor()?, self.inbox_floor?);
+        Some((RealmId(FLOOR_REALM.into()), frames::of([head])))
     }
 }

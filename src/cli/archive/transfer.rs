@@ -104,7 +104,7 @@ pub(super) fn object_key(name: &str, bytes: u64) -> [u8; 16] {
 pub(super) struct Held(HashSet<[u8; 16]>);
 
 impl Held {
-    /// Those below these prefixes.
+    /// Lists the objects that the store has below these prefixes.
     pub(super) fn list(store: &BlobStore, prefixes: &HashSet<String>) -> io::Result<Self> {
         let mut held = Self::default();
         for prefix in prefixes {

@@ -18,8 +18,9 @@ use std::time::{Duration, Instant};
 
 /// How long the relay may take to answer a request.
 const PATIENCE: Duration = Duration::from_secs(3600);
-/// How long the relay's answer holds if it is idle, and if it is not.
+/// How long an idle relay counts as idle before it is asked again.
 const IDLE_FOR: Duration = Duration::from_millis(100);
+/// How long a busy relay counts as busy before it is asked again.
 const BUSY_FOR: Duration = Duration::from_secs(1);
 /// What a file writes with one sync beside an idle relay. The first client that returns may have to wait for it.
 const IDLE_SYNCED_BYTES: usize = 8 << 20;
@@ -32,15 +33,16 @@ enum Relay {
     Absent,
     Idle,
     Busy,
-    /// It does not say, so it counts as busy.
+    /// The relay does not say whether it has clients, so it counts as busy.
     Unknown,
 }
 
 /// The command's view of the relay.
 pub(super) struct Watch<'a> {
     config: &'a Config,
+    /// The relay's last answer, and when it came.
     last: Cell<(Relay, Instant)>,
-    /// Whether it is of a release that takes steps only in that form.
+    /// Whether the relay is of an earlier release, which takes steps only as JSON.
     takes_only_json: Cell<bool>,
 }
 
@@ -51,34 +53,41 @@ impl<'a> Watch<'a> {
             last: Cell::new((Relay::Absent, Instant::now())),
             takes_only_json: Cell::new(false),
         };
-        let mut relay = refuse_beside_a_relay(config).map_or_else(|_| watch.ask(), |()| Relay::Absent);
+
+        let is_running = refuse_beside_a_relay(config).is_err();
+        let mut relay = if is_running { watch.ask() } else { Relay::Absent };
         // Clients that connect for a moment show only between two questions.
         if relay == Relay::Idle {
             std::thread::sleep(IDLE_FOR);
             relay = watch.ask();
         }
+
         watch.last.set((relay, Instant::now()));
         watch
     }
 
     /// Has the running relay run these steps.
     pub(super) fn request(&self, steps: &[Step]) -> Result<Vec<Ended>, Failure> {
-        let answer = match self.takes_only_json.get() {
-            false => request_with_retries(self.config, "POST", "/import", &steps::encode(steps), PATIENCE)?,
-            true => {
-                let body = serde_json::json!({ "steps": steps }).to_string();
-                request_with_retries(self.config, "POST", "/import", &body, PATIENCE)?
-            }
+        let answer = if self.takes_only_json.get() {
+            let body = serde_json::json!({ "steps": steps }).to_string();
+            request_with_retries(self.config, "POST", "/import", &body, PATIENCE)?
+        } else {
+            request_with_retries(self.config, "POST", "/import", &steps::encode(steps), PATIENCE)?
         };
-        if answer.status == 400 && !self.takes_only_json.replace(true) {
+
+        // A relay of an earlier release refuses CBOR as a bad request.
+        if answer.status == 400 && !self.takes_only_json.get() {
+            self.takes_only_json.set(true);
             return self.request(steps);
         }
+
         match (answer.status, serde_json::from_str::<Vec<Ended>>(&answer.body)) {
             (200, Ok(ended)) if ended.len() == steps.len() => Ok(ended),
             _ => Err(unexpected(&answer)),
         }
     }
 
+    /// Asks the running relay whether it has clients.
     fn ask(&self) -> Relay {
         let question = Step::new(&RealmId(IDLE.into()), Action::Check, Vec::new());
         match self.request(&[question]).as_deref() {
@@ -88,13 +97,18 @@ impl<'a> Watch<'a> {
         }
     }
 
+    /// The relay's state. The relay is asked again if its last answer is too old.
     fn relay(&self) -> Relay {
         let (relay, at) = self.last.get();
-        match (relay, at.elapsed()) {
-            (Relay::Idle, age) if age > IDLE_FOR => {}
-            (Relay::Busy, age) if age > BUSY_FOR => {}
-            _ => return relay,
+        let is_outdated = match relay {
+            Relay::Idle => at.elapsed() > IDLE_FOR,
+            Relay::Busy => at.elapsed() > BUSY_FOR,
+            Relay::Absent | Relay::Unknown => false,
+        };
+        if !is_outdated {
+            return relay;
         }
+
         let relay = self.ask();
         self.last.set((relay, Instant::now()));
         relay
@@ -119,7 +133,7 @@ impl<'a> Watch<'a> {
 pub(super) struct Paced<'a> {
     watch: &'a Watch<'a>,
     file: PacedFile,
-    /// Its folder, if it must leave the store's reserve alone.
+    /// The file's folder, if that is within the data folder, where the store's reserve must be left alone.
     shares_disk: Option<PathBuf>,
 }
 

@@ -27,11 +27,13 @@ impl<W: Write> Writer<W> {
     pub(super) fn add(&mut self, name: &str, bytes: u64, content: impl Read) -> io::Result<blake3::Hash> {
         let mut content = Hashed::new(self.progress.reader(content.take(bytes), self.bytes, None));
         self.tar.append_data(&mut header(bytes), name, &mut content)?;
+
         let digest = content.digest();
         let entry = content.entry(name);
         if entry.bytes < bytes {
             return Err(ErrorKind::UnexpectedEof.into());
         }
+
         self.bytes += bytes;
         self.entries.push(&entry)?;
         Ok(digest)

@@ -21,25 +21,29 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 
-/// Steps in one request, besides a note.
+/// The largest number of steps in one request, besides a note.
 const REQUEST_STEPS: usize = 128;
 
+/// Queues the steps that check and add tenants, and collects their problems.
 pub(super) struct Sender<'a> {
     pub(super) config: &'a Config,
     pub(super) watch: &'a Watch<'a>,
+    /// Runs the steps in this process, if no relay is running.
     pub(super) stopped: Option<Receiver<'a>>,
     pub(super) sorter: &'a Sorter<'a>,
+    /// Whether the workspaces replace those of the same names.
     pub(super) replace: bool,
-    /// The realm of the [run](runs), and whether an earlier command has begun that.
+    /// The realm of the [run](runs), in which the store notes how far this import has come.
     pub(super) run: RealmId,
+    /// Whether an earlier command has begun the same import.
     pub(super) is_repeated: bool,
-    /// Not sent yet.
+    /// The steps that are not sent yet.
     pub(super) steps: Vec<Step>,
     pub(super) problems: Vec<(RealmId, Problem)>,
 }
 
 impl Sender<'_> {
-    /// What keeps each tenant from being added.
+    /// Asks what would keep each tenant from being added. Nothing is written.
     pub(super) fn check(&mut self) -> Result<Vec<(RealmId, Problem)>, Failure> {
         for items in self.sorter.tenants() {
             let origin = match (self.is_repeated, Tenant::of(&items.realm)) {
@@ -47,6 +51,8 @@ impl Sender<'_> {
                 (true, Some(Tenant::Inbox(_))) => frames::of([runs::item(&self.run)]),
                 (true, _) => self.sorter.origin(&items.realm).map_err(scratch_failure)?,
             };
+
+            // A tenant with many names is checked in several steps, each of which begins with the origin.
             let mut data = origin.clone();
             for extent in &items.names {
                 if data.len() >= STEP_BYTES / 4 {
@@ -57,6 +63,7 @@ impl Sender<'_> {
             }
             self.queue(Step::new(&items.realm, Action::Check, data))?;
         }
+
         self.send()?;
         self.problems.dedup();
         Ok(std::mem::take(&mut self.problems))
@@ -68,6 +75,7 @@ impl Sender<'_> {
         tenants: impl Iterator<Item = Items>,
         total_bytes: u64,
     ) -> Result<(), Failure> {
+        // If the source has inboxes, the run is begun and their floor is raised first.
         if let Some((realm, data)) = self.sorter.floor() {
             if !self.is_repeated {
                 self.note(Note::End)?;
@@ -78,11 +86,14 @@ impl Sender<'_> {
                 self.send()?;
             }
         }
-        let (progress, mut done) = (Progress::new("adding"), 0);
+
+        let progress = Progress::new("adding");
+        let mut done = 0;
         let mut show = |bytes: u32| {
             done += u64::from(bytes);
             progress.show(done, Some(total_bytes));
         };
+
         let mut id =
             getrandom::u64().map_err(|error| Failure::unavailable(format!("no randomness: {error}")))?;
         for items in tenants {
@@ -92,10 +103,11 @@ impl Sender<'_> {
             id = id.wrapping_add(1);
             self.tenant(&items, id, &mut show)?;
         }
-        match self.problems.is_empty() {
-            true => self.send(),
-            false => Ok(()),
+
+        if self.problems.is_empty() {
+            self.send()?;
         }
+        Ok(())
     }
 
     /// Has the store forget the run, which is complete. A note that stays does no harm.
@@ -114,12 +126,15 @@ impl Sender<'_> {
             offset,
             ..Step::new(&items.realm, action, data)
         };
-        let (mut data, mut offset) = (self.sorter.preamble(), 0);
+
+        let mut data = self.sorter.preamble();
         if let Some(Tenant::Inbox(_)) = Tenant::of(&items.realm) {
             data.extend(frames::of([runs::item(&self.run)]));
         }
+
         // An empty step has the owner create the tenant's file. If that appears here, the data need not travel in requests.
-        let (path, mut file) = (part_file(&self.config.data_dir(), id), None);
+        let path = part_file(&self.config.data_dir(), id);
+        let mut file = None;
         if items.bytes() > PART_BYTES as u64 {
             self.send()?;
             self.queue(step(Action::Receive, 0, Vec::new()))?;
@@ -132,27 +147,36 @@ impl Sender<'_> {
                 .ok()
                 .map(|file| self.watch.file(file, path.with_file_name("")));
         }
+
+        let mut offset = 0;
         for extent in &items.all {
             self.sorter.read(*extent, &mut data).map_err(scratch_failure)?;
             if let Some(file) = &mut file {
-                let written = file
-                    .write_all(&data)
-                    .inspect_err(|_| drop(fs::remove_file(&path)));
-                written.map_err(scratch_failure)?;
+                if let Err(error) = file.write_all(&data) {
+                    let _ = fs::remove_file(&path);
+                    return Err(scratch_failure(error));
+                }
                 offset += data.len() as u64;
                 data.clear();
             }
+
             while data.len() > PART_BYTES && self.problems.is_empty() {
                 self.queue(step(Action::Receive, offset, data.drain(..PART_BYTES).collect()))?;
                 offset += PART_BYTES as u64;
-                // The pause leaves the disk to the relay's own commits half of the time.
-                Pace::pausing(self.stopped.is_none().into()).step(|| self.send())?;
+                // The pause leaves the disk to a running relay's own commits half of the time.
+                let pace = if self.stopped.is_some() {
+                    Pace::FULL_SPEED
+                } else {
+                    Pace::pausing(1)
+                };
+                pace.step(|| self.send())?;
             }
             if !self.problems.is_empty() {
                 return Ok(());
             }
             show(extent.bytes);
         }
+
         self.queue(step(Action::Add, offset, data))
     }
 
@@ -182,11 +206,17 @@ impl Sender<'_> {
                 Some(Tenant::Inbox(key)) => Some(key),
                 _ => None,
             });
+
         while !self.steps.is_empty() {
             let mut steps = std::mem::take(&mut self.steps);
-            // In the same request, so that it is stored even if this command is interrupted.
-            let note = last_inbox.filter(|_| self.problems.is_empty()).map(Note::Added);
-            steps.extend(note.map(|note| Step::new(&self.run, Action::Add, note.encode())));
+            // The note of the last added inbox goes in the same request, so that it is stored even if this command is
+            // interrupted.
+            if self.problems.is_empty()
+                && let Some(inbox) = last_inbox
+            {
+                steps.push(Step::new(&self.run, Action::Add, Note::Added(inbox).encode()));
+            }
+
             let ended = match &self.stopped {
                 Some(receiver) => receiver.run_all(&steps),
                 None => self.watch.request(&steps)?,
@@ -198,22 +228,24 @@ impl Sender<'_> {
         Ok(())
     }
 
+    /// Handles the answer to a step: notes its problem or, if it has not ended yet, queues a step that waits for it.
     fn take(&mut self, step: Step, ended: Ended) {
         let problem = match ended {
             Some(Ok(())) => return,
-            // It has followed a step that has not succeeded, or the relay is of an earlier release.
+            // The note has followed a step that has not succeeded, or the relay is of an earlier release.
             Some(Err(Problem::Refused(_))) if step.is_note() => return,
-            // The relay was still adding it for the interrupted command when this one checked.
+            // The relay was still adding the tenant for the interrupted command when this one checked.
             Some(Err(Problem::Added)) if self.is_repeated && step.action != Action::Check => return,
             Some(Err(Problem::Added)) if !self.is_repeated => Problem::Exists,
             Some(Err(problem)) => problem,
             None if step.is_note() => Problem::Failed("the store did not answer in time".into()),
             None => {
-                return self.steps.push(Step {
+                self.steps.push(Step {
                     action: Action::Wait,
                     data: Bytes::new(),
                     ..step
                 });
+                return;
             }
         };
         self.problems.push((step.realm(), problem));

@@ -3,14 +3,14 @@
 //! A folder has one writer, which locks it. In a bucket, writers that have seen the same archives choose the same name, and
 //! a conditional write lets only one of them have it.
 
-use super::{Archive, INCREMENTS, Number, Policy, Repository, unless_unavailable};
+use super::{Archive, INCREMENTS, Number, Policy, Repository, Verdict};
 use crate::base::failure::Failure;
 use crate::base::logging::complain;
 use crate::cli::archive::Location;
 use crate::cli::archive::copies::{self, Relation};
 use crate::cli::archive::manifest::Predecessor;
 use crate::cli::archive::previous::{Previous, Subject};
-use crate::cli::archive::staging::Unwritten;
+use crate::cli::archive::staging::ExportFailure;
 use crate::cli::archive::stored::Cause;
 use drover_storage::folder::sync_if_supported;
 use std::fs::{DirBuilder, File, TryLockError};
@@ -21,10 +21,19 @@ pub(in crate::cli::archive) struct Next {
     pub(in crate::cli::archive) number: Number,
     /// See [`Label::first_chain`](crate::cli::archive::manifest::Label::first_chain).
     pub(in crate::cli::archive) first_chain: u32,
-    /// For its label.
+    /// The stores that may still take their backups back, for the archive's label.
     pub(in crate::cli::archive) predecessors: Vec<Predecessor>,
-    /// Whether it is a restored copy's first archive here.
+    /// Whether the archive is a restored copy's first in this repository.
     pub(super) is_first_of_copy: bool,
+}
+
+/// Whether a chain can take another increment.
+enum ChainState {
+    Open,
+    /// The chain has as many increments as the policy allows.
+    Full,
+    /// The chain must not be continued, for this reason.
+    Unfit(String),
 }
 
 impl Repository<'_> {
@@ -33,29 +42,32 @@ impl Repository<'_> {
         if let Location::File(folder) = self.place {
             self.lock = File::open(folder).ok();
             if let Some(Err(TryLockError::WouldBlock)) = self.lock.as_ref().map(File::try_lock) {
-                return Err(Unwritten::taken(self.place).failure);
+                return Err(ExportFailure::taken(self.place).into());
             }
             self.archives = self.list()?;
         }
         Ok(())
     }
 
-    /// The newest archive that can be read. Unless the export `takes_over`, fails at a chain for which the key is missing.
+    /// The newest archive that can be read. The search ends at a chain whose key is missing: with a failure, or with `None`
+    /// if the export `takes_over`.
     fn newest_readable(&self, takes_over: bool) -> Result<Option<(Number, Previous)>, Failure> {
         for (&number, archive) in self.archives.iter().rev() {
             let read = self
                 .access
                 .read(&self.location(number), Some(archive.bytes), Previous::read);
-            match unless_unavailable(read)? {
-                Ok(previous) => return Ok(Some((number, previous))),
-                // In one increment, that can be damage.
-                Err(problem) if problem.cause == Cause::LacksKey && self.chain(number.0)[0] == number => {
-                    let mut failure = Failure::from(problem);
-                    failure.message +=
-                        ". To start a new chain beside it, repeat this export once with --take-over";
-                    return if takes_over { Ok(None) } else { Err(failure) };
+            let problem = match Verdict::of(read)? {
+                Verdict::Usable(previous) => return Ok(Some((number, previous))),
+                Verdict::Unusable(problem) => problem,
+            };
+
+            // If only an increment seems to need another key, it may be damaged. So the chain's first archive decides.
+            if problem.cause == Cause::LacksKey && self.chain(number.chain)[0] == number {
+                if takes_over {
+                    return Ok(None);
                 }
-                Err(_) => {}
+                let advice = "To start a new chain beside it, repeat this export once with --take-over";
+                return Err(problem.with_advice(advice));
             }
         }
         Ok(None)
@@ -70,16 +82,16 @@ impl Repository<'_> {
         policy: &Policy,
         takes_over: bool,
     ) -> Result<(Next, Previous), Failure> {
-        // This begins a chain, and leaves all earlier ones alone. The steps below relax that as far as they can.
+        // The safe default begins a chain, and leaves all earlier ones alone. The steps below relax that as far as they can.
         let last = self.archives.keys().next_back().copied();
-        let new_chain = last.map_or(1, |last| last.0 + 1);
+        let new_chain = last.map_or(1, |last| last.chain + 1);
         let mut next = Next {
-            number: Number(new_chain, 0),
+            number: Number::first_of(new_chain),
             first_chain: new_chain,
             predecessors: Vec::new(),
             is_first_of_copy: false,
         };
-        let Some(last @ Number(chain, position)) = last else {
+        let Some(last) = last else {
             return Ok((next, Previous::none()));
         };
         let leave_others = |next, why| {
@@ -91,10 +103,10 @@ impl Repository<'_> {
         };
 
         // Are these this store's backups?
-        let Some((number, previous)) = self.newest_readable(takes_over)? else {
+        let Some((readable, previous)) = self.newest_readable(takes_over)? else {
             return leave_others(next, "no archive can be read, so it is unknown whose they are");
         };
-        if let Some(problem) = subject.other_kind(&previous, &self.location(number)) {
+        if let Some(problem) = subject.other_kind(&previous, &self.location(readable)) {
             return Err(Failure::usage(format!(
                 "{problem}. Each kind of backup needs a folder of its own"
             )));
@@ -121,49 +133,73 @@ impl Repository<'_> {
         }
 
         // Can the newest chain take an increment?
-        let problem = match unless_unavailable(self.check_links(chain))? {
-            Err(problem) => problem.message,
-            Ok(()) if number != last => format!("{}: its manifest is damaged", self.location(last)),
-            Ok(()) if position >= policy.increments.unwrap_or(INCREMENTS) => {
-                return Ok((next, Previous::none()));
+        match self.newest_chain_state(last, readable, &previous, policy)? {
+            ChainState::Open => {
+                next.number = Number {
+                    chain: last.chain,
+                    position: last.position + 1,
+                };
+                Ok((next, previous))
             }
-            Ok(()) if previous.is_encrypted != self.access.key.is_set() => {
-                format!("chain {chain} is not encrypted")
+            ChainState::Full => Ok((next, Previous::none())),
+            ChainState::Unfit(problem) => {
+                complain(format_args!("warning: {problem}: starting a new chain"));
+                Ok((next, Previous::none()))
             }
-            Ok(()) => {
-                next.number = Number(chain, position + 1);
-                return Ok((next, previous));
-            }
+        }
+    }
+
+    /// Whether an increment may follow `last`, the newest archive. `previous` was read from the archive `readable`.
+    fn newest_chain_state(
+        &self,
+        last: Number,
+        readable: Number,
+        previous: &Previous,
+        policy: &Policy,
+    ) -> Result<ChainState, Failure> {
+        if let Verdict::Unusable(problem) = Verdict::of(self.check_links(last.chain))? {
+            return Ok(ChainState::Unfit(problem.message));
+        }
+
+        let state = if readable != last {
+            ChainState::Unfit(format!("{}: its manifest is damaged", self.location(last)))
+        } else if last.position >= policy.increments.unwrap_or(INCREMENTS) {
+            ChainState::Full
+        } else if previous.is_encrypted != self.access.key.is_set() {
+            ChainState::Unfit(format!("chain {} is not encrypted", last.chain))
+        } else {
+            ChainState::Open
         };
-        complain(format_args!("warning: {problem}: starting a new chain"));
-        Ok((next, Previous::none()))
+        Ok(state)
     }
 
     /// Creates the folder of a new chain.
-    pub(in crate::cli::archive) fn prepare(&self, next: &Next) -> Result<(), Unwritten> {
+    pub(in crate::cli::archive) fn prepare(&self, next: &Next) -> Result<(), ExportFailure> {
+        if !next.number.starts_chain() {
+            return Ok(());
+        }
         let to = self.location(next.number);
-        let (Location::File(file), Location::File(folder), 0) = (&to, self.place, next.number.1) else {
+        let (Location::File(file), Location::File(folder)) = (&to, self.place) else {
             return Ok(());
         };
+
         let made = DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(file.with_file_name(""));
         made.and_then(|()| sync_if_supported(folder))
-            .map_err(|error| Unwritten::new(&to, &error))
+            .map_err(|error| ExportFailure::new(&to, &error))
     }
 
     /// Notes that the archive was written. Fails if another export has meanwhile deleted what it follows.
     pub(in crate::cli::archive) fn add(&mut self, next: &Next, bytes: u64) -> Result<(), Failure> {
         let now = self.list()?;
-        if !self
-            .chain(next.number.0)
-            .iter()
-            .all(|number| now.contains_key(number))
-        {
+        let followed = self.chain(next.number.chain);
+        if !followed.iter().all(|number| now.contains_key(number)) {
             let error = std::io::Error::other("its chain was deleted meanwhile");
-            return Err(Unwritten::new(&self.location(next.number), &error).failure);
+            return Err(ExportFailure::new(&self.location(next.number), &error).into());
         }
+
         let archive = Archive {
             bytes,
             ..Archive::default()

@@ -1,9 +1,30 @@
 //! The restore points of a repository. Each archive is one: it restores with those before it in its chain.
 
-use super::{Number, Repository, unless_unavailable};
+use super::{Number, Repository, Verdict};
 use crate::base::failure::Failure;
 use crate::cli::archive::Location;
 use jiff::Timestamp;
+
+/// A restore point. The order of the fields is that by which `--at` chooses.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Point {
+    time_ms: u64,
+    /// Whether the archive follows the one before it. A copy of an archive under another's name has the original's time, and
+    /// must not hide the original.
+    is_linked: bool,
+    number: Number,
+}
+
+/// The newest point that can be restored, of those up to a requested one.
+enum LastGood {
+    /// The requested point itself is intact.
+    Requested,
+    Earlier(Number),
+    /// No point can be restored.
+    Nothing,
+    /// The bucket has failed during the search.
+    Unknown,
+}
 
 /// Parses the argument of `--at` to Unix milliseconds.
 pub(in crate::cli::archive) fn parse_time(text: &str) -> Result<u64, String> {
@@ -36,79 +57,112 @@ impl Repository<'_> {
         let newest =
             newest.ok_or_else(|| Failure::bad_input(format!("there is no chain in {}", self.place)))?;
         let Some(at_ms) = at_ms else { return Ok(newest) };
+
         let mut points = Vec::new();
         for &number in self.archives.keys() {
-            // A copy of an archive under another's name has its time, and must not hide it.
-            let is_linked = unless_unavailable(self.check_link(number))?.is_ok();
-            points.push((self.time_ms(number), is_linked, number));
+            let is_linked = Verdict::of(self.check_link(number))?.is_usable();
+            points.push(Point {
+                time_ms: self.time_ms(number),
+                is_linked,
+                number,
+            });
         }
         points.sort_unstable();
-        let found = points.iter().rfind(|point| point.0 <= at_ms);
-        found.map(|point| point.2).ok_or_else(|| {
-            Failure::bad_input(format!(
+
+        match points.iter().rfind(|point| point.time_ms <= at_ms) {
+            Some(point) => Ok(point.number),
+            None => Err(Failure::bad_input(format!(
                 "the oldest restore point in {} is of {}",
                 self.place,
-                show_time(points[0].0)
-            ))
-        })
+                show_time(points[0].time_ms)
+            ))),
+        }
+    }
+
+    /// The archives of a chain that are not later than `point`, in order.
+    fn chain_until(&self, chain: u32, point: Number) -> Vec<Number> {
+        let mut archives = self.chain(chain);
+        archives.retain(|number| *number <= point);
+        archives
     }
 
     /// The archives that restore a point, in order. Fails unless they link up.
     pub(in crate::cli::archive) fn files(&self, point: Number) -> Result<Vec<Location>, Failure> {
-        let archives = self.chain(point.0).into_iter().filter(|number| *number <= point);
-        archives
-            .map(|number| Ok(self.check_link(number).map(|()| self.location(number))?))
-            .collect()
+        let mut files = Vec::new();
+        for number in self.chain_until(point.chain, point) {
+            self.check_link(number)?;
+            files.push(self.location(number));
+        }
+        Ok(files)
     }
 
-    /// A line for each point, from the labels.
+    /// Lists the restore points, one in a line, from their labels.
     pub(in crate::cli::archive) fn describe(&self) -> Result<String, Failure> {
         let mut text = format!("restore points in {}:\n", self.place);
         for chain in self.chains() {
             let mut is_broken = false;
             for number in self.chain(chain) {
-                let linked = unless_unavailable(self.check_link(number).and_then(|()| self.label(number)))?;
+                let linked = Verdict::of(self.check_link(number).and_then(|()| self.label(number)))?;
                 let note = match &linked {
                     _ if is_broken => "  cannot be restored without an earlier archive".into(),
-                    Err(problem) => format!("  {}", problem.message),
-                    Ok(label) if label.missing_objects > 0 => {
+                    Verdict::Unusable(problem) => format!("  {}", problem.message),
+                    Verdict::Usable(label) if label.missing_objects > 0 => {
                         format!("  lacks {} object(s)", label.missing_objects)
                     }
-                    Ok(label) if !label.predecessors.is_empty() => "  by a restored relay".into(),
-                    Ok(_) => String::new(),
+                    Verdict::Usable(label) if !label.predecessors.is_empty() => {
+                        "  by a restored relay".into()
+                    }
+                    Verdict::Usable(_) => String::new(),
                 };
-                is_broken |= linked.is_err();
-                let (time, bytes) = (show_time(self.time_ms(number)), self.archives[&number].bytes);
+                is_broken |= !linked.is_usable();
+
+                let time = show_time(self.time_ms(number));
+                let bytes = self.archives[&number].bytes;
                 text += &format!("{time}  {}  {bytes:>13} bytes{note}\n", number.name());
             }
         }
         Ok(text)
     }
 
-    /// If `point` is damaged, adds the last point before it that is not to the failure of its import. Reads them to be sure.
-    pub(in crate::cli::archive) fn name_last_good(&self, point: Number, mut failure: Failure) -> Failure {
-        let mut good = None;
-        for chain in self.chains().into_iter().rev().filter(|chain| *chain <= point.0) {
-            for number in self.chain(chain).into_iter().filter(|number| *number <= point) {
-                match unless_unavailable(self.verify(number)) {
-                    Ok(Ok(())) => good = Some(number),
-                    Ok(Err(_)) => break,
-                    Err(_) => return failure,
+    /// The failure to report when the import of `point` was refused for `cause`. If the point is damaged, it also names the
+    /// last good one.
+    pub(in crate::cli::archive) fn name_last_good(&self, point: Number, cause: Failure) -> Failure {
+        let message = match self.last_good(point) {
+            LastGood::Requested | LastGood::Unknown => return cause,
+            LastGood::Earlier(good) => {
+                let archive = self.location(good);
+                let time = show_time(self.time_ms(good));
+                format!("{cause}\nThe last good point is {archive}. To restore it, add --at {time}")
+            }
+            LastGood::Nothing => format!("{cause}\nNo earlier point can be restored"),
+        };
+        Failure { message, ..cause }
+    }
+
+    /// Finds the newest point that is not later than `point` and can be restored. It reads the archives whole to be sure.
+    fn last_good(&self, point: Number) -> LastGood {
+        for chain in self
+            .chains()
+            .into_iter()
+            .rev()
+            .filter(|chain| *chain <= point.chain)
+        {
+            let mut good = None;
+            for number in self.chain_until(chain, point) {
+                match Verdict::of(self.verify(number)) {
+                    Ok(Verdict::Usable(())) => good = Some(number),
+                    // The chain's later points need this archive too.
+                    Ok(Verdict::Unusable(_)) => break,
+                    Err(_) => return LastGood::Unknown,
                 }
             }
-            if good.is_some() {
-                break;
+
+            match good {
+                Some(good) if good == point => return LastGood::Requested,
+                Some(good) => return LastGood::Earlier(good),
+                None => {}
             }
         }
-        match good {
-            Some(good) if good == point => {}
-            Some(good) => {
-                let (archive, time) = (self.location(good), show_time(self.time_ms(good)));
-                failure.message +=
-                    &format!("\nThe last good point is {archive}. To restore it, add --at {time}");
-            }
-            None => failure.message += "\nNo earlier point can be restored",
-        }
-        failure
+        LastGood::Nothing
     }
 }

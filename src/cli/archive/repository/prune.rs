@@ -9,7 +9,7 @@
 //! A restored copy's first export deletes nothing unless it fails, since the original may still be running.
 
 use super::next::Next;
-use super::{Number, Repository, unless_unavailable};
+use super::{Number, Repository, Verdict};
 use crate::base::failure::Failure;
 use crate::base::logging::complain;
 use crate::base::output::Output;
@@ -20,66 +20,135 @@ use crate::cli::archive::{Location, keys, tail};
 use drover_storage::blob::ObjectName;
 use std::{fs, io};
 
+/// What a deletion has removed.
+pub(in crate::cli::archive) enum Deleted {
+    Nothing,
+    OldChains,
+}
+
+/// Why old chains are left after an archive was written.
+pub(in crate::cli::archive) enum PruneError {
+    /// The repository could not be read to choose the chains. None was deleted.
+    Unexamined(Failure),
+    /// An archive of the new increment's own chain is missing or damaged. No chain was deleted.
+    DamagedChain(Unreadable),
+    /// The new increment's own chain could not be read, and may be intact. No chain was deleted.
+    UnverifiedChain(Unreadable),
+    /// The deletion itself has failed, possibly after some chains.
+    DeletionFailed(Failure),
+}
+
+impl From<PruneError> for Failure {
+    fn from(error: PruneError) -> Self {
+        match error {
+            PruneError::Unexamined(failure) => failure,
+            PruneError::DamagedChain(problem) | PruneError::UnverifiedChain(problem) => {
+                problem.with_advice("No chain was deleted. To start a new one, use --increments 0")
+            }
+            PruneError::DeletionFailed(cause) => Self {
+                message: format!("the backup is complete, but {cause}"),
+                ..cause
+            },
+        }
+    }
+}
+
+/// The newest chain that holds a file which the newest export could not read.
+struct LastHolder {
+    chain: u32,
+    file: String,
+}
+
 impl Repository<'_> {
-    /// After `written` was added: deletes the chains that are older than those to keep.
+    /// Deletes the chains that are older than the newest `keep`, after the archive `written` was added.
     pub(in crate::cli::archive) fn prune(
         &mut self,
         written: &Next,
         keep: usize,
         absent: &Absent,
         out: &mut Output<'_>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), PruneError> {
+        // The original may still be running.
         if written.is_first_of_copy {
             return Ok(());
         }
-        let surplus = self.surplus(written, keep)?;
-        let surplus = self.without_last_copies(surplus, absent, out)?;
-        // A full archive has just been verified.
-        if !surplus.is_empty() && written.number.1 > 0 {
-            self.verify_chain(written.number.0).map_err(|problem| {
-                let mut failure = Failure::from(problem);
-                failure.message += ". No chain was deleted. To start a new one, use --increments 0";
-                failure
-            })?;
+
+        let old_chains = self
+            .chains_beyond(written, keep)
+            .and_then(|chains| self.without_last_copies(chains, absent, out))
+            .map_err(PruneError::Unexamined)?;
+        if old_chains.is_empty() {
+            return Ok(());
         }
-        self.delete(&surplus, out).map(drop).map_err(|mut failure| {
-            failure.message.insert_str(0, "the backup is complete, but ");
-            failure
-        })
+
+        // A full archive was verified when it was written. An increment also needs the archives before it.
+        if !written.number.starts_chain()
+            && let Err(problem) = self.verify_chain(written.number.chain)
+        {
+            return Err(match problem.cause {
+                Cause::Missing | Cause::Damaged => PruneError::DamagedChain(problem),
+                Cause::LacksKey | Cause::Cold | Cause::Unavailable => PruneError::UnverifiedChain(problem),
+            });
+        }
+
+        self.delete(&old_chains, out)
+            .map_err(PruneError::DeletionFailed)?;
+        Ok(())
     }
 
-    /// After `unwritten` has failed: deletes the chains beyond `keep` now. If it begins a chain and `lacks_room`, it counts as
-    /// kept already. Returns whether any was deleted.
+    /// Deletes old chains after the export of `failed` has failed, so that the retry has room.
     pub(in crate::cli::archive) fn make_room(
         &mut self,
-        unwritten: &Next,
+        failed: &Next,
         keep: usize,
-        lacks_room: bool,
-        absent: impl FnOnce() -> Result<Absent, Failure>,
+        disk_is_full: bool,
+        find_absent: impl FnOnce() -> Result<Absent, Failure>,
         out: &mut Output<'_>,
-    ) -> Result<bool, Failure> {
-        let keep = keep - usize::from(lacks_room && unwritten.number.1 == 0);
-        let mut surplus = self.surplus(unwritten, keep.max(1))?;
-        let Some(&oldest) = surplus.first() else {
-            return Ok(false);
+    ) -> Result<Deleted, Failure> {
+        // A new chain would push out the oldest one anyway. On a full disk that has to happen first, or the new chain
+        // never fits.
+        let keep = if disk_is_full && failed.number.starts_chain() {
+            keep - 1
+        } else {
+            keep
         };
-        // The newest chain that restores stays, with all after it.
+
+        // Even with `--keep 1`, one chain must survive until its successor exists.
+        let old_chains = self.chains_beyond(failed, keep.max(1))?;
+        let Some(&oldest) = old_chains.first() else {
+            return Ok(Deleted::Nothing);
+        };
+
+        let old_chains = match self.newest_intact_chain(oldest)? {
+            Some(intact) => self.superseded_by(intact, old_chains),
+            // No chain is known to restore, so none may go.
+            None => Vec::new(),
+        };
+        let old_chains = self.without_last_copies(old_chains, &find_absent()?, out)?;
+        self.delete(&old_chains, out)
+    }
+
+    /// The newest chain that passes verification, among those from `oldest` on.
+    fn newest_intact_chain(&self, oldest: u32) -> Result<Option<u32>, Failure> {
         for chain in self.chains().into_iter().rev().filter(|chain| *chain >= oldest) {
-            surplus.retain(|older| *older < chain);
-            if unless_unavailable(self.verify_chain(chain))?.is_ok() {
-                // It may be a copy of an earlier backup.
-                let last_ms = |chain| {
-                    self.chain(chain)
-                        .into_iter()
-                        .map(|number| self.time_ms(number))
-                        .max()
-                };
-                surplus.retain(|other| last_ms(*other) <= last_ms(chain));
-                break;
+            if Verdict::of(self.verify_chain(chain))?.is_usable() {
+                return Ok(Some(chain));
             }
         }
-        let surplus = self.without_last_copies(surplus, &absent()?, out)?;
-        self.delete(&surplus, out)
+        Ok(None)
+    }
+
+    /// Returns those of `chains` that come before the chain `intact` both by number and by time. The number alone is not
+    /// enough, because `intact` may be a copy of an earlier backup.
+    fn superseded_by(&self, intact: u32, mut chains: Vec<u32>) -> Vec<u32> {
+        chains.retain(|&chain| chain < intact && self.last_time_ms(chain) <= self.last_time_ms(intact));
+        chains
+    }
+
+    /// The time of a chain's latest restore point.
+    fn last_time_ms(&self, chain: u32) -> Option<u64> {
+        let archives = self.chain(chain).into_iter();
+        archives.map(|number| self.time_ms(number)).max()
     }
 
     fn verify_chain(&self, chain: u32) -> Result<(), Unreadable> {
@@ -89,26 +158,35 @@ impl Repository<'_> {
     }
 
     /// The store's own chains that are older than the newest `keep` that link up, ascending.
-    fn surplus(&self, next: &Next, keep: usize) -> Result<Vec<u32>, Failure> {
+    fn chains_beyond(&self, next: &Next, keep: usize) -> Result<Vec<u32>, Failure> {
         let mut chains = self.chains();
         chains.retain(|chain| *chain >= next.first_chain);
-        let mut wanted = keep;
-        while wanted > 0 {
-            if chains.len() <= wanted {
+
+        let mut still_to_keep = keep;
+        while still_to_keep > 0 {
+            if chains.len() <= still_to_keep {
                 return Ok(Vec::new());
             }
-            let chain = chains.pop().unwrap_or_default();
-            let has_no_gap = self
-                .chain(chain)
-                .iter()
-                .zip(0..)
-                .all(|(number, at)| number.1 == at);
-            wanted -= usize::from(match unless_unavailable(self.check_links(chain))? {
-                Ok(()) => true,
-                Err(problem) => problem.cause == Cause::Cold && has_no_gap,
-            });
+            let newest = chains.pop().unwrap_or_default();
+            if self.counts_as_kept(newest)? {
+                still_to_keep -= 1;
+            }
         }
         Ok(chains)
+    }
+
+    /// Whether a chain counts towards `--keep`, which it does if it links up.
+    fn counts_as_kept(&self, chain: u32) -> Result<bool, Failure> {
+        match Verdict::of(self.check_links(chain))? {
+            Verdict::Usable(()) => Ok(true),
+            // The labels of archives in cold storage cannot be read, so only their names can be checked.
+            Verdict::Unusable(problem) => Ok(problem.cause == Cause::Cold && self.has_no_gap(chain)),
+        }
+    }
+
+    fn has_no_gap(&self, chain: u32) -> bool {
+        let mut archives = self.chain(chain).into_iter().zip(0..);
+        archives.all(|(number, expected)| number.position == expected)
     }
 
     /// Leaves out the chains that may hold a missing object or the last copy of a file, and names them.
@@ -121,7 +199,8 @@ impl Repository<'_> {
         if chains.is_empty() {
             return Ok(chains);
         }
-        for (chain, file) in self.last_holders()? {
+
+        for LastHolder { chain, file } in self.last_holders()? {
             if chains.contains(&chain) {
                 chains.retain(|other| *other != chain);
                 let _ = out.print(&format!(
@@ -133,22 +212,25 @@ impl Repository<'_> {
         if absent.is_empty() {
             return Ok(chains);
         }
-        let mut others = Vec::new();
+        let mut deletable = Vec::new();
         for chain in chains {
             match self.reason_to_keep(chain, absent)? {
-                Some(reason) => drop(out.print(&format!("kept chain {chain}: {reason}\n"))),
-                None => others.push(chain),
+                Some(reason) => {
+                    let _ = out.print(&format!("kept chain {chain}: {reason}\n"));
+                }
+                None => deletable.push(chain),
             }
         }
-        Ok(others)
+        Ok(deletable)
     }
 
     /// The files that the newest export could not read, each with the newest chain that holds it.
-    fn last_holders(&self) -> Result<Vec<(u32, String)>, Failure> {
+    fn last_holders(&self) -> Result<Vec<LastHolder>, Failure> {
         let mut holders = Vec::new();
+        // The files whose holder is still to be found. The newest label that can be read says which they are.
         let mut wanted: Option<Vec<String>> = None;
         for &number in self.archives.keys().rev() {
-            let Ok(label) = unless_unavailable(self.label(number))? else {
+            let Verdict::Usable(label) = Verdict::of(self.label(number))? else {
                 continue;
             };
 
@@ -169,7 +251,8 @@ impl Repository<'_> {
             }
 
             files.retain(|file| !held.contains(file));
-            holders.extend(held.into_iter().map(|file| (number.0, file)));
+            let chain = number.chain;
+            holders.extend(held.into_iter().map(|file| LastHolder { chain, file }));
             if files.is_empty() {
                 break;
             }
@@ -177,7 +260,7 @@ impl Repository<'_> {
         Ok(holders)
     }
 
-    /// Those of `files` that the archive's manifest lists among its keys.
+    /// Returns the paths in `files` whose key files the archive's manifest lists.
     fn key_files_in(&self, number: Number, files: &[String]) -> Result<Vec<String>, Failure> {
         let with_name = |file| Some((keys::name_at(self.access.config, String::as_str(file))?, file));
         let mut wanted = Vec::from_iter(files.iter().filter_map(with_name));
@@ -202,8 +285,10 @@ impl Repository<'_> {
         });
 
         // A damaged archive restores no key, so the search goes on in the one before it.
-        let is_readable = unless_unavailable(read)?.is_ok();
-        Ok(if is_readable { held } else { Vec::new() })
+        match Verdict::of(read)? {
+            Verdict::Usable(()) => Ok(held),
+            Verdict::Unusable(_) => Ok(Vec::new()),
+        }
     }
 
     /// Why this chain may have the last copy of an absent object, if it may.
@@ -213,11 +298,11 @@ impl Repository<'_> {
             let read = self
                 .access
                 .read(&at, Some(self.archives[&number].bytes), Previous::read);
-            match unless_unavailable(read)? {
-                Ok(archive) if absent.any_is_in(&archive) => {
+            match Verdict::of(read)? {
+                Verdict::Usable(archive) if absent.any_is_in(&archive) => {
                     return Ok(Some(format!("{at} holds missing objects")));
                 }
-                Err(_) if absent.any_may_be_lost() => {
+                Verdict::Unusable(_) if absent.any_may_be_lost() => {
                     return Ok(Some(format!("{at} cannot be read, and may hold missing objects")));
                 }
                 _ => {}
@@ -226,18 +311,21 @@ impl Repository<'_> {
         Ok(None)
     }
 
-    /// Returns whether anything was deleted.
-    fn delete(&mut self, chains: &[u32], out: &mut Output<'_>) -> Result<bool, Failure> {
+    /// Deletes these chains, unless another export has changed the repository since they were chosen.
+    fn delete(&mut self, chains: &[u32], out: &mut Output<'_>) -> Result<Deleted, Failure> {
         if chains.is_empty() {
-            return Ok(false);
+            return Ok(Deleted::Nothing);
         }
-        if !self.list()?.keys().eq(self.archives.keys()) {
+
+        let is_unchanged = self.list()?.keys().eq(self.archives.keys());
+        if !is_unchanged {
             complain(format_args!(
                 "warning: another export has changed {} meanwhile, so no chain was deleted",
                 self.place
             ));
-            return Ok(false);
+            return Ok(Deleted::Nothing);
         }
+
         for &chain in chains {
             let archives = self.chain(chain);
             // From the end, so that what an interruption leaves can still be restored.
@@ -252,7 +340,7 @@ impl Repository<'_> {
                 archives.len()
             ));
         }
-        Ok(true)
+        Ok(Deleted::OldChains)
     }
 
     fn delete_archive(&self, number: Number) -> io::Result<()> {
@@ -263,9 +351,12 @@ impl Repository<'_> {
                 _ => Err(io::Error::other("the bucket refused")),
             };
         }
+
         if let Location::File(file) = self.location(number) {
             fs::remove_file(&file)?;
-            let next = u64::from(number.1) + 1;
+
+            // A killed export may have left the staged file of the next archive. The chain's folder goes once it is empty.
+            let next = u64::from(number.position) + 1;
             let _ = fs::remove_file(file.with_file_name(format!(".{next:04}.tar.partial")));
             let _ = fs::remove_dir(file.with_file_name(""));
         }

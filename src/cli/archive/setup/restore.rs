@@ -25,27 +25,29 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Component, Path, PathBuf};
 
-/// In the data folder: the files that adopted settings name.
+/// The folder, within the data folder, for the files that adopted settings name.
 const RESTORED_FOLDER: &str = "restored";
-/// In the data folder: what an archive holds and was not put in place. Nothing reads it.
+/// The folder, within the data folder, for an archive's files that were not put in place. Nothing reads it.
 const NOT_RESTORED_FOLDER: &str = "not-restored";
 
 /// What was put in place.
 pub(in crate::cli::archive) struct Restored {
     /// A line for each file that was written.
     pub(in crate::cli::archive) report: String,
-    /// The relay's hostname, and the settings file to start it with, now that settings may have been adopted.
+    /// The relay's hostname, now that settings may have been adopted.
     pub(in crate::cli::archive) hostname: String,
+    /// The settings file to start the relay with.
     pub(in crate::cli::archive) settings_file: Option<PathBuf>,
 }
 
 /// A file of an archive.
 struct File {
-    /// The setting that names it or its folder. `None` if it lies in the data folder.
+    /// The setting that names the file or its folder. `None` if the file lies in the data folder.
     setting: Option<Key>,
-    /// Its path within that folder.
+    /// The file's path within the setting's folder or the data folder.
     within: Option<String>,
     content: Vec<u8>,
+    /// Whether the file is a key that the relay has made, and not one that the operator provides.
     is_own_key: bool,
 }
 
@@ -301,13 +303,13 @@ impl Restorer<'_> {
         }
 
         // A package's settings file belongs to root. Its service prefers a file in the working directory.
-        let mut problem = String::new();
-        for path in self
+        let candidates = self
             .config
             .named_file()
             .into_iter()
-            .chain([Path::new(DEFAULT_FILE)])
-        {
+            .chain([Path::new(DEFAULT_FILE)]);
+        let mut problem = String::new();
+        for path in candidates {
             let path = std::path::absolute(path).unwrap_or_else(|_| path.into());
             match put("settings file", &path, text.as_bytes()) {
                 Ok(line) => {
@@ -318,6 +320,7 @@ impl Restorer<'_> {
                 Err(error) => problem = format!("{} cannot be written: {error}", path.display()),
             }
         }
+
         let saved = self.set_aside(Path::new(DEFAULT_FILE), text.as_bytes());
         self.failures
             .push(format!("the settings file {problem}. {saved}"));
@@ -349,6 +352,7 @@ impl Restorer<'_> {
         if names.is_empty() {
             return;
         }
+
         let saved = self.set_aside(Path::new(DEFAULT_FILE), settings_text(serving, places).as_bytes());
         complain(format_args!(
             "warning: kept this machine's settings, which differ from those in the archive in {}. {saved}",

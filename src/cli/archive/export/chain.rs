@@ -1,0 +1,85 @@
+//! `drover export --chain`: writes a repository's next archive, and then has old chains deleted.
+
+use super::{Args, Export, Written};
+use crate::base::failure::Failure;
+use crate::base::logging::complain;
+use crate::base::output::Output;
+use crate::cli::archive::repository::{Deleted, Next, PruneError, Repository};
+use crate::cli::archive::staging::{ExportFailure, IfExists};
+
+/// Writes the repository's next archive, and deletes old chains.
+pub(super) fn to_repository(
+    mut export: Export<'_>,
+    mut repository: Repository<'_>,
+    args: &Args,
+    out: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let (next, previous) = repository.next(export.subject, &args.policy, args.take_over)?;
+    export.to = repository.location(next.number);
+    export.earlier = repository.archives_from(next.first_chain);
+    export.label.first_chain = next.first_chain;
+    export.label.predecessors = next.predecessors.clone();
+    export.label.previous = previous.label.as_ref().and_then(|it| it.name.clone());
+    export.previous = previous;
+
+    let keep = args.policy.keep();
+    let Written { bytes, findings, .. } = write_making_room(&export, &mut repository, &next, keep, out)?;
+    repository.add(&next, bytes)?;
+
+    // The warning about changed objects points to the chain before this one, so that must outlive this export.
+    let keep = if findings.has_changed_objects {
+        keep.max(2)
+    } else {
+        keep
+    };
+    let pruned = repository.prune(&next, keep, &findings.absent, out);
+
+    // An increment of a damaged chain is no backup. After any other error of pruning, the backup still counts.
+    if !matches!(pruned, Err(PruneError::DamagedChain(_))) {
+        let supersedes_others = true;
+        export.conclude(&findings.absent, supersedes_others)?;
+    }
+    pruned.map_err(Failure::from)
+}
+
+/// Writes the archive. After a failure that a lack of room may have caused, it deletes old chains and tries again, for as
+/// long as there is a chain that may be deleted.
+fn write_making_room(
+    export: &Export<'_>,
+    repository: &mut Repository<'_>,
+    next: &Next,
+    keep: usize,
+    out: &mut Output<'_>,
+) -> Result<Written, Failure> {
+    loop {
+        let attempt = repository
+            .prepare(next)
+            .and_then(|()| export.deliver(IfExists::Refuse, out));
+        let failure = match attempt {
+            Ok(written) => return Ok(written),
+            Err(ExportFailure::UnrelatedToRoom(failure)) => return Err(failure),
+            Err(failure) => failure,
+        };
+
+        let disk_is_full = matches!(failure, ExportFailure::DiskFull(_));
+        match repository.make_room(next, keep, disk_is_full, || export.find_absent(), out) {
+            Ok(Deleted::OldChains) => {}
+            Ok(Deleted::Nothing) if disk_is_full => return Err(disk_stays_full(failure.into())),
+            Ok(Deleted::Nothing) => return Err(failure.into()),
+            Err(reason) => {
+                complain(format_args!("warning: no room was made: {reason}"));
+                return Err(failure.into());
+            }
+        }
+    }
+}
+
+/// The failure of an export to a full disk on which no chain may be deleted.
+fn disk_stays_full(cause: Failure) -> Failure {
+    Failure {
+        message: format!(
+            "{cause}. Make room, or lower --keep so that old chains are deleted. The last good one never is"
+        ),
+        ..cause
+    }
+}
