@@ -17,6 +17,17 @@ use std::time::{Duration, SystemTime};
 /// The longest time for which a request to renew waits for the outcome. An order usually takes a few seconds.
 pub(crate) const RENEWAL_WAIT: Duration = Duration::from_secs(60);
 
+/// The figures of ACME for `/metrics`. They are all 0 if ACME is off.
+#[derive(Default)]
+struct AcmeCounts {
+    /// The certificates obtained since the start.
+    issued: u64,
+    /// The failed attempts since the start.
+    failures: u64,
+    /// The names whose last attempt gave no certificate.
+    failing_names: u64,
+}
+
 fn now_s() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
@@ -56,9 +67,13 @@ pub(super) fn attach(
     }
     Ok(Box::new(Arc::new(coverage::Coverage {
         #[cfg(feature = "acme")]
-        acme: match certificates.clone().filter(|_| config.word(Key::Tls) == "acme") {
-            Some(certificates) => Some(acme::Acme::attach(config, certificates, directory.clone())?),
-            None => None,
+        acme: match &certificates {
+            Some(certificates) if config.word(Key::Tls) == "acme" => Some(acme::Acme::attach(
+                config,
+                certificates.clone(),
+                directory.clone(),
+            )?),
+            _ => None,
         },
         config: config.clone(),
         certificates,

@@ -18,7 +18,7 @@ mod plan;
 mod rename;
 mod renewer;
 
-use super::{RENEWAL_WAIT, now_s};
+use super::{AcmeCounts, RENEWAL_WAIT, now_s};
 use crate::base::config::sections::tls::{dns_name, is_in_folder, own_host};
 use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
@@ -47,7 +47,8 @@ fn unusable(error: anyhow::Error) -> Failure {
 
 /// Makes sure that the relay has the key of its name, and a certificate to start with.
 pub(super) fn prepare(config: &Config) -> Result<TlsSource, Failure> {
-    let (files, own) = (Files::of(config), own_host(config));
+    let files = Files::of(config);
+    let own = own_host(config);
     make_private(Key::DataDir, &files.hosts_folder())?;
     if rename::follow(&files, &own).map_err(unusable)? {
         // The key of the last run was another name's, so no client needs to be warned about.
@@ -87,6 +88,7 @@ impl Acme {
         let added = certificates.add_folder(&files.hosts_folder());
         added.map_err(|error| bind_failure(error.into()))?;
         let authority = Authority::new(config).map_err(unusable)?;
+
         let acme = Arc::new(Self {
             config: config.clone(),
             own: own_host(config),
@@ -126,12 +128,14 @@ impl Acme {
         host == self.own && self.is_standing_in.load(Relaxed) && !is_in_folder(&self.config, host)
     }
 
-    /// Why the last attempt for `host` gave no certificate, and the Unix time of the next.
+    /// Why the last attempt for `host` gave no certificate, and the Unix time of the next. A failure that concerns all
+    /// names is told only if the host's certificate is not valid.
     pub(super) fn trouble(&self, host: &str, is_valid: bool) -> Option<(String, u64)> {
         let now_s = now_s();
         let look = |plan: &Plan| (plan.reason.clone(), plan.pause_end_s(now_s));
         let [(own, own_s), (common, common_s)] = [host, ALL_NAMES].map(|name| self.plans.read(name, look));
-        let reason = own.or(common.filter(|_| !is_valid))?;
+        let common = if is_valid { None } else { common };
+        let reason = own.or(common)?;
         Some((reason, own_s.max(common_s).max(now_s)))
     }
 
@@ -141,6 +145,7 @@ impl Acme {
         if host != self.own && (!self.workspace_hosts().contains(host) || self.is_supplied(host)) {
             return conflict("the relay does not order certificates for this name");
         }
+
         let held_s = self.plans.read(host, |plan| plan.hold_end_s(now_s()));
         if held_s > now_s() {
             return conflict(&format!(
@@ -148,6 +153,7 @@ impl Acme {
                 held_s.saturating_sub(now_s()).div_ceil(3600)
             ));
         }
+
         let saved = self.plans.update(ALL_NAMES, Plan::end_back_off);
         let saved = saved.and(self.plans.update(host, Plan::force));
         self.forced.notify_one();
@@ -177,12 +183,11 @@ impl Acme {
         Ok(false)
     }
 
-    /// The certificates obtained, the failed attempts, and the names that are failing.
-    pub(super) fn counts(&self) -> [u64; 3] {
-        [
-            self.issued.load(Relaxed),
-            self.failures.load(Relaxed),
-            self.plans.failing() as u64,
-        ]
+    pub(super) fn counts(&self) -> AcmeCounts {
+        AcmeCounts {
+            issued: self.issued.load(Relaxed),
+            failures: self.failures.load(Relaxed),
+            failing_names: self.plans.failing() as u64,
+        }
     }
 }

@@ -3,7 +3,7 @@
 
 #[cfg(feature = "acme")]
 use super::acme::Acme;
-use super::now_s;
+use super::{AcmeCounts, now_s};
 use crate::base::config::Config;
 use crate::base::config::sections::tls::{own_host, workspace_host};
 use crate::base::http::body::{Body, Refusal};
@@ -32,7 +32,7 @@ enum Standing {
 
 pub(super) struct Coverage {
     pub(super) config: Config,
-    /// `None` without TLS.
+    /// The certificates that the relay serves. `None` without TLS.
     pub(super) certificates: Option<Arc<Certificates>>,
     pub(super) directory: Arc<Directory>,
     #[cfg(feature = "acme")]
@@ -46,11 +46,8 @@ impl Coverage {
         if self.acme.as_ref().is_some_and(|acme| acme.serves_stand_in(host)) {
             return (Standing::Missing, None);
         }
-        match self
-            .certificates
-            .as_ref()
-            .and_then(|all| all.internal_validity(host))
-        {
+        let certificates = self.certificates.as_ref();
+        match certificates.and_then(|all| all.internal_validity(host)) {
             None => (Standing::Missing, None),
             Some([_, until_s]) if until_s < now_s() => (Standing::Expired, Some(until_s)),
             Some([from_s, until_s]) if now_s() < from_s => (Standing::NotYetValid, Some(until_s)),
@@ -72,15 +69,16 @@ impl Coverage {
         json!({ "hostname": host, "state": standing, "expires": expires, "error": error, "retry_at": retry_at })
     }
 
+    /// The number of workspaces whose host name has no valid certificate.
     fn workspaces_without(&self) -> usize {
-        let lacks = |host: &str| self.standing(host).0 != Standing::Valid;
+        let lacks = |host: &str| !matches!(self.standing(host), (Standing::Valid, _));
         let own_lacks = lacks(&own_host(&self.config));
         let realms = self.directory.realms();
         let hosts = realms.iter().map(|realm| workspace_host(&self.config, realm));
         hosts.filter(|host| host.map_or(own_lacks, lacks)).count()
     }
 
-    /// Has the certificate renewed, and returns its document. With `waits`, that also tells the outcome. Blocks.
+    /// Has the certificate renewed, and returns its document. With `waits`, the document also tells the outcome. Blocks.
     #[cfg_attr(not(feature = "acme"), expect(unused_variables, reason = "only ACME renews"))]
     fn force(&self, host: &str, waits: bool) -> Result<Value, Refusal> {
         #[cfg(feature = "acme")]
@@ -140,6 +138,7 @@ impl Service for Arc<Coverage> {
         let Some(certificates) = &self.certificates else {
             return;
         };
+
         page.gauge(
             "drover_tls_certificates_expiring",
             "Certificates that have expired or are in their last 14 days (their last fifth, if that is shorter).",
@@ -150,25 +149,25 @@ impl Service for Arc<Coverage> {
             "Workspaces whose host name has no valid certificate.",
             self.workspaces_without() as f64,
         );
+
         #[cfg(feature = "acme")]
-        let counts = self.acme.as_ref().map_or([0; 3], |acme| acme.counts());
+        let counts: AcmeCounts = self.acme.as_ref().map(|acme| acme.counts()).unwrap_or_default();
         #[cfg(not(feature = "acme"))]
-        let counts = [0_u64; 3];
-        let [issued, failures, failing] = counts.map(|count| count as f64);
+        let counts = AcmeCounts::default();
         page.counter(
             "drover_acme_certificates_total",
             "Certificates obtained by ACME.",
-            issued,
+            counts.issued as f64,
         );
         page.counter(
             "drover_acme_failures_total",
             "Failed attempts to obtain a certificate by ACME.",
-            failures,
+            counts.failures as f64,
         );
         page.gauge(
             "drover_acme_names_failing",
             "Host names whose last attempt by ACME gave no certificate.",
-            failing,
+            counts.failing_names as f64,
         );
     }
 }

@@ -30,7 +30,7 @@ const USER_AGENT: &str = concat!("drover/", env!("CARGO_PKG_VERSION"));
 
 /// What the ACME library does not tell about the last response.
 #[derive(Clone, Copy, Default)]
-struct Last {
+struct LastResponse {
     is_success: bool,
     retry_after: Option<Duration>,
 }
@@ -38,25 +38,27 @@ struct Last {
 #[derive(Clone)]
 struct Http {
     client: Arc<PushClient>,
-    last: Arc<Mutex<Last>>,
+    last: Arc<Mutex<LastResponse>>,
 }
 
 impl Http {
-    fn last(&self) -> MutexGuard<'_, Last> {
+    fn last(&self) -> MutexGuard<'_, LastResponse> {
         self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Error> {
-        *self.last() = Last::default();
+        *self.last() = LastResponse::default();
         let sent = self.client.post(request, REQUEST_TIMEOUT).await;
         let mut response = sent.map_err(|error| Error::Other(error.into()))?;
         let status = response.status();
-        *self.last() = Last {
+        *self.last() = LastResponse {
             is_success: status.is_success(),
             retry_after: retry_after(response.headers()),
         };
-        // The library would add it to the time without a check for overflow.
+
+        // The library would add this header's value to the time without a check for overflow.
         response.headers_mut().remove(header::RETRY_AFTER);
+
         // The library repeats a request whose nonce was refused, which has status 400.
         if !status.is_success() && status != StatusCode::BAD_REQUEST {
             return Err(problem(&response).into());
@@ -70,9 +72,10 @@ impl Http {
     async fn get(&self, url: &str) -> Result<Value, Error> {
         let request = Request::get(url).header(header::USER_AGENT, USER_AGENT);
         let response = self.send(request.body(Bytes::new())?).await?;
-        match response.status().is_success() {
-            true => Ok(serde_json::from_slice(response.body())?),
-            false => Err(problem(&response).into()),
+        if response.status().is_success() {
+            Ok(serde_json::from_slice(response.body())?)
+        } else {
+            Err(problem(&response).into())
         }
     }
 }
@@ -108,9 +111,9 @@ impl HttpClient for Http {
 
 /// When the authority wants a certificate to be renewed.
 pub(super) struct Advice {
-    /// Start and end, in Unix seconds.
+    /// The start and the end of the time in which to renew, in Unix seconds.
     pub(super) window: [u64; 2],
-    /// The address of a page that says why.
+    /// The address of a page on which the authority explains this window.
     pub(super) explanation: Option<String>,
 }
 
@@ -136,7 +139,7 @@ pub(super) struct Authority {
 }
 
 impl Authority {
-    /// The one in the settings. Nothing is sent yet.
+    /// The authority that the settings name. Nothing is sent yet.
     pub(super) fn new(config: &Config) -> anyhow::Result<Self> {
         let url = config.text(config::Key::AcmeDirectoryUrl).unwrap_or_default();
         Ok(Self {
@@ -157,7 +160,12 @@ impl Authority {
     /// The seconds that the last response has asked for with `Retry-After`.
     pub(super) fn asked_s(&self) -> Option<u64> {
         let asked = self.http.last().retry_after?;
-        Some(asked.as_secs().saturating_add((asked.subsec_nanos() > 0).into()))
+        let whole_s = asked.as_secs();
+        Some(if asked.subsec_nanos() > 0 {
+            whole_s.saturating_add(1)
+        } else {
+            whole_s
+        })
     }
 
     fn fault(&self, fault: impl Into<Fault>) -> Fault {
@@ -180,7 +188,7 @@ impl Authority {
         Ok(self.account.insert(account).clone())
     }
 
-    /// After an outage the authority may have lost the account, or changed its addresses.
+    /// Forgets the account. After an outage the authority may have lost it, or changed its addresses.
     pub(super) fn sign_out(&mut self) {
         self.account = None;
     }
@@ -201,6 +209,7 @@ impl Authority {
                 ordered => return ordered,
             }
         }
+
         let ordered = account.new_order(&NewOrder::new(&names)).await;
         ordered.map_err(|error| self.fault(error))
     }
@@ -226,8 +235,12 @@ impl Authority {
             .map_err(|fault| self.fault(fault))
     }
 
+    /// Polls an order and does what each new status asks for, until it ends or the job's patience runs out.
     async fn advance(&self, order: &mut Order, mut job: Job<'_>) -> Result<String, Fault> {
-        let (deadline, mut poll, mut handled) = (Instant::now() + job.patience, POLL, None);
+        let deadline = Instant::now() + job.patience;
+        let mut poll = POLL;
+        let mut handled = None;
+
         loop {
             let status = order.state().status;
             let is_new = handled.replace(status) != Some(status);
@@ -241,6 +254,7 @@ impl Authority {
                 OrderStatus::Invalid => return Err(Fault::new(Kind::Invalid, &why_invalid(order).await)),
                 _ => {}
             }
+
             let pause = poll.max(self.http.last().retry_after.unwrap_or_default());
             if pause > deadline.saturating_duration_since(Instant::now()) {
                 return Err(Fault::new(
@@ -261,6 +275,7 @@ impl Authority {
         {
             return Ok(url.clone());
         }
+
         let directory = self
             .http
             .get(&self.url)
@@ -275,6 +290,7 @@ impl Authority {
     pub(super) async fn advice(&self, url: &str, id: &CertificateIdentifier<'_>) -> Result<Advice, Fault> {
         let url = format!("{}/{id}", url.trim_end_matches('/'));
         let answer = self.http.get(&url).await.map_err(|error| self.fault(error))?;
+
         let time = |name: &str| {
             answer["suggestedWindow"][name]
                 .as_str()?
@@ -311,7 +327,7 @@ async fn prove(order: &mut Order, job: &mut Job<'_>) -> Result<(), Fault> {
     Ok(())
 }
 
-/// The authority's reason for a failed order. That of the challenge says more than that of the order.
+/// The authority's reason for a failed order. The challenge's reason is preferred, since it says more than the order's.
 async fn why_invalid(order: &mut Order) -> String {
     if let Some(Ok(mut authorization)) = order.authorizations().next().await
         && let Ok(state) = authorization.refresh().await

@@ -9,15 +9,15 @@ const REASON_CHARS_MAX: usize = 1000;
 pub(super) enum Kind {
     /// The authority did not answer, or has an error of its own.
     Unavailable,
-    /// It is still working on the order.
+    /// The authority is still working on the order.
     Waiting,
-    /// A rate limit.
+    /// One of the authority's rate limits was reached.
     Limited,
-    /// It refused a request, or the relay cannot use its files.
+    /// The authority refused a request, or the relay cannot use its files.
     Refused,
     /// The order has failed for good.
     Invalid,
-    /// The same, but perhaps only because the relay was restarted during the validation.
+    /// The order has failed for good, but perhaps only because the relay was restarted during the validation.
     Interrupted,
     /// The authority no longer knows the order.
     Lost,
@@ -45,7 +45,8 @@ impl Fault {
     }
 }
 
-/// The scrubber recognises a safe text only if the log's format has not escaped any of it.
+/// Shortens a text and replaces what the log would escape. The scrubber recognises a safe text only if the log's
+/// format has not escaped any of it.
 pub(super) fn one_line(text: &str) -> String {
     let plain = |c| match c {
         '"' => '\'',

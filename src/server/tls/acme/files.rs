@@ -25,7 +25,7 @@ use x509_cert::ext::pkix::{AuthorityKeyIdentifier, SubjectAltName};
 /// The lifetime of the certificate that stands in until the first is issued. It is short, so that expiry alerts fire.
 const STAND_IN: Duration = Duration::from_secs(86_400);
 
-/// In place of a name: the plan whose pause applies to all, after a failure that has nothing to do with a name.
+/// The name of the plan whose pause applies to all names, after a failure that has nothing to do with any one of them.
 pub(super) const ALL_NAMES: &str = "";
 const PLAN: &str = "state.json";
 
@@ -34,7 +34,7 @@ pub(super) fn renewal_s([from_s, until_s]: [u64; 2]) -> u64 {
     until_s - until_s.saturating_sub(from_s) / 3
 }
 
-/// The folder.
+/// The folder `acme` in the data folder.
 #[derive(Clone)]
 pub(super) struct Files(PathBuf);
 
@@ -128,7 +128,7 @@ impl Pair {
         write(&self.cert, &params.self_signed(&key)?.pem())
     }
 
-    /// `None` if the certificate is missing, unusable, for another host or from another authority.
+    /// The stored certificate. `None` if it is missing, unusable, for another host or from another authority.
     pub(super) fn issued(&self, host: &str, authority: &str) -> Option<Issued> {
         let pem = fs::read_to_string(&self.cert).ok()?;
         let chain = pem.strip_prefix(&first_line(authority))?;
@@ -142,7 +142,9 @@ impl Pair {
             "{} is missing, and clients may have pinned it: restore it, or delete its folder to get a new key",
             self.key.display()
         );
-        let (mut params, key) = (CertificateParams::new([host.to_owned()])?, key(&self.key)?);
+
+        let mut params = CertificateParams::new([host.to_owned()])?;
+        let key = key(&self.key)?;
         params.distinguished_name = DistinguishedName::new();
         Ok((
             params.serialize_request(&key)?.der().to_vec(),
@@ -164,10 +166,10 @@ impl Pair {
 
 /// A certificate from the authority.
 pub(super) struct Issued {
-    /// Start and end, in Unix seconds.
+    /// The start and the end of the validity period, in Unix seconds.
     pub(super) validity: [u64; 2],
     pub(super) fingerprint: String,
-    /// What the authority knows it by (RFC 9773, 4.1). `None` if it does not name its issuer's key.
+    /// What the authority knows the certificate by (RFC 9773, 4.1). `None` if it does not name its issuer's key.
     pub(super) id: Option<CertificateIdentifier<'static>>,
 }
 
@@ -197,7 +199,7 @@ fn first_line(authority: &str) -> String {
     format!("# {authority}\n")
 }
 
-/// `None` if there is no such file.
+/// Reads a private key. `None` if there is no such file.
 pub(super) fn read_key(path: &Path) -> anyhow::Result<Option<KeyPair>> {
     let key = match fs::read_to_string(path) {
         Ok(pem) => KeyPair::from_pem(&pem)

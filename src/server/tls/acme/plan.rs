@@ -17,7 +17,7 @@ const REFILL_S: u64 = 34 * HOUR_S;
 const ISSUED_MAX: usize = 3;
 /// The first and the longest pause after the authority did not answer.
 const OUTAGE_PAUSE_S: [u64; 2] = [1, 600];
-/// The same after a refusal.
+/// The first and the longest pause after a refusal.
 const REFUSAL_PAUSE_S: [u64; 2] = [120, 6 * HOUR_S];
 /// The time after which the authority forgives one failed validation.
 const VALIDATION_REFILL_S: u64 = HOUR_S / 5;
@@ -52,11 +52,13 @@ impl Pause {
         }
     }
 
-    /// 0 if it is over.
+    /// When the pause ends; 0 if it is over.
     fn end_s(self, now_s: u64) -> u64 {
-        match (self.since_s.saturating_sub(CLOCK_SLACK_S)..self.until_s).contains(&now_s) {
-            true => self.until_s,
-            false => 0,
+        let start_s = self.since_s.saturating_sub(CLOCK_SLACK_S);
+        if (start_s..self.until_s).contains(&now_s) {
+            self.until_s
+        } else {
+            0
         }
     }
 }
@@ -76,11 +78,12 @@ pub(super) struct OpenOrder {
 struct Timing {
     /// The certificate's fingerprint.
     certificate: String,
-    /// If our clock is far ahead, every new certificate looks due. That must not make us order without a pause.
+    /// The time in which a new certificate is not renewed by its age. If our clock is far ahead, every new certificate
+    /// looks due, and that must not make us order without a pause.
     youth: Pause,
     /// The window that the authority has suggested, and the time that was chosen in it.
     advice: Option<([u64; 2], u64)>,
-    /// Until the next request for renewal information.
+    /// The pause until the next request for renewal information.
     inquiry: Pause,
     failed_inquiries: u32,
 }
@@ -88,37 +91,37 @@ struct Timing {
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Plan {
-    /// The directory that all this is about.
+    /// The directory URL of the authority that this plan is about.
     authority: String,
     pub(super) order: Option<OpenOrder>,
     is_forced: bool,
     /// Why the last attempt gave no certificate.
     pub(super) reason: Option<String>,
     back_off: Pause,
-    /// What `Retry-After` has asked for. Not even an operator ends it.
+    /// The pause that `Retry-After` has asked for. Not even an operator can end it.
     asked: Pause,
     outages: u32,
     refusals: u32,
     lost_orders: usize,
     /// Whether the back-off is the one after a failed validation.
     has_failed_validation: bool,
-    /// Until the authority has forgiven all failed validations.
+    /// The time until the authority has forgiven all failed validations.
     unforgiven: Pause,
     /// When the last [`ISSUED_MAX`] certificates were obtained.
     issued_s: Vec<u64>,
     timing: Timing,
-    /// Until then there is nothing to do.
+    /// The time in which there is nothing to do for this name.
     #[serde(skip)]
     rest: Pause,
 }
 
 impl Plan {
-    /// Before this, the authority is not to be asked anything about the name. 0 if there is no pause.
+    /// The time before which the authority is not to be asked anything about the name; 0 if there is no pause.
     pub(super) fn pause_end_s(&self, now_s: u64) -> u64 {
         self.back_off.end_s(now_s).max(self.asked.end_s(now_s))
     }
 
-    /// Before this, a renewal ahead of time could lead to a lockout.
+    /// The time before which an early renewal could lead to a lockout; 0 if there is no such risk.
     pub(super) fn hold_end_s(&self, now_s: u64) -> u64 {
         match self.issued_s[..] {
             [first_s, .., last_s]
@@ -140,6 +143,7 @@ impl Plan {
         }
     }
 
+    /// When to renew a certificate with this validity period, following the authority's advice if there is any.
     fn renewal_s(&self, [from_s, until_s]: [u64; 2], now_s: u64) -> u64 {
         let usual_s = files::renewal_s([from_s, until_s]).max(self.timing.youth.end_s(now_s));
         let Some((_, chosen_s)) = self.timing.advice else {
@@ -152,14 +156,18 @@ impl Plan {
 
     /// When to make the next attempt. `issued` is the certificate that the name has.
     pub(super) fn attempt_s(&self, issued: Option<&Issued>, now_s: u64) -> u64 {
-        let issued = issued.filter(|_| !self.is_forced && self.order.is_none());
-        let due_s = issued.map_or(0, |issued| self.renewal_s(issued.validity, now_s));
+        let is_under_way = self.is_forced || self.order.is_some();
+        let due_s = match issued {
+            Some(issued) if !is_under_way => self.renewal_s(issued.validity, now_s),
+            _ => 0,
+        };
         due_s.max(self.pause_end_s(now_s))
     }
 
     /// Whether to ask for renewal information now. An expired certificate has none.
     pub(super) fn wants_advice(&self, issued: &Issued, now_s: u64) -> bool {
-        now_s < issued.validity[1]
+        let [_, expiry_s] = issued.validity;
+        now_s < expiry_s
             && self.timing.inquiry.end_s(now_s).max(self.pause_end_s(now_s)) == 0
             && self.attempt_s(Some(issued), now_s) > now_s
     }
@@ -168,13 +176,15 @@ impl Plan {
     pub(super) fn advised(&mut self, window: [u64; 2], asked_s: Option<u64>, random: u64, now_s: u64) {
         let [shortest_s, usual_s, longest_s] = INQUIRY_S;
         if self.timing.advice.is_none_or(|(known, _)| known != window) {
-            self.timing.advice = Some((window, window[0] + random % (window[1] - window[0]).max(1)));
+            let [start_s, end_s] = window;
+            let chosen_s = start_s + random % (end_s - start_s).max(1);
+            self.timing.advice = Some((window, chosen_s));
         }
         self.timing.inquiry = Pause::new(now_s, asked_s.unwrap_or(usual_s).clamp(shortest_s, longest_s));
         self.timing.failed_inquiries = 0;
     }
 
-    /// A request for renewal information has failed. What was known stays.
+    /// Begins the pause after a failed request for renewal information. Earlier advice is kept.
     pub(super) fn unadvised(&mut self, fault: &Fault, now_s: u64) {
         let [shortest_s, usual_s, longest_s] = INQUIRY_S;
         let pause_s = match fault.kind {
@@ -200,6 +210,7 @@ impl Plan {
             // No certificate is wanted any more.
             self.reason = None;
         }
+
         let next_s = match self.timing.inquiry.end_s(now_s) {
             0 => attempt_s,
             inquiry_s => inquiry_s.min(attempt_s),
@@ -208,13 +219,16 @@ impl Plan {
         attempt_s <= now_s
     }
 
-    /// The name needs no certificate for now.
+    /// Lets a name that needs no certificate for now rest for `length_s`.
     pub(super) fn suspend(&mut self, length_s: u64, now_s: u64) {
-        (self.reason, self.is_forced, self.rest) = (None, false, Pause::new(now_s, length_s));
+        self.reason = None;
+        self.is_forced = false;
+        self.rest = Pause::new(now_s, length_s);
     }
 
     pub(super) fn end_back_off(&mut self) {
-        (self.back_off, self.rest) = (Pause::default(), Pause::default());
+        self.back_off = Pause::default();
+        self.rest = Pause::default();
     }
 
     /// Ends the back-off after a failed validation, because an operator who has corrected DNS or the firewall restarts
@@ -231,19 +245,24 @@ impl Plan {
         self.end_back_off();
     }
 
-    /// The authority answers again.
+    /// Forgets past failures, because the authority answers again.
     pub(super) fn recovered(&mut self) {
-        (self.outages, self.refusals, self.reason) = (0, 0, None);
+        self.outages = 0;
+        self.refusals = 0;
+        self.reason = None;
     }
 
-    /// The open order has given this certificate.
+    /// Records that the open order has given this certificate.
     pub(super) fn obtained(&mut self, issued: &Issued, now_s: u64) {
         let begun_s = self.order.take().map_or(now_s, |order| order.begun_s);
         self.recovered();
-        (self.is_forced, self.lost_orders) = (false, 0);
+        self.is_forced = false;
+        self.lost_orders = 0;
+
         self.issued_s.push(now_s);
         self.issued_s
             .drain(..self.issued_s.len().saturating_sub(ISSUED_MAX));
+
         self.observe(issued);
         let [from_s, until_s] = issued.validity;
         self.timing.youth = Pause::new(begun_s, (until_s.saturating_sub(from_s) / 3).max(1));
@@ -263,6 +282,7 @@ impl Plan {
                 LOST_PAUSE_S[self.lost_orders - 1]
             }
         };
+
         self.order.take_if(|order| match fault.kind {
             Kind::Invalid | Kind::Interrupted | Kind::Lost => true,
             // By now a new order costs nothing, even if this one has a certificate.
@@ -311,7 +331,8 @@ impl Plans {
         self.loaded.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A file that is missing, damaged or about another authority gives an empty plan.
+    /// Calls `work` with a name's plan, loading it first if need be. A file that is missing, damaged or about another
+    /// authority gives an empty plan.
     fn with<R>(&self, host: &str, work: impl FnOnce(&mut Loaded) -> R) -> R {
         let load = || {
             let text = std::fs::read(self.files.plan(host)).unwrap_or_default();

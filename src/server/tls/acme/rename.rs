@@ -15,34 +15,41 @@ use std::path::Path;
 
 /// Puts the files of `own` at the top. Returns whether they replace those of another name.
 pub(super) fn follow(files: &Files, own: &str) -> anyhow::Result<bool> {
-    let (top, stored) = (files.own(), files.host(own));
+    let top = files.own();
+    let stored = files.host(own);
     let is_named = top.is_for(own);
-    let earlier = top.name().filter(|_| !is_named);
+
+    let earlier = if is_named { None } else { top.name() };
     if let Some(earlier) = &earlier {
         copy_out(&top, &files.host(earlier))?;
         tracing::info!(host = %Safe(earlier), "the relay has a new name; its earlier one keeps its key");
     }
+
     // If both places have a certificate for this name, the one in its folder is the one that clients were shown.
     if !exists(&stored.key)? || (is_named && !stored.is_for(own)) {
         return Ok(false);
     }
+
     files::read_key(&stored.key)?;
     let copy = earlier.as_ref().map(|earlier| files.host(earlier).key);
     set_aside(
         &top.key,
         [Some(&*stored.key), copy.as_deref()].into_iter().flatten(),
     )?;
+
     // The certificate goes first. The pair at the top then belongs to no name, until the key follows.
-    match exists(&stored.cert)? {
-        true => rename(&stored.cert, &top.cert)?,
-        false => files::write(&top.cert, "")?,
+    if exists(&stored.cert)? {
+        rename(&stored.cert, &top.cert)?;
+    } else {
+        files::write(&top.cert, "")?;
     }
     rename(&stored.key, &top.key)?;
     Ok(earlier.is_some())
 }
 
+/// Copies the key and the certificate at the top to the folder of the name that they belong to.
 fn copy_out(top: &Pair, target: &Pair) -> anyhow::Result<()> {
-    // Then clients were shown that one.
+    // If that folder has a whole pair already, it is the one that clients were shown.
     if exists(&target.cert)? && exists(&target.key)? {
         return Ok(());
     }

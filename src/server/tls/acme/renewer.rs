@@ -22,7 +22,7 @@ const CHECK: Duration = Duration::from_secs(2);
 const SUPPLIED_CHECK_S: u64 = 60;
 /// How long a new order is waited for. Most are finished by then.
 const NEW_PATIENCE: Duration = Duration::from_secs(10);
-/// The same for an order that is continued, which has been slow before.
+/// How long a continued order is waited for. It has been slow before.
 const RESUMED_PATIENCE: Duration = Duration::from_secs(1);
 
 pub(super) struct Renewer {
@@ -113,29 +113,36 @@ impl Renewer {
             .read(ALL_NAMES, |plan| plan.pause_end_s(now_s()) > 0)
     }
 
+    /// Does whatever is due for one name: a request for renewal information, an attempt at a certificate, or nothing.
     async fn attend(&mut self, host: &str) {
         if self.acme.plans.read(host, |plan| plan.is_resting(now_s())) || self.is_paused() {
             return;
         }
-        let pair = match host == self.acme.own {
-            true => self.acme.files.own(),
-            false => {
-                self.stored.insert(host.to_owned(), 0);
-                self.acme.files.host(host)
-            }
+
+        let pair = if host == self.acme.own {
+            self.acme.files.own()
+        } else {
+            self.stored.insert(host.to_owned(), 0);
+            self.acme.files.host(host)
         };
         let issued = block_in_place(|| pair.issued(host, self.authority.url()));
+
+        // No certificate is ordered for a name that the operator supplies one for.
         if self.acme.is_supplied(host) {
             remove_if_due(&pair, issued.as_ref());
-            return self.note(host, |plan| plan.suspend(SUPPLIED_CHECK_S, now_s()));
+            self.note(host, |plan| plan.suspend(SUPPLIED_CHECK_S, now_s()));
+            return;
         }
+
         if let Some(issued) = &issued {
             self.note(host, |plan| plan.observe(issued));
             self.inquire(host, issued).await;
         }
+        // A failed inquiry may have paused all names.
         if self.is_paused() {
             return;
         }
+
         let mut is_due = false;
         self.note(host, |plan| {
             is_due = plan.rest_unless_due(issued.as_ref(), now_s())
@@ -151,40 +158,51 @@ impl Renewer {
             .acme
             .plans
             .read(host, |plan| plan.wants_advice(issued, now_s()));
-        let Some(id) = issued.id.as_ref().filter(|_| is_wanted) else {
+        if !is_wanted {
             return;
-        };
-        let (name, fault) = match self.authority.advice_url().await {
-            Err(fault) => (ALL_NAMES, fault),
-            Ok(url) => {
-                self.note(ALL_NAMES, Plan::recovered);
-                let Some(url) = url else { return };
-                match self.authority.advice(&url, id).await {
-                    Err(fault) => (host, fault),
-                    Ok(advice) => {
-                        if let Some(explanation) = advice.explanation.as_deref().map(one_line) {
-                            tracing::info!(host = %Safe(host), explanation = %Safe(explanation),
-                                "the ACME authority explains when it wants a certificate renewed");
-                        }
-                        let (asked_s, random) = (
-                            self.authority.asked_s(),
-                            u64::from_le_bytes(crate::base::random()),
-                        );
-                        return self.note(host, |plan| plan.advised(advice.window, asked_s, random, now_s()));
-                    }
-                }
+        }
+        let Some(id) = &issued.id else { return };
+
+        let url = match self.authority.advice_url().await {
+            Ok(url) => url,
+            Err(fault) => {
+                self.inquiry_failed(host, ALL_NAMES, &fault);
+                return;
             }
         };
+        self.note(ALL_NAMES, Plan::recovered);
+        let Some(url) = url else { return };
+
+        let advice = match self.authority.advice(&url, id).await {
+            Ok(advice) => advice,
+            Err(fault) => {
+                self.inquiry_failed(host, host, &fault);
+                return;
+            }
+        };
+        if let Some(explanation) = advice.explanation.as_deref().map(one_line) {
+            tracing::info!(host = %Safe(host), explanation = %Safe(explanation),
+                "the ACME authority explains when it wants a certificate renewed");
+        }
+
+        let asked_s = self.authority.asked_s();
+        let random = u64::from_le_bytes(crate::base::random());
+        self.note(host, |plan| plan.advised(advice.window, asked_s, random, now_s()));
+    }
+
+    /// Logs a failed inquiry about `host`, and begins a pause in the plan of `name`, which is `host` or [`ALL_NAMES`].
+    fn inquiry_failed(&self, host: &str, name: &str, fault: &Fault) {
         self.note(name, |plan| match name {
-            ALL_NAMES => _ = plan.failed(&fault, now_s()),
-            _ => plan.unadvised(&fault, now_s()),
+            ALL_NAMES => _ = plan.failed(fault, now_s()),
+            _ => plan.unadvised(fault, now_s()),
         });
         tracing::warn!(host = %Safe(host), cause = %Safe(&fault.reason), "cannot get renewal information by ACME");
     }
 
+    /// Tries to obtain a certificate. A fault pauses this name, or all names if it is common to them.
     async fn attempt(&mut self, host: &str, pair: &Pair, old: Option<Issued>) {
         let (fault, is_common) = match self.sign_in().await {
-            // Whatever the cause, it is not the name.
+            // Whatever keeps the relay from signing in, it has nothing to do with this name.
             Err(fault) => (
                 Fault {
                     kind: Kind::Unavailable,
@@ -201,6 +219,7 @@ impl Renewer {
                 }
             },
         };
+
         let mut retry_s = 0;
         if is_common {
             self.note(ALL_NAMES, |plan| retry_s = plan.failed(&fault, now_s()));
@@ -211,9 +230,11 @@ impl Renewer {
         if self.acme.plans.read(host, |plan| plan.order.is_none()) {
             self.open.remove(host);
         }
+
         match fault.kind {
             Kind::Waiting => {
-                return tracing::info!(host = %Safe(host), retry_s, "an ACME order is not finished yet");
+                tracing::info!(host = %Safe(host), retry_s, "an ACME order is not finished yet");
+                return;
             }
             Kind::Unavailable => self.authority.sign_out(),
             _ => {}
@@ -241,6 +262,8 @@ impl Renewer {
     ) -> Result<(), Fault> {
         let (request, public_key) = block_in_place(|| pair.request(host))?;
         let keys = blake3::hash(&[account_key, &public_key].concat()).to_string();
+
+        // An open order is of no use if the account's key or the name's has changed.
         let kept = self.acme.plans.read(host, |plan| plan.order.clone());
         let kept = kept.filter(|order| order.keys == keys);
         let was_interrupted = kept.is_some() && !self.open.contains_key(host);
@@ -256,10 +279,12 @@ impl Renewer {
                     .authority
                     .begin(account, host, old.and_then(|old| old.id))
                     .await?;
-                let (url, begun_s) = (order.url().to_owned(), now_s());
+                let url = order.url().to_owned();
+                let begun_s = now_s();
                 (order, OpenOrder { url, keys, begun_s }, NEW_PATIENCE)
             }
         };
+
         // Nothing is issued for an order that a restart would forget.
         block_in_place(|| self.acme.plans.update(host, |plan| plan.order = Some(kept)))?;
         let job = Job {
@@ -280,6 +305,7 @@ impl Renewer {
                 },
                 _ => fault,
             })?;
+
         let issued = block_in_place(|| pair.store(host, self.authority.url(), &chain))?;
         self.open.remove(host);
         self.note(host, |plan| plan.obtained(&issued, now_s()));
