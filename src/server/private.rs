@@ -92,10 +92,9 @@ pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
         store_size: nodes::StoreSize::default(),
         names: listing::Names::default(),
     });
-    let (managing, operating) = (
-        managing_routes(&surface.running),
-        operating_routes(&surface.running),
-    );
+    let managing = managing_routes(&surface.running);
+    let operating = operating_routes(&surface.running);
+
     let for_peers = surface.running.link().map(|link| {
         let routes = managing.clone().merge(operating.clone());
         let routes = routes.merge(listing::peer_routes());
@@ -106,7 +105,9 @@ pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
         let routes = routes.route(nodes::PATH, get(nodes::for_peer));
         peers::serve(link, routes.with_state(surface.clone()))
     });
+
     let token_only = middleware::from_fn_with_state(surface.clone(), access::token_only);
+    // A `route_layer` guards only the routes that were added before it.
     let routes = managing
         .merge(connections::routes())
         .route("/nodes", get(nodes::all))
@@ -132,6 +133,7 @@ pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
         .layer(Extension(surface.running.link().cloned()))
         .layer(Extension(for_peers))
         .with_state(surface);
+
     // A router's own layers run after it has chosen the route.
     Router::new()
         .fallback_service(routes)
@@ -165,9 +167,10 @@ fn operating_routes(running: &Running) -> Router<Arc<Surface>> {
 }
 
 async fn servingz(State(surface): State<Arc<Surface>>) -> (StatusCode, &'static str) {
-    match ready::is_serving(&surface.running) {
-        true => (StatusCode::OK, "ok\n"),
-        false => (StatusCode::SERVICE_UNAVAILABLE, "not serving\n"),
+    if ready::is_serving(&surface.running) {
+        (StatusCode::OK, "ok\n")
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, "not serving\n")
     }
 }
 
@@ -178,9 +181,10 @@ async fn readyz(State(surface): State<Arc<Surface>>, headers: HeaderMap) -> Resp
     } else {
         StatusCode::SERVICE_UNAVAILABLE
     };
-    let document = match surface.token_role(&headers).is_some() {
-        true => ready.document(&surface.running).await,
-        false => json!({ "ok": ready.verdict, "ready": ready.verdict }),
+    let document = if surface.token_role(&headers).is_some() {
+        ready.document(&surface.running).await
+    } else {
+        json!({ "ok": ready.verdict, "ready": ready.verdict })
     };
     (status, sorted(document)).into_response()
 }

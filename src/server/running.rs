@@ -27,7 +27,7 @@ use drover_storage::embedded::{Embedded, OpenError};
 use drover_storage::folder::Space;
 use drover_storage::{RealmId, Store};
 use drover_transport::link::Link;
-use drover_transport::{IoDriver, Relay, Snapshot};
+use drover_transport::{CLOSE_REASON_LABELS, IoDriver, Relay, Snapshot};
 use serde_json::Value;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -47,18 +47,19 @@ pub(crate) struct Running {
     current: ArcSwap<Config>,
     /// The build's digest.
     pub(crate) digest: String,
-    /// Declared before the store, so that it is released first: a successor must not find it in use.
+    /// The lock on `operator.key`. It is declared before the store, so that it is released first: a successor must not
+    /// find it in use.
     pub(crate) operator_key: crate::server::operator_key::Held,
     /// When the relay started.
     pub(crate) started: SystemTime,
-    /// `None` before it starts and once it drains.
+    /// The shards. `None` before they start and once they drain.
     relay: RwLock<Option<Relay>>,
     services: OnceLock<Vec<Box<dyn Service>>>,
-    /// Set before the shards start, if Weald is served.
+    /// Weald's media objects. Set before the shards start, if Weald is served.
     pub(crate) media: OnceLock<Arc<crate::protocols::weald::blob::Media>>,
     stopping: AtomicBool,
     pub(crate) store: Arc<dyn Store>,
-    /// `None` on the embedded store.
+    /// The relay's membership in its cluster. `None` on the embedded store.
     pub(crate) member: Option<Member>,
     /// Held while a snapshot of the store is written.
     pub(crate) copying: Arc<tokio::sync::Mutex<()>>,
@@ -69,16 +70,16 @@ pub(crate) struct Running {
     pub(super) deletions: tokio::sync::Notify,
     /// Sets the pace of imports.
     traffic: super::traffic::Traffic,
-    /// `None` with push off.
+    /// The client of the push gateway. `None` with push off.
     pub(crate) ringer: Option<Arc<Ringer>>,
 }
 
 /// The outcome of creating a workspace.
 #[derive(Debug)]
 pub(crate) enum Mint {
-    /// It was created. The banner is to be printed once.
+    /// The workspace was created. The banner is to be printed once.
     Minted(Banner),
-    /// It already existed.
+    /// The workspace already existed.
     Existed,
 }
 
@@ -89,22 +90,31 @@ pub(crate) type Health = Result<(), String>;
 pub(crate) struct Counters {
     /// A snapshot of the transport's counters.
     pub(crate) transport: Snapshot,
-    /// One per shard.
+    /// The engine's counters, one set per shard.
     pub(crate) engines: Vec<Arc<EngineMetrics>>,
-    /// One per shard.
+    /// The counters of the limits, one set per shard.
     pub(crate) limits: Vec<Arc<LimitMetrics>>,
+}
+
+/// The number of connections closed for a reason in [`CLOSE_REASON_LABELS`].
+pub(super) fn closed(transport: &Snapshot, reason: &str) -> u64 {
+    let place = CLOSE_REASON_LABELS.iter().position(|label| *label == reason);
+    place.map_or(0, |place| transport.closed[place])
 }
 
 impl Running {
     /// Whether an import may go at full speed. Never on a database, where other nodes may have clients.
     pub(super) fn is_idle(&self) -> bool {
         let now = std::time::Instant::now();
-        let counts = self.with_relay(drover_transport::Relay::metrics);
-        self.member.is_none()
-            && counts.is_some_and(|it| {
-                self.traffic
-                    .is_idle(now, it.messages_in + it.messages_out, it.sockets)
-            })
+        let Some(counts) = self.with_relay(Relay::metrics) else {
+            return false;
+        };
+        if self.member.is_some() {
+            return false;
+        }
+
+        let messages = counts.messages_in + counts.messages_out;
+        self.traffic.is_idle(now, messages, counts.sockets)
     }
 
     /// Creates the state before the shards start.
@@ -222,6 +232,7 @@ impl Running {
         let (minted, banner) = self.new_invite(realm, first).await?;
         let minted = minted.with_limits(limits);
         let mail = |reply| Request::Create(Box::new(minted), reply).mail(realm.clone(), self.config.shards());
+
         match self.post(TIMEOUT, mail).await? {
             Ok(Some(_)) => Ok(Mint::Minted(banner)),
             Ok(None) => Ok(Mint::Existed),
@@ -241,12 +252,14 @@ impl Running {
     /// When the system's randomness fails.
     pub(crate) async fn new_invite(&self, realm: &RealmId, first: bool) -> anyhow::Result<(Minted, Banner)> {
         let hostname = link_hostname(&self.config, realm);
-        let (id, linked) = (realm.clone(), hostname.clone());
+        let id = realm.clone();
+        let linked = hostname.clone();
         let handoff = self.config.handoff_key().cloned();
         let is_sealed = handoff.is_some();
         let minted = tokio::task::spawn_blocking(move || {
             workspace::mint(&id, workspace::now_ms(), first, &linked, handoff.as_ref())
         });
+
         let minted = minted.await??;
         let banner = Banner::fresh(&hostname, &minted.banner, is_sealed).with_advice(&self.config);
         Ok((minted, banner))
@@ -293,7 +306,8 @@ impl Running {
     /// # Errors
     /// When a shared store does not answer.
     pub(crate) async fn realms(&self) -> anyhow::Result<Vec<RealmId>> {
-        let (directory, store) = (self.directory.clone(), self.store.clone());
+        let directory = self.directory.clone();
+        let store = self.store.clone();
         let read = tokio::task::spawn_blocking(move || {
             if directory.is_shared() {
                 directory.read_workspaces(&*store)?;
@@ -308,7 +322,9 @@ impl Running {
     /// # Errors
     /// As [`Running::realms`].
     pub(crate) async fn exists(&self, realm: &RealmId) -> anyhow::Result<bool> {
-        let (directory, store, realm) = (self.directory.clone(), self.store.clone(), realm.clone());
+        let directory = self.directory.clone();
+        let store = self.store.clone();
+        let realm = realm.clone();
         Ok(tokio::task::spawn_blocking(move || directory.find_workspace(&*store, &realm)).await??)
     }
 
@@ -350,14 +366,16 @@ impl Running {
             return Ok(None);
         };
         self.save_totals().await;
+
         let store = self.store.clone();
         let exports = std::path::absolute(self.config.data_dir().join(snapshot::EXPORT_FOLDER))?;
         // The copy runs to completion even if the client disconnects.
         let copied = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            match folder == exports {
-                true => snapshot::copy_for_export(&*store, &folder),
-                false => snapshot::copy(&*store, &folder),
+            if folder == exports {
+                snapshot::copy_for_export(&*store, &folder)
+            } else {
+                snapshot::copy(&*store, &folder)
             }
         });
         Ok(Some(copied.await?))
@@ -384,7 +402,8 @@ impl Running {
     /// A node of a cluster reads nothing for this. It knows those of its own workspaces that it has served or swept.
     pub(crate) async fn frozen(&self, may_read: bool) -> Vec<String> {
         if may_read && self.link().is_none() {
-            let (directory, store) = (self.directory.clone(), self.store.clone());
+            let directory = self.directory.clone();
+            let store = self.store.clone();
             let _ = tokio::task::spawn_blocking(move || directory.read_frozen_groups(&*store)).await;
         }
         let groups = self.directory.all_frozen_groups();
@@ -410,9 +429,12 @@ impl Running {
                 )
             });
         };
+
         let media = self.media.get().cloned();
         let probe = tokio::task::spawn_blocking(move || {
-            media.map_or(Ok(()), |media| media.objects.probe())?;
+            if let Some(media) = media {
+                media.objects.probe()?;
+            }
             probe_folder(&folder)
         });
         match tokio::time::timeout(TIMEOUT, probe).await {
@@ -435,9 +457,10 @@ impl Running {
 
 fn room(free_bytes: u64) -> String {
     let reserve = Embedded::RESERVE_BYTES;
-    let verdict = match free_bytes < reserve {
-        true => ", which is too little",
-        false => "",
+    let verdict = if free_bytes < reserve {
+        ", which is too little"
+    } else {
+        ""
     };
     format!(
         ": {} MiB are free on its disk{verdict}; it always leaves {} MiB free",

@@ -67,10 +67,6 @@ const CIRCLES: &[(&str, &str)] = &[
         "the table lists every section, and each section declares its settings and rules with the table's types",
     ),
     (
-        "src/server/private",
-        "readiness and metrics report each other, as do access and audit",
-    ),
-    (
         "storage/src/embedded",
         "the control store starts the committer, which reopens it after a failed write or a rewrite",
     ),

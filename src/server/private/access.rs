@@ -31,7 +31,7 @@ impl Role {
         self != Self::Reader
     }
 
-    /// Its name in the audit log.
+    /// The role's name in the audit log.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Operator => "operator",
@@ -54,6 +54,7 @@ impl Surface {
                 .iter()
                 .any(|token| blake3::hash(token.as_bytes()) == sent)
         };
+
         let known = [
             (is_in(Key::OperatorToken), Role::Operator),
             (is_in(Key::ReadToken), Role::Reader),
@@ -99,10 +100,12 @@ async fn admit(role: Option<Role>, mut request: Request, next: Next) -> Response
     if matches!(*request.method(), Method::GET | Method::HEAD) {
         return next.run(request).await;
     }
-    audit::record(role, request, |request| async move {
-        match role.may_change() {
-            true => next.run(request).await,
-            false => (StatusCode::FORBIDDEN, "this token can only read\n").into_response(),
+
+    audit::record(role.name(), request, |request| async move {
+        if role.may_change() {
+            next.run(request).await
+        } else {
+            (StatusCode::FORBIDDEN, "this token can only read\n").into_response()
         }
     })
     .await

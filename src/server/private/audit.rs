@@ -3,7 +3,6 @@
 //! A refused request may hold anything, such as a token pasted in the wrong place, so its line names only the route.
 //! Otherwise the line also has the path and the body's fields, but of most strings only that they were given.
 
-use super::access::Role;
 use crate::base::http::listener::Unread;
 use crate::base::logging::{AUDIT, Safe};
 use crate::server::transfer::Tenant;
@@ -26,9 +25,11 @@ const FIELDS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 32;
 const TEXT_BYTES_MAX: usize = 256;
 
-/// Logs when it is dropped. If the client hangs up, the handler is dropped too, but the change may still be made.
+/// One line of the audit log, which is written when this is dropped. If the client hangs up, the handler is dropped too,
+/// but the change may still be made.
 struct Entry {
-    role: Role,
+    /// The name of the request's role.
+    by: &'static str,
     method: Method,
     /// The path without its parameters.
     route: String,
@@ -48,7 +49,7 @@ impl Drop for Entry {
         let fields = self.fields.join(" ");
         tracing::info!(
             target: AUDIT,
-            by = self.role.name(),
+            by = self.by,
             method = %self.method,
             path = %Safe(if is_refused { &self.route } else { &self.path }),
             change = %Safe(if is_refused { "" } else { &fields }),
@@ -59,26 +60,29 @@ impl Drop for Entry {
     }
 }
 
-/// Passes the request to `handle`, and logs it with its outcome.
+/// Passes the request to `handle`, and logs it with its outcome. `by` is the name of the request's role.
 pub(super) async fn record<F: Future<Output = Response>>(
-    role: Role,
+    by: &'static str,
     request: Request,
     handle: impl FnOnce(Request) -> F,
 ) -> Response {
     let (mut head, body) = request.into_parts();
     let parameters = RawPathParams::from_request_parts(&mut head, &()).await;
-    let route = match parameters.is_ok_and(|parameters| parameters.iter().next().is_none()) {
-        true => head.uri.path().to_owned(),
-        false => format!("/{}/*", head.uri.path().split('/').nth(1).unwrap_or_default()),
+    let has_no_parameters = parameters.is_ok_and(|parameters| parameters.iter().next().is_none());
+    let route = if has_no_parameters {
+        head.uri.path().to_owned()
+    } else {
+        format!("/{}/*", head.uri.path().split('/').nth(1).unwrap_or_default())
     };
     let mut entry = Entry {
-        role,
+        by,
         method: head.method.clone(),
         route,
         path: head.uri.path().to_owned(),
         fields: Vec::new(),
         status: None,
     };
+
     let body = match head.extensions.get() {
         Some(Unread(status)) => Err(*status),
         None => to_bytes(body, BODY_BYTES_MAX)
@@ -102,10 +106,13 @@ pub(super) async fn record<F: Future<Output = Response>>(
         Err(status) => status.into_response(),
     };
     entry.status = Some(response.status());
-    if entry.method != Method::DELETE || entry.route != "/workspaces/*" || !response.status().is_success() {
+
+    let is_deletion = entry.method == Method::DELETE && entry.route == "/workspaces/*";
+    if !is_deletion || !response.status().is_success() {
         return response;
     }
-    // The answer has the last bill, and may be lost on its way.
+
+    // The answer has the workspace's last bill and may be lost on its way, so the log gets a copy.
     let (head, body) = response.into_parts();
     let body = to_bytes(body, BODY_BYTES_MAX).await.unwrap_or_default();
     let document: Value = serde_json::from_slice(&body).unwrap_or_default();
@@ -118,7 +125,8 @@ pub(super) async fn record<F: Future<Output = Response>>(
 
 /// `ACTION.workspace=NAME` for each step of an import. Namespaces and inboxes are named after keys, so they are only counted.
 fn describe_steps(steps: &[Step]) -> Vec<String> {
-    let (mut fields, mut counts) = (Vec::new(), BTreeMap::<_, usize>::new());
+    let mut fields = Vec::new();
+    let mut counts = BTreeMap::<_, usize>::new();
     for step in steps.iter().filter(|step| step.realm.len() <= TEXT_BYTES_MAX) {
         let action = match step.action {
             Action::Add if step.replace => "replace",
@@ -131,6 +139,7 @@ fn describe_steps(steps: &[Step]) -> Vec<String> {
             _ => {}
         }
     }
+
     fields.extend(
         counts
             .iter()

@@ -55,9 +55,8 @@ pub(super) fn routes() -> Router<Arc<Surface>> {
 /// The routes that only other nodes reach.
 pub(super) fn peer_routes() -> Router<Arc<Surface>> {
     let list = async |State(surface): State<Arc<Surface>>, RawQuery(query): RawQuery| {
-        list_local(&surface.running, &parse(query.as_deref())?.0)
-            .await
-            .map(sorted)
+        let (query, _) = parse(query.as_deref())?;
+        list_local(&surface.running, &query).await.map(sorted)
     };
     let close = async |State(surface): State<Arc<Surface>>, Path(id): Path<String>| {
         close_local(&surface.running, Id::parse(&id)?).await
@@ -70,7 +69,7 @@ pub(super) fn peer_routes() -> Router<Arc<Surface>> {
 /// Names a connection in the whole cluster, and never another one later.
 #[derive(Clone, Copy)]
 struct Id {
-    /// See [`origin`].
+    /// The process that has the connection: see [`origin`].
     origin: u64,
     shard: u16,
     conn: ConnId,
@@ -80,7 +79,8 @@ impl Id {
     fn parse(text: &str) -> Result<Self, Refusal> {
         let part = |from, to| u64::from_str_radix(text.get(from..to)?, 16).ok();
         let parse = || {
-            let (slot, generation) = (part(20, 28)? as u32, part(28, 36)? as u32);
+            let slot = part(20, 28)? as u32;
+            let generation = part(28, 36)? as u32;
             Some(Self {
                 origin: part(0, 16)?,
                 shard: part(16, 20)? as u16,
@@ -124,7 +124,8 @@ fn unavailable() -> Refusal {
 /// The query, and the field that it sorts by.
 fn parse(query: Option<&str>) -> Result<(ConnectionQuery, &'static str), Refusal> {
     let query = Query::parse(query, &["sort", "limit", "workspace"])?;
-    let sort = query.text("sort").unwrap_or(SORTS[0].0);
+    let [(default_sort, ..), ..] = SORTS;
+    let sort = query.text("sort").unwrap_or(default_sort);
     let Some((_, ranking, field)) = SORTS.into_iter().find(|(name, ..)| *name == sort) else {
         return Err(Query::refuse("sort", "must be in, out, backlog or backlog_age"));
     };
@@ -140,13 +141,15 @@ fn protocols() -> Vec<Protocol> {
 }
 
 async fn list(State(surface): State<Arc<Surface>>, RawQuery(text): RawQuery) -> Result<Response, Refusal> {
-    let (running, (query, field)) = (&surface.running, parse(text.as_deref())?);
+    let running = &surface.running;
+    let (query, field) = parse(text.as_deref())?;
     if let Some(realm) = &query.realm {
         let exists = running.exists(realm).await;
         if !exists.map_err(|_| (StatusCode::SERVICE_UNAVAILABLE, "no database\n".to_owned()))? {
             return Err((StatusCode::NOT_FOUND, format!("{NO_SUCH}\n")));
         }
     }
+
     let page = match running.link() {
         Some(link) => list_cluster(link, &query, &text.unwrap_or_default(), field).await?,
         None => list_local(running, &query).await?,
@@ -173,13 +176,16 @@ async fn list_cluster(
         page.filter(|page| page["connections"].is_array())
             .ok_or_else(unavailable)
     }));
-    let (mut total, mut rows) = (0, Vec::new());
+
+    let mut total = 0;
+    let mut rows = Vec::new();
     for mut page in pages.await? {
         total += page["total"].as_u64().unwrap_or(0);
         if let Value::Array(more) = page["connections"].take() {
             rows.extend(more);
         }
     }
+
     rows.sort_by_cached_key(|row| Reverse(row[field].as_u64()));
     rows.truncate(query.limit);
     Ok(page(total, rows))
@@ -188,17 +194,22 @@ async fn list_cluster(
 async fn list_local(running: &Running, query: &ConnectionQuery) -> Result<Value, Refusal> {
     let (sender, mut pages) = mpsc::unbounded_channel();
     running.with_relay(|relay| relay.connections(query, move |page| drop(sender.send(page))));
-    let (mut total, mut reports) = (0, Vec::new());
+
+    let mut total = 0;
+    let mut reports = Vec::new();
     for _ in 0..running.config.shards() {
         let page = timeout(TIMEOUT, pages.recv()).await;
         let page = page.ok().flatten().ok_or_else(unavailable)?;
         total += page.total;
         reports.extend(page.connections.into_iter().map(|report| (page.shard, report)));
     }
+
     reports.sort_by_key(|(shard, report)| (Reverse(report.traffic.figure(query.ranking)), *shard, report.id));
-    let (origin, node) = (origin(running), node(running).map(|node| node.to_string()));
+    let origin = origin(running);
+    let node = node(running).map(|node| node.to_string());
     let rows = reports.iter().take(query.limit).map(|(shard, report)| {
-        let (shard, conn) = (*shard as u16, report.id);
+        let shard = *shard as u16;
+        let conn = report.id;
         row(Id { origin, shard, conn }, node.as_deref(), report)
     });
     Ok(page(total, rows.collect()))
@@ -232,14 +243,18 @@ async fn close(
     RawQuery(query): RawQuery,
 ) -> Result<Response, Refusal> {
     Query::parse(query.as_deref(), &[])?;
-    let (running, id) = (&surface.running, Id::parse(&id)?);
+    let running = &surface.running;
+    let id = Id::parse(&id)?;
     let Some(link) = running.link() else {
         return close_local(running, id).await;
     };
-    let (node, view) = (NodeId(id.origin), link.view().ok_or_else(unavailable)?);
+
+    let node = NodeId(id.origin);
+    let view = link.view().ok_or_else(unavailable)?;
     if !view.map.members.iter().any(|member| member.id == node) {
         return Err(no_such());
     }
+
     let target = format!("{PEER_PATH}/{id}");
     let response = peers::ask(link, Destination::Node(node), &Method::DELETE, &target, b"").await;
     Ok(response.map(Body::from))
@@ -249,6 +264,7 @@ async fn close_local(running: &Running, id: Id) -> Result<Response, Refusal> {
     if id.origin != origin(running) {
         return Err(no_such());
     }
+
     let (sender, closed) = oneshot::channel();
     let reply = move |is_closed: bool| _ = sender.send(is_closed);
     running.with_relay(|relay| relay.close_connection(id.shard.into(), id.conn, protocols(), reply));

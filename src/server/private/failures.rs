@@ -41,7 +41,8 @@ struct Failures {
     recent: Vec<Recent>,
 }
 
-/// It carries its own texts, since another node's release may know causes that this one lacks.
+/// How often one cause has occurred. It carries its own texts, since another node's release may know causes that this
+/// one lacks.
 #[derive(Serialize, Deserialize)]
 struct CauseCount {
     cause: String,

@@ -33,13 +33,13 @@ impl Source {
         }
     }
 
-    /// Under one version of the map, a node can only stop more slots.
+    /// The list's ETag. Under one version of the map a node can only stop more slots, so their number is enough.
     fn tag(&self) -> String {
         let view = self.view.as_ref();
-        let map = view.map_or((0, 0, 0), |view| {
+        let (node, map_version, stopped) = view.map_or((0, 0, 0), |view| {
             (view.me.0, view.map.version, view.stopped.iter().count())
         });
-        format!("\"{:x}-{}-{}-{}\"", map.0, map.1, map.2, self.names_version)
+        format!("\"{node:x}-{map_version}-{stopped}-{}\"", self.names_version)
     }
 
     fn owner(&self, slot: Slot, only_here: bool) -> Option<NodeId> {
@@ -64,7 +64,7 @@ impl Source {
     }
 }
 
-/// With `If-None-Match`, it waits up to `wait` seconds for the list to change.
+/// `GET /hostnames`. With `If-None-Match`, the request waits up to `wait` seconds for the list to change.
 pub(super) async fn list(
     State(surface): State<Arc<Surface>>,
     RawQuery(query): RawQuery,
@@ -73,8 +73,10 @@ pub(super) async fn list(
     let query = Query::parse(query.as_deref(), &["node", "wait"])?;
     let only_here = query.word("node", [("self", ())])?.is_some();
     let wait = Duration::from_secs(query.number("wait", 0..=WAIT_S_MAX)?.unwrap_or(0) as u64);
-    let (running, deadline) = (surface.running.clone(), Instant::now() + wait);
+    let running = surface.running.clone();
+    let deadline = Instant::now() + wait;
     let refreshed = tokio::spawn(async move { surface.names.refresh(&surface.running).await });
+
     match headers.get(header::IF_NONE_MATCH) {
         // A node that has died holds up the names, and must not hold up the news of its successor.
         Some(known) => {
@@ -90,6 +92,7 @@ pub(super) async fn list(
             .unwrap_or_else(|error| Err(error.into()))
             .map_err(listing::refusal)?,
     }
+
     let source = Source::now(&running);
     let tag = source.tag();
     let list = tokio::task::spawn_blocking(move || source.list(&running, only_here)).await;

@@ -32,8 +32,9 @@ use std::time::{Duration, Instant};
 const VERSION_PATH: &str = "/peer/names-version";
 /// The route at which a node ranks its own workspaces. It takes the query of a page.
 const RANKING_PATH: &str = "/peer/ranking";
-/// How long a node works on one such call, within the link's timeout, and how many are made for one page.
+/// How long a node works on one call at [`RANKING_PATH`]. It is within the link's timeout.
 const RANKING_CALL: Duration = Duration::from_secs(10);
+/// The most calls at [`RANKING_PATH`] that one node gets for one page.
 const RANKING_CALLS_MAX: usize = 30;
 /// Workspaces in one call.
 const PER_CALL: usize = 256;
@@ -41,7 +42,7 @@ const PER_CALL: usize = 256;
 const CALLS_MAX: usize = 16;
 /// Workspaces that are loaded at once for one call, or for a listing on a single relay.
 const LOADS_MAX: usize = 4;
-/// A call is repeated, because its slot may have moved while it ran.
+/// How often a call to an owner is made. It is repeated because its slot may have moved while it ran.
 const ATTEMPTS: usize = 2;
 /// The names are read again after this long, since a creation with an unknown outcome changes no version.
 const NAMES_AGE_MAX: Duration = Duration::from_secs(60);
@@ -51,7 +52,7 @@ trait Detail: Serialize + DeserializeOwned + Send + 'static {
     /// The route that only other nodes reach. It takes a JSON array of realm ids.
     const PATH: &str;
 
-    /// Of workspaces that this node serves, in any order, without those that have been removed.
+    /// The details of workspaces that this node serves, in any order, without those that have been removed.
     fn local(
         running: &Running,
         realms: Vec<RealmId>,
@@ -105,8 +106,8 @@ pub(super) fn document(running: &Running, realm: &RealmId, tenant: &Tenant) -> V
 /// Each member, with the version of its list of names.
 type Versions = Vec<(NodeId, Bytes)>;
 
-/// When the names were last read from a database. It keeps them in no useful order, so a page would have to read them
-/// all. But every creation or removal changes some node's version, and asking for those is cheap.
+/// When the workspaces' names were last read from a database, which keeps them in no useful order, so that a page would
+/// have to read them all. But every creation or removal changes some node's version, and asking for those is cheap.
 #[derive(Default)]
 pub(super) struct Names(tokio::sync::Mutex<Option<(Instant, Versions)>>);
 
@@ -127,7 +128,7 @@ impl Names {
     }
 }
 
-/// `None` unless all members answer.
+/// Every member's version of the list of names. `None` unless all members answer.
 async fn versions(running: &Running) -> Option<Versions> {
     let view = running.member.as_ref()?.node.view()?;
     let Some(link) = running.link() else {
@@ -142,7 +143,8 @@ async fn version_of(link: &Link, node: NodeId) -> Option<(NodeId, Bytes)> {
     (response.status() == StatusCode::OK).then(|| (node, response.into_body()))
 }
 
-/// With the map's version, since a node that has come and gone may have created a workspace.
+/// This node's version of the list of names. It includes the map's version, since a node that has come and gone may have
+/// created a workspace.
 fn own_version(running: &Running) -> String {
     format!(
         "{:?} {}",
@@ -168,31 +170,39 @@ pub(super) async fn all(running: &Running) -> anyhow::Result<Vec<Summary>> {
 /// As [`all`].
 pub(super) async fn page(surface: &Surface, selection: &Selection, query: &str) -> anyhow::Result<Value> {
     let running = &surface.running;
-    let mut ranking = match running.link().filter(|_| !selection.needs_only_names()) {
-        Some(link) => match rank_cluster(link, query).await {
+    let mut ranking = match running.link() {
+        Some(link) if !selection.needs_only_names() => match rank_cluster(link, query).await {
             Ok(ranking) => ranking,
             // A slot may have moved meanwhile.
             Err(_) => rank_cluster(link, query).await?,
         },
-        None => {
+        _ => {
             surface.names.refresh(running).await?;
             selection.rank(running, None).await?
         }
     };
     let next = selection.cut(&mut ranking);
+
     let realms = Vec::from_iter(ranking.first.iter().map(|ranked| workspace_id(&ranked.name)));
     let documents: Vec<Value> = gather(running, realms).await?;
     let named = |document: Value| Some((document["name"].as_str()?.to_owned(), document));
     let mut documents: HashMap<_, _> = documents.into_iter().filter_map(named).collect();
-    let workspaces = ranking.first.iter().filter_map(|ranked| {
-        let (mut document, [bytes_in, bytes_out]) = (documents.remove(&ranked.name)?, ranked.rates);
+
+    let mut workspaces = Vec::new();
+    for ranked in &ranking.first {
+        // A workspace that was removed meanwhile has no document.
+        let Some(mut document) = documents.remove(&ranked.name) else {
+            continue;
+        };
         if selection.sort == Sort::Rate {
+            let [bytes_in, bytes_out] = ranked.rates;
             document["rate"] = json!({ "bytes_in_per_second": bytes_in, "bytes_out_per_second": bytes_out });
         }
-        Some(document)
-    });
+        workspaces.push(document);
+    }
+
     let mut page = json!({ "next": next, "total": ranking.total });
-    page["workspaces"] = workspaces.collect();
+    page["workspaces"] = Value::Array(workspaces);
     Ok(page)
 }
 
@@ -205,11 +215,14 @@ async fn rank_cluster(link: &Link, query: &str) -> anyhow::Result<Ranking> {
     let owners = BTreeSet::from_iter(view.map.slots.iter().filter_map(|slot| slot.node));
     let target = format!("{RANKING_PATH}?{query}");
     let asked = Vec::from_iter(owners.into_iter().map(|node| share_of(link, node, &target)));
-    let (mut covered, mut all) = (Vec::new(), Ranking::default());
+
+    let mut covered = Vec::new();
+    let mut all = Ranking::default();
     for (slots, ranking) in try_join_all(asked).await? {
         covered.extend(slots);
         all.merge(ranking);
     }
+
     covered.sort_unstable();
     anyhow::ensure!(covered.into_iter().eq(Slot::all().map(Slot::index)), NoAnswer);
     Ok(all)
@@ -228,12 +241,13 @@ async fn share_of(link: &Link, node: NodeId, target: &str) -> anyhow::Result<Sha
     anyhow::bail!("a node cannot rank its workspaces")
 }
 
-/// Answers at [`RANKING_PATH`]. With 202 it is to be asked again, and keeps what it has read so far.
+/// Answers at [`RANKING_PATH`]. Status 202 tells the caller to ask again; this node keeps what it has read so far.
 async fn own_share(
     State(surface): State<Arc<Surface>>,
     RawQuery(query): RawQuery,
 ) -> Result<Json<Share>, Refusal> {
-    let (running, selection) = (&surface.running, Selection::parse(&query.unwrap_or_default())?);
+    let running = &surface.running;
+    let selection = Selection::parse(&query.unwrap_or_default())?;
     let rank = async {
         let view = running.link().and_then(Link::view).ok_or(NoAnswer)?;
         let mut slots = SlotSet::default();
@@ -249,7 +263,7 @@ async fn own_share(
         .map_err(refusal)
 }
 
-/// In any order.
+/// The details of these workspaces, from their owners, in any order.
 async fn gather<D: Detail>(running: &Running, mut realms: Vec<RealmId>) -> anyhow::Result<Vec<D>> {
     let Some(link) = running.link() else {
         return D::local(running, realms).await;
@@ -281,9 +295,11 @@ async fn of_owner<D: Detail>(link: &Link, realms: &[RealmId]) -> anyhow::Result<
 /// The answer for a listing that has failed.
 pub(super) fn refusal(error: anyhow::Error) -> Refusal {
     tracing::warn!(%error, "a listing of workspaces failed");
-    match error.is::<NoAnswer>() {
-        true => (peers::UNREACHED.0, peers::UNREACHED.1.to_owned()),
-        false => (StatusCode::SERVICE_UNAVAILABLE, "no database\n".to_owned()),
+    if error.is::<NoAnswer>() {
+        let (status, text) = peers::UNREACHED;
+        (status, text.to_owned())
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, "no database\n".to_owned())
     }
 }
 

@@ -4,11 +4,11 @@
 use super::process;
 use super::ready::Readiness;
 use crate::base::config::Key;
-use crate::server::running::{Counters, Running};
+use crate::server::running::{Counters, Running, closed};
 use drover_engine::internal::{Cause, FRAME_NAMES};
 use drover_engine::weald::metrics::{Counter, Limit, Metrics as EngineMetrics};
 use drover_storage::prometheus::Page;
-use drover_transport::{CLOSE_REASON_LABELS, Relay, Snapshot};
+use drover_transport::{CLOSE_REASON_LABELS, Relay};
 use drover_wire::weald::error::Code;
 use std::time::UNIX_EPOCH;
 
@@ -40,6 +40,7 @@ pub(super) fn page(running: &Running, ready: &Readiness, frozen_groups: usize) -
         "Unix time at which an export of the whole relay last succeeded with this data folder; 0 if none has.",
         crate::server::transfer::export::last_backup_s(&running.config.data_dir()) as f64,
     );
+
     page.gauge(
         "weald_relay_ready",
         "1 if the relay is ready for reads and writes, as /readyz reports it, otherwise 0.",
@@ -56,6 +57,7 @@ pub(super) fn page(running: &Running, ready: &Readiness, frozen_groups: usize) -
         "dependency",
         up,
     );
+
     page.gauge(
         "drover_index_bytes",
         "Bytes of memory used by the group indexes of all shards.",
@@ -76,6 +78,7 @@ pub(super) fn page(running: &Running, ready: &Readiness, frozen_groups: usize) -
         "Groups frozen by a retention conflict.",
         frozen_groups as f64,
     );
+
     database_pool(&mut page, running);
     if let Some(counters) = running.counters() {
         connections(&mut page, &counters);
@@ -93,7 +96,10 @@ pub(super) fn page(running: &Running, ready: &Readiness, frozen_groups: usize) -
         "Log lines dropped because the output was blocked.",
         crate::base::logging::lost() as f64,
     );
-    running.services().for_each(|service| service.metrics(&mut page));
+
+    for service in running.services() {
+        service.metrics(&mut page);
+    }
     process::add_store(&mut page, &running.store_dir());
     super::quic::metrics(running, &mut page);
     running.store.metrics(&mut page.0);
@@ -127,6 +133,7 @@ fn shards(page: &mut Page, relay: &Relay) {
         page.family(name, "histogram", help);
         page.histogram(name, &[], &histogram.buckets, histogram.sum);
     }
+
     let name = "drover_shard_busy_seconds_total";
     page.family(
         name,
@@ -179,12 +186,6 @@ fn database_pool(page: &mut Page, running: &Running) {
     page.gauge("weald_relay_db_pool_in_use", help, in_use as f64);
 }
 
-/// The number of connections closed for a reason in [`CLOSE_REASON_LABELS`].
-pub(super) fn closed(transport: &Snapshot, reason: &str) -> u64 {
-    let place = CLOSE_REASON_LABELS.iter().position(|label| *label == reason);
-    place.map_or(0, |place| transport.closed[place])
-}
-
 fn connections(page: &mut Page, counters: &Counters) {
     let t = &counters.transport;
     let ready = sum(&counters.engines, |e| &e.ready);
@@ -199,6 +200,7 @@ fn connections(page: &mut Page, counters: &Counters) {
         "state",
         states,
     );
+
     let refused = [
         ("cap", t.refused_ceiling),
         ("source_share", t.refused_share),
@@ -213,6 +215,7 @@ fn connections(page: &mut Page, counters: &Counters) {
         "reason",
         refused,
     );
+
     let ended = CLOSE_REASON_LABELS.iter().map(|reason| {
         let broken = if *reason == "protocol" {
             t.transport_failures + t.oversize
@@ -239,6 +242,7 @@ fn connections(page: &mut Page, counters: &Counters) {
         "Connections closed because they were idle and did not answer a ping.",
         closed(t, "idle_deadline") as f64,
     );
+
     let accepts = [
         ("accepted", t.accepted),
         ("failed", t.accept_errors),
@@ -265,6 +269,7 @@ fn connections(page: &mut Page, counters: &Counters) {
         "reason",
         deferred,
     );
+
     page.gauge(
         "weald_relay_sockets",
         "Open sockets of any kind.",
@@ -308,6 +313,7 @@ fn frames(page: &mut Page, counters: &Counters) {
         &[("direction", "out"), ("tag", "any")],
         t.messages_out as f64,
     );
+
     let bytes = [("in", t.bytes_in), ("out", t.bytes_out)];
     let help = "Bytes read from and written to client sockets, framing and TLS included.";
     page.by(
@@ -317,6 +323,7 @@ fn frames(page: &mut Page, counters: &Counters) {
         "direction",
         bytes,
     );
+
     let name = "weald_relay_errors_sent_total";
     page.family(name, "counter", "ERROR frames sent, by class and code.");
     for (place, code) in Code::ALL.iter().enumerate() {
@@ -327,6 +334,7 @@ fn frames(page: &mut Page, counters: &Counters) {
             count as f64,
         );
     }
+
     page.counter(
         "weald_relay_shard_turns_total",
         "Event loop iterations of all shards.",
@@ -351,7 +359,8 @@ fn frames(page: &mut Page, counters: &Counters) {
 
 fn engine(page: &mut Page, counters: &Counters) {
     type Field = fn(&EngineMetrics) -> &Counter;
-    let (engines, limits) = (&counters.engines, &counters.limits);
+    let engines = &counters.engines;
+    let limits = &counters.limits;
     let counters: [(&str, &str, Field); 9] = [
         ("envelopes_accepted_total", "Envelopes stored durably.", |e| {
             &e.envelopes_accepted
@@ -396,6 +405,7 @@ fn engine(page: &mut Page, counters: &Counters) {
     for (name, help, field) in counters {
         page.counter(&format!("weald_relay_{name}"), help, sum(engines, field) as f64);
     }
+
     page.gauge(
         "drover_media_bytes",
         "Stored and reserved media bytes of the workspaces that are loaded, updated every ten seconds.",
@@ -422,7 +432,9 @@ fn calls(page: &mut Page, running: &Running, counters: &Counters) {
     let refused = sum(engines, |e| &e.calls_share_refused);
     let help = "Calls refused because the connection reached its limit of concurrent calls.";
     page.counter("weald_relay_calls_share_refused_total", help, refused as f64);
-    let (shed, denied) = (counters.transport.media_shed, sum(engines, |e| &e.media_denied));
+
+    let shed = counters.transport.media_shed;
+    let denied = sum(engines, |e| &e.media_denied);
     let help = "MEDIA frames dropped because the recipient's queue was full or they were too old.";
     page.counter("weald_relay_call_media_shed_total", help, shed as f64);
     let help = "MEDIA frames refused because the sender is not in the call.";
@@ -440,6 +452,7 @@ fn calls(page: &mut Page, running: &Running, counters: &Counters) {
         "result",
         frames,
     );
+
     let forwarded = sum(engines, |e| &e.media_forwarded_bytes);
     let help = "Bytes of MEDIA frames queued for recipients.";
     page.counter("weald_relay_media_forwarded_bytes_total", help, forwarded as f64);
@@ -489,6 +502,7 @@ fn wakes(page: &mut Page, running: &Running) {
     page.by("weald_relay_wakes_total", "counter", help, "result", results);
     let help = "Times that the push gateway asked the relay to back off. The refused request is not retried.";
     page.counter("weald_relay_wake_pauses_total", help, counted.pauses as f64);
+
     page.gauge(
         "weald_relay_wake_queue",
         "Wake-up requests queued for the push gateway.",

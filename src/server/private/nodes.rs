@@ -31,12 +31,13 @@ const STORE_BYTES_KEPT: Duration = Duration::from_secs(5);
 pub(super) struct StoreSize(Mutex<Option<(Instant, u64)>>);
 
 impl StoreSize {
-    /// Blocks.
+    /// The size of the store's files, read again if the last sum is too old. Blocks.
     fn bytes(&self, running: &Running) -> u64 {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.take_if(|(at, _)| at.elapsed() > STORE_BYTES_KEPT);
         let read = || (Instant::now(), process::folder_bytes(&running.store_dir()));
-        known.get_or_insert_with(read).1
+        let (_, bytes) = known.get_or_insert_with(read);
+        *bytes
     }
 }
 
@@ -53,20 +54,17 @@ pub(super) async fn all(
             ids.sort();
             ids.dedup();
             let nodes = ids.into_iter().map(async |id| {
-                let mut node = match id == view.me {
-                    true => local(surface.clone()).await,
-                    false => remote(&surface.running, id).await.unwrap_or_else(unreachable),
+                let mut node = if id == view.me {
+                    local(surface.clone()).await
+                } else {
+                    remote(&surface.running, id).await.unwrap_or_else(unreachable)
                 };
+
                 let member = view.map.members.iter().find(|member| member.id == id);
                 node["id"] = id.to_string().into();
                 node["address"] = member.and_then(|it| Some(it.address?.to_string())).into();
-                node["slots"] = view
-                    .map
-                    .slots
-                    .iter()
-                    .filter(|slot| slot.node == Some(id))
-                    .count()
-                    .into();
+                let slots = view.map.slots.iter().filter(|slot| slot.node == Some(id));
+                node["slots"] = slots.count().into();
                 node
             });
             join_all(nodes).await
@@ -112,7 +110,7 @@ async fn local(surface: Arc<Surface>) -> Value {
     read.await.ok().flatten().unwrap_or_else(unreachable)
 }
 
-/// `None` while the shards do not run. Blocks.
+/// This node's figures. `None` while the shards do not run. Blocks.
 fn figures(surface: &Surface) -> Option<Value> {
     let running = &*surface.running;
     let store_bytes = running
@@ -120,7 +118,9 @@ fn figures(surface: &Surface) -> Option<Value> {
         .is_embedded()
         .then(|| surface.store_size.bytes(running));
     let counters = running.counters()?;
-    let (transport, engines) = (&counters.transport, &counters.engines);
+    let transport = &counters.transport;
+    let engines = &counters.engines;
+
     let shards = running.with_relay(Relay::busy_seconds)?.into_iter().zip(engines);
     let shards =
         shards.map(|(busy, engine)| json!({ "busy_seconds": busy, "connections": engine.ready.get() }));
@@ -128,6 +128,7 @@ fn figures(surface: &Surface) -> Option<Value> {
     // An infinite bound becomes null.
     let commits = running.with_relay(Relay::commit_durations)?.buckets.into_iter();
     let commits = commits.map(|(bound, count)| json!({ "up_to_seconds": bound, "count": count }));
+
     Some(json!({
         "id": null,
         "state": state(running),

@@ -36,6 +36,7 @@ pub(super) fn add(page: &mut Page) {
             );
         }
     }
+
     if let Ok(descriptors) = std::fs::read_dir("/proc/self/fd") {
         // One of them is the directory being read.
         page.gauge(

@@ -22,6 +22,7 @@ pub(crate) fn readiness(running: &Running, document: &mut Value) {
         };
         let mut profile =
             json!({ "name": name, "listen": report.address, "qlog": config.is_set(Key::QuicQlogDir) });
+
         for &key in settings::PROFILE_KEYS {
             let value = match key.kind {
                 Kind::Number { .. } => config.number(key).into(),
@@ -34,6 +35,7 @@ pub(crate) fn readiness(running: &Running, document: &mut Value) {
         }
         profiles.push(profile);
     }
+
     document["quic"] = if profiles.is_empty() { "off" } else { "on" }.into();
     document["quic_profiles"] = profiles.into();
 }
@@ -69,6 +71,7 @@ pub(crate) fn metrics(running: &Running, page: &mut Page) {
     if profiles.is_empty() {
         return;
     }
+
     let open = profiles
         .iter()
         .map(|profile| (&*profile.name, profile.connections));
@@ -79,6 +82,7 @@ pub(crate) fn metrics(running: &Running, page: &mut Page) {
         "profile",
         open,
     );
+
     for (at, (name, help)) in COUNTERS.iter().enumerate() {
         let values = profiles
             .iter()
@@ -91,6 +95,7 @@ pub(crate) fn metrics(running: &Running, page: &mut Page) {
             values,
         );
     }
+
     let table = ["/proc/net/udp", "/proc/net/udp6"]
         .map(|path| std::fs::read_to_string(path).unwrap_or_default())
         .concat();
@@ -104,6 +109,7 @@ pub(crate) fn metrics(running: &Running, page: &mut Page) {
         "profile",
         drops,
     );
+
     for (at, (name, help)) in HISTOGRAMS.iter().enumerate() {
         let name = format!("drover_quic_{name}");
         page.family(&name, "histogram", help);

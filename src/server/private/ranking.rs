@@ -55,12 +55,12 @@ pub(super) struct Selection {
     limit: usize,
 }
 
-/// The start of what follows `after`. Consecutive releases share its JSON.
+/// The first workspaces that follow a selection's `after`. Consecutive releases share its JSON.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Ranking {
     /// The workspaces that match, on any page.
     pub(super) total: usize,
-    /// In order, and one more than the page has if another follows.
+    /// The first workspaces in order: one more than the page has, if another page follows.
     pub(super) first: Vec<Ranked>,
 }
 
@@ -68,7 +68,7 @@ pub(super) struct Ranking {
 pub(super) struct Ranked {
     pub(super) name: String,
     figure: u64,
-    /// Bytes in and out a second.
+    /// The bytes received and the bytes sent each second.
     pub(super) rates: [u64; 2],
 }
 
@@ -107,9 +107,13 @@ impl Selection {
 
     /// The figure of a row that matches.
     fn figure(&self, row: &Row) -> Option<u64> {
-        if self.state.is_some() && self.state != Some(row.figures()?.0.state) {
-            return None;
+        if let Some(state) = self.state {
+            let (figures, _) = row.figures()?;
+            if figures.state != state {
+                return None;
+            }
         }
+
         let sum = |[a, b]: [u64; 2]| a.saturating_add(b);
         match self.sort {
             Sort::Name => Some(0),
@@ -125,6 +129,7 @@ impl Selection {
     /// # Errors
     /// If the store does not answer, or this node does not serve one of them.
     pub(super) async fn rank(&self, running: &Running, slots: Option<&SlotSet>) -> anyhow::Result<Ranking> {
+        // The directory is in the order of the names, so such a page can be cut out of it.
         if self.needs_only_names() && self.search.is_empty() {
             let after = self
                 .after
@@ -139,18 +144,24 @@ impl Selection {
                 first: first.collect(),
             });
         }
-        match self.walk(running, slots).await? {
-            (_, false) if self.sort == Sort::Rate => {
-                tokio::time::sleep(RATE_WAIT).await;
-                Ok(self.walk(running, slots).await?.0)
-            }
-            (ranking, _) => Ok(ranking),
+
+        let (ranking, has_rates) = self.walk(running, slots).await?;
+        if has_rates || self.sort != Sort::Rate {
+            return Ok(ranking);
         }
+
+        // Some rates are not measured yet, so rank again once they are.
+        tokio::time::sleep(RATE_WAIT).await;
+        let (ranking, _) = self.walk(running, slots).await?;
+        Ok(ranking)
     }
 
-    /// Also returns whether all rates were known.
+    /// Goes through all names once and ranks those that match. Also returns whether all their rates were known.
     async fn walk(&self, running: &Running, slots: Option<&SlotSet>) -> anyhow::Result<(Ranking, bool)> {
-        let (mut best, mut total, mut has_rates) = (BinaryHeap::new(), 0, true);
+        // The heap holds one more than a page, with the worst entry on top.
+        let mut best = BinaryHeap::new();
+        let mut total = 0;
+        let mut has_rates = true;
         let mut last = workspace_id("");
         loop {
             let mut rows = Row::after(&running.directory, &last, ROWS_MAX);
@@ -160,26 +171,35 @@ impl Selection {
                 inspect::name(&row.realm).contains(&self.search)
                     && slots.is_none_or(|slots| slots.contains(Slot::of(&row.realm)))
             });
+
             if !self.needs_only_names() {
                 rows = rows::ask_shards(running, rows).await?;
             }
             if self.needs_figures() {
                 rows = rows::read(running, rows).await?;
             }
+
             for row in rows {
                 // One damaged workspace must not hide all others.
                 if row.unlisted == Some(Unlisted::Damaged) {
                     tracing::warn!("a damaged workspace is left out of a sorted or filtered list");
                 }
-                let Some(figure) = self.figure(&row).filter(|_| row.unlisted.is_none()) else {
+                if row.unlisted.is_some() {
+                    continue;
+                }
+                let Some(figure) = self.figure(&row) else {
                     continue;
                 };
+
                 total += 1;
                 has_rates &= row.rates.is_some();
-                let entry = ((Reverse(figure), row.realm), row.rates.unwrap_or_default());
-                if self.after.as_ref().is_some_and(|after| entry.0 <= *after) {
+
+                let place = (Reverse(figure), row.realm);
+                if self.after.as_ref().is_some_and(|after| place <= *after) {
                     continue;
-                } else if best.len() <= self.limit {
+                }
+                let entry = (place, row.rates.unwrap_or_default());
+                if best.len() <= self.limit {
                     best.push(entry);
                 } else if let Some(mut worst) = best.peek_mut().filter(|worst| entry < **worst) {
                     *worst = entry;
@@ -187,6 +207,7 @@ impl Selection {
             }
             tokio::task::yield_now().await;
         }
+
         let first = best.into_sorted_vec().into_iter().map(ranked).collect();
         Ok((Ranking { total, first }, has_rates))
     }
@@ -195,7 +216,11 @@ impl Selection {
     pub(super) fn cut(&self, ranking: &mut Ranking) -> Option<String> {
         let has_more = ranking.first.len() > self.limit;
         ranking.first.truncate(self.limit);
-        let Ranked { name, figure, .. } = ranking.first.last().filter(|_| has_more)?;
+        if !has_more {
+            return None;
+        }
+
+        let Ranked { name, figure, .. } = ranking.first.last()?;
         Some(match self.sort {
             Sort::Name => name.clone(),
             _ => format!("{figure}:{name}"),

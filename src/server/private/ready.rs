@@ -6,12 +6,12 @@
 
 use crate::base::config::Key;
 use crate::base::member::Member;
-use crate::server::running::{Health, Running};
+use crate::server::running::{self, Health, Running};
 use drover_engine::weald::metrics::{Counter, Metrics as EngineMetrics};
 use serde_json::{Value, json};
 
 /// Whether a balancer should send clients here. A relay that cannot write, or whose bucket is down, still serves them.
-/// It waits for no dependency, so a slow one cannot make the probe time out.
+/// The check waits for no dependency, so a slow one cannot make the probe time out.
 pub(super) fn is_serving(running: &Running) -> bool {
     !running.is_stopping() && running.member.as_ref().is_none_or(Member::is_ready)
 }
@@ -48,6 +48,7 @@ impl Readiness {
         let (connections, in_use) = running.store.connections();
         let config = &running.config;
         let io = running.io();
+
         let mut document = json!({
             "build": super::BUILD,
             "version": env!("CARGO_PKG_VERSION"),
@@ -68,6 +69,7 @@ impl Readiness {
             "reads_ready": self.reads,
             "ready": self.verdict,
         });
+
         super::quic::readiness(running, &mut document);
         if let Some(version) = running.store.internal_version() {
             document["store"] = super::store_version::document(version);
@@ -107,7 +109,7 @@ fn call_stats(running: &Running) -> Value {
         let engines = counters.iter().flat_map(|c| &c.engines);
         engines.map(|engine| field(engine).get()).sum()
     };
-    let closed = |reason| super::metrics::closed(&transport, reason);
+    let closed = |reason| running::closed(&transport, reason);
     json!({
         "open": running.calls_open(),
         "media_shed": transport.media_shed,

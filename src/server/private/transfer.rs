@@ -40,12 +40,25 @@ const IDLE_CONCURRENCY: usize = 32;
 /// How often the files of killed commands are looked for.
 const SWEEP: Duration = Duration::from_secs(300);
 
-/// By realm, the `Add` that is running or whose end nobody has asked for, with its id.
+/// For each realm, the `Add` that is running or whose end nobody has asked for.
 #[derive(Default)]
-pub(super) struct Adding(Mutex<HashMap<String, (u64, watch::Receiver<Ended>)>>);
+pub(super) struct Adding(Mutex<HashMap<String, PendingAdd>>);
+
+struct PendingAdd {
+    /// The [`Step::id`] of the tenant's steps.
+    id: u64,
+    ended: watch::Receiver<Ended>,
+}
+
+impl PendingAdd {
+    /// Whether the step has no outcome yet, and its thread is still alive.
+    fn is_running(&self) -> bool {
+        self.ended.borrow().is_none() && self.ended.has_changed().is_ok()
+    }
+}
 
 impl Adding {
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, (u64, watch::Receiver<Ended>)>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, PendingAdd>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -69,23 +82,31 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
     let name: Option<String> = body.optional("workspace", "a string")?;
     let realm = name.as_deref().map(workspace::realm).transpose();
     let realm = realm.map_err(|cause| body.refuse(cause))?;
+
     let running = surface.running.clone();
     let is_on = |field| body.optional(field, "a boolean").map(|it| it == Some(true));
-    let asked = [is_on("identity")?, is_on("claims")?, is_on("incarnations")?];
+    let wants_identity = is_on("identity")?;
+    let wants_claims = is_on("claims")?;
+    let wants_incarnations = is_on("incarnations")?;
     let is_detailed = is_on("detailed")?;
     let after: Option<String> = body.optional("after", "a string")?;
+
     if is_on("save_totals")? {
         let is_saved = save_totals_everywhere(&running).await;
         return Ok(body.reply(json!({ "totals_saved": is_saved })).into_response());
     }
-    if asked.contains(&true) {
+
+    if wants_identity || wants_claims || wants_incarnations {
         let read = tokio::task::spawn_blocking(move || {
-            let (store, realm) = (&*running.store, realm.as_ref());
-            match asked {
-                [true, ..] => Identity::read(store, realm).map(|it| json!({ "identity": it })),
-                [_, true, _] => export::claims(store, realm, after.as_deref())
-                    .map(|claims| claims_answer(claims, is_detailed)),
-                _ => Incarnations::read(store, realm).map(|it| json!({ "incarnations": it })),
+            let store = &*running.store;
+            let realm = realm.as_ref();
+            if wants_identity {
+                Identity::read(store, realm).map(|it| json!({ "identity": it }))
+            } else if wants_claims {
+                export::claims(store, realm, after.as_deref())
+                    .map(|claims| claims_answer(claims, is_detailed))
+            } else {
+                Incarnations::read(store, realm).map(|it| json!({ "incarnations": it }))
             }
         });
         return match read.await {
@@ -93,6 +114,7 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
             _ => Err((StatusCode::CONFLICT, "the store did not answer\n".into())),
         };
     }
+
     let Ok(permit) = running.copying.clone().try_lock_owned() else {
         return Err((StatusCode::CONFLICT, "a copy is being made\n".into()));
     };
@@ -102,6 +124,7 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
         yield_to_shards();
         export::read_running(&running, realm.as_ref())
     });
+
     match read.await.unwrap_or_else(|error| Err(error.into())) {
         Ok(Some(lacks)) => {
             Ok((StatusCode::CREATED, body.reply(json!({ "lacks_objects": lacks }))).into_response())
@@ -111,7 +134,8 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
     }
 }
 
-/// The command of an earlier release does not ask for details, and reads only pairs of name and length.
+/// A page of claims as JSON. The command of an earlier release does not ask for details, and reads only pairs of name
+/// and length.
 fn claims_answer(claims: Vec<export::Claim>, is_detailed: bool) -> serde_json::Value {
     if is_detailed {
         return json!({ "claims": claims });
@@ -123,12 +147,10 @@ fn claims_answer(claims: Vec<export::Claim>, is_detailed: bool) -> serde_json::V
 /// Where a node is asked to save its totals.
 pub(super) const SAVE_PATH: &str = "/peer/save-totals";
 
-/// Whether all nodes have saved their totals.
+/// Has every node save its totals. Returns whether all have done so.
 async fn save_totals_everywhere(running: &Running) -> bool {
-    let (Some(link), Some(view)) = (
-        running.link(),
-        running.member.as_ref().and_then(|it| it.node.view()),
-    ) else {
+    let view = running.member.as_ref().and_then(|it| it.node.view());
+    let (Some(link), Some(view)) = (running.link(), view) else {
         return running.save_totals().await;
     };
     let nodes = view.map.members.iter().map(|member| Destination::Node(member.id));
@@ -140,9 +162,10 @@ async fn save_totals_everywhere(running: &Running) -> bool {
 }
 
 pub(super) async fn save_for_peer(State(surface): State<Arc<Surface>>) -> StatusCode {
-    match surface.running.save_totals().await {
-        true => StatusCode::OK,
-        false => StatusCode::SERVICE_UNAVAILABLE,
+    if surface.running.save_totals().await {
+        StatusCode::OK
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
     }
 }
 
@@ -168,7 +191,9 @@ pub(super) async fn import(
     } else {
         CONCURRENCY
     };
-    let (running, adding) = (surface.running.clone(), surface.adding.clone());
+
+    let running = surface.running.clone();
+    let adding = surface.adding.clone();
     let run = move |step| on_owner(running.clone(), adding.clone(), step);
     // A task of its own goes on if the command is interrupted, so that what it adds is also noted.
     let ended = tokio::spawn(async move {
@@ -207,13 +232,16 @@ fn failed(cause: &str) -> Ended {
     Some(Err(Problem::Failed(cause.trim().into())))
 }
 
+/// Runs a step on the node that owns its realm, which may be this one.
 fn on_owner(running: Arc<Running>, adding: Arc<Adding>, step: Step) -> BoxFuture<'static, Ended> {
     let run = async move {
         let realm = step.realm();
         let is_here = running.member.as_ref().is_none_or(|member| member.owns(&realm));
-        let Some(link) = running.link().filter(|_| !is_here) else {
-            return here(running, adding, step).await;
+        let link = match running.link() {
+            Some(link) if !is_here => link,
+            _ => return here(running, adding, step).await,
         };
+
         let body = steps::encode(std::slice::from_ref(&step));
         let mut answer = peers::call(link, &realm, &Method::POST, PEER_PATH, &body).await;
         // The owner is of a release that takes only JSON.
@@ -244,40 +272,46 @@ fn with_receiver<T: Send + 'static>(
     })
 }
 
+/// Runs a step on this node. An `Add` or `Abandon` that outlasts [`PATIENCE`] goes on and gives `None`; a `Wait` with
+/// the same id then picks up its outcome.
 async fn here(running: Arc<Running>, adding: Arc<Adding>, step: Step) -> Ended {
     if !matches!(step.action, Action::Add | Action::Wait | Action::Abandon) {
         let ended = with_receiver(running, adding, move |receiver| receiver.run(&step)).await;
         return ended.map_or_else(|_| failed("the step ended early"), Some);
     }
+
     let realm = step.realm.clone();
     let mut ended = {
         let mut all = adding.lock();
-        let is_running =
-            |ended: &watch::Receiver<Ended>| ended.borrow().is_none() && ended.has_changed().is_ok();
         match (step.action, all.get(&realm)) {
-            (Action::Wait, Some((id, ended))) if *id == step.id => ended.clone(),
+            (Action::Wait, Some(pending)) if pending.id == step.id => pending.ended.clone(),
             (Action::Wait, _) => return failed("its owner has changed or restarted"),
-            (_, Some((_, ended))) if is_running(ended) => return failed("another import is writing it"),
+            (_, Some(pending)) if pending.is_running() => return failed("another import is writing it"),
             _ => {
                 let (sender, ended) = watch::channel(None);
-                all.insert(realm.clone(), (step.id, ended.clone()));
+                let pending = PendingAdd {
+                    id: step.id,
+                    ended: ended.clone(),
+                };
+                all.insert(realm.clone(), pending);
                 let add = move |receiver: Receiver<'_>| drop(sender.send(Some(receiver.run(&step))));
                 drop(with_receiver(running, adding.clone(), add));
                 ended
             }
         }
     };
-    let outcome = match tokio::time::timeout(PATIENCE, ended.wait_for(Option::is_some))
-        .await
-        .ok()?
-    {
+
+    let waited = tokio::time::timeout(PATIENCE, ended.wait_for(Option::is_some));
+    let outcome = match waited.await.ok()? {
         Ok(outcome) => outcome.clone(),
         Err(_) => failed("the step ended early"),
     };
+
+    // The outcome has been fetched. Another import may have taken the realm's entry meanwhile, and keeps it.
     let mut all = adding.lock();
     if all
         .get(&realm)
-        .is_some_and(|(_, listed)| listed.same_channel(&ended))
+        .is_some_and(|pending| pending.ended.same_channel(&ended))
     {
         all.remove(&realm);
     }
@@ -286,11 +320,13 @@ async fn here(running: Arc<Running>, adding: Arc<Adding>, step: Step) -> Ended {
 
 /// If an import has left a workspace of this node unfinished, lists it as being deleted. Fails while one is writing it.
 pub(super) async fn abandon(surface: &Surface, realm: &RealmId) -> Result<(), Refusal> {
-    let (store, main) = (surface.running.store.clone(), Partition::main(realm.clone()));
+    let store = surface.running.store.clone();
+    let main = Partition::main(realm.clone());
     let mark = tokio::task::spawn_blocking(move || wait(|done| store.get(main, UNFINISHED.into(), done)));
     if matches!(mark.await, Ok(Ok(None))) {
         return Ok(());
     }
+
     let step = Step::new(realm, Action::Abandon, Bytes::new());
     match here(surface.running.clone(), surface.adding.clone(), step).await {
         Some(Ok(())) => Ok(()),
@@ -304,7 +340,9 @@ pub(super) async fn abandon(surface: &Surface, realm: &RealmId) -> Result<(), Re
 /// Finishes the workspaces whose import a crash interrupted, and from then on removes what killed commands leave.
 pub(in crate::server) async fn resume(running: &Arc<Running>) {
     let _ = with_receiver(running.clone(), Arc::default(), |receiver| receiver.resume()).await;
-    let (data_dir, running) = (running.config.data_dir(), Arc::downgrade(running));
+
+    let data_dir = running.config.data_dir();
+    let running = Arc::downgrade(running);
     tokio::spawn(async move {
         while running.strong_count() > 0 {
             tokio::time::sleep(SWEEP).await;

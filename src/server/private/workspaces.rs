@@ -55,10 +55,10 @@ pub(super) async fn name_from_query(mut request: axum::extract::Request) -> axum
         let query = Query::parse(request.uri().query(), &["workspace"]).ok()?;
         let name = inspect::in_a_path(query.text("workspace")?);
         let is_whole_segment = rest.is_empty() || rest.starts_with('/');
-        format!("/workspaces/{name}{rest}")
-            .parse()
-            .ok()
-            .filter(|_| is_whole_segment)
+        if !is_whole_segment {
+            return None;
+        }
+        format!("/workspaces/{name}{rest}").parse().ok()
     };
     if let Some(uri) = moved() {
         *request.uri_mut() = uri;
@@ -134,12 +134,9 @@ async fn create(
     let name: String = body.required("name", "a string")?;
     let realm = workspace::new_realm(&name).map_err(|cause| body.refuse(cause))?;
     let limits = parse_limits(&body)?;
-    match surface
-        .running
-        .mint(&realm, false, &limits)
-        .await
-        .map_err(unavailable)?
-    {
+
+    let minted = surface.running.mint(&realm, false, &limits).await;
+    match minted.map_err(unavailable)? {
         Mint::Minted(banner) => Ok((StatusCode::CREATED, body.reply(banner.to_json()))),
         Mint::Existed => {
             body.ignore("limits");
@@ -160,7 +157,8 @@ async fn change(
     body: Bytes,
 ) -> Answer {
     Query::parse(query.as_deref(), &[])?;
-    let (running, change) = (&surface.running, parse_change(&body)?);
+    let running = &surface.running;
+    let change = parse_change(&body)?;
     let realm = existing(running, &name).await?;
     document(
         running,
@@ -169,7 +167,8 @@ async fn change(
 }
 
 fn parse_change(body: &[u8]) -> Result<Change, Refusal> {
-    let (body, mut change) = (Body::strict(body, &["state", "limits"])?, Change::default());
+    let body = Body::strict(body, &["state", "limits"])?;
+    let mut change = Change::default();
     if body.has("state") {
         let form = format!("one of {:?}", STATES.map(tenant::State::as_str));
         let word: String = body.required("state", &form)?;
@@ -183,22 +182,29 @@ fn parse_change(body: &[u8]) -> Result<Change, Refusal> {
 /// The limits that the field `limits` names.
 fn parse_limits(body: &Body) -> Result<Vec<(Limit, Option<u64>)>, Refusal> {
     let Some(limits) = body.optional::<Map<String, Value>>("limits", "an object or null")? else {
-        let restored = Limit::ALL.iter().filter(|_| body.has("limits"));
-        return Ok(restored.map(|limit| (*limit, None)).collect());
+        if !body.has("limits") {
+            return Ok(Vec::new());
+        }
+        // `"limits": null` restores every default.
+        return Ok(Limit::ALL.iter().map(|limit| (*limit, None)).collect());
     };
+
     let mut named = Vec::new();
     let names = Vec::from_iter(Limit::ALL.iter().map(|limit| limit.as_str()));
     let limits = Body::strict(Value::Object(limits).to_string().as_bytes(), &names)?;
     for limit in Limit::ALL.iter().filter(|limit| limits.has(limit.as_str())) {
-        let (name, is_size) = (limit.as_str(), limit.as_str().contains("bytes"));
+        let name = limit.as_str();
+        let is_size = name.contains("bytes");
         let sizes = if is_size { "a size such as \"10GiB\", " } else { "" };
         let form = format!(
             "a whole number from 0 to {LIMIT_MAX}, {sizes}\"unlimited\", or null for the relay's default"
         );
         let wrong = || limits.refuse(format_args!("{name:?} must be {form}"));
+
         let value: Option<u64> = match limits.required::<String>(name, &form) {
             Ok(text) if size::is_unlimited(&text) => Some(LIMIT_MAX),
-            Ok(text) => Some(size::parse(&text).filter(|_| is_size).ok_or_else(wrong)?),
+            Ok(text) if is_size => Some(size::parse(&text).ok_or_else(wrong)?),
+            Ok(_) => return Err(wrong()),
             Err(_) => limits.required(name, &form)?,
         };
         if value > Some(LIMIT_MAX) {
@@ -221,18 +227,20 @@ async fn delete(
     if let Some(why) = surface.running.why_no_deletion() {
         return Err((StatusCode::CONFLICT, format!("{why}\n")));
     }
-    let (running, realm) = (
-        &surface.running,
-        workspace::realm(&name).or(Err(refusal(Refused::Gone)))?,
-    );
+
+    let running = &surface.running;
+    let realm = workspace::realm(&name).or(Err(refusal(Refused::Gone)))?;
     super::transfer::abandon(&surface, &realm).await?;
-    let deleted = match running.exists(&realm).await.map_err(unavailable)? {
-        true => running.delete(&realm).await,
-        false => Err(Refused::Gone),
+    let deleted = if running.exists(&realm).await.map_err(unavailable)? {
+        running.delete(&realm).await
+    } else {
+        Err(Refused::Gone)
     };
     if deleted != Err(Refused::Gone) {
         return Ok((StatusCode::ACCEPTED, sorted(deleted.map_err(refusal)?)));
     }
+
+    // The workspace is gone, but a repeated request still gets its final totals.
     let last = running.last_bill(&realm).await.map_err(unavailable)?;
     let mut last = last.ok_or_else(|| refusal(Refused::Gone))?;
     last["state"] = "deleted".into();
@@ -248,6 +256,7 @@ async fn replace_invite(
 ) -> Result<(StatusCode, Json<Value>), Refusal> {
     Query::parse(query.as_deref(), &[])?;
     Body::strict(&body, &[])?;
+
     let running = &surface.running;
     let realm = existing(running, &name).await?;
     let (minted, banner) = running.new_invite(&realm, false).await.map_err(unavailable)?;
