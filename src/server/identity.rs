@@ -15,17 +15,19 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 const REALM: &str = "store";
-/// The value is 1 if the store was empty when it was written and otherwise 0, followed by the random bytes.
+/// The key of the identity's record. Its value is one byte, which is 1 if the store was empty when the record was written
+/// and otherwise 0, followed by the random bytes.
 const KEY: &[u8] = b"identity";
 const ID_BYTES: usize = 16;
-/// The value is the time of the import that made the store, in Unix milliseconds, as 8 bytes big-endian.
+/// The key of the record with the time of the import that made the store, in Unix milliseconds, as 8 bytes big-endian.
 const RESTORED: &[u8] = b"restored";
 
 /// Whose data an archive holds: a store's, or one workspace's.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Identity {
     pub(crate) id: String,
-    /// It has had this identity from its beginning, so no archive without one can be its own.
+    /// Whether the store or workspace has had this identity from its beginning, so that no archive without one can be
+    /// its own.
     pub(crate) is_original: bool,
     /// The store that has the data now. `None` from a relay of an earlier release.
     pub(crate) instance: Option<Instance>,
@@ -34,11 +36,11 @@ pub(crate) struct Identity {
 /// One of the stores that share an identity: the original, or a copy of it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Instance {
-    /// The identity that they share.
+    /// The identity that the original and its copies share.
     pub(crate) store: String,
-    /// When an import made it, in Unix milliseconds; 0 if none did.
+    /// When an import made this store, in Unix milliseconds; 0 if none did.
     pub(crate) restored_ms: u64,
-    /// Its [`Store::first_seq`], which also changes when a snapshot or a repaired store is first opened.
+    /// The store's [`Store::first_seq`], which also changes when a snapshot or a repaired store is first opened.
     pub(crate) first_seq: u64,
 }
 
@@ -85,13 +87,14 @@ impl Identity {
         })
     }
 
-    /// That of the store, or of one workspace, which keeps it when it moves to another store. Blocks.
+    /// The identity of the store, or of one workspace, which keeps it when it moves to another store. Blocks.
     pub(crate) fn read(store: &dyn Store, workspace: Option<&RealmId>) -> Result<Option<Self>, StoreError> {
         let get = |partition, key: &[u8]| wait(|done| store.get(partition, key.into(), done));
         let mut own = get(partition(), KEY)?.and_then(|value| Self::decode(&value));
         if let Some(own) = &mut own {
             own.instance = Some(Instance::read(store, &own.id)?);
         }
+
         let Some(main) = workspace.cloned().map(Partition::main) else {
             return Ok(own);
         };
@@ -121,9 +124,10 @@ impl Identity {
 pub(super) async fn establish(running: &Arc<Running>) -> bool {
     let running = running.clone();
     let establish = move || match Identity::read(&*running.store, None) {
-        Ok(None) if running.writes() => running
-            .generation(&partition().realm)
-            .is_some_and(|generation| create(&*running.store, generation).is_ok()),
+        Ok(None) if running.writes() => match running.generation(&partition().realm) {
+            Some(generation) => create(&*running.store, generation).is_ok(),
+            None => false,
+        },
         read => read.is_ok(),
     };
     tokio::task::spawn_blocking(establish).await.unwrap_or(false)
@@ -133,6 +137,7 @@ fn create(store: &dyn Store, generation: Generation) -> Result<(), StoreError> {
     let is_empty = wait(|done| store.partitions(String::new(), None, 1, done))?.is_empty()
         && wait(|done| store.streams(None, None, 1, done))?.is_empty();
     let value = [&[is_empty.into()][..], &crate::base::random::<ID_BYTES>()].concat();
+
     let batch = ControlBatch {
         checks: vec![Check::Absent(KEY.into())],
         writes: vec![Write {

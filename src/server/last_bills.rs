@@ -47,16 +47,22 @@ pub(super) fn find(store: &dyn Store, realm: &RealmId) -> Result<Option<Value>, 
 /// Stores the document of a workspace that is being deleted, and returns it. The first one is final, since the removal
 /// clears what a later one would be made of.
 pub(super) fn keep(store: &dyn Store, tenant: &Tenant) -> Result<Value, StoreError> {
-    let (realm, document, now_ms) = (&tenant.report.realm, inspect::document(tenant), now_ms());
+    let realm = &tenant.report.realm;
+    let document = inspect::document(tenant);
+    let now_ms = now_ms();
     if let Some(kept) = find(store, realm)?.filter(|kept| kept["id"] == document["id"]) {
         return Ok(kept);
     }
+
     let mut bill = Bill {
         expires_ms: now_ms + KEPT_MS,
         document: document.clone(),
     };
     bill.document["name"] = Value::Null;
-    let (key, mut batch) = (realm_key(realm).name, ControlBatch::default());
+
+    // The same commit removes the expired bills that it finds.
+    let key = realm_key(realm).name;
+    let mut batch = ControlBatch::default();
     for (other, record) in wait(|done| store.scan(partition(realm), Vec::new(), PRUNED_BYTES, done))? {
         if other != key && unexpired(&record, now_ms).is_none() {
             batch.checks.push(Check::Equals(other.clone(), record));
@@ -66,12 +72,12 @@ pub(super) fn keep(store: &dyn Store, tenant: &Tenant) -> Result<Value, StoreErr
             });
         }
     }
-    let value = Some(
-        serde_json::to_vec(&bill)
-            .or(Err(StoreError::NotCommitted))?
-            .into(),
-    );
-    batch.writes.push(Write { key, value });
+
+    let record = serde_json::to_vec(&bill).or(Err(StoreError::NotCommitted))?;
+    batch.writes.push(Write {
+        key,
+        value: Some(record.into()),
+    });
     match wait(|done| store.commit(partition(realm), tenant.generation, batch, done))? {
         Outcome::Applied => Ok(document),
         Outcome::Refused => Err(StoreError::NotCommitted),

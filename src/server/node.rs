@@ -38,10 +38,12 @@ pub(super) fn open(
     keyspace: Options,
     alone: Option<Key>,
 ) -> Result<(Arc<dyn Store>, Member), Failure> {
-    let (secrets, mut options) = (settings::secrets(config), NodeOptions::default());
+    let secrets = settings::secrets(config);
+    let mut options = NodeOptions::default();
     options.lease = config.duration(Key::NodeLease);
     options.release = env!("CARGO_PKG_VERSION").to_owned();
     let link = (!secrets.is_empty()).then(|| Link::new(&secrets, options.lease));
+
     if link.is_some() {
         let address = settings::advertised(config);
         let address =
@@ -54,6 +56,7 @@ pub(super) fn open(
                 "the database is on loopback, so only nodes on this machine can reach this one: set DROVER_NODE_ADVERTISE"
             );
         }
+
         options.address = Some(address);
         options.weight = config.number(Key::NodeWeight) as u8;
         options.internal_set_policy(policy::of(config, alone));
@@ -63,6 +66,7 @@ pub(super) fn open(
             options.require(name, [value]);
         }
     }
+
     let (store, node) = database::open_node(config, keyspace, options)?;
     Ok((store, Member { node, link }))
 }
@@ -86,6 +90,7 @@ fn common_settings(config: &Config, alone: Option<Key>) -> Result<Vec<(&'static 
     settings.extend(
         [Key::Skald, Key::TrueSeal, Key::Federation].map(|key| (key.name(), serves(key).to_string())),
     );
+
     if serves(Key::TrueSeal) {
         let key = key_file::read_or_create(config)?.public();
         settings.push((Key::TrueSealKeypairPath.name(), key.to_string()));
@@ -95,6 +100,7 @@ fn common_settings(config: &Config, alone: Option<Key>) -> Result<Vec<(&'static 
         let key = format!("{} {}", hub.edge_id(), hub.public_key());
         settings.push((Key::FederationKeyFile.name(), key));
     }
+
     if alone.is_none() {
         let store = match config.storage() {
             Storage::Folder(folder) => marker(&folder).map_err(|error| {
@@ -107,7 +113,7 @@ fn common_settings(config: &Config, alone: Option<Key>) -> Result<Vec<(&'static 
             bucket => bucket.to_string(),
         };
         settings.push((Key::StorageUrl.name(), store));
-        // For nodes that report no policy.
+        // This is compared on its own for the sake of nodes that report no policy.
         settings.push((Key::AccessSet.name(), config.word(Key::AccessSet).to_owned()));
     }
     Ok(settings)

@@ -16,7 +16,7 @@ fn path(data_dir: &Path) -> PathBuf {
 /// The key of a running relay.
 pub(crate) struct Held {
     pub(crate) key: String,
-    /// Another relay, with another store, was already running on this data folder.
+    /// Whether another relay, with another store, was already running on this data folder.
     pub(crate) is_shared: bool,
     /// Holds a shared lock, by which another relay sees that the key is in use.
     _file: File,
@@ -48,12 +48,14 @@ fn renew(data_dir: &Path) -> io::Result<String> {
     let mut random = [0; 32];
     getrandom::fill(&mut random).map_err(io::Error::other)?;
     let key = blake3::Hash::from(random).to_hex().to_string();
+
     let fresh = data_dir.join(format!(".{NAME}.new"));
     if let Err(error) = fs::remove_file(&fresh)
         && error.kind() != io::ErrorKind::NotFound
     {
         return Err(error);
     }
+
     // Always a new file: an existing one could be readable by others.
     let mut file = OpenOptions::new()
         .write(true)

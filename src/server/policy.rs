@@ -6,9 +6,9 @@ use drover_backends::internal::Policy;
 
 /// The settings of one protocol.
 struct Compared {
-    /// `None` for Weald.
+    /// The setting that turns the protocol on. `None` for Weald.
     switch: Option<Key>,
-    /// Each with its stricter value.
+    /// The settings that are either strict or lax, each with its stricter value.
     rules: &'static [(Key, &'static str)],
     limits: &'static [Key],
 }
@@ -85,7 +85,7 @@ pub(super) fn of(config: &Config, alone: Option<Key>) -> Policy {
     policy
 }
 
-/// The same for every way to write a value, and in every release.
+/// A value as text that is the same for every way to write it, and in every release.
 fn text(value: &Value) -> String {
     match value {
         Value::Number(number) => number.to_string(),

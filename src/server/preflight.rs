@@ -20,29 +20,39 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
+const ROOT_UID: u32 = 0;
+
 /// Everything a start would refuse or warn about, as far as that is known without opening the store or listening.
 pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
     check_folders(config)?;
     check_duplicates(config)?;
     other_listeners(config, false)?;
     node::check_storage(config)?;
+
     let mut warnings = config.warnings(true);
     warnings.extend(super::tls::inspect(config)?);
     crate::protocols::weald::quic::check_ports(config)?;
     warnings.extend(federation::gateway_faults(config));
     warnings.extend(unbindable(config));
+
     // If the folder belongs to neither root nor us, its owner is probably the service's user, so only warn.
-    let owner = config.data_dir().metadata().map_or(0, |folder| folder.uid());
+    let owner = config
+        .data_dir()
+        .metadata()
+        .map_or(ROOT_UID, |folder| folder.uid());
     match check_owners(config) {
-        Err(failure) if ![0, rustix::process::geteuid().as_raw()].contains(&owner) => {
+        Err(failure) if ![ROOT_UID, rustix::process::geteuid().as_raw()].contains(&owner) => {
             warnings.push(failure.message)
         }
         checked => checked?,
     }
-    let key_file = config
-        .text(Key::TrueSealKeypairPath)
-        .filter(|_| config.on(Key::TrueSeal) && !config.is_set(Key::TrueSealKeypairHex));
-    warnings.extend(key_file.and_then(|path| uncreatable(Key::TrueSealKeypairPath, path.as_ref())));
+
+    if config.on(Key::TrueSeal)
+        && !config.is_set(Key::TrueSealKeypairHex)
+        && let Some(path) = config.text(Key::TrueSealKeypairPath)
+    {
+        warnings.extend(uncreatable(Key::TrueSealKeypairPath, path.as_ref()));
+    }
     warnings.extend(uncreatable(Key::DataDir, &config.data_dir()));
     if let Storage::Folder(folder) = config.storage()
         && config.is_stated(Key::StorageUrl)
@@ -55,14 +65,13 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
             owner_hint(&folder, &error.into())
         ));
     }
+
     let blobs = match config.storage() {
         Storage::Folder(folder) => Some(folder),
         Storage::S3 { .. } => None,
     };
-    for folder in blobs
-        .into_iter()
-        .chain(config.is_embedded().then(|| config.store_dir()))
-    {
+    let store = config.is_embedded().then(|| config.store_dir());
+    for folder in blobs.into_iter().chain(store) {
         warnings.extend(lacks_directory_sync(&folder));
     }
     Ok(warnings)
@@ -103,6 +112,7 @@ fn try_bind(address: &HostPort) -> std::io::Result<()> {
     Ok(result?)
 }
 
+/// A warning if the file system on which `folder` is, or would be created, cannot sync a directory.
 fn lacks_directory_sync(folder: &Path) -> Option<String> {
     let path = std::path::absolute(folder).ok()?;
     let error = drover_storage::folder::sync(path.ancestors().find(|path| path.exists())?).err()?;
@@ -112,12 +122,8 @@ fn lacks_directory_sync(folder: &Path) -> Option<String> {
 /// Why the start could not create a path that is missing.
 fn uncreatable(key: Key, path: &Path) -> Option<String> {
     let path = std::path::absolute(path).ok().filter(|path| !path.exists())?;
-    let error = access(
-        path.ancestors().find(|folder| folder.exists())?.join("."),
-        Access::WRITE_OK,
-    )
-    .err()?
-    .into();
+    let parent = path.ancestors().find(|folder| folder.exists())?;
+    let error = access(parent.join("."), Access::WRITE_OK).err()?.into();
     Some(format!(
         "{}: {} cannot be created: {error}{}",
         key.name(),
@@ -162,6 +168,7 @@ pub(crate) fn check_owners(config: &Config) -> Result<(), Failure> {
             check_owner(folder, write, depth)?;
         }
     }
+
     if !config.is_stated(Key::StorageUrl) {
         check_owner(&data.join("blobs"), write, 1)?;
     }
@@ -196,6 +203,7 @@ pub(crate) fn check_owner(path: &Path, needed: Access, depth: u8) -> Result<(), 
             user(us)
         )));
     }
+
     if depth > 0
         && let Ok(entries) = path.read_dir()
     {

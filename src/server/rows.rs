@@ -15,28 +15,29 @@ pub(super) const ROWS_MAX: usize = 512;
 /// # Errors
 /// If this node does not serve one of them, or is stopping.
 pub(super) async fn ask_shards(running: &Running, rows: Vec<Row>) -> anyhow::Result<Vec<Row>> {
-    let (shards, mut filled) = (running.config.shards(), Vec::with_capacity(rows.len()));
+    let shards = running.config.shards();
+    let mut filled = Vec::with_capacity(rows.len());
     let mut shares = Vec::from_iter((0..shards).map(|_| Vec::new()));
     for row in rows {
         shares[shard_of(&row.realm, shards)].push(row);
     }
-    let shares = shares
-        .into_iter()
-        .enumerate()
-        .filter(|(_, rows)| !rows.is_empty());
-    let answers = Vec::from_iter(shares.map(|(shard, rows)| {
+
+    // All shards are asked before the first answer is awaited.
+    let mut answers = Vec::new();
+    for (shard, rows) in shares.into_iter().enumerate() {
+        if rows.is_empty() {
+            continue;
+        }
         let (sender, answer) = oneshot::channel();
         let mail = Row::mail(rows, Box::new(move |rows| drop(sender.send(rows))));
         running.with_relay(|relay| relay.post(shard, mail));
-        answer
-    }));
-    for answer in answers {
-        filled.extend(
-            timeout(TIMEOUT, answer)
-                .await?
-                .context("the relay is not serving")?,
-        );
+        answers.push(answer);
     }
+    for answer in answers {
+        let answered = timeout(TIMEOUT, answer).await?;
+        filled.extend(answered.context("the relay is not serving")?);
+    }
+
     let is_elsewhere = |row: &Row| row.unlisted == Some(Unlisted::Elsewhere);
     anyhow::ensure!(!filled.iter().any(is_elsewhere), "a workspace is not served here");
     Ok(filled)
@@ -51,7 +52,8 @@ pub(super) async fn read(running: &Running, mut rows: Vec<Row>) -> anyhow::Resul
         return Ok(rows);
     }
     let turn = running.listing.clone().lock_owned().await;
-    let (store, directory) = (running.store.clone(), running.directory.clone());
+    let store = running.store.clone();
+    let directory = running.directory.clone();
     let read = tokio::task::spawn_blocking(move || {
         let _turn = turn;
         Row::read(&mut rows, &*store, &directory).map(|()| rows)

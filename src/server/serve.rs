@@ -47,8 +47,8 @@ use tokio::task::JoinHandle;
 const DRAIN: Duration = Duration::from_secs(5);
 /// How long after the start of the drain the last push notifications may be sent. The whole still fits into those 10 s.
 const LAST_PUSHES: Duration = Duration::from_secs(7);
-/// The time that they get even after a long drain. The requests on the private listener, and whatever else still uses
-/// the store, then get as much.
+/// The time that the last push notifications get even after a long drain. The requests on the private listener, and
+/// whatever else still uses the store, then get as much.
 const LAST_REQUESTS: Duration = Duration::from_secs(1);
 /// How long a node waits for its totals to be saved before it hands its slots over.
 const LAST_SAVE: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ const RELEASE_CHECK: Duration = Duration::from_millis(2);
 const LAST_RESORT: Duration = Duration::from_secs(9);
 /// The interval of the liveness check of shards and store.
 const WATCH: Duration = Duration::from_millis(500);
-/// Longer than any process runs, and short enough to be added to an `Instant`.
+/// The upper bound of a timeout: longer than any process runs, and short enough to be added to an `Instant`.
 const FOREVER_MS: u64 = 1 << 48;
 
 /// Serves until a signal or a failure.
@@ -79,11 +79,13 @@ fn run(mut config: Config, alone: Option<Key>, out: &mut dyn Write) -> Result<()
     if alone.is_none() {
         sockets.supply_address(&mut config);
     }
+
     logging::install(&config);
     limits::raise_open_files(limits::connections(&config, alone), config.shards())?;
     limits::avoid_huge_pages();
     crate::base::syscall_filter::report();
     preflight::before_start(&config, alone.is_none())?;
+
     let runtime = runtime()?;
     let served = runtime.block_on(async {
         let mut signals = Signals::new()?;
@@ -107,6 +109,7 @@ fn run(mut config: Config, alone: Option<Key>, out: &mut dyn Write) -> Result<()
                 return Err(failure);
             }
         };
+
         drop(running);
         tracing::info!("shutting down on {how}");
         tokio::spawn(async move {
@@ -132,10 +135,11 @@ pub(crate) struct Server {
     /// The private listener's address.
     #[cfg_attr(not(test), expect(dead_code, reason = "asked for by tests"))]
     pub(crate) private: SocketAddr,
-    /// `None` with push off.
+    /// The task that sends wakes to the push gateway. `None` with push off.
     posting: Option<Posting>,
     sockets: systemd::Sockets,
     upkeep: Upkeep,
+    /// The task that serves the private listener.
     surface: JoinHandle<()>,
     /// Dropping this stops the private listener.
     end_surface: oneshot::Sender<()>,
@@ -168,6 +172,7 @@ impl Server {
             }
             None => (preflight::open_embedded(&config)?, None),
         };
+
         super::key_log::start(&config)?;
         open_blobs(&config)?;
         let directory = open_directory(&*store, member.is_some())?;
@@ -193,6 +198,7 @@ impl Server {
         options.tls = source.clone();
         let mut bound = Bound::new(options).map_err(bind_failure)?;
         bound.inherit(sockets.0.clone().unwrap_or_default());
+
         if alone.is_none() {
             let public = PublicListener::new(sockets.address(config.address(Key::Listen)));
             if let Err(error) = bound.listen(public) {
@@ -203,10 +209,13 @@ impl Server {
         if let Some(member) = &member {
             node::attach(member, &config, &mut bound)?;
         }
-        if let Some(page) = handoff.clone().filter(|_| directory.is_shared()) {
-            bound.serve_bulk(page);
+        if let Some(page) = &handoff
+            && directory.is_shared()
+        {
+            bound.serve_bulk(page.clone());
         }
         *bound.policy() = connections::policy(&config);
+
         let address = config.address(Key::ObservabilityListen).clone();
         let (listener, private) = match listen_http(&address) {
             // A protocol run alone replaces a server that had no private listener, so a busy default port must not stop
@@ -217,14 +226,7 @@ impl Server {
             listening => listening?,
         };
 
-        let key = operator_key::hold(&config.data_dir());
-        let key = key.map_err(|error| {
-            Failure::unavailable(format!("operator.key in DROVER_DATA_DIR: {error}")).writing(&error)
-        })?;
-        if key.is_shared && !config.is_set(Key::NodeSecret) {
-            tracing::warn!(folder = %config.data_dir().display(),
-                "another relay is running on this DROVER_DATA_DIR: give each its own. This one deletes no media objects, since they may be the other's");
-        }
+        let key = hold_operator_key(&config)?;
         let public = bound.local_addr();
         let running = Arc::new(Running::new(
             config,
@@ -235,6 +237,7 @@ impl Server {
             directory,
             ringer.clone(),
         ));
+
         let setup = Setup {
             config: &running.config,
             relay: &mut bound,
@@ -260,6 +263,7 @@ impl Server {
             running.config.data_dir(),
             Arc::downgrade(&running.copying),
         ));
+
         let relay = bound.start();
         running.set_relay(
             relay.map_err(|error| Failure::unavailable(format!("cannot start a shard: {error}")))?,
@@ -272,12 +276,14 @@ impl Server {
         let posting = posting.transpose().map_err(|error| {
             Failure::unavailable(format!("cannot start the requests to the ringer: {error}"))
         })?;
+
         if let Some(member) = &running.member {
             node::join(member, running.with_relay(Relay::host).flatten()).await?;
         }
         // Before the first workspace, so that a new store is still empty. `Upkeep` tries again.
         super::identity::establish(&running).await;
         private::transfer::resume(&running).await;
+
         if alone.is_some() {
             tracing::info!(observability_listen = %Safe(private), "drover listening");
         } else {
@@ -286,6 +292,7 @@ impl Server {
             announce(&running, public, private);
         }
         logging::flush();
+
         // Requests to the private listener have waited until now, so any response implies that the line above was logged.
         let router = private::router(running.clone(), &running.operator_key.key);
         let (end_surface, ended) = oneshot::channel();
@@ -331,13 +338,17 @@ impl Server {
         self.running.begin_stopping();
         self.sockets.leave(&self.running).await;
         let drain = self.running.services().filter_map(Service::stopping).max();
+
         let node = self.running.member.as_ref().map(|member| &member.node);
         // A handover needs the database and every shard.
-        if let Some(node) = node.filter(|_| self.running.failure().is_none()) {
-            // What is unsaved at the handover passes to the successor, which may be stopping too. So that should be little.
+        if let Some(node) = node
+            && self.running.failure().is_none()
+        {
+            // Totals that are unsaved at the handover pass to the successor, which may be stopping too, so save them now.
             self.running.save_totals_within(LAST_SAVE).await;
             node.drain().await;
         }
+
         let drain_began = Instant::now();
         if let Some(relay) = self.running.stop() {
             // Draining joins threads, which blocks.
@@ -376,6 +387,18 @@ impl Server {
     }
 }
 
+/// Takes `operator.key`, and warns if another relay runs on the same data folder.
+fn hold_operator_key(config: &Config) -> Result<operator_key::Held, Failure> {
+    let key = operator_key::hold(&config.data_dir()).map_err(|error| {
+        Failure::unavailable(format!("operator.key in DROVER_DATA_DIR: {error}")).writing(&error)
+    })?;
+    if key.is_shared && !config.is_set(Key::NodeSecret) {
+        tracing::warn!(folder = %config.data_dir().display(),
+            "another relay is running on this DROVER_DATA_DIR: give each its own. This one deletes no media objects, since they may be the other's");
+    }
+    Ok(key)
+}
+
 /// Closes the store once nothing else holds it. Work on blocking threads, such as the checks that a start sets off, cannot
 /// be cancelled. If it held the store last, the folder would stay locked after the stop, or the exit would cut the closing short.
 async fn close(store: Arc<dyn Store>) {
@@ -396,7 +419,7 @@ fn announce(running: &Running, public: SocketAddr, private: SocketAddr) {
     );
 }
 
-/// The directory of a keyspace is only a cache, so nothing but the list of workspaces is read into it.
+/// Opens the directory. That of a keyspace is only a cache, so nothing but the list of workspaces is read into it.
 fn open_directory(store: &dyn Store, is_shared: bool) -> Result<Arc<Directory>, Failure> {
     let explain = |error: StoreError| format!("the directory: {}", error.explain(store));
     if !is_shared {
@@ -439,13 +462,16 @@ fn handoff_page(
     store: &Arc<dyn Store>,
     directory: &Arc<Directory>,
 ) -> Result<Option<Arc<HandoffPage>>, Failure> {
-    let (Some(key), tokens) = (config.handoff_key(), &config.tokens(Key::OperatorToken)) else {
+    let tokens = &config.tokens(Key::OperatorToken);
+    let Some(key) = config.handoff_key() else {
         return Ok(None);
     };
+
     if directory.is_shared() {
         let page = HandoffPage::shared(key.clone(), tokens, directory.clone(), store.clone());
         return Ok(Some(Arc::new(page)));
     }
+
     let read = directory.load_handoffs(&**store);
     read.map_err(|error| Failure::config(format!("the sealed handoff: {}", error.explain(&**store))))?;
     let store = store.clone();

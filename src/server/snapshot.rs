@@ -34,7 +34,8 @@ fn describe(copied: &Findings) -> Value {
     })
 }
 
-/// As [`copy`], for an export. That checks every record as it reads it, so the relay saves the memory of a verification.
+/// As [`copy`], but unverified. An export checks every record as it reads it, so the relay saves the memory of a
+/// verification.
 pub(super) fn copy_for_export(store: &dyn drover_storage::Store, to: &Path) -> Result<Value, OpenError> {
     take(store, to)?.internal_copy_unverified(to)?;
     Ok(describe(&Findings::default()))

@@ -50,8 +50,10 @@ impl Running {
         Ok(kept.unwrap_or_else(|| inspect::document(&tenant)))
     }
 
+    /// Stores the last document of a workspace that is being deleted, and returns it. `None` if that has failed.
     async fn keep_bill(&self, tenant: &Tenant) -> Option<Value> {
-        let (store, tenant) = (self.store.clone(), tenant.clone());
+        let store = self.store.clone();
+        let tenant = tenant.clone();
         spawn_blocking(move || last_bills::keep(&*store, &tenant))
             .await
             .ok()?
@@ -63,7 +65,8 @@ impl Running {
     /// # Errors
     /// When the store does not answer.
     pub(crate) async fn last_bill(&self, realm: &RealmId) -> anyhow::Result<Option<Value>> {
-        let (store, realm) = (self.store.clone(), realm.clone());
+        let store = self.store.clone();
+        let realm = realm.clone();
         Ok(spawn_blocking(move || last_bills::find(&*store, &realm)).await??)
     }
 
@@ -169,13 +172,15 @@ async fn save_totals(running: &Running) {
     }
 }
 
+/// Removes marked workspaces until the relay stops: again after a failure, a new map or a request to delete one.
 async fn finish_deletions(running: &Arc<Running>) {
     while !running.is_stopping() {
         let version = running.map_version();
         let is_done = running.why_no_deletion().is_some() || remove_marked(running).await;
         let is_due = async {
             if !is_done {
-                return sleep(AGAIN).await;
+                sleep(AGAIN).await;
+                return;
             }
             while running.map_version() == version {
                 match running.member {
@@ -197,6 +202,7 @@ async fn remove_marked(running: &Arc<Running>) -> bool {
     let Ok(Ok(entries)) = spawn_blocking(move || wait(|done| store.names(Names::Realms, done))).await else {
         return false;
     };
+
     let mut is_done = true;
     for entry in entries.iter().filter(|entry| entry.value == removal::DELETING) {
         if running.generation(&entry.realm).is_none() {
@@ -214,18 +220,23 @@ async fn remove_marked(running: &Arc<Running>) -> bool {
     is_done
 }
 
+/// Removes one marked workspace: keeps its last bill, clears its data, and then frees its name.
 async fn remove(running: &Arc<Running>, realm: &RealmId) -> anyhow::Result<()> {
     let tenant = running.ask(realm, Request::Show).await?;
     anyhow::ensure!(
         tenant.state() == State::Deleting,
         "its name is marked, but its state is not"
     );
+
     let is_kept = running.keep_bill(&tenant).await.is_some();
-    let (relay, id, generation) = (running.clone(), realm.clone(), tenant.generation);
+    let relay = running.clone();
+    let id = realm.clone();
+    let generation = tenant.generation;
     spawn_blocking(move || clear(&relay, &id, generation)).await??;
     if !is_kept && running.keep_bill(&tenant).await.is_none() {
         tracing::warn!("the final usage of a deleted workspace could not be stored; the audit log has it");
     }
+
     running.ask(realm, Request::Free).await?;
     running.with_relay(|relay| relay.internal_causes().forget_tenant(realm));
     Ok(())
@@ -238,8 +249,13 @@ fn clear(running: &Running, realm: &RealmId, generation: Generation) -> anyhow::
         REMOVAL_PACE.pause_after(step_began.get().elapsed());
         step_began.set(Instant::now());
         let goes_on = !running.is_stopping() && running.generation(realm) == Some(generation);
-        goes_on.then_some(()).ok_or(StoreError::NotCommitted)
+        if goes_on {
+            Ok(())
+        } else {
+            Err(StoreError::NotCommitted)
+        }
     };
+
     let store = &*running.store;
     if let Some(media) = running.media.get() {
         let uploads = removal::uploads(store, realm)?;
@@ -248,6 +264,7 @@ fn clear(running: &Running, realm: &RealmId, generation: Generation) -> anyhow::
         })
         .map_err(|error| anyhow::anyhow!("the object store: {}", cause(&error)))?;
     }
+
     let removal = Removal {
         store,
         realm,

@@ -18,7 +18,7 @@ struct Look {
 }
 
 impl Traffic {
-    /// Whether it has been quiet, given its counts of messages and open sockets.
+    /// Whether the relay has been quiet, given its counts of messages and open sockets.
     pub(super) fn is_idle(&self, now: Instant, messages: u64, sockets: u64) -> bool {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let busy_until = match last.filter(|last| now < last.at + QUIET) {

@@ -67,7 +67,8 @@ async fn first_banner(running: &Running) -> anyhow::Result<Option<String>> {
     if running.first().is_none() {
         match running.mint(&realm, true, &[]).await? {
             Mint::Minted(banner) => {
-                let (realm, fingerprint) = (Safe(&*realm.0), Safe(&banner.fingerprint));
+                let realm = Safe(&*realm.0);
+                let fingerprint = Safe(&banner.fingerprint);
                 tracing::info!(workspace = %realm, %fingerprint, redeemed = false, "minted the genesis key");
                 return Ok(Some(banner.to_string()));
             }
@@ -97,12 +98,16 @@ async fn remind(running: &Running, realm: &RealmId) -> Option<String> {
         fingerprint: workspace::hex(&fingerprint.0),
         advice: gap::link_advice(config),
     });
+
     let fingerprint = banner
         .as_ref()
         .map(|banner| tracing::field::display(Safe(&banner.fingerprint)));
     let redeemed = banner.is_none();
     tracing::info!(workspace = %Safe(&*realm.0), fingerprint, redeemed, "genesis key already exists");
-    let (store, realm, (token, _)) = (running.store.clone(), realm.clone(), report.unredeemed?);
+
+    let (token, _) = report.unredeemed?;
+    let store = running.store.clone();
+    let realm = realm.clone();
     let expired =
         tokio::task::spawn_blocking(move || invite_has_expired(&*store, &realm, &token, workspace::now_ms()));
     if matches!(expired.await, Ok(Ok(true))) {
@@ -111,8 +116,12 @@ async fn remind(running: &Running, realm: &RealmId) -> Option<String> {
                 .to_owned(),
         );
     }
+
     // With a handoff key, the invite must not appear in the output.
-    let banner = banner.filter(|_| config.handoff_key().is_none())?;
+    let banner = banner?;
+    if config.handoff_key().is_some() {
+        return None;
+    }
     tracing::info!(
         "the invite's code was printed only once; if it is lost, run: drover workspace invite NAME"
     );

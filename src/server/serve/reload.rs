@@ -22,22 +22,25 @@ pub(super) fn start(
     reload_settings: Arc<dyn Fn() + Send + Sync>,
 ) -> Result<Box<dyn Service>, Failure> {
     let mut hangup = signals::listen(SignalKind::hangup())?;
-    if certificates
-        .as_ref()
-        .is_some_and(|certificates| record_key(config, certificates))
+    if let Some(certificates) = &certificates
+        && record_key(config, certificates)
     {
         tracing::warn!(
             "the TLS certificate has a new key since the last run: clients that pinned the old one will refuse it"
         );
     }
-    let (config, expiry) = (Arc::new(config.clone()), Expiry(certificates.clone()));
+
+    let config = Arc::new(config.clone());
+    let expiry = Expiry(certificates.clone());
     tokio::spawn(async move {
         loop {
             let is_hangup = tokio::select! {
                 _ = hangup.recv() => true,
                 () = tokio::time::sleep(CHECK), if certificates.is_some() => false,
             };
-            let (config, certificates) = (config.clone(), certificates.clone());
+
+            let config = config.clone();
+            let certificates = certificates.clone();
             let reload_settings = reload_settings.clone();
             let work = move || {
                 if let Some(certificates) = certificates {
@@ -59,13 +62,11 @@ pub(super) fn start(
 
 /// Saves the certificate's public key in the data folder for the next start. Returns whether it replaces a different key.
 fn record_key(config: &Config, certificates: &Certificates) -> bool {
-    let (path, key) = (
-        crate::server::tls::last_key_path(config),
-        certificates.public_key(),
-    );
+    let path = crate::server::tls::last_key_path(config);
+    let key = certificates.public_key();
     let old = std::fs::read(&path).unwrap_or_default();
     if old != key {
-        // It only serves a warning, so a full disk must not stop the relay.
+        // The file only serves a warning, so a full disk must not stop the relay.
         let _ = std::fs::write(path, &key);
     }
     old != key && !old.is_empty()

@@ -21,20 +21,22 @@ pub(super) fn reloader(
     handoff: Option<&Arc<HandoffPage>>,
     alone: Option<Key>,
 ) -> Arc<dyn Fn() + Send + Sync> {
-    let (running, handoff) = (Arc::downgrade(running), handoff.map(Arc::downgrade));
+    let running = Arc::downgrade(running);
+    let handoff = handoff.map(Arc::downgrade);
+
     Arc::new(move || {
         let Some(running) = running.upgrade() else { return };
         let reloaded = match running.current().reload() {
             Ok(reloaded) => reloaded,
             Err(error) => {
-                return tracing::warn!(%error, "SIGHUP: the settings are invalid and were not reloaded");
+                tracing::warn!(%error, "SIGHUP: the settings are invalid and were not reloaded");
+                return;
             }
         };
+
         let handoff = handoff.as_ref().and_then(Weak::upgrade);
-        if running
-            .with_relay(|relay| apply(&running, relay, handoff.as_deref(), reloaded))
-            .is_none()
-        {
+        let applied = running.with_relay(|relay| apply(&running, relay, handoff.as_deref(), reloaded));
+        if applied.is_none() {
             tracing::warn!("SIGHUP: the relay is starting or stopping, and the settings were not reloaded");
         } else if let Some(member) = running.member.as_ref().filter(|it| it.link.is_some()) {
             member
@@ -44,6 +46,7 @@ pub(super) fn reloader(
     })
 }
 
+/// Puts the `changed` settings of `new` into effect where that is possible, and logs each of them.
 fn apply(
     running: &Running,
     relay: &Relay,
@@ -51,6 +54,8 @@ fn apply(
     (new, changed): (Config, Vec<Key>),
 ) {
     let (mut applied, fixed): (Vec<Key>, _) = changed.into_iter().partition(|key| RELOADED.contains(key));
+
+    // The transport and each service may keep the old value of a setting, which then does not count as applied.
     let kept = unraised(
         Key::MaxConnections,
         relay.set_max_connections(new.limit(Key::MaxConnections)),
@@ -61,6 +66,7 @@ fn apply(
         let kept = service.reconfigure(relay, &wanted);
         applied.retain(|key| !kept.contains(key));
     }
+
     let config = Arc::new(running.current().with_values_of(&new, &applied));
     logging::set_level(&config);
     relay.set_outbound_bytes_max(connections::policy(&config).outbound_bytes_max);
@@ -78,6 +84,7 @@ fn apply(
         handoff.set_tokens(&config.tokens(Key::OperatorToken));
     }
     running.set_current(config.clone());
+
     for key in fixed {
         tracing::warn!("SIGHUP: {} has changed and needs a restart", key.name);
     }

@@ -22,19 +22,21 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// In the data folder: the previous state, from the command to the relay.
+/// The file in the data folder through which the command passes the previous state to the relay.
 pub(crate) const PREVIOUS_FILE: &str = "export.since";
-/// In the export's folder: the chunks, and the state after them.
+/// The file in the export's folder that holds the chunks.
 pub(crate) const CHUNKS_FILE: &str = "chunks";
+/// The file in the export's folder that holds the state after the chunks.
 pub(crate) const STATE_FILE: &str = "state";
-/// In the data folder: the Unix time of the last backup, in seconds.
+/// The file in the data folder that holds the Unix time of the last backup, in seconds.
 const LAST_BACKUP_FILE: &str = "last-backup";
 
 /// The state that an export starts from: an encoded one, or only the key of a new chain.
 pub(crate) fn previous_state(bytes: &[u8]) -> io::Result<State> {
-    let state = bytes
-        .try_into()
-        .map_or_else(|_| State::decode(bytes), |key| Some(State::empty(key)));
+    let state = match bytes.try_into() {
+        Ok(key) => Some(State::empty(key)),
+        Err(_) => State::decode(bytes),
+    };
     state.ok_or_else(|| frames::invalid("the state in its manifest is malformed"))
 }
 
@@ -51,10 +53,12 @@ pub(crate) fn read(
     let Some(realm) = workspace else {
         return dump_since(store, source, ledger_prefixes, Scope::All, previous, sink).map(Some);
     };
+
     let found = wait(|done| store.lookup(vec![realm_key(realm)], done)).map_err(failed)?;
     if found.iter().all(Option::is_none) {
         return Ok(None);
     }
+
     let selection = || select(store, realm).map_err(failed);
     dump_since(
         store,
@@ -68,7 +72,7 @@ pub(crate) fn read(
 }
 
 /// [`read`] from the running relay's store into the export's folder. Returns whether the object store seems to have lost
-/// its objects. Blocks.
+/// its objects, or `None` if there is no such workspace. Blocks.
 pub(in crate::server) fn read_running(
     running: &Running,
     workspace: Option<&RealmId>,
@@ -76,6 +80,7 @@ pub(in crate::server) fn read_running(
     let data_dir = running.config.data_dir();
     let previous = previous_state(&fs::read(data_dir.join(PREVIOUS_FILE))?)?;
     fs::remove_file(data_dir.join(PREVIOUS_FILE))?;
+
     let folder = data_dir.join(EXPORT_FOLDER);
     fs::create_dir(&folder)?;
     let mut chunks = File::create(folder.join(CHUNKS_FILE))?;
@@ -83,21 +88,25 @@ pub(in crate::server) fn read_running(
         check_room(&folder, chunk.len())?;
         frames::write(&mut chunks, chunk)
     };
+
     // The control records wait in this scratch file.
     check_room(&folder, previous.internal_control_bytes())?;
     let source = Source::Live(tempfile::tempfile_in(&folder)?);
     let Some(state) = read(&*running.store, source, workspace, &previous, &mut sink)? else {
         return Ok(None);
     };
+
     check_room(&folder, state.len())?;
     fs::write(folder.join(STATE_FILE), state)?;
-    let media = running.media.get().filter(|_| workspace.is_none());
-    Ok(Some(media.is_some_and(|media| {
-        lacks_claimed(&*running.store, &media.objects)
-    })))
+
+    let lacks_objects = match running.media.get() {
+        Some(media) if workspace.is_none() => lacks_claimed(&*running.store, &media.objects),
+        _ => false,
+    };
+    Ok(Some(lacks_objects))
 }
 
-/// Claims in a page, unless it is the last.
+/// The number of claims in each page but the last.
 pub(crate) const CLAIMS_PAGE: usize = 20_000;
 
 /// An object that a workspace claims. A relay of an earlier release sends only the first two fields, as an array.
@@ -105,15 +114,16 @@ pub(crate) const CLAIMS_PAGE: usize = 20_000;
 pub(crate) struct Claim {
     pub(crate) name: String,
     pub(crate) bytes: u64,
-    /// When it was claimed, in Unix milliseconds.
+    /// When the object was claimed, in Unix milliseconds.
     #[serde(default)]
     pub(crate) claimed_ms: u64,
-    /// Whether the object store had it then. `None` if the relay that took the claim did not record that.
+    /// Whether the object store had the object when it was claimed. `None` if the relay that took the claim did not
+    /// record that.
     #[serde(default)]
     pub(crate) was_stored: Option<bool>,
 }
 
-/// The claimed objects that come after this one. Blocks.
+/// One page of the claimed objects that come after the name `after`. Blocks.
 pub(crate) fn claims(
     store: &dyn Store,
     workspace: Option<&RealmId>,

@@ -10,8 +10,9 @@ use drover_storage::internal::pace::Pace;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant, SystemTime};
 
-/// How long a realm's own writes may take to end, and the pause before its shard is asked again.
+/// How long a realm's own writes may take to end.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause before a realm's shard is asked again to hold it.
 const HOLD_RETRY: Duration = Duration::from_millis(5);
 /// On the embedded store, other tenants' commits usually share a writer and a sync with an import's. In a database they do not.
 const EMBEDDED_PACE: Pace = Pace::pausing(3);
@@ -20,14 +21,15 @@ const DATABASE_PACE: Pace = Pace::pausing(1);
 /// The process in which tenants are added.
 #[derive(Clone, Copy)]
 pub(super) struct Process<'a> {
-    /// `None` in a command that has the store to itself.
+    /// The running relay. `None` in a command that has the store to itself.
     pub(super) running: Option<&'a Running>,
-    /// Whether it writes at full speed even if it has clients.
+    /// Whether the process writes at full speed even if it has clients.
     pub(super) is_hurried: bool,
 }
 
 impl Process<'_> {
-    /// The relay, and the shard and the protocol that serve the realm in it.
+    /// The relay, and the shard and the protocol that serve the realm in it. `None` without a relay, or if the realm is
+    /// no tenant.
     fn place(&self, realm: &RealmId) -> Option<(&Running, usize, Protocol)> {
         let running = self.running?;
         let shards = running.config.shards();
@@ -48,6 +50,7 @@ impl Host for Process<'_> {
         let Some((running, shard, protocol)) = self.place(realm) else {
             return Ok(());
         };
+
         let began = Instant::now();
         while began.elapsed() < HOLD_TIMEOUT && !running.is_stopping() {
             let (sender, receiver) = mpsc::channel();
@@ -69,10 +72,10 @@ impl Host for Process<'_> {
     }
 
     fn pace(&self) -> Pace {
-        match self
+        let busy_relay = self
             .running
-            .filter(|running| !self.is_hurried && !running.is_idle())
-        {
+            .filter(|running| !self.is_hurried && !running.is_idle());
+        match busy_relay {
             None => Pace::FULL_SPEED,
             Some(running) if running.member.is_none() => EMBEDDED_PACE,
             Some(_) => DATABASE_PACE,

@@ -24,7 +24,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// In the data folder: tenants that are arriving (`.part`), and workspaces that are being written (`.whole`).
+/// The folder in the data folder that holds arriving tenants (`.part`), and workspaces that are being written (`.whole`).
 const FOLDER: &str = "import.tmp";
 /// A file that has not grown for this long belongs to a command that was killed.
 const ABANDONED: Duration = Duration::from_secs(600);
@@ -38,7 +38,7 @@ fn part_name(id: u64) -> String {
     format!("{id:016x}.part")
 }
 
-/// Where steps are run. Its methods block.
+/// Runs steps against a store. Its methods block.
 pub(crate) struct Receiver<'a> {
     store: &'a dyn Store,
     process: Process<'a>,
@@ -48,7 +48,7 @@ pub(crate) struct Receiver<'a> {
 }
 
 impl<'a> Receiver<'a> {
-    /// For a store that no relay has open.
+    /// A receiver for a store that no relay has open.
     pub(crate) fn stopped(store: &'a dyn Store, data_dir: &Path) -> Self {
         Self {
             store,
@@ -91,7 +91,9 @@ impl<'a> Receiver<'a> {
         if running.is_some_and(|running| !running.writes()) {
             return Err(Problem::Refused("the relay is read-only".into()));
         }
-        let (realm, data) = (step.realm(), step.data.clone());
+
+        let realm = step.realm();
+        let data = step.data.clone();
         let target = self.target(&realm)?;
         match (step.action, Tenant::of(&realm)) {
             (Action::Check, Some(Tenant::Workspace)) => {
@@ -99,12 +101,16 @@ impl<'a> Receiver<'a> {
             }
             (Action::Check, Some(Tenant::Namespace)) => namespace::check(&target, &Frames::Memory(data)),
             (Action::Check, Some(Tenant::Inbox(key))) => inbox::check(&target, key, &Frames::Memory(data)),
-            (Action::Check, None) if step.realm == IDLE => match running.is_none_or(Running::is_idle) {
-                true => Ok(()),
-                false => Err(Problem::Refused("the relay has clients".into())),
-            },
+            (Action::Check, None) if step.realm == IDLE => {
+                if running.is_none_or(Running::is_idle) {
+                    Ok(())
+                } else {
+                    Err(Problem::Refused("the relay has clients".into()))
+                }
+            }
             (Action::Receive, Some(_)) => Ok(self.receive(step, &data).map(drop)?),
             (Action::Add, Some(Tenant::Workspace)) => {
+                // The file must be durable before the first write, so that a restart can finish the workspace.
                 let whole = self
                     .folder
                     .join(format!("{}.whole", blake3::hash(step.realm.as_bytes())));
@@ -128,13 +134,15 @@ impl<'a> Receiver<'a> {
         }
     }
 
-    /// Fails if this node does not serve the realm.
+    /// Where and under which generation a realm is written. Fails if this node does not serve the realm.
     fn target(&self, realm: &RealmId) -> Result<Target<'_>, Problem> {
         let member = self.process.running.and_then(|running| running.member.as_ref());
-        let generation = match member.map(|member| Some(member.node.view()?.owner(Slot::of(realm)))) {
+        let generation = match member {
             None => Generation::FIRST,
-            Some(Some(Owner::Here(generation))) => generation,
-            Some(_) => return Err(Problem::Failed("its owner is changing".into())),
+            Some(member) => match member.node.view().map(|view| view.owner(Slot::of(realm))) {
+                Some(Owner::Here(generation)) => generation,
+                _ => return Err(Problem::Failed("its owner is changing".into())),
+            },
         };
         Ok(Target::new(self.store, &self.process, realm.clone(), generation))
     }
@@ -146,19 +154,24 @@ impl<'a> Receiver<'a> {
             .mode(0o700)
             .create(&self.folder)?;
         check_room(&self.folder, data.len())?;
+
         let path = self.folder.join(part_name(step.id));
         let mut file = File::options()
             .append(true)
             .create(true)
             .mode(0o600)
             .open(&path)?;
-        let appended = match file.metadata()?.len() == step.offset {
-            true => file.write_all(data).and_then(|()| file.sync_data()),
-            false => Err(io::Error::other("its earlier parts are not on this node")),
+
+        let appended = if file.metadata()?.len() == step.offset {
+            file.write_all(data).and_then(|()| file.sync_data())
+        } else {
+            Err(io::Error::other("its earlier parts are not on this node"))
         };
-        appended
-            .inspect_err(|_| drop(fs::remove_file(&path)))
-            .map(|()| path)
+        if let Err(error) = appended {
+            let _ = fs::remove_file(&path);
+            return Err(error);
+        }
+        Ok(path)
     }
 
     /// All data of a tenant whose last part is `data`.
@@ -171,7 +184,7 @@ impl<'a> Receiver<'a> {
         fs::remove_file(path).map(|()| Frames::File(file))
     }
 
-    /// Adds the workspace in a file, and removes that unless it is needed to finish the workspace.
+    /// Adds the workspace that a file holds. Removes the file, unless it is still needed to finish the workspace.
     fn add_workspace(&self, realm: &RealmId, path: &Path, replaces: bool) -> Result<(), Problem> {
         let reclaim = |placeholder: &RealmId, data: Vec<u8>| {
             let step = Step::new(placeholder, Action::Reclaim, data);
@@ -180,7 +193,8 @@ impl<'a> Receiver<'a> {
                 None => self.run(&step),
             }
         };
-        let (target, unheld) = (self.target(realm)?, self.target(realm)?);
+        let target = self.target(realm)?;
+        let unheld = self.target(realm)?;
         let directory = self.process.running.map(|running| &*running.directory);
         let added = workspace::add(
             target,
@@ -189,6 +203,7 @@ impl<'a> Receiver<'a> {
             directory,
             &reclaim,
         );
+
         if added.is_ok() || workspace::mark(&unheld) == Ok(None) {
             remove(path, self.process.pace().pauses())?;
         }
@@ -199,10 +214,8 @@ impl<'a> Receiver<'a> {
     pub(in crate::server) fn resume(mut self) {
         self.process.is_hurried = true;
         for path in files(&self.folder) {
-            let finished = match path.extension().is_some_and(|end| end == "whole") {
-                true => self.finish(&path),
-                false => Ok(()),
-            };
+            let is_whole = path.extension().is_some_and(|end| end == "whole");
+            let finished = if is_whole { self.finish(&path) } else { Ok(()) };
             match finished {
                 Ok(()) => drop(fs::remove_file(path)),
                 Err(problem) => {
@@ -212,16 +225,19 @@ impl<'a> Receiver<'a> {
         }
     }
 
+    /// Writes the workspace in a `.whole` file again, if the store still marks it as unfinished.
     fn finish(&self, path: &Path) -> Result<(), Problem> {
         let Some(realm) = workspace::realm_in(&Frames::File(File::open(path)?))? else {
             return Ok(());
         };
+
         let Ok(target) = self.target(&realm) else {
             tracing::warn!(
                 "another node serves a workspace whose import was interrupted: run the import again"
             );
             return Ok(());
         };
+
         match workspace::mark(&target)? {
             Some(_) => self.add_workspace(&realm, path, true),
             None => Ok(()),

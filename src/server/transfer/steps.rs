@@ -30,15 +30,15 @@ pub(crate) enum Action {
     Add,
     /// Waits for an `Add` that was still running.
     Wait,
-    /// From one owner to another: a placeholder gives up the groups in the data.
+    /// Makes a placeholder give up the groups in the data. One owner sends this to another.
     Reclaim,
-    /// From the route that deletes a workspace: gives up one that is unfinished.
+    /// Gives up a workspace whose import is unfinished. Only the route that deletes a workspace uses this.
     #[serde(skip)]
     Abandon,
 }
 
 impl Action {
-    /// Its name in a body and in the audit log.
+    /// The action's name in a body and in the audit log.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Check => "check",
@@ -63,7 +63,7 @@ impl Action {
 pub(crate) struct Step {
     pub(crate) realm: String,
     pub(crate) action: Action,
-    /// Random, and the same in all steps of one tenant.
+    /// A random number that is the same in all steps of one tenant.
     pub(crate) id: u64,
     /// The bytes that earlier steps have brought, or that the command has appended to the tenant's file itself.
     pub(crate) offset: u64,
@@ -98,10 +98,14 @@ impl Step {
         self.action == Action::Add && runs::is_run(&self.realm)
     }
 
-    /// How it ends without being run, if it is a note and the steps before it have ended like this.
+    /// The outcome of this step if it must not run, because it is a note and an `earlier` step has not succeeded.
     pub(crate) fn withheld_after(&self, earlier: &[Ended]) -> Option<Ended> {
-        (self.is_note() && earlier.iter().any(|ended| *ended != Some(Ok(()))))
-            .then(|| Some(Err(Problem::Refused("a step before it has not succeeded".into()))))
+        let has_unsuccessful = || earlier.iter().any(|ended| *ended != Some(Ok(())));
+        if self.is_note() && has_unsuccessful() {
+            let problem = Problem::Refused("a step before it has not succeeded".into());
+            return Some(Some(Err(problem)));
+        }
+        None
     }
 }
 
@@ -138,13 +142,16 @@ pub(crate) fn decode_one(body: &Bytes) -> Result<Step, String> {
         .map_err(|_| "there is more than one".into())
 }
 
+/// Decodes a CBOR sequence of steps, or else JSON of type `J`, which `from_json` turns into steps.
 fn decode_or<J: DeserializeOwned>(body: &Bytes, from_json: fn(J) -> Vec<Step>) -> Result<Vec<Step>, String> {
     if body.first() != Some(&STEP_HEAD) {
         return serde_json::from_slice(body)
             .map(from_json)
             .map_err(|error| error.to_string());
     }
-    let (mut reader, mut steps) = (Reader::new(body), Vec::new());
+
+    let mut reader = Reader::new(body);
+    let mut steps = Vec::new();
     while !reader.rest().is_empty() {
         steps.push(read(&mut reader, body).map_err(|error| error.to_string())?);
     }
