@@ -11,7 +11,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// For settings that are not stated: quinn's defaults, where the relay's differ. Stating one setting then changes no other.
+/// The values of settings that are not stated: quinn's defaults, where the relay's differ. Stating one setting then changes
+/// no other.
 const UNSTATED: [(&str, &str); 8] = [
     ("DROVER_QUIC_MIN_WINDOW", "0"),
     ("DROVER_QUIC_PACKET_THRESHOLD", "3"),

@@ -17,7 +17,8 @@ pub(crate) enum Command {
 
 impl Command {
     pub(crate) fn run(self, _context: &Context<'_>, out: &mut Output<'_>) -> Result<(), Failure> {
-        let (Self::Completions { shell }, mut script) = (self, Vec::new());
+        let Self::Completions { shell } = self;
+        let mut script = Vec::new();
         clap_complete::generate(shell, &mut super::Cli::command(), "drover", &mut script);
         let _ = out.print(&String::from_utf8_lossy(&script));
         Ok(())

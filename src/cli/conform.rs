@@ -90,10 +90,12 @@ pub(crate) fn run(args: &ConformArgs, out: &mut Output<'_>) -> Result<(), Failur
     if args.list {
         return list(out);
     }
+
     let mut options = options(args)?;
     // An invite works for one run only, so create the report files before redeeming it.
     let json = create(args.json.as_deref())?;
     let junit = create(args.junit.as_deref())?;
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
@@ -114,9 +116,11 @@ pub(crate) fn run(args: &ConformArgs, out: &mut Output<'_>) -> Result<(), Failur
             Error::Scripts(_) => Failure::config(error.to_string()),
         })?,
     };
+
     let _ = out.print(&report.table());
     write(json, || format!("{:#}\n", report.json()))?;
     write(junit, || report.junit())?;
+
     let failed = match report.failures(args.strict).count() {
         0 => None,
         failed => Some(format!("{failed} rules are not kept")),
@@ -194,8 +198,11 @@ fn options(args: &ConformArgs) -> Result<Options, Failure> {
         ),
         None => None,
     };
+
+    // A link's code is the word after it, unless that is another link. Then it is the next `--code`.
     let mut invites = Vec::new();
-    let (mut words, mut codes) = (args.invite.iter().peekable(), args.code.iter());
+    let mut words = args.invite.iter().peekable();
+    let mut codes = args.code.iter();
     while let Some(link) = words.next() {
         let code = words
             .next_if(|word| pasted::link(word).is_none())
@@ -213,6 +220,7 @@ fn options(args: &ConformArgs) -> Result<Options, Failure> {
             code,
         }));
     }
+
     let forms = match args.form[..] {
         [] => Form::ALL.to_vec(),
         _ => args

@@ -22,12 +22,16 @@ impl Context<'_> {
 
     /// As [`Context::config`], for a command on the relay's data. Prints the warnings that a start would log.
     pub(crate) fn config_with_warnings(&self) -> Result<Config, Failure> {
-        self.config().inspect(print_warnings)
+        let config = self.config()?;
+        print_warnings(&config);
+        Ok(config)
     }
 
     /// As [`Context::config_with_warnings`], for a command that only moves data. The files for serving may be missing.
     pub(crate) fn config_for_data(&self) -> Result<Config, Failure> {
-        Ok(Config::load_for_data(self.environment, self.file).inspect(print_warnings)?)
+        let config = Config::load_for_data(self.environment, self.file)?;
+        print_warnings(&config);
+        Ok(config)
     }
 }
 

@@ -93,6 +93,7 @@ pub(crate) fn demo(args: &DemoArgs, out: &mut Output<'_>) -> Result<(), Failure>
         }
     });
     runtime.shutdown_background();
+
     match shown {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) if error.is::<Failure>() => Err(Failure::usage(error.to_string())),
@@ -200,7 +201,8 @@ async fn show(quic: bool, out: &mut Output<'_>) -> anyhow::Result<()> {
         "   group ({seen} bytes) and committed its scope. It is admitted until its entry is in the set.\n"
     )?;
 
-    let (replacement, successor) = (Identity::generate(), Identity::generate());
+    let replacement = Identity::generate();
+    let successor = Identity::generate();
     let set = workspace.recovery_rotation(&recovery, &replacement.public(), &successor.public(), [])?;
     let mut spare = Connection::connect(&relay.endpoint, &recovery, &Hello::groups([team])).await?;
     workspace.publish(&mut spare, set).await.context("recovery")?;
@@ -214,7 +216,7 @@ async fn show(quic: bool, out: &mut Output<'_>) -> anyhow::Result<()> {
     writeln!(out, "   probation. The replacement reads the whole history:")?;
     writeln!(out, "     replacement opened: {first:?}\n")?;
 
-    let (files, bytes, hits) = search(relay.data.path(), SENTINEL.as_bytes())?;
+    let Findings { files, bytes, hits } = search(relay.data.path(), SENTINEL.as_bytes())?;
     writeln!(
         out,
         "8. What the relay could see: one group as 32 opaque bytes, the sizes and times of its envelopes, hashes"
@@ -283,6 +285,7 @@ async fn invite(
     let issued = Dialer::retry(async || invites::create_invite(desk, issuer, &draft).await)
         .await
         .context("creating an invite")?;
+
     let mut nonce = drover_wire::id::Nonce(Default::default());
     getrandom::fill(&mut nonce.0)?;
     let bundles = Dialer::retry(async || {
@@ -292,6 +295,7 @@ async fn invite(
     });
     let (bundles, seat, door) = bundles.await.context("reserving")?;
     door.close().await;
+
     let committed = Dialer::retry(async || {
         seat.commit(&mut Connection::open(relay).await?, group).await?;
         Connection::connect(relay, guest, &Hello::groups([group])).await
@@ -345,22 +349,33 @@ impl Sealer {
     }
 }
 
-/// Searches every file below `folder` for `needle`. Returns the numbers of files, bytes and matches.
-fn search(folder: &Path, needle: &[u8]) -> anyhow::Result<(usize, usize, usize)> {
-    let (mut files, mut bytes, mut hits) = (0, 0, 0);
+/// What a [`search`] has read, and how often it has found its text.
+#[derive(Default)]
+struct Findings {
+    files: usize,
+    bytes: usize,
+    hits: usize,
+}
+
+/// Searches every file below `folder` for `needle`.
+fn search(folder: &Path, needle: &[u8]) -> anyhow::Result<Findings> {
+    let mut found = Findings::default();
     for entry in std::fs::read_dir(folder)? {
         let path = entry?.path();
-        let (f, b, h) = if path.is_dir() {
-            search(&path, needle)?
+        if path.is_dir() {
+            let below = search(&path, needle)?;
+            found.files += below.files;
+            found.bytes += below.bytes;
+            found.hits += below.hits;
         } else {
             let content = std::fs::read(&path)?;
-            let found = content
+            found.files += 1;
+            found.bytes += content.len();
+            found.hits += content
                 .windows(needle.len())
                 .filter(|window| *window == needle)
                 .count();
-            (1, content.len(), found)
-        };
-        (files, bytes, hits) = (files + f, bytes + b, hits + h);
+        }
     }
-    Ok((files, bytes, hits))
+    Ok(found)
 }

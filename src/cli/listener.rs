@@ -53,7 +53,7 @@ impl<'a> Listener<'a> {
         })
     }
 
-    /// Whether the settings say nothing about the relay's store and data folder.
+    /// Whether the relay is reached by `--url`, so that the settings say nothing about its store and data folder.
     pub(crate) fn is_remote(&self) -> bool {
         self.remote.is_some()
     }
@@ -89,7 +89,7 @@ impl<'a> Listener<'a> {
 
 /// A private listener that is reached by HTTP or HTTPS, perhaps through a proxy.
 struct Remote {
-    /// Without a login and a final slash.
+    /// The listener's URL, without a login and a final slash.
     base: String,
     credentials: HeaderMap,
     /// The setting that the token is from.
@@ -99,11 +99,12 @@ struct Remote {
 }
 
 impl Remote {
-    /// No message quotes `url`, which may hold a password.
+    /// Prepares the requests to `url`. No message quotes the URL, which may hold a password.
     fn new(config: &Config, url: &str) -> Result<Self, Failure> {
         let (base, login) = split_url(url).ok_or_else(|| {
             Failure::usage("--url must be the private listener's address, such as https://ops.example/drover")
         })?;
+
         let keys = [Key::OperatorToken, Key::ReadToken];
         let first_token = |key: Key| Some((key, *config.tokens(key).first()?));
         let Some((key, token)) = keys.into_iter().find_map(first_token) else {
@@ -112,6 +113,7 @@ impl Remote {
                 "--url needs a token: set {operator} or {reader}"
             )));
         };
+
         let value = |text: String| {
             HeaderValue::try_from(text)
                 .map_err(|_| Failure::config(format!("{} has a control character", key.name())))
@@ -120,11 +122,13 @@ impl Remote {
         let authorization = match login {
             None => format!("Bearer {token}"),
             Some(login) => {
+                // The proxy's login takes the `Authorization` header, so the token needs another.
                 credentials.insert(TOKEN_HEADER, value(token.to_owned())?);
                 format!("Basic {}", STANDARD.encode(login))
             }
         };
         credentials.insert(header::AUTHORIZATION, value(authorization)?);
+
         let client = PushClient::new(Options::of(config));
         let client =
             client.map_err(|error| Failure::unavailable(format!("cannot make requests: {error}")))?;
@@ -149,11 +153,13 @@ impl Remote {
         let response = self.runtime.block_on(self.client.post(request, patience));
         let response =
             response.map_err(|error| Failure::unavailable(format!("no answer from {base}: {error}")))?;
+
         let starts = |name, start: &str| {
             let value = response.headers().get(name);
             value.is_some_and(|value: &HeaderValue| value.as_bytes().starts_with(start.as_bytes()))
         };
-        let (status, token) = (response.status(), self.token.name());
+        let status = response.status();
+        let token = self.token.name();
         let is_of_a_relay = ["application/json", "text/plain"]
             .iter()
             .any(|media_type| starts(header::CONTENT_TYPE, media_type));
@@ -186,15 +192,19 @@ impl Remote {
 fn for_a_proxy(path: &str) -> String {
     let named = path.strip_prefix("/workspaces/").unwrap_or_default();
     let (name, rest) = named.split_at(named.find('/').unwrap_or(named.len()));
-    match name.contains('%') || name.starts_with('.') {
-        true => format!("/workspaces/-{rest}?workspace={name}"),
-        false => path.to_owned(),
+    if name.contains('%') || name.starts_with('.') {
+        format!("/workspaces/-{rest}?workspace={name}")
+    } else {
+        path.to_owned()
     }
 }
 
 /// An HTTP URL without its login and its final slash, and the decoded `USER:PASSWORD` if it has one.
 fn split_url(url: &str) -> Option<(String, Option<Vec<u8>>)> {
-    let uri: Uri = url.parse().ok().filter(|_| !url.contains(['?', '#']))?;
+    if url.contains(['?', '#']) {
+        return None;
+    }
+    let uri: Uri = url.parse().ok()?;
     let scheme = uri
         .scheme_str()
         .filter(|scheme| ["http", "https"].contains(scheme))?;
@@ -203,6 +213,7 @@ fn split_url(url: &str) -> Option<(String, Option<Vec<u8>>)> {
         Some((login, host)) => (Some(percent_decode_str(login).collect()), host),
         None => (None, authority),
     };
+
     // A slash in a password would make the rest of it a path.
     let path = Some(uri.path().trim_end_matches('/')).filter(|path| !path.contains('@'))?;
     Some((format!("{scheme}://{host}{path}"), login))

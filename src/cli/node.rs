@@ -48,7 +48,11 @@ pub(crate) enum Action {
 }
 
 fn parse_id(text: &str) -> Result<NodeId, &'static str> {
-    let id = u64::from_str_radix(text, 16).ok().filter(|_| text.len() == 16);
+    let id = if text.len() == 16 {
+        u64::from_str_radix(text, 16).ok()
+    } else {
+        None
+    };
     id.map(NodeId)
         .ok_or("an id has 16 hexadecimal digits: see drover node list")
 }
@@ -63,6 +67,7 @@ impl Command {
                 Key::DatabaseUrl.name()
             )));
         };
+
         let text = match action {
             Action::List { json: true } => as_json(&Admin::connect(options)?.list()?),
             Action::List { json: false } => as_table(&Admin::connect(options)?.list()?),
@@ -106,10 +111,12 @@ fn owner(options: Options, name: &str) -> Result<NodeId, Failure> {
 }
 
 fn state(node: &NodeInfo) -> &'static str {
-    match (node.is_draining, node.is_cut_off) {
-        (true, _) => "draining",
-        (false, true) => "cut_off",
-        (false, false) => "live",
+    if node.is_draining {
+        "draining"
+    } else if node.is_cut_off {
+        "cut_off"
+    } else {
+        "live"
     }
 }
 
@@ -140,7 +147,9 @@ fn as_table(nodes: &[NodeInfo]) -> String {
     });
     let head = ["ID", "ADDRESS", "STATE", "SLOTS", "CONNECTIONS", "RELEASE"].map(str::to_owned);
     let rows = Vec::from_iter([head].into_iter().chain(rows));
-    let width = rows.iter().map(|row| row[1].len()).max().unwrap_or_default();
+
+    let address_widths = rows.iter().map(|[_, address, ..]| address.len());
+    let width = address_widths.max().unwrap_or_default();
     let lines = rows
         .iter()
         .map(|[id, address, state, slots, connections, release]| {

@@ -11,7 +11,7 @@ const WIDTH: usize = 30;
 pub(crate) struct Progress {
     label: &'static str,
     is_terminal: bool,
-    /// When it was drawn last.
+    /// When the bar was last drawn.
     drawn: Mutex<Option<Instant>>,
 }
 

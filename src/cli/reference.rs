@@ -53,7 +53,11 @@ fn quoted(words: impl Iterator<Item = impl AsRef<str>>) -> String {
 
 /// The ways to write an argument, such as `-y` and `--yes`.
 fn spellings(argument: &Arg) -> String {
-    let short = argument.get_short().filter(|_| argument.get_long().is_some());
+    let short = if argument.get_long().is_some() {
+        argument.get_short()
+    } else {
+        None
+    };
     let aliases = argument.get_visible_aliases().unwrap_or_default();
     let mut all = Vec::from_iter(short.map(|short| format!("-{short}")));
     all.push(argument.to_string());

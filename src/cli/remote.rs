@@ -50,9 +50,10 @@ pub(crate) fn refuse_a_stray_store(config: &Config) -> Result<(), Failure> {
         let folder = config.store_dir();
         let is_held =
             Embedded::is_in(&folder) && matches!(Embedded::open(&folder), Err(OpenError::Locked(_)));
-        match is_held {
-            true => Ok(()),
-            false => check_owners(config).and(Err(refusal)),
+        if is_held {
+            Ok(())
+        } else {
+            check_owners(config).and(Err(refusal))
         }
     })
 }
@@ -132,6 +133,7 @@ pub(crate) fn request_with_retries(
             Key::DataDir.name()
         )))
     })?;
+
     let answer = ask_patiently(config, method, path, Some(&key), body, patience)?;
     if answer.status == 401 && !config.is_embedded() {
         return Err(Failure::unavailable(format!(

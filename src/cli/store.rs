@@ -78,6 +78,7 @@ fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Fail
     let folder =
         std::path::absolute(folder).map_err(|error| Failure::usage(format!("{folder:?}: {error}")))?;
     let existed = Embedded::is_complete(&folder);
+
     let copied = match database::open_embedded(config)? {
         Err(OpenError::Locked(_)) => {
             let body = serde_json::json!({ "folder": folder }).to_string();
@@ -93,6 +94,7 @@ fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Fail
             server::snapshot::copy(&store, &folder).map_err(database::store_failure)?
         }
     };
+
     if existed || !Embedded::is_complete(&folder) {
         return Err(Failure::output(format!(
             "the relay wrote the copy, but it is not visible at {}: the relay has its own view of the file system \

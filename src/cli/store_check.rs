@@ -26,6 +26,7 @@ pub(crate) fn verify(config: &Config, out: &mut Output) -> Result<(), Failure> {
     if !config.names_store() {
         crate::cli::remote::refuse_beside_a_relay(config)?;
     }
+
     let mut text = listed(&findings.damage);
     for mended in &findings.mended {
         text += &format!(
@@ -44,12 +45,13 @@ pub(crate) fn verify(config: &Config, out: &mut Output) -> Result<(), Failure> {
         }
     );
     let _ = out.print(&text);
-    match findings.damage.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::config(
-            "the log is damaged: restore the folder from a backup, or save what is intact with `drover repair FOLDER`",
-        )),
+
+    if findings.damage.is_empty() {
+        return Ok(());
     }
+    Err(Failure::config(
+        "the log is damaged: restore the folder from a backup, or save what is intact with `drover repair FOLDER`",
+    ))
 }
 
 /// Formats one line per damaged place.
@@ -86,12 +88,14 @@ pub(crate) fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(),
     });
     let saved = saved.map_err(store_failure)?;
     warn_if_temporary(config, to);
-    let damage = match saved.damage.is_empty() {
-        true => String::new(),
-        false => format!(
+
+    let damage = if saved.damage.is_empty() {
+        String::new()
+    } else {
+        format!(
             "damaged or missing in the old store:\n{}a stretch that is unreadable or missing counts as one commit below, and may have held many\n",
             listed(&saved.damage)
-        ),
+        )
     };
     let _ = out.print(&format!(
         "{damage}saved {} records into {}; {} commits were damaged, wholly or in part\nnew envelopes are numbered far \

@@ -45,7 +45,7 @@ pub(super) fn elements(value: &Value) -> &[Value] {
 /// A rounded size, such as `1.5 MiB`.
 pub(super) fn size(bytes: f64) -> String {
     let power = (bytes.max(1.0).log2() as usize / 10).min(UNITS.len() - 1);
-    let digits = usize::from(power > 0);
+    let digits: usize = if power > 0 { 1 } else { 0 };
     format!(
         "{:.digits$} {}",
         bytes / 1024_f64.powi(power as i32),

@@ -40,24 +40,25 @@ pub(crate) enum Command {
 
 impl Command {
     pub(crate) fn run(self, context: &Context<'_>, out: &mut Output<'_>) -> Result<(), Failure> {
-        let (
-            Self::Top {
-                sort,
-                interval,
-                location,
-            },
-            config,
-        ) = (self, context.config()?);
+        let Self::Top {
+            sort,
+            interval,
+            location,
+        } = self;
+        let config = context.config()?;
         let relay = &Listener::new(&config, &location)?;
         let mut earlier = relay.request("GET", "/nodes", "")?;
+
         // This starts the measurement of the workspaces' rates, which may take the whole time.
         let began = Instant::now();
         let _ = busiest(relay, 1);
         std::thread::sleep(FIRST.saturating_sub(began.elapsed()));
+
         if !io::stdout().is_terminal() {
             let _ = out.print(&frame(relay, &sort, &mut earlier, LINES)?);
             return Ok(());
         }
+
         let _ = out.verbatim().print("\x1b[2J");
         while !out.is_closed() {
             let height = height();
@@ -101,7 +102,7 @@ fn busiest(relay: &Listener<'_>, rows: usize) -> Result<Value, Failure> {
     relay.request("GET", &format!("/workspaces?sort=rate&limit={rows}"), "")
 }
 
-/// Asks the relay. `earlier` is the previous answer of `/nodes`, and is replaced.
+/// Asks the relay, and renders one frame. `earlier` is the previous answer of `/nodes`, and is replaced.
 fn frame(relay: &Listener<'_>, sort: &str, earlier: &mut Value, height: usize) -> Result<String, Failure> {
     let busiest = busiest(relay, height.min(LINES));
     let listed = relay.request(
@@ -115,10 +116,12 @@ fn frame(relay: &Listener<'_>, sort: &str, earlier: &mut Value, height: usize) -
             .iter()
             .map(|now| Node::new(now, &before)),
     );
+
+    // The shards get at most a third of the rows. If there are more, the busiest are shown.
     let rows = height.saturating_sub(FIXED_LINES).max(3);
     let mut shards = Vec::from_iter(nodes.iter().flat_map(Node::shards));
     if shards.len() > rows / 3 {
-        shards.sort_by(|a, b| b.0.total_cmp(&a.0));
+        shards.sort_by(|(load, _), (other_load, _)| other_load.total_cmp(load));
         shards.truncate(rows / 3);
     }
     let rows = rows - shards.len();
@@ -126,6 +129,7 @@ fn frame(relay: &Listener<'_>, sort: &str, earlier: &mut Value, height: usize) -
         ["NODE", "STATE", "SHARD", "CONNS", "LOAD", ""],
         shards.into_iter().map(|(_, row)| row),
     );
+
     // While a node is unreachable there may be no list of connections, but the shards show which node it is.
     let lists = listed.map_or_else(
         |failure| format!("{failure}\n"),
@@ -146,6 +150,7 @@ fn frame(relay: &Listener<'_>, sort: &str, earlier: &mut Value, height: usize) -
             )
         },
     );
+
     let total = |field: &str| nodes.iter().fold(0.0, |sum, node| sum + number(&node.now[field]));
     let rate = |field: &str| {
         nodes
@@ -181,8 +186,11 @@ impl<'a> Node<'a> {
     fn rate(&self, pointer: &str) -> f64 {
         let growth =
             |pointer| Some(self.now.pointer(pointer)?.as_f64()? - self.before?.pointer(pointer)?.as_f64()?);
-        let known = growth(pointer).zip(growth("/uptime_seconds").filter(|seconds| *seconds > 0.0));
-        known.map_or(0.0, |(growth, seconds)| growth / seconds)
+        let seconds = growth("/uptime_seconds");
+        match (growth(pointer), seconds) {
+            (Some(grown), Some(seconds)) if seconds > 0.0 => grown / seconds,
+            _ => 0.0,
+        }
     }
 
     /// The load and the row of each shard. A node that tells none has one row, which sorts first.
@@ -219,9 +227,10 @@ impl<'a> Node<'a> {
     }
 }
 
-/// The sums over the connections. Those miss a flood that is spread over many, so the rates of the `busiest` replace them.
+/// A table of each workspace's sums over its connections. Such sums miss a flood that is spread over many connections, so
+/// the rates of the `busiest` workspaces replace them.
 fn workspace_table(connections: &[Value], busiest: &[Value], sort: &str, rows: usize) -> String {
-    // In the order of `SORTS`, and then the number of connections.
+    // Each workspace has its figures in the order of `SORTS`, and then its number of connections.
     let mut sums = BTreeMap::<&str, [f64; 5]>::new();
     for connection in connections {
         if let Some(name) = connection["workspace"].as_str() {
@@ -233,20 +242,22 @@ fn workspace_table(connections: &[Value], busiest: &[Value], sort: &str, rows: u
             *count += 1.0;
         }
     }
+
     for workspace in busiest {
         let rates =
             ["bytes_in_per_second", "bytes_out_per_second"].map(|field| number(&workspace["rate"][field]));
-        if let Some(name) = workspace["name"].as_str().filter(|_| rates != [0.0; 2]) {
+        if let Some(name) = workspace["name"].as_str()
+            && rates != [0.0; 2]
+        {
             let [bytes_in, bytes_out, .., count] = sums.entry(name).or_default();
             [*bytes_in, *bytes_out] = rates;
             *count = number(&workspace["usage"]["connections"]);
         }
     }
-    let (mut sums, key) = (
-        Vec::from_iter(sums),
-        SORTS.iter().position(|known| *known == sort).unwrap_or(0),
-    );
-    sums.sort_by(|a, b| b.1[key].total_cmp(&a.1[key]));
+
+    let mut sums = Vec::from_iter(sums);
+    let key = SORTS.iter().position(|known| *known == sort).unwrap_or(0);
+    sums.sort_by(|(_, a), (_, b)| b[key].total_cmp(&a[key]));
     let rows =
         sums.into_iter()
             .take(rows)

@@ -69,12 +69,9 @@ pub(crate) enum Action {
 pub(crate) fn with_two_dashes(args: &[OsString]) -> Vec<OsString> {
     let mut args = args.to_vec();
     for arg in args.iter_mut().skip(1).skip_while(|arg| **arg != "trueseal") {
-        if arg
-            .to_string_lossy()
-            .split('=')
-            .next()
-            .is_some_and(|name| FLAGS.contains(&name))
-        {
+        let text = arg.to_string_lossy().into_owned();
+        let name = text.split('=').next().unwrap_or_default();
+        if FLAGS.contains(&name) {
             *arg = OsString::from_iter(["-".as_ref(), arg.as_os_str()]);
         }
     }
@@ -93,6 +90,7 @@ impl Command {
             ..*context
         };
         let config = || config_with(&context, &[Key::TrueSeal]);
+
         let text = match action {
             Action::Serve {
                 reset_store: true, ..
@@ -140,8 +138,9 @@ fn address(config: &Config, host: Option<&str>) -> Result<RelayAddress, Failure>
             "warning: the address names localhost: pass a host, or set WEALD_RELAY_HOSTNAME",
         );
     }
+
     let host = host.map_or(config.hostname(), str::trim);
-    // Parsed, since the host name of Weald may carry a port of its own.
+    // The address is parsed from text, since the host name of Weald may carry a port of its own.
     let named = match host.parse::<Ipv6Addr>() {
         Ok(_) => format!("trueseal://{key}@[{host}]").parse(),
         Err(_) => format!("trueseal://{key}@{host}").parse(),
@@ -153,7 +152,7 @@ fn address(config: &Config, host: Option<&str>) -> Result<RelayAddress, Failure>
     })
 }
 
-/// Scripts written for trueseal-relay parse the two lines that this returns.
+/// Writes a new key file. Scripts written for trueseal-relay parse the two lines that this returns.
 fn genkey(path: &Path) -> Result<String, Failure> {
     let keypair = Keypair::generate();
     key_file::create(path, &keypair).map_err(|error| {

@@ -95,12 +95,14 @@ impl Command {
             location,
             action,
         } = self;
-        let config = match location.is_remote() {
-            true => context.config()?,
-            false => context.config_with_warnings()?,
+        let config = if location.is_remote() {
+            context.config()?
+        } else {
+            context.config_with_warnings()?
         };
         let relay = &Listener::new(&config, &location)?;
         let named = |name: &str| workspace::realm(name).map_err(Failure::usage);
+
         let answer = match action {
             Action::New { name } => return new_workspace(relay, &name, json, out),
             Action::Invite { name } => return replace_invite(relay, named(&name)?, json, out),
@@ -134,22 +136,29 @@ struct Answer {
 
 impl Answer {
     fn print(&self, json: bool, out: &mut Output<'_>) -> io::Result<()> {
-        match json {
-            true => out.print(&format!("{}\n", self.document)),
-            false => out.print(&self.text),
+        if json {
+            out.print(&format!("{}\n", self.document))
+        } else {
+            out.print(&self.text)
         }
     }
 }
 
 /// Creates a workspace: through the running relay if the store is locked, otherwise directly.
 fn new_workspace(relay: &Listener<'_>, name: &str, json: bool, out: &mut Output<'_>) -> Result<(), Failure> {
-    let (config, realm) = (relay.config, workspace::new_realm(name).map_err(Failure::usage)?);
+    let config = relay.config;
+    let realm = workspace::new_realm(name).map_err(Failure::usage)?;
     let is_new = !relay.is_remote() && database::is_missing(config);
     if is_new {
         refuse_beside_a_relay(config)?;
     }
-    let opened = (!relay.is_remote()).then(|| database::try_open(config));
-    let banner = match opened.transpose()? {
+
+    let opened = if relay.is_remote() {
+        None
+    } else {
+        Some(database::try_open(config)?)
+    };
+    let banner = match opened {
         None | Some(Opened::InUse(_)) => mint_running(relay, name)?,
         Some(Opened::Store(store)) => {
             refuse_beside_a_relay(config)?;
@@ -158,6 +167,7 @@ fn new_workspace(relay: &Listener<'_>, name: &str, json: bool, out: &mut Output<
             if let Some(warning) = config.hostname_warning() {
                 crate::base::logging::complain(format_args!("warning: {warning}"));
             }
+
             let hostname = link_hostname(config, &realm);
             let minted = workspace::mint_stopped(&*store, &realm, &hostname, config.handoff_key());
             let minted = minted.map(|banner| Some(banner?.with_advice(config)));
@@ -170,6 +180,7 @@ fn new_workspace(relay: &Listener<'_>, name: &str, json: bool, out: &mut Output<
             })?
         }
     };
+
     let Some(banner) = banner else {
         crate::base::logging::complain("that workspace exists; nothing was minted");
         if json {
@@ -177,7 +188,8 @@ fn new_workspace(relay: &Listener<'_>, name: &str, json: bool, out: &mut Output<
         }
         return Ok(());
     };
-    let (document, text) = (banner.to_json(), banner.to_string());
+    let document = banner.to_json();
+    let text = banner.to_string();
     // The code is shown only once, so report its loss even if the reader merely closed the pipe.
     Answer { document, text }.print(json, out).map_err(|error| {
         Failure::output(format!(
@@ -230,9 +242,10 @@ fn mint_running(relay: &Listener<'_>, name: &str) -> Result<Option<workspace::Ba
 
 /// Runs a query about workspaces. Changes nothing, and does not create a missing store.
 fn see(relay: &Listener<'_>, question: &Question) -> Result<Answer, Failure> {
-    let answer = match relay.is_remote() {
-        true => see_running(relay, question)?,
-        false => see_here(relay, question)?,
+    let answer = if relay.is_remote() {
+        see_running(relay, question)?
+    } else {
+        see_here(relay, question)?
     };
     let document = answer.ok_or_else(|| Failure::usage("there is no workspace of that name"))?;
     let text = question.tell(&document)?;
@@ -244,6 +257,7 @@ fn see_here(relay: &Listener<'_>, question: &Question) -> Result<Option<Value>, 
     if database::is_missing(config) {
         return Err(no_store(config));
     }
+
     let opened = match database::cluster(config)? {
         Some(options) => Opened::Store(database::read_keyspace(options)?),
         None => database::try_open(config)?,
@@ -271,6 +285,7 @@ fn see_running(relay: &Listener<'_>, question: &Question) -> Result<Option<Value
     }
 }
 
+/// Removes a workspace from a store that no relay has open: first its objects, and then its records.
 fn remove(config: &Config, name: &str, yes: bool) -> Result<Answer, Failure> {
     let realm = workspace::realm(name).map_err(Failure::usage)?;
     if database::is_missing(config) {
@@ -282,26 +297,28 @@ fn remove(config: &Config, name: &str, yes: bool) -> Result<Answer, Failure> {
         ));
     };
     refuse_beside_a_relay(config)?;
+
     let failed = |error: StoreError| {
         Failure::unavailable(format!(
             "the store: {}; run the command again",
             error.explain(&*store)
         ))
     };
+
+    // A workspace whose import is unfinished can be removed without being listed in the directory.
     let main = Partition::main(realm.clone());
     let mark = wait(|done| store.get(main, UNFINISHED.into(), done));
-    if !matches!(mark, Ok(Some(_)))
-        && !store
-            .directory(DirectoryKind::Realm)
-            .map_err(failed)?
-            .iter()
-            .any(|entry| entry.realm == realm)
-    {
-        return Err(Failure::usage("there is no workspace of that name"));
+    let is_unfinished = matches!(mark, Ok(Some(_)));
+    if !is_unfinished {
+        let entries = store.directory(DirectoryKind::Realm).map_err(failed)?;
+        if !entries.iter().any(|entry| entry.realm == realm) {
+            return Err(Failure::usage("there is no workspace of that name"));
+        }
     }
     if !yes && !confirmed(name) {
         return Err(Failure::usage("nothing was removed: confirm, or pass --yes"));
     }
+
     let objects = blob::open_existing(config)?;
     let uploads = removal::uploads(&*store, &realm).map_err(failed)?;
     let deleted = blob::removal::delete_objects(&objects, &realm, &uploads, &|| Ok(()));

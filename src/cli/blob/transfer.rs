@@ -52,7 +52,7 @@ struct DeviceFile {
     url: String,
     seed: String,
     group: String,
-    /// A digest of the invite that it was created for.
+    /// A digest of the invite that this file was created for.
     invite: Option<String>,
     ca: Option<PathBuf>,
 }
@@ -131,9 +131,10 @@ impl DeviceArgs {
             ));
         }
         let tls = self.ca.as_deref().map(read_ca).transpose()?;
+
         // The key is saved first, because an invite works only once.
         let is_new = !self.invite.is_empty() && !self.device.exists();
-        if let Some(url) = self.url.as_ref().filter(|_| is_new) {
+        if is_new && let Some(url) = &self.url {
             self.create(url).map_err(|error| unusable(&self.device, error))?;
         }
         let hint = |error| {
@@ -143,10 +144,11 @@ impl DeviceArgs {
             )
         };
         let device = self.load(tls).map_err(hint)?;
+
         let dialer = Dialer::new(device.endpoint.clone());
         let client = device.connect(&dialer, &invite).await.map_err(|error| {
             let is_refused = error.code() == Some(Code::SeatsExhausted) || matches!(error, Error::Invalid(_));
-            // No relay knows this key.
+            // No relay knows the new key, so its file is of no use.
             if is_new && (is_refused || dialer.transport().is_none()) {
                 _ = fs::remove_file(&self.device);
             }
@@ -157,6 +159,7 @@ impl DeviceArgs {
                 error => failure(error),
             }
         })?;
+
         let bar = Progress::new(label);
         let transfer = Transfer::new(device.group)
             .tls(device.endpoint.tls.clone())
@@ -166,6 +169,7 @@ impl DeviceArgs {
 }
 
 impl Device {
+    /// Starts a client. If `invite` holds a link and a code, it first founds the workspace with them.
     async fn connect(&self, dialer: &Dialer, invite: &[String]) -> Result<Client, Error> {
         let mut refused = None;
         if let [link, code] = invite {
@@ -179,7 +183,8 @@ impl Device {
                 other => drop(other?),
             }
         }
-        // Fails where a `Client` would keep retrying.
+
+        // A plain connection comes first, because it fails where a `Client` would keep retrying.
         let first = Dialer::retry(async || {
             let mut first = Connection::open_with(dialer).await?;
             first
@@ -190,10 +195,12 @@ impl Device {
             }
             Ok(first)
         });
-        let first = first
-            .await
-            .map_err(|error| refused.filter(|_| error.refusal().is_some()).unwrap_or(error))?;
+        let first = first.await.map_err(|error| match refused {
+            Some(refused_invite) if error.refusal().is_some() => refused_invite,
+            _ => error,
+        })?;
         first.close().await;
+
         Client::builder(self.endpoint.clone(), self.identity.clone())
             .groups([self.group])
             .start()
@@ -226,6 +233,7 @@ impl Device {
             if position.control_digest != Some(self.control().digest()) || position.blobs.len() > LIST_MAX {
                 return Ok(false);
             }
+
             let sequence = position.next_sequence;
             let prev = position.prev_manifest.map(|digest| digest.0.to_vec());
             let manifest = Manifest {
@@ -237,10 +245,10 @@ impl Device {
                 sig: Signature([0; 64]),
             };
             match retention::publish_manifest(client, &manifest.signed(&self.key())).await {
-                // Another upload may have taken this sequence number.
-                Err(error)
-                    if error.code() == Some(Code::MalformedHeader)
-                        && refused.replace(sequence) != Some(sequence) => {}
+                // Another upload may have taken this sequence number, so try again unless it was refused before.
+                Err(error) if error.code() == Some(Code::MalformedHeader) && refused != Some(sequence) => {
+                    refused = Some(sequence);
+                }
                 published => return published.map(|()| true),
             }
         }
@@ -256,7 +264,9 @@ pub(super) fn put(args: &DeviceArgs, file: &Path, out: &mut Output<'_>) -> Resul
         let (device, mut client, transfer) = args.connect("uploading").await?;
         let hash = transfer.upload(&mut client, file).await.map_err(|error| explained(&transfer, error))?;
         drop(transfer);
-        if !Dialer::retry(async || device.claim(&mut client, hash).await).await.map_err(failure)? {
+
+        let claimed = Dialer::retry(async || device.claim(&mut client, hash).await).await;
+        if !claimed.map_err(failure)? {
             crate::base::logging::complain("this device cannot add to the group's manifest; the object expires unless a manifest names it");
         }
         client.close().await;

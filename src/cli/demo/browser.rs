@@ -20,7 +20,8 @@ const FRAME_BYTES: usize = 160;
 
 /// Runs until SIGINT or SIGTERM.
 pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     let serving = async {
         let failed = serve(out).await;
         // Ctrl-C stops the relay too, and its close may be noticed before the signal.
@@ -40,7 +41,9 @@ async fn serve(out: &mut Output<'_>) -> anyhow::Result<()> {
     let plain = free_address()?;
     let relay = Relay::start(true, &[("DROVER_PLAIN_LISTEN", &plain)])?;
     let [speaker, recovery] = std::array::from_fn(|_| Identity::generate());
-    let (group, call_id, seeds) = (GroupId(random()?), CallId(random()?), [random()?, random()?]);
+    let group = GroupId(random()?);
+    let call_id = CallId(random()?);
+    let seeds = [random()?, random()?];
     let listeners = seeds.map(|seed| Identity::from_seed(&seed).public());
     Founding::new(relay.endpoint.clone(), &relay.link.parse()?, &relay.code, group)
         .members(listeners)
@@ -68,7 +71,8 @@ async fn serve(out: &mut Output<'_>) -> anyhow::Result<()> {
     out.flush()?;
     tokio::spawn(axum::serve(listener, pages).into_future());
 
-    let (started, mut seq) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut seq = 0;
     let mut frames = tokio::time::interval(FRAME_INTERVAL);
     frames.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {

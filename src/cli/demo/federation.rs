@@ -18,7 +18,9 @@ use std::path::Path;
 pub(crate) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let identity = |id| Identity::new(id, &random());
-    let (hub, alpha, beta) = (identity("hub-main")?, identity("alpha")?, identity("beta")?);
+    let hub = identity("hub-main")?;
+    let alpha = identity("alpha")?;
+    let beta = identity("beta")?;
     let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
     let config = hub_config(dir.path(), &address, &hub, [&alpha, &beta])?;
     let trust =
@@ -67,10 +69,8 @@ pub(crate) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
     )?;
     writeln!(out, "     {received}\n")?;
 
-    let (reply, cause) = (
-        body::message("Release 1.4 is built", "reply-1"),
-        Envelope::parse(received)?.event_id,
-    );
+    let reply = body::message("Release 1.4 is built", "reply-1");
+    let cause = Envelope::parse(received)?.event_id;
     builder
         .send(
             "builder",

@@ -16,9 +16,9 @@ pub(super) struct Relay {
     pub(super) data: TempDir,
     pub(super) listen: String,
     pub(super) endpoint: Endpoint,
-    /// In DER; empty without QUIC.
+    /// The relay's certificate in DER; empty without QUIC.
     pub(super) certificate: Vec<u8>,
-    /// The first invite.
+    /// The link of the first invite.
     pub(super) link: String,
     pub(super) code: String,
 }
@@ -26,13 +26,19 @@ pub(super) struct Relay {
 impl Relay {
     /// Starts a relay with these additional settings, and with TLS and QUIC if `quic` is set.
     pub(super) fn start(quic: bool, settings: &[(&str, &str)]) -> anyhow::Result<Self> {
-        let (data, listen) = (tempfile::tempdir()?, free_address()?);
+        let data = tempfile::tempdir()?;
+        let listen = free_address()?;
         let mut command = Command::new(std::env::current_exe()?);
         launch::place(command.env_clear(), data.path(), &listen, "127.0.0.1:0")
             .arg("serve")
             .envs(settings.iter().copied())
             .current_dir(&data);
-        let certificate = quic.then(|| enable_quic(&mut command, data.path())).transpose()?;
+        let certificate = if quic {
+            Some(enable_quic(&mut command, data.path())?)
+        } else {
+            None
+        };
+
         let endpoint = Endpoint {
             url: format!("{}://{listen}", if quic { "quic" } else { "ws" }).parse()?,
             tls: certificate
@@ -40,6 +46,7 @@ impl Relay {
                 .map(|own| Tls::ca_pem(own.pem().as_bytes()))
                 .transpose()?,
         };
+
         let (process, printed) = serve(&mut command)?;
         let Banner { link, code } = Banner::find(&printed).context("the relay printed no invite link")?;
         Ok(Self {
@@ -74,14 +81,17 @@ impl Relay {
     }
 }
 
-/// Browsers pin a self-signed certificate only if it has a P-256 key and is valid for less than two weeks.
+/// Gives the relay a self-signed certificate and turns QUIC on. Browsers pin such a certificate only if it has a P-256
+/// key and is valid for less than two weeks.
 fn enable_quic(command: &mut Command, folder: &Path) -> anyhow::Result<rcgen::Certificate> {
     const DAY: Duration = Duration::from_secs(86_400);
     let now = rcgen::date_time_ymd(1970, 1, 1) + UNIX_EPOCH.elapsed()?;
     let mut params = rcgen::CertificateParams::new(["localhost", "127.0.0.1"].map(str::to_owned))?;
-    (params.not_before, params.not_after) = (now - DAY, now + 12 * DAY);
+    params.not_before = now - DAY;
+    params.not_after = now + 12 * DAY;
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let certificate = params.self_signed(&key)?;
+
     for (setting, file, pem) in [
         ("DROVER_TLS_CERT_FILE", "cert.pem", certificate.pem()),
         ("DROVER_TLS_KEY_FILE", "key.pem", key.serialize_pem()),

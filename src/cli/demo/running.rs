@@ -20,11 +20,10 @@ pub(super) async fn show(
     out: &mut Output<'_>,
 ) -> anyhow::Result<()> {
     let read = |path: &Path| std::fs::read(path).with_context(|| path.display().to_string());
-    let tls = ca
-        .map(read)
-        .transpose()?
-        .map(|pem| Tls::ca_pem(&pem))
-        .transpose()?;
+    let tls = match ca {
+        Some(path) => Some(Tls::ca_pem(&read(path)?)?),
+        None => None,
+    };
     let relay = Endpoint {
         url: url.clone(),
         tls,

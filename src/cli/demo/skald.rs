@@ -9,7 +9,9 @@ use std::io::Write;
 
 pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
     let mut relay = Relay::start(false, &[("DROVER_SKALD", "on"), ("RUST_LOG", "error")])?;
-    let (at, agent_keys, phone_keys) = (relay.endpoint.clone(), Keys::generate(), Keys::generate());
+    let at = relay.endpoint.clone();
+    let agent_keys = Keys::generate();
+    let phone_keys = Keys::generate();
     let mut agent = Agent::connect(&at, &agent_keys).await?;
     let qr_code = agent.invite(300).await?.to_json();
     writeln!(
@@ -17,7 +19,8 @@ pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
         "1. An agent logged in and opened a pairing window. Its QR code says:\n     {qr_code}\n"
     )?;
 
-    let (invitation, device) = (Invitation::from_json(&qr_code)?, Device::ios(""));
+    let invitation = Invitation::from_json(&qr_code)?;
+    let device = Device::ios("");
     skald::pair(&at, &phone_keys, &invitation, &device).await?;
     let Event::Paired(contact, _) = agent.next().await? else {
         bail!("the agent was not told about the phone")

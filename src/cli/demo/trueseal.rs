@@ -1,6 +1,6 @@
 //! `drover demo trueseal`: a push to an absent device, a crash, and the delivery.
 
-use super::{Relay, SENTINEL, Sealer, search};
+use super::{Findings, Relay, SENTINEL, Sealer, search};
 use crate::base::output::Output;
 use anyhow::{Context as _, ensure};
 use drover_client::internal::launch::free_address;
@@ -8,7 +8,8 @@ use drover_client::trueseal::{Keypair, PushSession, ReceiveSession, RelayAddress
 use std::io::Write;
 
 pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
-    let (receive, push) = (free_address()?, free_address()?);
+    let receive = free_address()?;
+    let push = free_address()?;
     let settings = [
         ("TRUESEAL_RELAY_KEYPAIR_PATH", "trueseal.key"),
         ("TRUESEAL_RELAY_LISTEN_RECEIVE", &receive),
@@ -26,7 +27,8 @@ pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
     )?;
 
     // Real devices seal to the recipient's public key; here they share a secret one.
-    let (sealer, phone) = (Sealer::new()?, Keypair::generate());
+    let sealer = Sealer::new()?;
+    let phone = Keypair::generate();
     let sealed = sealer.seal(SENTINEL)?;
     let mut laptop = PushSession::connect(&address).await?;
     ensure!(
@@ -42,7 +44,7 @@ pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
     )?;
 
     relay.kill_and_restart()?;
-    let (files, _, hits) = search(relay.data.path(), SENTINEL.as_bytes())?;
+    let Findings { files, hits, .. } = search(relay.data.path(), SENTINEL.as_bytes())?;
     writeln!(
         out,
         "3. The relay was killed (SIGKILL) and restarted. Its {files} files contain the text {hits} times.\n"

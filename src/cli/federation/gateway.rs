@@ -54,11 +54,13 @@ pub(super) fn run(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
 
 async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     let mut signals = Signals::new()?;
-    let (identity, (watcher, trust)) = (settings::identity(config)?, Watcher::new(config)?);
+    let identity = settings::identity(config)?;
+    let (watcher, trust) = Watcher::new(config)?;
     let mut options = settings::edge(config)?;
     options.agents = agents;
     // An escape such as \u00e9 is up to three times as long as its character.
     let command_bytes_max = 4 * options.envelope_bytes_max as usize;
+
     let http = config
         .is_set(Key::FederationEdgeListen)
         .then(|| listener::listen_http(settings::edge_listen(config)?));
@@ -66,7 +68,9 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     let polls_max = config.number(Key::FederationEdgeMaxPolls) as u32;
     let connections_max = polls_max + SPARE_CONNECTIONS;
     let needed = u64::from(connections_max + OWN_FILES);
-    if let Some(open_files) = crate::base::limits::raise().filter(|limit| socket.is_some() && *limit < needed)
+    if let Some(open_files) = crate::base::limits::raise()
+        && socket.is_some()
+        && open_files < needed
     {
         tracing::warn!(
             open_files,
@@ -86,6 +90,7 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
             "no journal found: starting empty. If this gateway has run before, stop it and check DROVER_DATA_DIR and its mount");
     }
     let edge = &Edge::start(identity, trust, &folder, options).await?;
+
     // A separate file detects a moved folder, because each compaction replaces the journal.
     let witness = folder.join("anchor");
     let anchor = File::options()
@@ -97,6 +102,7 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
         .map(Arc::new)
         .map_err(|error| Failure::unavailable(format!("{}: {error}", folder.display())).writing(&error))?;
     tokio::spawn(watch_folder(anchor.clone()));
+
     let listen = address.map_or("off".into(), |address| address.to_string());
     tracing::info!(id = %Safe(&id), listen = %Safe(listen), "federation gateway started");
     let api = Arc::new(Api::new(id, edge.clone(), polls_max as usize));
@@ -117,6 +123,7 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     let stdout = Stdout::new();
     let input = async {
         _ = stdio::read_commands(&api, &stdout, command_bytes_max).await;
+        // A gateway that also serves HTTP keeps running after the end of its input.
         if address.is_some() {
             std::future::pending::<()>().await;
         }
@@ -135,6 +142,7 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
         );
         edge.set_trust(trust?).await
     });
+
     let failed = tokio::select! {
         _ = signals.next() => false,
         () = input => false,
@@ -142,6 +150,7 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
         _ = edge.wait_for(|_| false) => true,
         _ = &mut output => return Err(Failure::unavailable("the edge's journal failed")),
     };
+
     edge.stop().await;
     _ = tokio::time::timeout(Duration::from_secs(1), output).await;
     if failed {
@@ -172,6 +181,7 @@ fn router(api: Arc<Api>, anchor: Arc<Anchor>) -> Router {
         }
         response
     };
+
     let command = async move |State(api): State<Arc<Api>>, headers: HeaderMap, body: Bytes| {
         // Browsers send Origin with every POST. A web page must not be able to use the edge's key.
         if headers.contains_key(header::ORIGIN) {
@@ -187,6 +197,7 @@ fn router(api: Arc<Api>, anchor: Arc<Anchor>) -> Router {
         let refusal = Refusal::new(command::BAD_COMMAND, "send commands with POST /v1");
         json((StatusCode::NOT_FOUND, refusal.answer(None)))
     };
+
     let ready = async move |State(api): State<Arc<Api>>| {
         if !anchor.is_in_place() {
             (
@@ -199,6 +210,7 @@ fn router(api: Arc<Api>, anchor: Arc<Anchor>) -> Router {
             (StatusCode::SERVICE_UNAVAILABLE, "not connected\n")
         }
     };
+
     Router::new()
         .route("/v1", post(command))
         .route("/healthz", get(async || "ok\n"))
@@ -208,14 +220,21 @@ fn router(api: Arc<Api>, anchor: Arc<Anchor>) -> Router {
         .with_state(api)
 }
 
+/// Records the edge's events for both interfaces, and logs those that matter to an operator.
 async fn collect_events(api: &Api) {
-    let (mut events, started) = (api.edge.events(), Instant::now());
-    let (mut last_reason, mut throttle) = (String::new(), LogThrottle::default());
+    let mut events = api.edge.events();
+    let started = Instant::now();
+    let mut last_reason = String::new();
+    let mut throttle = LogThrottle::default();
+
     loop {
         let event = match events.recv().await {
             Ok(event) => event,
             Err(RecvError::Lagged(_)) => continue,
-            Err(RecvError::Closed) => return api.end_events(),
+            Err(RecvError::Closed) => {
+                api.end_events();
+                return;
+            }
         };
         match &event {
             Event::Connected => {

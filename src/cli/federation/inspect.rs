@@ -35,11 +35,13 @@ fn ask(config: &Config, path: &str) -> Result<Value, Failure> {
 pub(super) fn status(config: &Config, as_json: bool, out: &mut Output<'_>) -> Result<(), Failure> {
     remote::ask(config, "GET", "/healthz", None, "")?;
     let status = ask(config, "/federation/status")?;
-    let _ = out.print(&if as_json {
+    let text = if as_json {
         format!("{status}\n")
     } else {
         table(&status)
-    });
+    };
+    let _ = out.print(&text);
+
     if status["ready"] == true {
         Ok(())
     } else {
@@ -60,6 +62,7 @@ fn table(status: &Value) -> String {
     let widths: Vec<_> = (0..COLUMNS.len())
         .filter_map(|i| rows.iter().map(|row| row[i].len()).max())
         .collect();
+
     let mut text = format!("hub {}\n", cell(&status["hub"]));
     if status["trust_file_valid"] == false {
         text += "warning: the trust file is invalid; the previous set is in use\n";
@@ -91,12 +94,13 @@ fn open(config: &Config) -> Result<Option<std::sync::Arc<dyn Store>>, Failure> {
 }
 
 pub(super) fn log(config: &Config, out: &mut Output<'_>) -> Result<(), Failure> {
-    let (store, retention_ms) = (
-        open(config)?,
-        settings::millis(config, Key::FederationLogRetention),
-    );
+    let store = open(config)?;
+    let retention_ms = settings::millis(config, Key::FederationLogRetention);
+
     let mut next = Some(0);
-    while let Some(after) = next.filter(|_| !out.is_closed()) {
+    while let Some(after) = next
+        && !out.is_closed()
+    {
         let page = match &store {
             Some(store) => log_page(&**store, after, retention_ms)
                 .map_err(|error| Failure::unavailable(error.explain(&**store)))?,

@@ -113,6 +113,7 @@ impl Command {
         let key_path = |key: &KeyFile| path(&key.key_file, "--key-file", Key::FederationKeyFile);
         let trust_path =
             |trust: &TrustFile| path(&trust.trust_file, "--trust-file", Key::FederationTrustFile);
+
         match &self {
             Self::Keygen { key, .. } if key.key_file.is_none() => {
                 config.refuse_duplicate(Key::FederationKeyFile)?
@@ -124,6 +125,7 @@ impl Command {
             Self::Sign { .. } => _ = out.verbatim(),
             _ => {}
         }
+
         let text = match self {
             Self::Keygen { edge_id, key, force } => keygen(&edge_id, &key_path(&key)?, force)?,
             Self::Trust(TrustCommand::Add(add)) => add.run(&trust_path(&add.trust)?)?,
@@ -148,9 +150,12 @@ fn invalid(fault: Fault) -> Failure {
     Failure::found(format!("invalid envelope: {}: {fault}", fault.code))
 }
 
+/// Reads an envelope from a file or standard input, without its final newline.
 fn input(config: &Config, file: Option<PathBuf>) -> Result<String, Failure> {
-    let (bytes_max, mut bytes) = (config.number(Key::FederationMaxEnvelopeBytes), Vec::new());
+    let bytes_max = config.number(Key::FederationMaxEnvelopeBytes);
+    let mut bytes = Vec::new();
     let path = file.unwrap_or("-".into());
+    // One more byte is for the final newline, and another shows that the input is too long.
     let mut read = |reader: &mut dyn Read| reader.take(bytes_max + 2).read_to_end(&mut bytes);
     let result = if path == Path::new("-") {
         read(&mut io::stdin())
@@ -158,6 +163,7 @@ fn input(config: &Config, file: Option<PathBuf>) -> Result<String, Failure> {
         File::open(&path).and_then(|mut file| read(&mut file))
     };
     result.map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
+
     bytes.pop_if(|last| *last == b'\n');
     if bytes.len() as u64 > bytes_max {
         return Err(invalid(Fault::new(
@@ -206,13 +212,18 @@ fn keygen(edge_id: &str, path: &Path, force: bool) -> Result<String, Failure> {
 
 impl Add {
     fn run(&self, path: &Path) -> Result<String, Failure> {
-        let (mut file, mut old, mut mode) = (json!({ "version": 1 }), Trust::default(), 0o644);
+        let mut file = json!({ "version": 1 });
+        let mut old = Trust::default();
+        let mut mode = 0o644;
         if let Ok(metadata) = path.metadata() {
-            (old, mode) = (files::read_trust(path)?, metadata.mode());
+            old = files::read_trust(path)?;
+            mode = metadata.mode();
             let read = fs::read(path).and_then(|bytes| Ok(serde_json::from_str(&text_file::decode(&bytes))?));
             file = read.map_err(|error| Failure::config(format!("{}: {error}", path.display())))?;
         }
-        let (id, key) = (&*self.edge_id, self.public_key.to_ascii_lowercase());
+
+        let id = &*self.edge_id;
+        let key = self.public_key.to_ascii_lowercase();
         if !self.force && old.peers.get(id).is_some_and(|peer| peer.key.to_string() != key) {
             return Err(Failure::usage(format!(
                 "{id} has a different key; give a new key a new id, or use --force"
@@ -225,6 +236,7 @@ impl Add {
             ));
         }
 
+        // The peer's record is taken out, updated with the options that were given, and put back.
         let mut edges = file["edges"].as_array().cloned().unwrap_or_default();
         let listed = edges.extract_if(.., |edge| edge["edge_id"] == id).next();
         let mut record = if was_hub {
@@ -236,12 +248,8 @@ impl Add {
             "edge_id": id, "public_key": key, "url": self.hub, "not_before": self.not_before, "not_after": self.not_after,
             "status": self.status, "send": self.send, "receive": self.receive,
         });
-        for (name, value) in given
-            .as_object()
-            .into_iter()
-            .flatten()
-            .filter(|(_, value)| !value.is_null())
-        {
+        let given = given.as_object().into_iter().flatten();
+        for (name, value) in given.filter(|(_, value)| !value.is_null()) {
             record[name] = value.clone();
         }
         if was_hub || self.hub.is_some() {
@@ -254,15 +262,12 @@ impl Add {
         let text = format!("{file:#}\n");
         Trust::parse(&text).map_err(|error| Failure::usage(error.to_string()))?;
         write(path, &text, mode, true)?;
-        Ok(format!(
-            "{} {id} in {}",
-            if old.peers.contains_key(id) {
-                "updated"
-            } else {
-                "added"
-            },
-            path.display()
-        ))
+        let verb = if old.peers.contains_key(id) {
+            "updated"
+        } else {
+            "added"
+        };
+        Ok(format!("{verb} {id} in {}", path.display()))
     }
 }
 
@@ -271,31 +276,35 @@ fn check(path: &Path) -> Result<String, Failure> {
     let mut text = format!("{} is valid", path.display());
     for (id, peer) in &trust.peers {
         text += &format!("\n{} {:7} {id}", peer.key, report::standing(peer));
-        text.extend((!peer.send).then_some(", may not send"));
-        text.extend((!peer.receive).then_some(", may not receive"));
-        text.extend(
-            trust
-                .hub()
-                .filter(|(hub, _)| hub == id)
-                .map(|(_, url)| format!(", hub at {url}")),
-        );
+        if !peer.send {
+            text += ", may not send";
+        }
+        if !peer.receive {
+            text += ", may not receive";
+        }
+        if let Some((_, url)) = trust.hub().filter(|(hub, _)| hub == id) {
+            text += &format!(", hub at {url}");
+        }
     }
     text.extend(settings::hub_url_fault(&trust).map(|fault| format!("\nwarning: edges will refuse {fault}")));
     Ok(text)
 }
 
-/// The draft is not signed yet, so it may have a byte order mark, `null` for an absent field, and a time with an offset.
+/// Completes and signs a draft of an envelope. The draft is not signed yet, so it may have a byte order mark, `null` for
+/// an absent field, and a time with an offset.
 fn sign(identity: &Identity, text: &str) -> Result<String, Fault> {
     let text = text.trim_start_matches('\u{feff}');
     let Some(Value::Object(given)) = json::parse(text) else {
         return Err(Fault::of_json(text));
     };
+
     let mut members = BTreeMap::from([
         ("event_id", Uuid::new(now_ms(), random()).to_string().into()),
         ("origin_edge", identity.edge_id().into()),
         ("created_at", format_time(now_ms()).into()),
         ("protocol_version", "1".into()),
     ]);
+
     for (key, value) in given.iter().filter(|(_, value)| *value != Value::Null) {
         let value = match &**key {
             "created_at" => {
@@ -307,6 +316,7 @@ fn sign(identity: &Identity, text: &str) -> Result<String, Fault> {
         };
         members.insert(key, value);
     }
+
     let signed = identity.sign_envelope(&Value::object(members));
     if Envelope::parse_explained(&signed)?.origin_edge != identity.edge_id() {
         let rule = format!("must be {}, the id in the key file", identity.edge_id());

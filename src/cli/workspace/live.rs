@@ -69,7 +69,8 @@ impl Listing {
     }
 
     pub(super) fn run(self, relay: &Listener<'_>) -> Result<Answer, Failure> {
-        let (mut next, mut workspaces) = (self.after, Vec::new());
+        let mut next = self.after;
+        let mut workspaces = Vec::new();
         let total = loop {
             let path = format!(
                 "/workspaces?limit={}{}{}{}{}",
@@ -86,6 +87,8 @@ impl Listing {
                 break page["total"].take();
             }
         };
+
+        // The columns are the state, the fields of the usage, and the name.
         let titles = USAGE.map(str::to_uppercase);
         let titles: [&str; USAGE.len() + 2] = std::array::from_fn(|at| match at {
             0 => "STATE",
@@ -99,6 +102,8 @@ impl Listing {
             })
         });
         let mut text = table(titles, rows);
+
+        // A figure that decides the order and is in no column gets one of its own, on the left.
         if let Some((title, figure)) = self.sort.as_deref().and_then(hidden_figure) {
             let figures = table(
                 [title, ""],
@@ -112,6 +117,7 @@ impl Listing {
                 .flat_map(|(figure, line)| [figure, line, "\n"])
                 .collect();
         }
+
         let mut document = json!({ "next": next, "total": total });
         document["workspaces"] = workspaces.into();
         Ok(Answer { document, text })
@@ -131,8 +137,10 @@ fn sum(object: &Value) -> u64 {
 
 fn used(workspace: &Value, field: &str) -> String {
     let value = &workspace["usage"][field];
-    let moment = value.as_u64().filter(|_| field == "last_active");
-    moment.map_or_else(|| plain(value), utc)
+    match value.as_u64() {
+        Some(moment) if field == "last_active" => utc(moment),
+        _ => plain(value),
+    }
 }
 
 /// Adds the state, the usage and the limits to a workspace's counts.
@@ -141,6 +149,7 @@ fn told(document: Value) -> Result<Answer, Failure> {
         crate::base::logging::complain(format_args!("warning: {warning}"));
     }
     let mut text = tell_summary(&document).ok_or_else(not_understood)?;
+
     text += &format!("state      {}\nusage\n", plain(&document["state"]));
     for field in USAGE
         .into_iter()
@@ -148,6 +157,7 @@ fn told(document: Value) -> Result<Answer, Failure> {
     {
         text += &format!("  {:<24}  {}\n", field.replace('_', " "), used(&document, field));
     }
+
     text += "limits\n";
     for (field, limit) in document["limits"].as_object().into_iter().flatten() {
         let limit = match limit.as_u64() {
@@ -157,6 +167,7 @@ fn told(document: Value) -> Result<Answer, Failure> {
         };
         text += &format!("  {:<24}  {limit}\n", field.replace('_', " "));
     }
+
     text += "identity\n";
     for field in ["id", "created", "invite_expires"] {
         let value = document[field]
@@ -164,6 +175,7 @@ fn told(document: Value) -> Result<Answer, Failure> {
             .map_or_else(|| plain(&document[field]), utc);
         text += &format!("  {:<24}  {value}\n", field.replace('_', " "));
     }
+
     if sum(&document["refusals"]) > 0 {
         text += "refusals\n";
         let counts = document["refusals"].as_object().into_iter().flatten();
@@ -171,6 +183,7 @@ fn told(document: Value) -> Result<Answer, Failure> {
             text += &format!("  {:<24}  {count}\n", limit.replace('_', " "));
         }
     }
+
     for (kind, heading) in [
         ("logins", "failed logins"),
         ("joins", "failed joins"),
@@ -183,6 +196,7 @@ fn told(document: Value) -> Result<Answer, Failure> {
             text += &format!("  {cause:<24}  {count}\n");
         }
     }
+
     if let Some(certificate) = document.get("certificate") {
         text += "certificate\n";
         for field in ["hostname", "state", "error"] {
@@ -194,16 +208,15 @@ fn told(document: Value) -> Result<Answer, Failure> {
     Ok(Answer { document, text })
 }
 
-/// A database can be read beside its relays, but they answer faster, and only they know the connections and the latest totals.
+/// As [`see`], but prefers a running relay. A database can be read beside its relays, but they answer faster, and only
+/// they know the connections and the latest totals.
 pub(super) fn see_latest(relay: &Listener<'_>, question: &Question) -> Result<Answer, Failure> {
     let is_beside = !relay.is_remote() && !relay.config.is_embedded();
-    match is_beside.then(|| relay.request("GET", &question.path(), "")) {
-        Some(Ok(document)) => {
-            let text = question.tell(&document)?;
-            Ok(Answer { document, text })
-        }
-        _ => see(relay, question),
+    if is_beside && let Ok(document) = relay.request("GET", &question.path(), "") {
+        let text = question.tell(&document)?;
+        return Ok(Answer { document, text });
     }
+    see(relay, question)
 }
 
 pub(super) fn show(relay: &Listener<'_>, realm: RealmId) -> Result<Answer, Failure> {
@@ -266,6 +279,7 @@ impl Change {
             ("ingress_bytes_per_minute", self.ingress_bytes_per_minute),
         ];
         let limits = Map::from_iter(limits.into_iter().filter_map(given));
+
         let fields = [
             ("state", self.state.map(Value::from)),
             ("limits", (!limits.is_empty()).then_some(Value::Object(limits))),

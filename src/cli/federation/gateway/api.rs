@@ -34,7 +34,7 @@ pub(super) struct Api {
     edge_id: String,
     pub(super) edge: Edge,
     events: watch::Sender<Events>,
-    /// A permit for each command that may wait.
+    /// One permit for each command that may wait at the same time.
     polls: Semaphore,
     polls_max: usize,
     started: Instant,
@@ -156,10 +156,8 @@ impl Api {
                 )
             }
             "status" => {
-                let (status, polls) = (
-                    self.edge.status(),
-                    self.polls_max - self.polls.available_permits(),
-                );
+                let status = self.edge.status();
+                let polls = self.polls_max - self.polls.available_permits();
                 let fields = [
                     ("edge_id", self.edge_id.as_str().into()),
                     ("connected", status.connected.into()),
@@ -185,14 +183,16 @@ impl Api {
         command: &Command<'_>,
         result: impl Future<Output = T>,
     ) -> Result<Option<T>, Refusal> {
-        let wait =
-            Duration::from_millis(command.number("wait_ms")?.unwrap_or(0.0).min(WAIT_MS_MAX).ceil() as u64);
+        let wait_ms = command.number("wait_ms")?.unwrap_or(0.0).min(WAIT_MS_MAX);
+        let wait = Duration::from_millis(wait_ms.ceil() as u64);
+
         // Without `unconstrained`, a busy task's future can report that it is pending although it is ready.
         let mut result = pin!(tokio::task::unconstrained(result));
         let ready = result.as_mut().now_or_never();
         if ready.is_some() || wait.is_zero() {
             return Ok(ready);
         }
+
         let Ok(_permit) = self.polls.try_acquire() else {
             let limit = self.polls_max;
             if let Some(suppressed) = self
@@ -227,6 +227,7 @@ impl Api {
                 ));
             }
         };
+
         let set = self.edge.set_agent(&command.string("name")?, visibility).await;
         set.map_err(|error| match error {
             Error::Refused(code) => {
@@ -251,11 +252,10 @@ impl Api {
         let text = command
             .raw("body")
             .ok_or_else(|| Refusal::of_field("body", "must be an object"))?;
-        let (from, to, event_type) = (
-            command.string("from")?,
-            command.string("to")?,
-            command.string("type")?,
-        );
+        let from = command.string("from")?;
+        let to = command.string("to")?;
+        let event_type = command.string("type")?;
+
         let refs_count = refs.as_ref().map_or(0, Vec::len);
         let code = match self
             .edge
@@ -266,7 +266,7 @@ impl Api {
             sent => return Ok(sent?),
         };
 
-        // The edge reports only a code.
+        // The edge reports only a code, so work out which field has broken which rule.
         let (field, rule) = match (code, json::parse(text)) {
             (Code::BadJson, None) => return Err(Fault::of_json(text).within("body").into()),
             (Code::BadJson, _) => ("body", "must not be nested more than 31 levels deep"),
@@ -306,18 +306,19 @@ impl Api {
             .await
             .ok()?;
         let new = events.lines.len().min((events.count - after) as usize);
-        (new > 0).then(|| {
-            (
-                events.count,
-                events.lines.range(events.lines.len() - new..).cloned().collect(),
-            )
-        })
+        if new == 0 {
+            return None;
+        }
+
+        let lines = events.lines.range(events.lines.len() - new..).cloned().collect();
+        Some((events.count, lines))
     }
 
     pub(super) fn end_events(&self) {
         self.events.send_modify(|events| events.ended = true);
     }
 
+    /// Adds an event to the latest ones, and drops the oldest beyond [`EVENTS_BYTES_MAX`].
     pub(super) fn record(&self, event: &Event) {
         let (name, mut fields) = match event {
             Event::Connected => ("connected", Vec::new()),
@@ -340,6 +341,7 @@ impl Api {
         };
         fields.push(("event", name.into()));
         let line = Value::object(fields).to_string();
+
         self.events.send_modify(|events| {
             while events.bytes > EVENTS_BYTES_MAX {
                 events.bytes -= events
@@ -347,7 +349,8 @@ impl Api {
                     .pop_front()
                     .map_or(events.bytes, |oldest| oldest.len());
             }
-            (events.bytes, events.count) = (events.bytes + line.len(), events.count + 1);
+            events.bytes += line.len();
+            events.count += 1;
             events.lines.push_back(line);
         });
     }

@@ -76,18 +76,21 @@ impl<'a> Command<'a> {
         let mut members =
             members.ok_or_else(|| Refusal::new(BAD_COMMAND, "a command must be one JSON object in UTF-8"))?;
         members.sort_unstable();
-        match members.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-            Some(pair) => Err(Refusal::of_field(&pair[0].0, "must appear only once")),
-            None => Ok(Self(members)),
+
+        for ((name, _), (next_name, _)) in members.iter().zip(members.iter().skip(1)) {
+            if name == next_name {
+                return Err(Refusal::of_field(name, "must appear only once"));
+            }
         }
+        Ok(Self(members))
     }
 
-    /// A member, even if it is `null`.
+    /// The JSON text of a member, even if it is `null`.
     pub(super) fn raw(&self, key: &str) -> Option<&'a str> {
         self.0.iter().find(|(name, _)| name == key).map(|(_, text)| *text)
     }
 
-    /// A member. `null` counts as absent.
+    /// The JSON text of a member. `null` counts as absent.
     pub(super) fn given(&self, key: &str) -> Option<&'a str> {
         self.raw(key).filter(|text| *text != "null")
     }
@@ -101,20 +104,22 @@ impl<'a> Command<'a> {
 
     /// A number that is not negative, in any notation. Beyond 53 bits it is rounded, which no position or limit notices.
     pub(super) fn number(&self, key: &str) -> Result<Option<f64>, Refusal> {
-        let number = self
-            .given(key)
-            .map(|text| text.parse().ok().filter(|n: &f64| *n >= 0.0));
-        number
-            .map(|n| n.ok_or_else(|| Refusal::of_field(key, "must be a number, 0 or more")))
-            .transpose()
+        let Some(text) = self.given(key) else {
+            return Ok(None);
+        };
+        match text.parse::<f64>() {
+            Ok(number) if number >= 0.0 => Ok(Some(number)),
+            _ => Err(Refusal::of_field(key, "must be a number, 0 or more")),
+        }
     }
 
     /// A whole number, such as `100`, `100.0` or `1e2`. Without a `default` it is required.
     pub(super) fn whole(&self, key: &str, default: Option<u64>) -> Result<u64, Refusal> {
-        let number = self
-            .number(key)
-            .ok()
-            .and_then(|n| n.map_or(default, |n| (n.fract() == 0.0).then_some(n as u64)));
+        let number = match self.number(key) {
+            Ok(None) => default,
+            Ok(Some(number)) if number.fract() == 0.0 => Some(number as u64),
+            _ => None,
+        };
         number.ok_or_else(|| Refusal::of_field(key, "must be a whole number, 0 or more"))
     }
 }
@@ -132,6 +137,7 @@ pub(super) struct RefFinder {
 }
 
 impl RefFinder {
+    /// Scans the next part of a command, keeping track of strings and nesting.
     pub(super) fn feed(&mut self, bytes: &[u8]) {
         for &byte in bytes {
             if self.depth == 1 && !self.in_string && matches!(byte, b',' | b'}') {

@@ -11,6 +11,9 @@ use tokio::sync::Mutex;
 /// How often a gateway in the background checks whether it has the terminal again.
 const BACKGROUND_RETRY: Duration = Duration::from_millis(250);
 
+/// The most inbox entries that are fetched and printed at once.
+const ENTRIES_AT_ONCE: usize = 64;
+
 pub(super) struct Stdout(Mutex<io::Stdout>);
 
 impl Stdout {
@@ -50,6 +53,7 @@ pub(super) async fn read_commands(api: &Api, stdout: &Stdout, bytes_max: usize) 
             }
             tokio::time::sleep(BACKGROUND_RETRY).await;
         }
+
         if line.len() == bytes_max && !line.ends_with(b"\n") {
             oversized.get_or_insert_default().feed(&line);
         } else if let Some(mut finder) = oversized.take() {
@@ -62,7 +66,8 @@ pub(super) async fn read_commands(api: &Api, stdout: &Stdout, bytes_max: usize) 
         } else if line.is_empty() {
             return Ok(());
         } else if !command::without_bom(&line).trim_ascii().is_empty() {
-            stdout.print([api.execute(&line).await.1]).await?;
+            let (_, answer) = api.execute(&line).await;
+            stdout.print([answer]).await?;
         }
     }
 }
@@ -70,7 +75,7 @@ pub(super) async fn read_commands(api: &Api, stdout: &Stdout, bytes_max: usize) 
 /// Prints every entry that is not done, including those from before this start.
 pub(super) async fn print_entries(edge: &Edge, stdout: &Stdout) -> io::Result<()> {
     let mut after = 0;
-    while let Ok(entries) = edge.receive(after, 64).await {
+    while let Ok(entries) = edge.receive(after, ENTRIES_AT_ONCE).await {
         after = entries.last().map_or(after, |entry| entry.n);
         let objects = entries
             .iter()
