@@ -29,7 +29,7 @@ pub(super) struct Client {
     in_flight: Vec<InFlight>,
     buffer: Vec<u8>,
     epoch: Instant,
-    /// Whether finished operations are followed by new ones.
+    /// Whether finished operations are followed by new ones. It is cleared to drain the sockets after a run.
     open: bool,
     done: u64,
     latencies: Latencies,
@@ -67,25 +67,35 @@ impl Client {
     /// Measures one run of this length.
     pub(super) fn measure(&mut self, server: &Process, length: Duration) -> Result<Run, Error> {
         self.open = true;
-        self.pacer.iter_mut().for_each(Pacer::restart);
+        if let Some(pacer) = &mut self.pacer {
+            pacer.restart();
+        }
         for number in 0..self.sockets.len() {
             self.send(number)?;
         }
+
         let started = Instant::now();
         while started.elapsed() < RAMP {
             self.turn()?;
         }
+
         self.done = 0;
         self.latencies.reset();
-        self.pacer.iter_mut().for_each(|pacer| pacer.late.reset());
+        if let Some(pacer) = &mut self.pacer {
+            pacer.late.reset();
+        }
+
         let mut window = Window::open(Some(server))?;
         while window.lasts(length, self.done, &self.latencies) {
             self.turn()?;
         }
         let mut run = window.close(self.done, std::mem::replace(&mut self.latencies, latencies()))?;
-        run.extra
-            .extend(self.pacer.iter().flat_map(|pacer| lateness(&pacer.late)));
+        if let Some(pacer) = &self.pacer {
+            run.extra.extend(lateness(&pacer.late));
+        }
+
         self.open = false;
+        // Operations that finish after the window still count towards its latencies.
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         while self.in_flight.iter().any(|under_way| under_way.count() > 0) {
             if Instant::now() > deadline {
@@ -97,6 +107,7 @@ impl Client {
         Ok(run)
     }
 
+    /// Waits for events once, and serves the sockets that are ready.
     fn turn(&mut self) -> Result<(), Error> {
         let mut events = std::mem::replace(&mut self.events, Events::with_capacity(0));
         let polled = match &self.pacer {
@@ -107,6 +118,7 @@ impl Client {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => (),
             result => result.doing("wait for sockets")?,
         }
+
         for event in &events {
             let Token(number) = event.token();
             if event.is_readable() {
@@ -116,17 +128,20 @@ impl Client {
             self.sockets[number].flush()?;
         }
         self.events = events;
+
         if matches!(self.work, Work::Fanout { .. }) {
             self.send(0)?;
         }
         Ok(())
     }
 
+    /// Reads a socket's answers, and records the latencies of the operations that they finish.
     fn receive(&mut self, number: usize) -> Result<(), Error> {
         let answer_bytes = match self.work {
             Work::Durable => ACK_BYTES,
             _ => self.message_bytes,
         };
+
         let socket = &mut self.sockets[number];
         while let Some(count) = socket.read(&mut self.buffer)? {
             let messages = socket.messages(count, answer_bytes);
@@ -162,6 +177,7 @@ impl Client {
             Work::Fanout { .. } if number == 0 => self.fan_out(now_ns) * self.message_bytes,
             Work::Stream | Work::Fanout { .. } => 0,
         };
+
         let socket = &mut self.sockets[number];
         socket.out.resize(socket.out.len() + bytes, 0x5a);
         socket.flush()
@@ -170,18 +186,24 @@ impl Client {
     /// Marks the messages that the writer of a fan-out sends now as in flight, and returns their number.
     fn fan_out(&mut self, now_ns: u64) -> usize {
         let slowest = self.in_flight.iter().map(InFlight::count).max();
-        let mut note = |count, since_ns| {
-            let subscribers = self.in_flight[1..].iter_mut();
-            subscribers.for_each(|subscriber| subscriber.sent(count, since_ns));
-            count
+        let mut mark_sent = |count, since_ns| {
+            for subscriber in &mut self.in_flight[1..] {
+                subscriber.sent(count, since_ns);
+            }
         };
         let Some(pacer) = &mut self.pacer else {
-            return note(self.window.saturating_sub(slowest.unwrap_or(0)), now_ns);
+            let count = self.window.saturating_sub(slowest.unwrap_or(0));
+            mark_sent(count, now_ns);
+            return count;
         };
+
         let now = Instant::now();
-        std::iter::from_fn(|| pacer.take(self.epoch, now))
-            .map(|due_ns| note(1, due_ns))
-            .sum()
+        let mut count = 0;
+        while let Some(due_ns) = pacer.take(self.epoch, now) {
+            mark_sent(1, due_ns);
+            count += 1;
+        }
+        count
     }
 }
 

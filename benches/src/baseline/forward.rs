@@ -60,6 +60,7 @@ impl Forwarder {
             .spawn()
             .doing("start the raw forwarder")?;
         children::remember(child.id(), None);
+
         let mut line = String::new();
         if let Some(said) = child.stdout.take() {
             BufReader::new(said)
@@ -98,6 +99,7 @@ pub(crate) fn run(args: &ForwarderArgs, said: &mut dyn Write) -> Result<(), Erro
             "--connections, --participants and --message-bytes are needed".into(),
         ));
     }
+
     let listener = TcpListener::bind("127.0.0.1:0").doing("listen")?;
     let address = listener.local_addr().doing("listen")?;
     writeln!(said, "{address}")
@@ -121,10 +123,13 @@ pub(crate) fn serve(forwarding: &ForwarderArgs, listener: &TcpListener) -> Resul
         let (stream, _) = listener.accept().doing("accept")?;
         sockets.push(Socket::new(&poll, stream, number)?);
     }
+
     let turn = Duration::from_micros(forwarding.turn_us);
     let mut events = Events::with_capacity(1024);
     let mut buffer = vec![0; READ_BYTES];
+    // For each socket, the received bytes that do not make a whole message yet.
     let mut carries = vec![Vec::new(); sockets.len()];
+    // The sockets to flush at the end of the turn.
     let mut dirty: Vec<usize> = Vec::new();
     loop {
         match poll.poll(&mut events, None) {
@@ -132,6 +137,7 @@ pub(crate) fn serve(forwarding: &ForwarderArgs, listener: &TcpListener) -> Resul
             result => result.doing("wait for sockets")?,
         }
         let began = Instant::now();
+
         for event in &events {
             let Token(number) = event.token();
             dirty.push(number);
@@ -142,11 +148,13 @@ pub(crate) fn serve(forwarding: &ForwarderArgs, listener: &TcpListener) -> Resul
                 if count == 0 {
                     return Ok(());
                 }
+
                 let carry: &mut Vec<u8> = &mut carries[number];
                 carry.extend_from_slice(&buffer[..count]);
                 let whole = carry.len() / forwarding.message_bytes * forwarding.message_bytes;
-                let first = number / forwarding.participants * forwarding.participants;
-                for to in (first..first + forwarding.participants).filter(|&to| to != number) {
+                // The participants of a call have consecutive numbers.
+                let call_start = number / forwarding.participants * forwarding.participants;
+                for to in (call_start..call_start + forwarding.participants).filter(|&to| to != number) {
                     for message in carry[..whole].chunks(forwarding.message_bytes) {
                         sockets[to].out.extend_from_slice(&forwarding.head);
                         sockets[to]
@@ -155,12 +163,14 @@ pub(crate) fn serve(forwarding: &ForwarderArgs, listener: &TcpListener) -> Resul
                     }
                     dirty.push(to);
                 }
+
                 carry.drain(..whole);
                 if count < READ_BYTES {
                     break;
                 }
             }
         }
+
         for number in dirty.drain(..) {
             sockets[number].flush()?;
         }

@@ -34,20 +34,24 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The default settings of the scenarios that these baselines belong to.
+// The default settings of the scenarios that these baselines belong to.
 const CONNECTIONS: usize = 64;
 const SUBSCRIBERS: usize = 200;
 const SIZE_BYTES: usize = 256;
 const STREAM_SIZE_BYTES: usize = 1024;
 const STREAM_BATCH: usize = 255;
+
 /// SENDs per second of the paced fan-out.
 pub(crate) const PACED_RATE: f64 = 100.0;
 /// Bytes of a SEND_ACK on the wire.
 const ACK_BYTES: usize = 42;
 /// Baselines reach a steady state quickly, so longer runs would add nothing.
 const SECONDS_MAX: f64 = 2.0;
+/// How long the load runs before a measurement begins.
 const RAMP: Duration = Duration::from_millis(200);
+/// The longest wait for events in one turn of the client.
 const TICK: Duration = Duration::from_millis(5);
+/// Bytes asked for by one read.
 const READ_BYTES: usize = 256 << 10;
 
 /// What the server thread does with the messages that it receives.
@@ -67,6 +71,7 @@ struct Plan {
     message_bytes: usize,
     /// Messages that a sender has in flight.
     window: usize,
+    /// Messages per second, if the sender is paced.
     rate: Option<f64>,
 }
 
@@ -139,6 +144,7 @@ fn message_bytes(size_bytes: usize) -> usize {
     Lane::new(GroupId([0; 32]), size_bytes).message_bytes()
 }
 
+/// The length of one run.
 fn length(args: &Options) -> Duration {
     Duration::from_secs_f64(args.seconds.min(SECONDS_MAX))
 }
@@ -158,6 +164,7 @@ fn append(args: &Options, name: &'static str, batch: usize) -> Result<Row, Error
     let mut log = log_file(args)?;
     let records = vec![0x5a; batch * record_bytes];
     let process = Process::this_thread()?;
+
     let mut runs = Vec::new();
     for _ in 0..args.runs {
         let mut taken = latencies();
@@ -172,6 +179,7 @@ fn append(args: &Options, name: &'static str, batch: usize) -> Result<Row, Error
         }
         runs.push(window.close(done, taken)?);
     }
+
     let what = format!("{batch} record(s) of {record_bytes} B appended, fdatasync");
     Ok(Row::new(name, what, runs))
 }
@@ -184,24 +192,29 @@ impl Plan {
         let mut server = Server::new(self, log_file(args)?)?;
         for _ in 0..self.connections {
             client.add(TcpStream::connect(address).doing("connect")?)?;
-            server.add(listener.accept().doing("accept")?.0)?;
+            let (accepted, _) = listener.accept().doing("accept")?;
+            server.add(accepted)?;
         }
+
         let (sender, process) = mpsc::channel();
         let serving = thread::spawn(move || {
-            // The receiver waits for it.
+            // The send cannot fail, because the calling thread waits for it below.
             let _ = sender.send(Process::this_thread());
             server.serve()
         });
         let process = process
             .recv()
             .map_err(|_| Error::Unexpected("the serving thread ended".into()))??;
+
         let runs = (0..args.runs)
             .map(|_| client.measure(&process, length(args)))
             .collect::<Result<Vec<Run>, Error>>()?;
+        // Closing the connections ends the server's loop.
         drop(client);
         serving
             .join()
             .map_err(|_| Error::Unexpected("the serving thread panicked".into()))??;
+
         let what = format!(
             "{:?}, {} connection(s), {} B, window {}",
             self.work, self.connections, self.message_bytes, self.window

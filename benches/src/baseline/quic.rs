@@ -53,7 +53,8 @@ pub(super) fn run(stack: Stack, out: &mut dyn Write) -> Result<(), Error> {
     serve().doing("forward datagrams")
 }
 
-/// The load generator does not parse the certificate, so it is filler of a typical size.
+/// The QUIC configuration of a forwarder. The load generator does not parse the certificate, so that is filler of a
+/// typical size.
 pub(crate) fn config() -> Result<ServerConfig, Box<dyn std::error::Error + Send + Sync>> {
     const ED25519_PKCS8: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -62,50 +63,59 @@ pub(crate) fn config() -> Result<ServerConfig, Box<dyn std::error::Error + Send 
         vec![vec![0; 400].into()],
         provider.key_provider.load_private_key(key)?,
     );
+
     let mut tls = rustls::ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
     tls.alpn_protocols = vec![drover_wire::quic::ALPN.to_vec()];
+
     let mut transport = TransportConfig::default();
     transport
         .max_idle_timeout(None)
         .max_concurrent_bidi_streams(1u8.into())
         .max_concurrent_uni_streams(0u8.into());
+
     let mut config = ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls)?));
     config.transport_config(Arc::new(transport));
     Ok(config)
 }
 
+/// A connection of the forwarder on the bare loop.
 struct Member {
     connection: Box<Connection>,
     greeting: Vec<u8>,
-    /// The other members of its call.
+    /// The other members of this member's call.
     others: Vec<usize>,
-    /// Its current entry in the timer heap.
+    /// The time of this member's current entry in the timer heap. Its other entries are out of date.
     deadline: Option<Instant>,
 }
 
 impl Member {
     /// Echoes the control stream. Returns true once, when the greeting is complete.
     fn greet(&mut self) -> bool {
-        let (control, known) = (StreamId::new(Side::Client, Dir::Bi, 0), self.greeting.len());
+        let control = StreamId::new(Side::Client, Dir::Bi, 0);
+        let known = self.greeting.len();
         if known >= GREETING_BYTES || self.connection.is_handshaking() {
             return false;
         }
+
         if let Ok(mut chunks) = self.connection.recv_stream(control).read(true) {
             while let Ok(Some(chunk)) = chunks.next(GREETING_BYTES) {
                 self.greeting.extend(chunk.bytes);
             }
             let _ = chunks.finalize();
         }
-        self.greeting.len() > known
-            && self
-                .connection
-                .send_stream(control)
-                .write(&self.greeting[known..])
-                .is_ok()
-            && self.greeting.len() == GREETING_BYTES
+
+        if self.greeting.len() == known {
+            return false;
+        }
+
+        let echoed = self
+            .connection
+            .send_stream(control)
+            .write(&self.greeting[known..]);
+        echoed.is_ok() && self.greeting.len() == GREETING_BYTES
     }
 }
 
@@ -123,6 +133,7 @@ fn on_bare_loop(udp: &Udp, config: ServerConfig) -> io::Result<()> {
             .map(|Reverse((at, _))| at.saturating_duration_since(Instant::now()) + Duration::from_millis(1));
         let wait = wait.and_then(|wait| wait.try_into().ok());
         rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(&udp.socket, PollFlags::IN)], wait.as_ref()))?;
+
         let now = Instant::now();
         udp.receive(|from, _, packet| {
             match endpoint.handle(now, from, None, None, packet, &mut Vec::new()) {
@@ -140,12 +151,16 @@ fn on_bare_loop(udp: &Udp, config: ServerConfig) -> io::Result<()> {
                 Some(DatagramEvent::ConnectionEvent(ConnectionHandle(number), event)) => {
                     members[number].connection.handle_event(event);
                     dirty.push(number);
+
                     if members[number].greet() {
                         let call = calls.entry(members[number].greeting.clone()).or_default();
-                        call.iter().for_each(|&other| members[other].others.push(number));
+                        for &other in call.iter() {
+                            members[other].others.push(number);
+                        }
                         members[number].others.clone_from(call);
                         call.push(number);
                     }
+
                     while let Some(datagram) = members[number].connection.datagrams().recv() {
                         for at in 0..members[number].others.len() {
                             let other = members[number].others[at];
@@ -157,19 +172,18 @@ fn on_bare_loop(udp: &Udp, config: ServerConfig) -> io::Result<()> {
                 _ => (),
             }
         })?;
+
         while let Some(&Reverse((at, number))) = timers.peek()
             && at <= now
         {
             timers.pop();
-            if members[number]
-                .deadline
-                .take_if(|deadline| *deadline == at)
-                .is_some()
-            {
+            if members[number].deadline == Some(at) {
+                members[number].deadline = None;
                 members[number].connection.handle_timeout(now);
                 dirty.push(number);
             }
         }
+
         dirty.sort_unstable();
         dirty.dedup();
         for number in dirty.drain(..) {
@@ -185,6 +199,7 @@ fn on_bare_loop(udp: &Udp, config: ServerConfig) -> io::Result<()> {
                     connection.handle_event(event);
                 }
             }
+
             udp.transmit(connection, now);
             if let Some(at) = connection.poll_timeout()
                 && deadline.is_none_or(|known| at < known)
@@ -196,6 +211,7 @@ fn on_bare_loop(udp: &Udp, config: ServerConfig) -> io::Result<()> {
     }
 }
 
+/// The connections of each call, by the greeting that names the call.
 type Calls = RwLock<HashMap<[u8; GREETING_BYTES], Vec<quinn::Connection>>>;
 
 async fn on_tokio(udp: Udp, config: ServerConfig) -> io::Result<()> {
@@ -205,6 +221,7 @@ async fn on_tokio(udp: Udp, config: ServerConfig) -> io::Result<()> {
         udp.socket,
         Arc::new(quinn::TokioRuntime),
     )?;
+
     let calls = Arc::default();
     while let Some(incoming) = endpoint.accept().await {
         tokio::spawn(forward(incoming, Arc::clone(&calls)));
@@ -222,12 +239,14 @@ async fn forward(incoming: quinn::Incoming, calls: Arc<Calls>) -> io::Result<()>
             .map_err(io::Error::other)?;
         send.write_all(&greeting[part]).await?;
     }
+
     calls
         .write()
         .await
         .entry(greeting)
         .or_default()
         .push(connection.clone());
+
     loop {
         let datagram = connection.read_datagram().await?;
         for other in &calls.read().await[&greeting] {

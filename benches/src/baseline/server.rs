@@ -39,6 +39,7 @@ impl Server {
     pub(super) fn serve(&mut self) -> Result<(), Error> {
         let mut events = Events::with_capacity(1024);
         let mut buffer = vec![0; READ_BYTES];
+        // The bytes that this turn appends to the log, and the acknowledgements that each socket gets after the sync.
         let mut batch = Vec::new();
         let mut owed = vec![0; self.sockets.len()];
         loop {
@@ -46,6 +47,7 @@ impl Server {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 result => result.doing("wait for sockets")?,
             }
+
             for event in &events {
                 let Token(number) = event.token();
                 if event.is_readable() || event.is_read_closed() {
@@ -67,6 +69,7 @@ impl Server {
                 }
                 self.sockets[number].flush()?;
             }
+
             if !batch.is_empty() {
                 self.log.write_all(&batch).doing("append")?;
                 self.log.sync_data().doing("sync")?;
@@ -82,6 +85,7 @@ impl Server {
         }
     }
 
+    /// Answers or passes on the bytes that a socket has received, for all work but [`Work::Durable`].
     fn forward(&mut self, number: usize, bytes: &[u8]) -> Result<(), Error> {
         let message_bytes = self.message_bytes;
         let sockets = self.sockets.len();

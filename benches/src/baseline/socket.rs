@@ -20,7 +20,7 @@ impl Socket {
         Self::over(poll, Link::Plain(stream), number)
     }
 
-    /// The same over any link.
+    /// As [`Self::new`], for a link of any transport.
     pub(crate) fn over(poll: &Poll, mut stream: Link, number: usize) -> Result<Self, Error> {
         stream.register(poll, number)?;
         Ok(Self {
@@ -63,6 +63,7 @@ impl Socket {
                 Err(error) => return Err(error).doing("send"),
             }
         }
+
         self.out.drain(..written);
         match self.stream.flush() {
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error).doing("send"),

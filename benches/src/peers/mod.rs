@@ -45,13 +45,15 @@ pub(crate) fn fanout(args: &Options) -> Result<Vec<Row>, Error> {
     run(args, names, Work::PubSub, 1 + subscribers)
 }
 
-/// `names` are those of the rows without and with TLS.
+/// Measures Redis without TLS, and then with it if one of the relay's transports has it. `names` are those of the two
+/// rows.
 fn run(args: &Options, names: [&'static str; 2], work: Work, connections: usize) -> Result<Vec<Row>, Error> {
     let size_bytes = args.size_or(SIZE_BYTES);
     let pace = match (work, args.rate) {
         (Work::PubSub, Some(rate)) => format!("{rate} per s"),
         _ => format!("window {}", args.window),
     };
+
     let mut rows = Vec::new();
     for (name, has_tls) in names.into_iter().zip([false, true]) {
         if has_tls && !args.has_transport(|transport| transport != Transport::Ws) {
@@ -64,6 +66,7 @@ fn run(args: &Options, names: [&'static str; 2], work: Work, connections: usize)
             );
             break;
         };
+
         let runs = redis::measure(&server, has_tls, args, work, connections, size_bytes)?;
         let what = format!(
             "Redis {}{tls}, {connections} connections, {size_bytes} B, {pace}",

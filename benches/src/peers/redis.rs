@@ -43,6 +43,7 @@ pub(super) fn start(args: &Options, has_tls: bool) -> Result<Option<Server>, Err
     Server::start(args, "redis-server", &arguments, &files)
 }
 
+/// Encodes an array of bulk strings, which is the form of a command in Redis's protocol.
 fn command(parts: &[&[u8]]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", parts.len()).into_bytes();
     for part in parts {
@@ -57,7 +58,7 @@ fn command(parts: &[&[u8]]) -> Vec<u8> {
 struct Connection {
     socket: Socket,
     in_flight: InFlight,
-    /// The bytes that it sends for one operation.
+    /// The bytes that the connection sends for one operation.
     request: Vec<u8>,
     /// Lines received of an incomplete answer.
     lines: usize,
@@ -72,6 +73,7 @@ struct Client {
     window: usize,
     buffer: Vec<u8>,
     epoch: Instant,
+    /// Whether finished operations are followed by new ones. It is cleared to drain the connections after a run.
     open: bool,
     done: u64,
     latencies: Latencies,
@@ -81,7 +83,7 @@ struct Client {
     pacer: Option<Pacer>,
 }
 
-/// Runs the work.
+/// Connects to the server, and measures `args.runs` runs of the work.
 pub(super) fn measure(
     server: &Server,
     has_tls: bool,
@@ -94,6 +96,7 @@ pub(super) fn measure(
     let value: Vec<u8> = (0..size_bytes as u64)
         .map(|n| (n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8)
         .collect();
+
     let poll = Poll::new().doing("make an epoll instance")?;
     let scheme = if has_tls { "wss" } else { "ws" };
     let target = Target::parse(&format!("{scheme}://{}", server.address))?;
@@ -123,6 +126,11 @@ pub(super) fn measure(
             lines: 0,
         });
     }
+
+    let pacer = match (work, args.rate) {
+        (Work::PubSub, Some(rate)) => Some(Pacer::new(Duration::from_secs_f64(1.0 / rate.max(1e-3)))),
+        _ => None,
+    };
     let mut client = Client {
         work,
         poll,
@@ -135,11 +143,9 @@ pub(super) fn measure(
         done: 0,
         latencies: latencies(),
         publishes: latencies(),
-        pacer: args
-            .rate
-            .filter(|_| matches!(work, Work::PubSub))
-            .map(|rate| Pacer::new(Duration::from_secs_f64(1.0 / rate.max(1e-3)))),
+        pacer,
     };
+
     let process = server.process()?;
     (0..args.runs)
         .map(|_| client.run(&process, Duration::from_secs_f64(args.seconds)))
@@ -149,25 +155,35 @@ pub(super) fn measure(
 impl Client {
     fn run(&mut self, process: &Process, length: Duration) -> Result<Run, Error> {
         self.open = true;
-        self.pacer.iter_mut().for_each(Pacer::restart);
+        if let Some(pacer) = &mut self.pacer {
+            pacer.restart();
+        }
         let mut events = Events::with_capacity(1024);
         for number in 0..self.connections.len() {
             self.send(number)?;
         }
+
         let started = Instant::now();
         while started.elapsed() < RAMP {
             self.turn(&mut events)?;
         }
+
         self.done = 0;
         self.latencies.reset();
-        self.pacer.iter_mut().for_each(|pacer| pacer.late.reset());
+        if let Some(pacer) = &mut self.pacer {
+            pacer.late.reset();
+        }
+
         let mut window = Window::open(Some(process))?;
         while window.lasts(length, self.done, &self.latencies) {
             self.turn(&mut events)?;
         }
         let mut run = window.close(self.done, std::mem::replace(&mut self.latencies, latencies()))?;
-        run.extra
-            .extend(self.pacer.iter().flat_map(|pacer| lateness(&pacer.late)));
+        if let Some(pacer) = &self.pacer {
+            run.extra.extend(lateness(&pacer.late));
+        }
+
+        // Operations that finish after the window still count towards its latencies.
         self.open = false;
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         while self.connections.iter().any(|c| c.in_flight.count() > 0) {
@@ -189,6 +205,7 @@ impl Client {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => (),
             result => result.doing("wait for sockets")?,
         }
+
         for event in events.iter() {
             let Token(number) = event.token();
             if event.is_readable() {
@@ -197,6 +214,7 @@ impl Client {
             }
             self.connections[number].socket.flush()?;
         }
+
         if matches!(self.work, Work::PubSub) {
             self.send(0)?;
         }
@@ -214,32 +232,33 @@ impl Client {
                 let what = String::from_utf8_lossy(bytes).into_owned();
                 return Err(Error::Unexpected(format!("redis-server answered {what:?}")));
             }
-            let finished = match self.work {
-                _ if is_subscriber => connection.socket.messages(count, self.message_bytes),
-                // An integer reply takes one line. A stream's new id takes two: its length and the id.
-                work => {
-                    let lines = connection.lines + bytes.iter().filter(|b| **b == b'\n').count();
-                    let of_answer = if matches!(work, Work::PubSub) { 1 } else { 2 };
-                    connection.lines = lines % of_answer;
-                    lines / of_answer
-                }
-            };
-            let counts = !matches!(self.work, Work::PubSub) || number > 0;
-            let now_ns = self.epoch.elapsed().as_nanos() as u64;
 
-            let heeded = if counts {
-                &mut self.latencies
+            let finished = if is_subscriber {
+                connection.socket.messages(count, self.message_bytes)
             } else {
-                &mut self.publishes
+                // An integer reply takes one line. A stream's new id takes two: its length and the id.
+                let lines = connection.lines + bytes.iter().filter(|b| **b == b'\n').count();
+                let lines_per_answer = if matches!(self.work, Work::PubSub) { 1 } else { 2 };
+                connection.lines = lines % lines_per_answer;
+                lines / lines_per_answer
             };
-            if !connection.in_flight.finished(finished, now_ns, heeded) {
+
+            let is_publisher = matches!(self.work, Work::PubSub) && number == 0;
+            let now_ns = self.epoch.elapsed().as_nanos() as u64;
+            let histogram = if is_publisher {
+                &mut self.publishes
+            } else {
+                &mut self.latencies
+            };
+            if !connection.in_flight.finished(finished, now_ns, histogram) {
                 return Err(Error::Unexpected(
                     "a redis-server that answers what it likes".into(),
                 ));
             }
-            if counts {
+            if !is_publisher {
                 self.done += finished as u64;
             }
+
             if count < READ_BYTES && connection.socket.short_read_is_last() {
                 break;
             }
@@ -252,6 +271,7 @@ impl Client {
         if !self.open {
             return Ok(());
         }
+
         let now_ns = self.epoch.elapsed().as_nanos() as u64;
         let waits_for = match self.work {
             Work::Streams { .. } => self.connections[number].in_flight.count(),
@@ -261,21 +281,22 @@ impl Client {
                 counts.max().unwrap_or_default()
             }
         };
-        let (count, since_ns) = match self
-            .pacer
-            .as_mut()
-            .map(|pacer| pacer.take(self.epoch, Instant::now()))
-        {
+        let (count, since_ns) = match &mut self.pacer {
             None => (self.window.saturating_sub(waits_for), now_ns),
-            Some(Some(due_ns)) => (1, due_ns),
-            Some(None) => return Ok(()),
+            Some(pacer) => {
+                let Some(due_ns) = pacer.take(self.epoch, Instant::now()) else {
+                    return Ok(());
+                };
+                (1, due_ns)
+            }
         };
+
         if matches!(self.work, Work::PubSub) {
-            let subscribers = &mut self.connections[1..];
-            subscribers
-                .iter_mut()
-                .for_each(|c| c.in_flight.sent(count, since_ns));
+            for subscriber in &mut self.connections[1..] {
+                subscriber.in_flight.sent(count, since_ns);
+            }
         }
+
         let connection = &mut self.connections[number];
         connection.in_flight.sent(count, since_ns);
         for _ in 0..count {

@@ -35,11 +35,13 @@ impl Server {
         let version = text
             .split([' ', '=', '\n'])
             .find(|word| word.contains('.') && word.starts_with(char::is_numeric));
+
         let dir = tempfile::tempdir_in(args.dir.clone().unwrap_or_else(std::env::temp_dir))
             .doing("make a temporary directory")?;
         for (name, content) in files {
             std::fs::write(dir.path().join(name), content).doing("write the other server's files")?;
         }
+
         let address: SocketAddr = ports::free_address()?.parse().expect("a socket address");
         let child = Command::new(program)
             .args(arguments)
@@ -57,10 +59,10 @@ impl Server {
             version: version.unwrap_or("(unknown version)").to_owned(),
             _dir: dir,
         };
+
         let has_exited = |server: &mut Self| !matches!(server.child.try_wait(), Ok(None));
-        if !crate::wait::until(START_TIMEOUT, 20, || {
-            TcpStream::connect(address).is_ok() || has_exited(&mut server)
-        }) {
+        let listens_or_has_exited = || TcpStream::connect(address).is_ok() || has_exited(&mut server);
+        if !crate::wait::until(START_TIMEOUT, 20, listens_or_has_exited) {
             return Err(Error::Unexpected(format!("{program} does not listen")));
         }
         if has_exited(&mut server) {
