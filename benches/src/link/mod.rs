@@ -27,14 +27,14 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Where a relay listens.
 #[derive(Clone)]
 pub(crate) struct Target {
-    /// `HOST:PORT`.
+    /// The relay's `HOST:PORT`.
     authority: String,
-    /// Usually `/relay`.
+    /// The path of the upgrade request, usually `/relay`.
     path: String,
     transport: Transport,
     tls: Arc<ClientConfig>,
     quic: quinn_proto::ClientConfig,
-    /// `None`: quinn's defaults.
+    /// The variant's QUIC settings. `None` stands for quinn's defaults.
     quic_client: Option<Arc<dyn quic_client::QuicClient>>,
     /// The client address that a proxy would report.
     forwarded_for: Option<String>,
@@ -48,6 +48,7 @@ impl Target {
                 "--url {url}: ws://, wss:// or quic:// expected"
             )));
         };
+
         let tls = unchecked_tls();
         let (authority, path) = match rest.find('/') {
             Some(at) if rest.len() > at + 1 => rest.split_at(at),
@@ -56,11 +57,14 @@ impl Target {
         let has_port = authority
             .rsplit_once(':')
             .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-        let authority = match (has_port, transport != Transport::Ws) {
-            (true, _) => authority.to_owned(),
-            (false, false) => format!("{authority}:80"),
-            (false, true) => format!("{authority}:443"),
+        let authority = if has_port {
+            authority.to_owned()
+        } else if transport == Transport::Ws {
+            format!("{authority}:80")
+        } else {
+            format!("{authority}:443")
         };
+
         Ok(Self {
             authority,
             path: path.to_owned(),
@@ -101,6 +105,7 @@ impl Target {
                 ..self.clone()
             }
         };
+
         if let Some(path) = &args.ca {
             let pem = std::fs::read(path).map_err(|source| Error::File {
                 path: path.to_owned(),
@@ -113,13 +118,14 @@ impl Target {
         if self.transport == Transport::Ws {
             return Ok(self);
         }
-        if let Some(target) = Tls::system()
-            .ok()
-            .map(trusting)
-            .filter(|target| handshake(target).is_ok())
-        {
-            return Ok(target);
+
+        if let Ok(system_roots) = Tls::system() {
+            let target = trusting(system_roots);
+            if handshake(&target).is_ok() {
+                return Ok(target);
+            }
         }
+
         handshake(&self)?;
         let warning = format!(
             "cannot verify the certificate of {} (use --ca FILE)",
@@ -167,6 +173,7 @@ impl Target {
         if let Ok(address) = self.authority.parse() {
             return Ok(address);
         }
+
         let mut chosen = CHOSEN.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(address) = chosen.get(&self.authority) {
             return Ok(*address);
@@ -214,6 +221,7 @@ impl Target {
         if self.transport == Transport::Ws {
             return Ok(Link::Plain(stream));
         }
+
         let name = ServerName::try_from(self.host().to_owned())
             .map_err(|_| Error::Usage(format!("{} is no server name", self.host())))?;
         let session = ClientConnection::new(Arc::clone(&self.tls), name)
@@ -226,7 +234,8 @@ impl Target {
 
     /// The relay's WebSocket listener on the same port.
     pub(crate) fn websocket(&self) -> Self {
-        self.over(self.transport.quic().map_or(self.transport, |_| Transport::Wss))
+        let is_quic = self.transport.quic().is_some();
+        self.over(if is_quic { Transport::Wss } else { self.transport })
     }
 
     fn host(&self) -> &str {
@@ -241,16 +250,18 @@ impl Target {
 /// Tries each address for 250 ms, and then each for 3 s. If none answers, returns the first, so that the
 /// caller's own connection reports the error.
 fn first_to_answer(addresses: &[SocketAddr]) -> io::Result<SocketAddr> {
-    let answering = [250, 3000]
-        .into_iter()
-        .filter(|_| addresses.len() > 1)
-        .find_map(|ms| {
-            addresses
-                .iter()
-                .find(|address| TcpStream::connect_timeout(address, Duration::from_millis(ms)).is_ok())
-        });
-    answering
-        .or(addresses.first())
+    if addresses.len() > 1 {
+        for timeout in [250, 3000].map(Duration::from_millis) {
+            for address in addresses {
+                if TcpStream::connect_timeout(address, timeout).is_ok() {
+                    return Ok(*address);
+                }
+            }
+        }
+    }
+
+    addresses
+        .first()
         .copied()
         .ok_or_else(|| io::Error::other("the relay has no address"))
 }
@@ -263,7 +274,7 @@ pub(crate) enum Link {
     Tls(Box<TlsStream>),
     /// QUIC, translated to and from WebSocket messages.
     Quic(Box<quic::Quic>),
-    /// UDP through a TURN server, translated likewise.
+    /// UDP through a TURN server, translated to and from WebSocket messages.
     Turn(turn::Participant),
 }
 
@@ -285,7 +296,7 @@ impl Link {
         }
     }
 
-    /// The keep-alives that have arrived below the level of WebSocket messages.
+    /// The number of QUIC keep-alives that have arrived. They do not show as WebSocket messages.
     pub(crate) fn keep_alives(&self) -> u64 {
         match self {
             Link::Quic(quic) => quic.keep_alives,

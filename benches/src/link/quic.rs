@@ -48,10 +48,10 @@ fn with_transport(mut config: ClientConfig, mut transport: TransportConfig) -> C
     config
 }
 
-/// One connection.
+/// A client's QUIC connection to the relay.
 pub(crate) struct Quic {
     pub(super) udp: Arc<Udp>,
-    /// Whether others use the socket too. Its packets then come through [`Self::deliver`].
+    /// Whether other connections use the socket too. If so, packets arrive through [`Self::deliver`].
     is_shared: bool,
     sending: Sending,
     pub(super) is_blocking: bool,
@@ -73,17 +73,20 @@ pub(crate) struct Quic {
     inbound: Vec<u8>,
     /// Whether the relay has ended the control stream.
     has_ended: bool,
+    /// Why the connection was lost, once it is.
     lost: Option<ConnectionError>,
     last_packet_at: Instant,
-    /// The keep-alives that the relay has sent.
+    /// The number of keep-alives that the relay has sent.
     pub(super) keep_alives: u64,
 }
 
+/// The receiving side of one stream.
 struct Stream {
     id: StreamId,
     /// Whether the hello or stream header has been read.
     has_begun: bool,
     group: Option<GroupId>,
+    /// Received bytes that do not make a whole frame yet.
     partial: Vec<u8>,
 }
 
@@ -134,6 +137,7 @@ impl Quic {
             .max_udp_payload_size(PACKET_BYTES_MAX)
             .map_err(io::Error::other)?;
         let mut endpoint = Endpoint::new(Arc::new(accepts), None, true, None);
+
         let now = Instant::now();
         // The qlog traces of both ends have this id, which pairs them.
         let id = crate::keys::random();
@@ -148,6 +152,7 @@ impl Quic {
         config.initial_dst_cid_provider(Arc::new(move || ConnectionId::new(&id)));
         let connecting = endpoint.connect(now, config, address, target.host());
         let (handle, connection) = connecting.map_err(io::Error::other)?;
+
         let mut outbound = Vec::new();
         mapping::put_hello(features, &mut outbound);
         Ok(Self {
@@ -234,6 +239,7 @@ impl Quic {
             let udp = Arc::clone(&self.udp);
             udp.receive(|from, ecn, packet| self.deliver(now, from, ecn, packet))?;
         }
+
         self.connection.handle_timeout(now);
         while let Some(event) = self.connection.poll_endpoint_events() {
             if let Some(event) = self.endpoint.handle_event(self.handle, event) {
@@ -245,13 +251,15 @@ impl Quic {
                 self.lost = Some(reason);
             }
         }
+
         if self.streams.is_empty() && !self.connection.is_handshaking() {
-            self.streams
-                .extend(self.connection.streams().open(Dir::Bi).map(Stream::new));
+            let control = self.connection.streams().open(Dir::Bi);
+            self.streams.extend(control.map(Stream::new));
         }
         while let Some(id) = self.connection.streams().accept(Dir::Uni) {
             self.streams.push(Stream::new(id));
         }
+
         let mut result = Ok(());
         self.streams.retain_mut(|stream| {
             if self.stalled.is_some() && stream.group == self.stalled {
@@ -261,15 +269,20 @@ impl Quic {
             if let Err(error) = stream.split(self.features, &mut self.inbound) {
                 result = Err(error);
             }
-            self.has_ended |= !is_open && stream.id.dir() == Dir::Bi;
-            is_open || stream.id.dir() == Dir::Bi
+
+            // The control stream keeps its place at the front, even when it has ended.
+            let is_control = stream.id.dir() == Dir::Bi;
+            self.has_ended |= is_control && !is_open;
+            is_open || is_control
         });
+
         while let Some(datagram) = self.connection.datagrams().recv() {
             put_message(&datagram, &mut self.inbound);
         }
         result
     }
 
+    /// Sends and receives until `done` holds or the connection is lost. Fails after [`SETUP_TIMEOUT`].
     fn wait_until(&mut self, done: impl Fn(&Self) -> bool) -> io::Result<()> {
         let end = Instant::now() + SETUP_TIMEOUT;
         loop {
@@ -277,6 +290,7 @@ impl Quic {
             if done(self) || self.lost.is_some() {
                 return Ok(());
             }
+
             let now = Instant::now();
             if now >= end {
                 return Err(io::ErrorKind::TimedOut.into());
@@ -317,6 +331,7 @@ impl Stream {
             }
         };
         let _ = chunks.finalize();
+
         if let (Err(ReadError::Reset(_)), Some(group)) = (&end, self.group) {
             put_message(&encoded(&Frame::SubAck { group, head_seq: 0 }), inbound);
         }
@@ -343,11 +358,13 @@ impl Stream {
             };
             self.has_begun = true;
         }
+
         while let Some((frame, len)) =
             mapping::frame(&self.partial[at..], FRAME_BYTES_MAX).map_err(io::Error::other)?
         {
             // A group stream repeats the SUB_ACK of the control stream.
-            if !matches!((self.group, frame), (Some(_), [0x82, 8, ..])) {
+            let is_repeated_sub_ack = self.group.is_some() && matches!(frame, [0x82, 8, ..]);
+            if !is_repeated_sub_ack {
                 put_message(frame, inbound);
             }
             at += len;
@@ -368,6 +385,7 @@ impl Read for Quic {
         if self.is_blocking {
             self.wait_until(|quic| !quic.inbound.is_empty())?;
         }
+
         let count = self.inbound.as_slice().read(into)?;
         self.inbound.drain(..count);
         match (count, &self.lost) {
@@ -387,6 +405,7 @@ impl Write for Quic {
         mapping::put_frame(masked, &mut self.outbound);
         let frame = &mut self.outbound[start + mapping::varint_len(masked.len() as u64)..];
         wsframe::mask(frame, 0);
+
         // A frame too large for a datagram stays on the control stream.
         if self.features.is_datagram(frame)
             && self
@@ -401,11 +420,13 @@ impl Write for Quic {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        if let Some(control) = self.streams.first().filter(|_| !self.outbound.is_empty())
+        if let Some(control) = self.streams.first()
+            && !self.outbound.is_empty()
             && let Ok(count) = self.connection.send_stream(control.id).write(&self.outbound)
         {
             self.outbound.drain(..count);
         }
+
         self.udp
             .transmit_as(&mut self.sending, &mut self.connection, Instant::now());
         if let Some(watched) = &self.watched {

@@ -8,7 +8,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, KeyLog, KeyLogFile, SignatureS
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::sync::{Arc, LazyLock};
 
-/// Accepts any certificate.
+/// A TLS configuration that accepts any certificate.
 pub(crate) fn unchecked_tls() -> Arc<ClientConfig> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
@@ -20,7 +20,7 @@ pub(crate) fn unchecked_tls() -> Arc<ClientConfig> {
     logging_secrets(config)
 }
 
-/// Gives the secrets of its connections to `SSLKEYLOGFILE` and `--pcap`, where those are in use.
+/// Makes `config` pass its connections' secrets to `SSLKEYLOGFILE` and `--pcap`, where those are in use.
 pub(super) fn logging_secrets(mut config: ClientConfig) -> Arc<ClientConfig> {
     static SECRETS: LazyLock<Arc<Secrets>> = LazyLock::new(|| Arc::new(Secrets(KeyLogFile::new())));
     config.key_log = SECRETS.clone();
@@ -43,6 +43,7 @@ pub(crate) fn check_key_log() -> Result<(), Error> {
     })
 }
 
+/// A key log that feeds both `SSLKEYLOGFILE` and the packet capture.
 #[derive(Debug)]
 struct Secrets(KeyLogFile);
 
@@ -53,6 +54,7 @@ impl KeyLog for Secrets {
     }
 }
 
+/// A verifier that accepts every certificate and signature.
 #[derive(Debug)]
 struct Unchecked(Arc<CryptoProvider>);
 

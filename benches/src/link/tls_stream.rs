@@ -7,10 +7,10 @@ use std::net::TcpStream;
 /// The largest plaintext of a record.
 const RECORD_BYTES: usize = 16 << 10;
 
-/// One connection.
+/// The TLS stream of one connection.
 pub(crate) struct TlsStream {
     pub(super) inner: StreamOwned<ClientConnection, TcpStream>,
-    /// The last read emptied the socket.
+    /// Whether the last read emptied the socket.
     pub(super) is_drained: bool,
 }
 
@@ -22,6 +22,7 @@ impl Read for TlsStream {
         {
             return self.inner.read(into);
         }
+
         // The buffer's front part has room for the plaintext of its back part, plus a record that began in an
         // earlier read.
         let (plain, cipher) = into.split_at_mut(into.len() / 2 + RECORD_BYTES);

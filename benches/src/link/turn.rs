@@ -16,8 +16,10 @@ const SUCCESS: u16 = 0x0100;
 const CHANNEL_NUMBER: u16 = 0x000c;
 const XOR_PEER_ADDRESS: u16 = 0x0012;
 const REQUESTED_TRANSPORT: u16 = 0x0019;
+/// The value of [`REQUESTED_TRANSPORT`] that asks for UDP: its protocol number and three reserved bytes.
+const TRANSPORT_UDP: [u8; 4] = [17, 0, 0, 0];
 const FIRST_CHANNEL: u16 = 0x4000;
-/// Attempts of a request, a second apart.
+/// How often a request is sent, a second apart, before it fails.
 const ATTEMPTS: usize = 5;
 
 /// A participant's socket, read and written like a WebSocket. Payloads stay masked.
@@ -36,6 +38,7 @@ pub(crate) fn call(server: SocketAddr, participants: usize) -> io::Result<Vec<Pa
         .iter()
         .map(|socket| Ok(socket.local_addr()?.port()))
         .collect::<io::Result<Vec<_>>>()?;
+
     let join = |(socket, own): (UdpSocket, &u16)| {
         socket.set_read_timeout(Some(Duration::from_secs(1)))?;
         let participant = Participant {
@@ -43,18 +46,18 @@ pub(crate) fn call(server: SocketAddr, participants: usize) -> io::Result<Vec<Pa
             server,
             channels: participants as u16 - 1,
         };
-        participant.request(ALLOCATE, &field(REQUESTED_TRANSPORT, &[17, 0, 0, 0]))?;
+        participant.request(ALLOCATE, &field(REQUESTED_TRANSPORT, &TRANSPORT_UDP))?;
+
         for (channel, port) in (FIRST_CHANNEL..).zip(ports.iter().filter(|port| *port != own)) {
-            let (port, ip) = (
-                port ^ (COOKIE >> 16) as u16,
-                Ipv4Addr::LOCALHOST.to_bits() ^ COOKIE,
-            );
+            let port = port ^ (COOKIE >> 16) as u16;
+            let ip = Ipv4Addr::LOCALHOST.to_bits() ^ COOKIE;
             let peer = [&[0, 1][..], &port.to_be_bytes(), &ip.to_be_bytes()].concat();
             let channel = field(CHANNEL_NUMBER, &(u32::from(channel) << 16).to_be_bytes());
             participant.request(CHANNEL_BIND, &[channel, field(XOR_PEER_ADDRESS, &peer)].concat())?;
         }
         Ok(participant)
     };
+
     sockets.into_iter().zip(&ports).map(join).collect()
 }
 
@@ -64,9 +67,12 @@ fn field(kind: u16, value: &[u8]) -> Vec<u8> {
 }
 
 impl Participant {
+    /// Sends a STUN request until the server answers it with success.
     fn request(&self, method: u16, attributes: &[u8]) -> io::Result<()> {
         let mut message = field(method, attributes);
+        // In a STUN header, the cookie and a random transaction id follow the type and the length.
         message.splice(4..4, COOKIE.to_be_bytes().into_iter().chain(random::<12>()));
+
         let mut answer = [0; 512];
         for _ in 0..ATTEMPTS {
             self.socket.send_to(&message, self.server)?;
@@ -84,6 +90,7 @@ impl Read for Participant {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let (head, payload) = into.split_at_mut(4);
         let count = self.socket.recv(payload)?;
+        // The header of a binary WebSocket message with a 16-bit length.
         head.copy_from_slice(&[0x82, 126, (count >> 8) as u8, count as u8]);
         Ok(head.len() + count)
     }

@@ -89,7 +89,7 @@ impl Udp {
         self.transmit_as(&mut Sending::default(), connection, now);
     }
 
-    /// As [`Self::transmit`], in the way that `sending` says.
+    /// As [`Self::transmit`], with the source address, ECN marks and pacer of `sending`.
     pub(super) fn transmit_as(&self, sending: &mut Sending, connection: &mut Connection, now: Instant) {
         let fitting = SEND_BYTES / usize::from(connection.current_mtu());
         let segments = self.state.max_gso_segments().min(fitting);
