@@ -67,6 +67,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Fetches the relay's page `/quic/connections`.
 type QuicPage = Arc<dyn Fn() -> Option<String> + Send + Sync>;
 
+/// The emulated link, and the namespaces at its ends.
 struct Emulated {
     client: Namespace,
     relay: Namespace,
@@ -77,7 +78,7 @@ struct Emulated {
     sample_interval: Duration,
     /// When the first window opened.
     measured_from: Arc<SetOnce<Instant>>,
-    /// At the client's end and at the relay's. `None` if the kernel has no sock_diag.
+    /// The TCP sockets at the client's end and at the relay's. `None` if the kernel has no sock_diag.
     tcp_sockets: [Mutex<Option<TcpSockets>>; 2],
     /// Each QUIC client that was opened. The index identifies it.
     quic_clients: Mutex<Vec<Weak<Mutex<Sender>>>>,
@@ -155,7 +156,8 @@ pub(crate) fn begin_run(args: &Options) {
 
 /// Where a new QUIC client reports its congestion state, if it is on the emulated link.
 pub(crate) fn watch_quic_client() -> Option<Arc<Mutex<Sender>>> {
-    let (link, state) = (current()?, Arc::default());
+    let link = current()?;
+    let state = Arc::default();
     lock(&link.quic_clients).push(Arc::downgrade(&state));
     Some(state)
 }
@@ -187,16 +189,19 @@ pub(crate) fn through<T: Send>(
     if !has_link(args) {
         return work();
     }
+
     let link = Arc::new(Emulated::between(
         Namespace::new()?,
         Namespace::new()?,
         args,
         args.run_seed(),
     )?);
+
     let set = |link| *lock(&CURRENT) = link;
     set(Some(link.clone()));
     let result = link.client.within(work);
     set(None);
+
     let late = link.carrier.stop().doing("carry packets over the link")?;
     if late.value_at_quantile(0.99) > LATE_P99_MS_MAX * 1_000_000 {
         let warning = format!(

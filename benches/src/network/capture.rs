@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
 
-/// Block types.
+// The block types of pcapng.
 const SECTION_HEADER: u32 = 0x0a0d_0d0a;
 const INTERFACE: u32 = 1;
 const PACKET: u32 = 6;
@@ -29,7 +29,7 @@ struct Capture {
     file: File,
     /// The packets' blocks, or the first error in writing them.
     packets: io::Result<BufWriter<File>>,
-    /// A block each, since Wireshark limits a block's size.
+    /// The TLS secrets. Each is a block of its own, since Wireshark limits a block's size.
     secrets: Vec<u8>,
 }
 
@@ -67,16 +67,11 @@ pub(super) fn packet(bytes: &[u8]) {
     if let Some(Capture { packets, .. }) = &mut *capture()
         && let Ok(file) = packets
     {
-        let (us, length) = (
-            UNIX_EPOCH.elapsed().unwrap_or_default().as_micros(),
-            bytes.len() as u32,
-        );
-        if let Err(error) = block(
-            file,
-            PACKET,
-            &[0, (us >> 32) as u32, us as u32, length, length],
-            bytes,
-        ) {
+        let us = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
+        let length = bytes.len() as u32;
+        // The interface, the two halves of the timestamp, and the captured and the original length.
+        let fields = [0, (us >> 32) as u32, us as u32, length, length];
+        if let Err(error) = block(file, PACKET, &fields, bytes) {
             *packets = Err(error);
         }
     }
@@ -108,6 +103,7 @@ pub(crate) fn finish() -> Result<(), Error> {
     else {
         return Ok(());
     };
+
     let write = || {
         let mut packets = packets?.into_inner()?;
         packets.rewind()?;
@@ -125,6 +121,7 @@ pub(crate) fn finish() -> Result<(), Error> {
     write().map_err(|source| Error::Output { path, source })
 }
 
+/// Writes a pcapng block: its type, its length, the fields, the data padded to 32 bits, and its length again.
 fn block(out: &mut impl Write, kind: u32, fields: &[u32], data: &[u8]) -> io::Result<()> {
     let padded = data.len().next_multiple_of(4);
     let length = (12 + 4 * fields.len() + padded) as u32;

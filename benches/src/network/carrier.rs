@@ -29,6 +29,9 @@ const IDLE_NS: u64 = 20_000_000;
 const ECN_AT: usize = 1;
 const ECN_BITS: u8 = 0b11;
 const CHECKSUM_AT: usize = 10;
+const PROTOCOL_AT: usize = 9;
+const TCP: u8 = 6;
+const UDP: u8 = 17;
 
 /// The running thread.
 pub(super) struct Carrier {
@@ -38,7 +41,7 @@ pub(super) struct Carrier {
 
 struct Shared {
     epoch: Instant,
-    /// Towards the relay, and from it.
+    /// The model of the direction towards the relay, then that of the direction from it.
     models: Mutex<[Model; 2]>,
     /// Whether a measurement has begun.
     has_restarted: AtomicBool,
@@ -60,7 +63,7 @@ impl Shared {
 }
 
 impl Carrier {
-    /// `devices` holds the client's device, then the relay's.
+    /// Starts the thread. `devices` holds the client's device, then the relay's.
     pub(super) fn start(devices: [File; 2], shapes: Shapes, seed: u64) -> io::Result<Self> {
         let mut seeds = fastrand::Rng::with_seed(seed);
         let models = [shapes.up, shapes.down].map(|shape| Model::new(shape, seeds.fork()));
@@ -75,8 +78,12 @@ impl Carrier {
         let theirs = shared.clone();
         let thread = thread::Builder::new().name("link".into());
         let thread = thread.spawn(move || {
-            // After a failure, nobody should wait for packets.
-            carry(&devices, &theirs).inspect_err(|_| theirs.empty_ns.store(u64::MAX, Relaxed))
+            let carried = carry(&devices, &theirs);
+            if carried.is_err() {
+                // After a failure, nobody should wait for packets.
+                theirs.empty_ns.store(u64::MAX, Relaxed);
+            }
+            carried
         })?;
         Ok(Self {
             shared,
@@ -122,28 +129,44 @@ impl Carrier {
     }
 }
 
+/// A packet in transit. Packets are ordered by their arrival time, and then in the order of sending.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct InTransit {
+    at_ns: u64,
+    serial: u64,
+    /// The device to deliver the packet to.
+    to: usize,
+    packet: Vec<u8>,
+}
+
+/// Carries packets until the link is stopped. Returns how late it delivered them.
 fn carry(devices: &[File; 2], shared: &Shared) -> io::Result<Latencies> {
     // Both calls only improve punctuality. On Linux they apply to this thread, and the priority needs root.
     let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1));
     let _ = rustix::process::setpriority_process(None, -15);
-    // By arrival time, then in the order of sending: the device to deliver to, and the packet.
-    let mut held = BinaryHeap::<Reverse<(u64, u64, usize, Vec<u8>)>>::new();
-    let (mut held_bytes, mut count) = (0, 0);
-    let (mut buffer, mut late) = ([0; 2048], latencies());
+
+    let mut held = BinaryHeap::<Reverse<InTransit>>::new();
+    let mut held_bytes = 0;
+    let mut serial = 0;
+    let mut buffer = [0; 2048];
+    let mut late = latencies();
     while !shared.is_stopped.load(Relaxed) {
         let now_ns = shared.now_ns();
         let wait_ns = held
             .peek()
-            .map_or(IDLE_NS, |Reverse((at_ns, ..))| at_ns.saturating_sub(now_ns));
+            .map_or(IDLE_NS, |Reverse(next)| next.at_ns.saturating_sub(now_ns));
         let wait = Duration::from_nanos(wait_ns.min(IDLE_NS))
             .try_into()
             .map_err(io::Error::other)?;
         let mut polled = devices
             .each_ref()
             .map(|device| PollFd::new(device, PollFlags::IN));
-        if rustix::io::retry_on_intr(|| poll(&mut polled, Some(&wait)))? == 0 && held.is_empty() {
+        let readable = rustix::io::retry_on_intr(|| poll(&mut polled, Some(&wait)))?;
+        if readable == 0 && held.is_empty() {
             shared.empty_ns.store(now_ns, Relaxed);
         }
+
+        // Take in new packets. The model of their direction decides whether and when they arrive.
         for from in (0..2).filter(|from| !polled[*from].revents().is_empty()) {
             for _ in 0..BATCH {
                 let packet = match (&devices[from]).read(&mut buffer) {
@@ -153,6 +176,7 @@ fn carry(devices: &[File; 2], shared: &Shared) -> io::Result<Latencies> {
                 let Some(connection) = connection(packet, from) else {
                     continue;
                 };
+
                 let mut models = shared.models();
                 models[from].is_lossy = shared.is_lossy.load(Relaxed);
                 if from == CLIENT {
@@ -170,19 +194,28 @@ fn carry(devices: &[File; 2], shared: &Shared) -> io::Result<Latencies> {
                         mark_congestion(packet);
                     }
                     held_bytes += packet.len();
-                    count += 1;
-                    held.push(Reverse((passage.at_ns, count, 1 - from, packet.to_vec())));
+                    serial += 1;
+                    held.push(Reverse(InTransit {
+                        at_ns: passage.at_ns,
+                        serial,
+                        to: 1 - from,
+                        packet: packet.to_vec(),
+                    }));
                 }
             }
         }
+
+        // Deliver the packets that are due.
         for _ in 0..2 * BATCH {
             if held
                 .peek()
-                .is_none_or(|Reverse((at_ns, ..))| *at_ns > shared.now_ns())
+                .is_none_or(|Reverse(next)| next.at_ns > shared.now_ns())
             {
                 break;
             }
-            let Reverse((at_ns, _, to, packet)) = held.pop().expect("one is due");
+            let Reverse(InTransit {
+                at_ns, to, packet, ..
+            }) = held.pop().expect("one is due");
             if shared.has_restarted.load(Relaxed) {
                 record(&mut late, shared.now_ns() - at_ns, 1);
             }
@@ -205,7 +238,8 @@ fn mark_congestion(packet: &mut [u8]) {
     let words = packet.as_chunks().0.iter().take(header_words);
     let sum = words.fold(0_u16, |sum, word| {
         let (sum, carry) = sum.overflowing_add(u16::from_be_bytes(*word));
-        sum + u16::from(carry)
+        // The sum is in ones' complement, so a carry wraps around.
+        if carry { sum + 1 } else { sum }
     });
     packet[CHECKSUM_AT..][..2].copy_from_slice(&(!sum).to_be_bytes());
 }
@@ -213,11 +247,13 @@ fn mark_congestion(packet: &mut [u8]) {
 /// The protocol and the client's port of an IPv4 packet. `None` for others, such as the kernel's router solicitations.
 fn connection(packet: &[u8], from: usize) -> Option<u32> {
     let header_bytes = usize::from(packet.first().filter(|first| *first >> 4 == 4)? & 15) * 4;
-    let protocol = *packet.get(9)?;
+    let protocol = *packet.get(PROTOCOL_AT)?;
     let is_later_fragment = u16::from_be_bytes([packet[6], packet[7]]) & 0x1fff != 0;
+
+    // TCP and UDP headers begin with the source port and the destination port. Later fragments have neither.
     let at = header_bytes + if from == CLIENT { 0 } else { 2 };
     let [high, low] = match packet.get(at..at + 2) {
-        Some(&[high, low]) if matches!(protocol, 6 | 17) && !is_later_fragment => [high, low],
+        Some(&[high, low]) if matches!(protocol, TCP | UDP) && !is_later_fragment => [high, low],
         _ => [0, 0],
     };
     Some(u32::from_be_bytes([0, protocol, high, low]))

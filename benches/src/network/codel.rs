@@ -15,7 +15,7 @@ pub(super) struct Codel {
     /// Set from the first signal until the delay falls below the target. The RFC calls this the dropping state.
     is_signalling: bool,
     next_signal_ns: u64,
-    /// Grows with each signal, and shortens the time to the next.
+    /// The RFC's `count`, which grows with each signal and shortens the time to the next.
     count: u32,
     count_at_start: u32,
 }

@@ -31,15 +31,15 @@ pub(crate) fn competitor_port(way: usize, index: usize) -> u16 {
 /// What the model needs to know of a packet.
 #[derive(Clone, Copy)]
 pub(super) struct Packet {
-    /// Identifies its connection. The low 16 bits are the client's port.
+    /// Identifies the packet's connection. The low 16 bits are the client's port.
     pub(super) connection: u32,
     pub(super) bytes: u64,
-    /// Whether its sender understands ECN marks.
+    /// Whether the packet's sender understands ECN marks.
     pub(super) is_ecn_capable: bool,
 }
 
 impl Packet {
-    /// The place of its flow in [`Counts::competing_bytes`], if that is a competing one.
+    /// The index of the packet's flow in [`Counts::competing_bytes`], if it is a competing flow.
     fn competitor(self) -> Option<usize> {
         let port = self.connection as u16;
         COMPETITOR_PORTS
@@ -51,9 +51,9 @@ impl Packet {
 /// A packet that gets through.
 #[derive(Clone, Copy)]
 pub(super) struct Passage {
-    /// When it arrives.
+    /// When the packet arrives.
     pub(super) at_ns: u64,
-    /// Whether it gets the ECN mark for congestion.
+    /// Whether the packet gets the ECN mark for congestion.
     pub(super) is_marked: bool,
 }
 
@@ -61,7 +61,7 @@ pub(super) struct Passage {
 struct Queued {
     packet: Packet,
     leaves_ns: u64,
-    /// CoDel drops it when it reaches the head of the queue. Until then it takes up room.
+    /// Whether CoDel drops the packet when it reaches the head of the queue. Until then it takes up room.
     is_dropped: bool,
 }
 
@@ -72,7 +72,8 @@ pub(super) struct Counts {
     pub(super) capacity_bytes: f64,
     /// Bytes of IP packets that left the bottleneck.
     pub(super) carried_bytes: u64,
-    /// By competing flow, in the order of their ports. Those of the other direction send acknowledgements in this one.
+    /// The bytes of each competing flow, in the order of their ports. Flows of the other direction send only
+    /// acknowledgements in this one.
     pub(super) competing_bytes: [u64; 2 * COMPETITORS_MAX],
     /// Packets that entered the link.
     pub(super) packets: u64,
@@ -123,7 +124,7 @@ impl Counts {
     }
 }
 
-/// One direction.
+/// The model of one direction of the link.
 pub(super) struct Model {
     shape: Shape,
     /// Whether loss, outages and reordering apply. While they do not, no random numbers are used.
@@ -148,8 +149,10 @@ pub(super) struct Model {
     inherited_until_ns: u64,
 }
 
+/// The random numbers and the loss state of one connection.
 struct Flow {
     rng: Rng,
+    /// Whether the connection is in the bad state of the Gilbert-Elliott model.
     is_bad: bool,
 }
 
@@ -176,7 +179,9 @@ impl Model {
     /// Begins the period of outages again, and moves to the point `share` of the trace, from 0 to 1. Queued packets keep
     /// their departure times, and the link counts as full until they have left.
     pub(super) fn restart(&mut self, now_ns: u64, share: f64) {
-        (self.origin_ns, self.opportunity, self.used_bytes) = (now_ns, 0, 0);
+        self.origin_ns = now_ns;
+        self.opportunity = 0;
+        self.used_bytes = 0;
         self.trace_from_ms = self.shape.trace_ms(share).unwrap_or(0);
         self.inherited_until_ns = self.queue.back().map_or(0, |last| last.leaves_ns);
     }
@@ -215,10 +220,13 @@ impl Model {
         }
     }
 
-    /// When a packet arrives; `None` if it is lost. `now_ns` must not decrease.
+    /// Sends a packet into the link, and returns when it arrives; `None` if it is lost. `now_ns` must not decrease.
     pub(super) fn send(&mut self, now_ns: u64, packet: Packet) -> Option<Passage> {
-        let is_competing = packet.competitor().is_some();
-        self.counts.packets += u64::from(!is_competing);
+        let is_measured = packet.competitor().is_none();
+        if is_measured {
+            self.counts.packets += 1;
+        }
+
         let shape = &self.shape;
         let flow = self.flows.entry(packet.connection).or_insert_with(|| {
             let mut rng = self.seeds.fork();
@@ -228,23 +236,32 @@ impl Model {
         if !self.is_lossy {
             return self.pass(now_ns, packet, self.shape.delay_ms);
         }
+
         // Every packet draws all three, so that no parameter shifts the losses of later packets.
         let [transition, loss, reorder] = [(); 3].map(|()| flow.rng.f64());
         let mut loss_percent = shape.loss_percent;
         if shape.burst_packets > 0.0 {
             let (enter, leave) = shape.transitions();
-            flow.is_bad ^= transition < if flow.is_bad { leave } else { enter };
+            let change_probability = if flow.is_bad { leave } else { enter };
+            if transition < change_probability {
+                flow.is_bad = !flow.is_bad;
+            }
             loss_percent = if flow.is_bad {
                 shape.bad_percent
             } else {
                 shape.good_percent
             };
         }
+
         let phase_ms = (now_ns.saturating_sub(self.origin_ns) as f64 / 1e6) % shape.period_ms;
-        if loss * 100.0 < loss_percent || phase_ms >= shape.period_ms - shape.outage_ms {
-            self.counts.lost += u64::from(!is_competing);
+        let is_in_outage = phase_ms >= shape.period_ms - shape.outage_ms;
+        if loss * 100.0 < loss_percent || is_in_outage {
+            if is_measured {
+                self.counts.lost += 1;
+            }
             return None;
         }
+
         let delay_ms = (shape.delay_ms + (2.0 * reorder - 1.0) * shape.reorder_ms).max(0.0);
         self.pass(now_ns, packet, delay_ms)
     }
@@ -263,7 +280,9 @@ impl Model {
         self.release(now_ns);
         let is_measured = packet.competitor().is_none();
         if (self.queued_bytes + packet.bytes) as f64 > self.shape.queue_kib * 1024.0 {
-            self.counts.dropped += u64::from(is_measured);
+            if is_measured {
+                self.counts.dropped += 1;
+            }
             return None;
         }
 
@@ -284,7 +303,9 @@ impl Model {
         });
         self.queued_bytes += packet.bytes;
         if is_dropped {
-            self.counts.dropped += u64::from(is_measured);
+            if is_measured {
+                self.counts.dropped += 1;
+            }
             return None;
         }
 
@@ -298,7 +319,9 @@ impl Model {
             self.counts
                 .waits_ns
                 .saturating_record(begins_ns.saturating_sub(now_ns));
-            self.counts.marked += u64::from(is_marked);
+            if is_marked {
+                self.counts.marked += 1;
+            }
         }
         Some(Passage {
             at_ns: leaves_ns + delay_ns,
@@ -315,7 +338,8 @@ impl Model {
         // Opportunities that passed while the queue was empty are gone.
         let first = first_opportunity(times, self.trace_ms(head_ns));
         if first > self.opportunity {
-            (self.opportunity, self.used_bytes) = (first, 0);
+            self.opportunity = first;
+            self.used_bytes = 0;
         }
         self.used_bytes += bytes;
         while self.used_bytes > OPPORTUNITY_BYTES {

@@ -32,7 +32,7 @@ impl Namespace {
             .doing("open a network namespace")
     }
 
-    /// Runs `work` in it. The threads, sockets and processes that `work` creates stay there.
+    /// Runs `work` in this namespace. The threads, sockets and processes that `work` creates stay there.
     pub(super) fn within<T: Send>(&self, work: impl FnOnce() -> Result<T, Error> + Send) -> Result<T, Error> {
         on_new_thread(|| {
             move_into_link_name_space(self.0.as_fd(), Some(LinkNameSpaceType::Network))
@@ -70,12 +70,14 @@ pub(crate) fn gain_privileges() -> Result<(), Error> {
         }
         created => return created.map(drop).doing(DOING),
     }
+
     // The kernel lets only a process with a single thread enter a user namespace, so another program has to.
     let unshare = || {
         let mut command = Command::new("unshare");
         command.args(["--user", "--map-root-user"]);
         command
     };
+
     succeeded(unshare().args(["--net", "true"]).output()).doing(DOING)?;
     let program = env::current_exe().doing("find this program")?;
     Err(unshare()
@@ -142,8 +144,9 @@ fn ip(script: &str) -> io::Result<()> {
 fn succeeded(output: io::Result<std::process::Output>) -> io::Result<()> {
     let output = output?;
     let said = String::from_utf8_lossy(&output.stderr);
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(io::Error::other(said.lines().next().unwrap_or("it failed"))),
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other(said.lines().next().unwrap_or("it failed")))
     }
 }

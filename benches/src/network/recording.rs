@@ -96,12 +96,14 @@ impl Way {
         }
     }
 
-    /// A figure that does not apply is not finite.
+    /// This direction's figures, in the order of [`NAMES`]. A figure that does not apply is not finite.
     fn values(&self, seconds: f64, parts: Parts) -> [f64; 13] {
         let has_competitor = parts.competitors > 0;
-        let (link, sent) = (&self.link, self.sent as f64);
+        let link = &self.link;
+        let sent = self.sent as f64;
         let own = link.carried_bytes as f64;
         let competing = link.competing_bytes.iter().sum::<u64>() as f64;
+
         let only = |applies: bool, value: f64| if applies { value } else { f64::NAN };
         let wait_ms = |quantile| {
             only(
@@ -109,6 +111,7 @@ impl Way {
                 link.waits_ns.value_at_quantile(quantile) as f64 / 1e6,
             )
         };
+
         [
             kbit_per_s(own, seconds),
             only(parts.has_bottleneck, kbit_per_s(link.capacity_bytes, seconds)),
@@ -179,10 +182,12 @@ impl Recording {
 
     fn add(&mut self, ways: &[Way; 2], seconds: f64) {
         self.seconds += seconds;
-        self.ways.iter_mut().zip(ways).for_each(|(sum, way)| sum.add(way));
+        for (sum, way) in self.ways.iter_mut().zip(ways) {
+            sum.add(way);
+        }
     }
 
-    /// Puts the samples of the ramp before its own. They get times up to 0, and count towards no figure.
+    /// Puts the ramp's samples before this recording's. They get times up to 0, and count towards no figure.
     fn prepend(&mut self, mut ramp: Self) {
         for at_s in ramp
             .samples
@@ -217,18 +222,22 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    /// Takes a sample at each `interval`, for at most `length`. `counts` returns those since its last call.
+    /// Takes a sample at each `interval`, for at most `length`. `counts` returns the link's counts since its last call.
     pub(super) fn start(
         mut recording: Recording,
         [interval, length]: [Duration; 2],
         counts: impl Fn() -> [Counts; 2] + Send + 'static,
         senders: impl Fn(usize) -> Vec<(Id, Sender)> + Send + 'static,
     ) -> Self {
+        // Discard what the link has counted before this window.
         counts();
-        let (began, (stop, stopped)) = (Instant::now(), mpsc::channel());
+
+        let began = Instant::now();
+        let (stop, stopped) = mpsc::channel();
         let thread = thread::spawn(move || {
             let mut known = [0, 1].map(|way| HashMap::from_iter(senders(way)));
-            let (mut at, mut is_open) = (Duration::ZERO, true);
+            let mut at = Duration::ZERO;
+            let mut is_open = true;
             while is_open && at < length {
                 let wait = (at + interval).min(length).saturating_sub(began.elapsed());
                 is_open = stopped.recv_timeout(wait) == Err(RecvTimeoutError::Timeout);
@@ -236,12 +245,14 @@ impl Recorder {
                     link,
                     ..Way::default()
                 });
+
                 let before = std::mem::replace(&mut at, began.elapsed());
                 for (way, known) in known.iter_mut().enumerate() {
                     ways[way].add_senders(senders(way), known);
                 }
                 let seconds = (at - before).as_secs_f64();
                 recording.add(&ways, seconds);
+
                 // Rates over a short remainder would be noise.
                 if at - before >= interval / 2 {
                     let figures = recording
@@ -261,7 +272,7 @@ impl Recorder {
         }
     }
 
-    /// Takes the last sample.
+    /// Takes the last sample, and returns the recording.
     pub(crate) fn finish(self) -> Recording {
         drop(self.stop);
         let mut recording = self

@@ -6,21 +6,22 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, 
 use std::io;
 use std::os::fd::OwnedFd;
 
-/// The constants and layouts of sock_diag(7).
+// The constants and layouts of sock_diag(7).
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const INET_DIAG_INFO: u16 = 2;
 const TCP_ESTABLISHED: u32 = 1;
 const HEADER_BYTES: usize = 16;
 const REQUEST_BYTES: usize = HEADER_BYTES + 56;
 const ANSWER_BYTES: usize = HEADER_BYTES + 72;
-/// Offsets in `struct tcp_info`.
+
+// Offsets in `struct tcp_info`.
 const SND_MSS: usize = 16;
 const RTT: usize = 68;
 const SND_CWND: usize = 80;
 const TOTAL_RETRANS: usize = 100;
 const SEGS_OUT: usize = 136;
 
-/// One end of a connection.
+/// The congestion state of one end of a connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sender {
     /// Packets since the connection began.
@@ -43,19 +44,20 @@ pub(super) enum Id {
 pub(super) struct TcpSockets(OwnedFd);
 
 impl TcpSockets {
-    /// For the calling thread's namespace.
+    /// Opens a sock_diag socket in the calling thread's namespace.
     pub(super) fn open() -> io::Result<Self> {
-        let (family, protocol) = (AddressFamily::NETLINK, Some(netlink::SOCK_DIAG));
-        Ok(Self(rustix::net::socket_with(
-            family,
+        let socket = rustix::net::socket_with(
+            AddressFamily::NETLINK,
             SocketType::DGRAM,
             SocketFlags::CLOEXEC,
-            protocol,
-        )?))
+            Some(netlink::SOCK_DIAG),
+        )?;
+        Ok(Self(socket))
     }
 
     /// The established connections that cross the link, without the competing flows.
     pub(super) fn senders(&self) -> io::Result<Vec<(Id, Sender)>> {
+        // A netlink header, followed by a `struct inet_diag_req_v2`.
         let mut request = Vec::from((REQUEST_BYTES as u32).to_ne_bytes());
         request.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
         request.extend(((libc::NLM_F_REQUEST | libc::NLM_F_DUMP) as u16).to_ne_bytes());
@@ -69,7 +71,9 @@ impl TcpSockets {
         request.extend((1u32 << TCP_ESTABLISHED).to_ne_bytes());
         request.resize(REQUEST_BYTES, 0);
         rustix::net::send(&self.0, &request, SendFlags::empty())?;
-        let (mut senders, mut buffer) = (Vec::new(), vec![0; 32 << 10]);
+
+        let mut senders = Vec::new();
+        let mut buffer = vec![0; 32 << 10];
         loop {
             let (length, _) = rustix::io::retry_on_intr(|| {
                 rustix::net::recv(&self.0, &mut buffer[..], RecvFlags::empty())
@@ -88,22 +92,28 @@ impl TcpSockets {
     }
 }
 
+/// The `N` bytes at this offset, if there are that many.
 fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
 }
 
+/// The sender that a sock_diag answer describes. `None` for a local connection or a competing flow.
 fn tcp_sender(message: &[u8]) -> Option<(Id, Sender)> {
+    // A `struct inet_diag_sockid` has the ports at 0 and 2, the addresses at 4 and 20, and a cookie at 40.
     let socket = message.get(HEADER_BYTES + 4..)?;
     let ports = [field(socket, 0)?, field(socket, 2)?].map(u16::from_be_bytes);
     let is_local = field::<4>(socket, 4) == field(socket, 20);
     if is_local || ports.iter().any(|port| COMPETITOR_PORTS.contains(port)) {
         return None;
     }
+
+    // Each attribute begins with its length and its type, of two bytes each.
     let mut attribute = message.get(ANSWER_BYTES..)?;
     while u16::from_ne_bytes(field(attribute, 2)?) != INET_DIAG_INFO {
         let length = usize::from(u16::from_ne_bytes(field(attribute, 0)?));
         attribute = attribute.get(length.max(4).next_multiple_of(4)..)?;
     }
+
     let info = |at: usize| field(attribute, 4 + at).map(|bytes| u64::from(u32::from_ne_bytes(bytes)));
     let sender = Sender {
         sent: info(SEGS_OUT)?,

@@ -15,20 +15,43 @@ pub(crate) const COMPETITORS_MAX: usize = 8;
 /// The latest start of a competing flow: a day.
 const START_S_MAX: f64 = 86_400.0;
 
-/// A parameter that is a number: its name, unit, smallest and largest value, and field.
-type Number = (&'static str, &'static str, f64, f64, fn(&mut Shape) -> &mut f64);
+/// A link parameter whose value is a number.
+struct NumericParameter {
+    name: &'static str,
+    unit: &'static str,
+    min: f64,
+    max: f64,
+    /// Selects the field that the parameter sets.
+    field: fn(&mut Shape) -> &mut f64,
+}
 
-const NUMBERS: [Number; 10] = [
-    ("delay", "ms", 0.0, 10_000.0, |shape| &mut shape.delay_ms),
-    ("reorder", "ms", 0.0, 10_000.0, |shape| &mut shape.reorder_ms),
-    ("loss", "%", 0.0, 100.0, |shape| &mut shape.loss_percent),
-    ("burst", "packets", 1.0, 1e6, |shape| &mut shape.burst_packets),
-    ("bad-loss", "%", 0.0, 100.0, |shape| &mut shape.bad_percent),
-    ("good-loss", "%", 0.0, 100.0, |shape| &mut shape.good_percent),
-    ("outage", "ms", 0.0, 3.6e6, |shape| &mut shape.outage_ms),
-    ("period", "ms", 1.0, 3.6e6, |shape| &mut shape.period_ms),
-    ("rate", "kbit/s", 0.0, 1e8, |shape| &mut shape.rate_kbit),
-    ("queue", "KiB", 2.0, 65_536.0, |shape| &mut shape.queue_kib),
+const fn numeric(
+    name: &'static str,
+    unit: &'static str,
+    min: f64,
+    max: f64,
+    field: fn(&mut Shape) -> &mut f64,
+) -> NumericParameter {
+    NumericParameter {
+        name,
+        unit,
+        min,
+        max,
+        field,
+    }
+}
+
+const NUMBERS: [NumericParameter; 10] = [
+    numeric("delay", "ms", 0.0, 10_000.0, |shape| &mut shape.delay_ms),
+    numeric("reorder", "ms", 0.0, 10_000.0, |shape| &mut shape.reorder_ms),
+    numeric("loss", "%", 0.0, 100.0, |shape| &mut shape.loss_percent),
+    numeric("burst", "packets", 1.0, 1e6, |shape| &mut shape.burst_packets),
+    numeric("bad-loss", "%", 0.0, 100.0, |shape| &mut shape.bad_percent),
+    numeric("good-loss", "%", 0.0, 100.0, |shape| &mut shape.good_percent),
+    numeric("outage", "ms", 0.0, 3.6e6, |shape| &mut shape.outage_ms),
+    numeric("period", "ms", 1.0, 3.6e6, |shape| &mut shape.period_ms),
+    numeric("rate", "kbit/s", 0.0, 1e8, |shape| &mut shape.rate_kbit),
+    numeric("queue", "KiB", 2.0, 65_536.0, |shape| &mut shape.queue_kib),
 ];
 
 /// One direction of a link.
@@ -37,9 +60,9 @@ pub(crate) struct Shape {
     pub(crate) delay_ms: f64,
     /// The delay varies by this much either way.
     pub(super) reorder_ms: f64,
-    /// The mean over both states.
+    /// The mean loss over the good and the bad state.
     pub(super) loss_percent: f64,
-    /// The mean stay in the bad state. 0: there are no states, and losses are independent.
+    /// The mean stay in the bad state. With 0 there are no states, and losses are independent.
     pub(super) burst_packets: f64,
     /// The loss in each state.
     pub(super) bad_percent: f64,
@@ -47,7 +70,7 @@ pub(crate) struct Shape {
     /// Everything is lost for this long, at the end of each period.
     pub(super) outage_ms: f64,
     pub(super) period_ms: f64,
-    /// 0: unlimited.
+    /// The bottleneck's rate, or 0 for no limit.
     pub(super) rate_kbit: f64,
     /// The times in ms at which 1500 bytes may leave. They ascend, and the last is above 0.
     pub(super) trace: Option<Arc<[u64]>>,
@@ -65,7 +88,7 @@ pub(crate) struct Shape {
 pub(crate) struct Competitor {
     pub(crate) is_quic: bool,
     pub(crate) controller: Controller,
-    /// When it starts, counted from the beginning of the measurement. `None` starts it with the link.
+    /// When the flow starts, counted from the beginning of the measurement. `None` starts it with the link.
     pub(crate) start: Option<Duration>,
 }
 
@@ -122,10 +145,10 @@ fn parse_start(text: &str) -> Result<Duration, &'static str> {
     }
 }
 
-/// Both directions.
+/// Both directions of a link.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Shapes {
-    /// Towards the relay.
+    /// The direction towards the relay.
     pub(crate) up: Shape,
     pub(crate) down: Shape,
     /// TCP's congestion controller, if it is stated.
@@ -133,7 +156,7 @@ pub(crate) struct Shapes {
 }
 
 impl Shapes {
-    /// From `NAME=VALUE` pairs. A later one overrides an earlier one.
+    /// Parses `NAME=VALUE` pairs. A later one overrides an earlier one.
     pub(crate) fn parse(pairs: &[String]) -> Result<Self, Error> {
         let clean = Shape {
             delay_ms: 0.0,
@@ -151,24 +174,27 @@ impl Shapes {
             has_ecn: true,
             competitors: Vec::new(),
         };
-        let (mut up, mut down, mut tcp) = (clean.clone(), clean, None);
+        let mut up = clean.clone();
+        let mut down = clean;
+        let mut tcp = None;
+
         for pair in pairs {
             let refuse = |why: &str| Error::Usage(format!("link parameter {pair}: {why}"));
             let (name, value) = pair
                 .split_once('=')
                 .ok_or_else(|| refuse("NAME=VALUE expected"))?;
-            let (name, value) = (name.trim(), value.trim());
+            let name = name.trim();
+            let value = value.trim();
+
             if name == "tcp" {
-                if value.is_empty()
-                    || !value
-                        .bytes()
-                        .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
-                {
+                let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+                if value.is_empty() || !value.bytes().all(is_name_byte) {
                     return Err(refuse("the kernel's name of a congestion controller expected"));
                 }
                 tcp = Some(value.to_owned());
                 continue;
             }
+
             let (name, shapes) = match name.split_once('.') {
                 Some(("up", name)) => (name, vec![&mut up]),
                 Some(("down", name)) => (name, vec![&mut down]),
@@ -231,8 +257,15 @@ impl Shapes {
 
 impl Shape {
     fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
-        let Some((_, unit, min, max, field)) = NUMBERS.iter().find(|number| number.0 == name) else {
-            let names = NUMBERS.map(|number| number.0).join(", ");
+        let Some(NumericParameter {
+            unit,
+            min,
+            max,
+            field,
+            ..
+        }) = NUMBERS.iter().find(|number| number.name == name)
+        else {
+            let names = NUMBERS.map(|number| number.name).join(", ");
             return Err(format!(
                 "unknown; the link has {names}, trace, aqm, ecn, compete and tcp"
             ));
@@ -246,11 +279,12 @@ impl Shape {
 
     fn check(&self) -> Result<(), &'static str> {
         let has_states = self.burst_packets > 0.0;
+        let (enter_probability, _) = self.transitions();
         if !has_states && (self.bad_percent, self.good_percent) != (100.0, 0.0) {
             Err("bad-loss and good-loss need burst")
         } else if has_states && !(self.good_percent..self.bad_percent).contains(&self.loss_percent) {
             Err("with burst, loss has to be at least good-loss and below bad-loss")
-        } else if has_states && self.transitions().0 > 1.0 {
+        } else if has_states && enter_probability > 1.0 {
             Err("so much loss needs a longer burst")
         } else if self.outage_ms >= self.period_ms {
             Err("outage has to be shorter than period, which is 2000 ms by default")
@@ -284,7 +318,8 @@ impl Shape {
 
     /// The probabilities of entering and of leaving the bad state, per packet: Gilbert-Elliott's p and r.
     pub(super) fn transitions(&self) -> (f64, f64) {
-        let (share, leave) = (self.bad_share(), 1.0 / self.burst_packets);
+        let share = self.bad_share();
+        let leave = 1.0 / self.burst_packets;
         (leave * share / (1.0 - share), leave)
     }
 }
@@ -293,8 +328,8 @@ impl Shape {
 pub(crate) fn unit(name: &str) -> Option<&'static str> {
     let found = NUMBERS
         .iter()
-        .find(|number| name.rsplit('.').next() == Some(number.0));
-    found.map(|number| number.1)
+        .find(|number| name.rsplit('.').next() == Some(number.name));
+    found.map(|number| number.unit)
 }
 
 /// A valid pair in words, such as `delay 20 ms`.
@@ -313,8 +348,10 @@ fn trace(path: &str) -> Result<Arc<[u64]>, Error> {
     if let Some(times) = read.get(path) {
         return Ok(times.clone());
     }
+
     let table = columns::read(Path::new(path), [Column::whole("time", &["time", "ms"])])?;
-    let (mut last_line, mut last_ms) = (0, 0.0);
+    let mut last_line = 0;
+    let mut last_ms = 0.0;
     for &(line, [ms]) in &table.lines {
         if ms < last_ms {
             return Err(table.refuse(
@@ -328,7 +365,8 @@ fn trace(path: &str) -> Result<Arc<[u64]>, Error> {
                 "the time is more than a week; times are ms from the trace's start",
             ));
         }
-        (last_line, last_ms) = (line, ms);
+        last_line = line;
+        last_ms = ms;
     }
     if last_ms == 0.0 {
         return Err(table.refuse(
@@ -336,6 +374,7 @@ fn trace(path: &str) -> Result<Arc<[u64]>, Error> {
             "the last time is the trace's length, and has to be above 0",
         ));
     }
+
     let times: Arc<[u64]> = table.lines.iter().map(|(_, [ms])| *ms as u64).collect();
     read.insert(path.to_owned(), times.clone());
     Ok(times)
