@@ -20,8 +20,9 @@ use clap::{Args, ValueEnum};
 use drover_wire::quic::Features;
 use heading::{CALLS, REPORT, RUNNING, SPAWNED, TRANSPORTS, WORKLOAD};
 use part::Part;
+pub(crate) use shared::Members;
 use shared::Shared;
-use stated::Stated;
+use stated::StatedFlags;
 use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
@@ -66,7 +67,8 @@ impl Transport {
 
     /// The transport that a URL's scheme selects.
     pub(crate) fn of_url(url: &str) -> Option<Self> {
-        match url.split_once("://")?.0 {
+        let (scheme, _) = url.split_once("://")?;
+        match scheme {
             "ws" | "http" => Some(Self::Ws),
             "wss" | "https" => Some(Self::Wss),
             "quic" => Some(Self::QuicDatagrams),
@@ -116,7 +118,7 @@ pub(crate) struct Selected {
 /// Which of a variant's runs is being measured.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Round {
-    /// From 0.
+    /// The number of the run, from 0.
     pub(crate) index: usize,
     pub(crate) count: usize,
 }
@@ -134,7 +136,7 @@ pub(crate) struct Options {
 
     // This comes before the flags, because parsing a field removes its flag from the matches.
     #[command(flatten)]
-    pub(crate) stated: Stated,
+    pub(crate) stated: StatedFlags,
 
     /// Attacks to measure (hostile) [default: all]
     #[arg(value_enum, help_heading = WORKLOAD)]
@@ -336,18 +338,20 @@ impl Options {
 
     /// Whether these are the default settings, for which the performance targets are stated.
     pub(crate) fn is_reference(&self) -> bool {
-        let untouched = [self.connections, self.groups, self.envelopes]
-            .iter()
-            .all(Option::is_none);
-        let lists = [
-            self.size.len(),
-            self.calls.len(),
-            self.participants.len(),
-            self.frames.len(),
-        ];
-        let untouched = untouched && lists == [0; 4] && self.workspaces.is_empty() && self.lease.is_none();
-        let untouched = untouched && self.call.traffic.is_none() && self.call.senders.is_none();
-        untouched
+        let has_default_counts = self.connections.is_none()
+            && self.groups.is_none()
+            && self.envelopes.is_none()
+            && self.size.is_empty()
+            && self.workspaces.is_empty();
+        let has_default_calls = self.calls.is_empty()
+            && self.participants.is_empty()
+            && self.frames.is_empty()
+            && self.call.traffic.is_none()
+            && self.call.senders.is_none();
+
+        has_default_counts
+            && has_default_calls
+            && self.lease.is_none()
             && self.missing == MISSING
             && self.window == WINDOW
             && self.rate.is_none_or(|rate| rate == 100.0)
@@ -365,7 +369,7 @@ impl Options {
         args
     }
 
-    /// The requested size.
+    /// The first size of `--size`, or `default` without that flag.
     pub(crate) fn size_or(&self, default: usize) -> usize {
         self.size.first().copied().unwrap_or(default)
     }
@@ -391,6 +395,7 @@ impl Options {
                  --traffic, --senders, --playout-ms, --threads and a list of sizes are for media",
             );
         }
+
         if self.scenario.name == "cluster" {
             env::hosts(self)?;
             let has_search = self.until_p99.or(self.replay_mb).is_some();
@@ -402,6 +407,7 @@ impl Options {
         } else if self.lease.is_some() {
             return usage("--lease is for cluster");
         }
+
         if let Some(part) = self
             .parts
             .iter()
@@ -412,22 +418,21 @@ impl Options {
         if self.rate.is_some() && self.parts.contains(&Part::Fanout) {
             return usage("--parts fanout is saturated; --rate is for fanout-paced");
         }
+
         if !self.is_spawned() {
             let varies_relay = !self.vary.is_empty() && self.scenario.name != "link";
             if !self.drivers.is_empty() || varies_relay || self.against.is_some() {
                 return usage("--drivers, --vary and --against need --spawn");
             }
             let is_plain = self.url.as_deref().and_then(Transport::of_url) == Some(Transport::Ws);
-            if self
-                .transports
-                .iter()
-                .any(|transport| is_plain || *transport == Transport::Ws)
-            {
+            let names_plain = self.transports.contains(&Transport::Ws);
+            if names_plain || (is_plain && !self.transports.is_empty()) {
                 return usage(
                     "with --url, --transports chooses between wss and QUIC on a relay that has TLS",
                 );
             }
         }
+
         if !self.invite.is_empty() && self.invite().is_none() {
             return usage("--invite needs one code: --invite LINK CODE, or --invite LINK --code CODE");
         }
@@ -440,6 +445,7 @@ impl Options {
         if self.side == Side::Far && self.until_p99.or(self.replay_mb).is_some() {
             return usage("--side far answers; --until-p99 and --replay-mb are for the near side");
         }
+
         if !(self.seconds > 0.0 && self.seconds.is_finite()) {
             return usage("--seconds has to be above 0");
         }

@@ -4,7 +4,7 @@ use crate::authority::{Authority, exchange};
 use crate::error::Error;
 use crate::keys::{hex, new_key, random};
 use crate::link::Target;
-use crate::options::Options;
+use crate::options::{Members, Options};
 use crate::peer::{Peer, public_key};
 use drover_client::founding::Genesis;
 use drover_client::joining::{invite_record, pasted};
@@ -39,8 +39,14 @@ impl Workspace {
         if let Some(path) = &args.keys {
             return Self::load(path);
         }
+
         // An invite can be redeemed only once.
-        if let Some((devices, groups, creates_groups)) = args.shared.workspace.get().cloned() {
+        if let Some(Members {
+            devices,
+            groups,
+            creates_groups,
+        }) = args.shared.workspace.get().cloned()
+        {
             return Ok(Self {
                 devices,
                 groups,
@@ -48,6 +54,7 @@ impl Workspace {
                 authority: None,
             });
         }
+
         let Some((invite, code)) = args.invite() else {
             return Err(Error::Usage(
                 "--url needs --invite with --code, or --keys FILE".into(),
@@ -57,12 +64,10 @@ impl Workspace {
         if let Some(path) = &args.save_keys {
             workspace.save(path)?;
         }
-        args.shared.workspace.get_or_init(|| {
-            (
-                workspace.devices.clone(),
-                workspace.groups.clone(),
-                workspace.creates_groups,
-            )
+        args.shared.workspace.get_or_init(|| Members {
+            devices: workspace.devices.clone(),
+            groups: workspace.groups.clone(),
+            creates_groups: workspace.creates_groups,
         });
         Ok(workspace)
     }
@@ -75,6 +80,7 @@ impl Workspace {
         })?;
         let token = parse_token(invite)
             .ok_or_else(|| Error::Usage(format!("--invite {invite}: no 32 hex digits at its end")))?;
+
         let key = new_key();
         let mut peer = Peer::open(target)?;
         let record = exchange(&mut peer, async |peer| invite_record(peer, token).await)?;
@@ -90,6 +96,7 @@ impl Workspace {
                 authority: None,
             });
         }
+
         let devices: Vec<SigningKey> = (0..devices.clamp(1, DEVICES_MAX)).map(|_| new_key()).collect();
         let root = GroupId(random());
         let genesis = Genesis::new(token, code, root, devices.iter().map(public_key));
@@ -131,19 +138,20 @@ impl Workspace {
     }
 
     fn parse(text: &str) -> Result<Self, String> {
-        let (mut devices, mut groups) = (Vec::new(), Vec::new());
+        let mut devices = Vec::new();
+        let mut groups = Vec::new();
         for (number, line) in (1..).zip(text.lines().map(str::trim)) {
-            match line.split_once(' ') {
-                Some(("device", hex)) if parse_hex::<32>(hex).is_some() => {
-                    devices.extend(parse_hex(hex).map(|seed| SigningKey::from_bytes(&seed)));
-                }
-                Some(("group", hex)) if parse_hex::<32>(hex).is_some() => {
-                    groups.extend(parse_hex(hex).map(GroupId));
-                }
-                _ if line.is_empty() || line.starts_with('#') => (),
+            if line.is_empty() || line.starts_with('#') {
+                continue;
+            }
+            let (kind, hex) = line.split_once(' ').unwrap_or_default();
+            match (kind, parse_hex::<32>(hex)) {
+                ("device", Some(seed)) => devices.push(SigningKey::from_bytes(&seed)),
+                ("group", Some(id)) => groups.push(GroupId(id)),
                 _ => return Err(format!("line {number}: `device HEX` or `group HEX` expected")),
             }
         }
+
         if devices.is_empty() || groups.is_empty() {
             return Err("at least one device and one group are needed".into());
         }

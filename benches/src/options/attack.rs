@@ -85,7 +85,7 @@ impl Attack {
         format!("SEND beside {doing}")
     }
 
-    /// Whether it needs no relay: its sockets are refused before their upgrade, or never ask for it.
+    /// Whether the attack's sockets are refused before their upgrade, or never ask for it.
     pub(crate) fn is_before_upgrade(self) -> bool {
         matches!(
             self,

@@ -11,9 +11,12 @@ pub(crate) const URL: &str = "WEALD_RELAY_DATABASE_URL=scylla://";
 pub(crate) fn hosts(args: &Options) -> Result<&str, Error> {
     let mut settings = args.env.iter();
     let hosts = settings.find_map(|pair| pair.strip_prefix(URL)?.strip_suffix("/{name}"));
-    hosts
-        .filter(|_| args.is_spawned())
-        .ok_or_else(|| Error::Usage(format!("this needs --spawn --env '{URL}HOST:PORT/{{name}}'")))
+    match hosts {
+        Some(hosts) if args.is_spawned() => Ok(hosts),
+        _ => Err(Error::Usage(format!(
+            "this needs --spawn --env '{URL}HOST:PORT/{{name}}'"
+        ))),
+    }
 }
 
 /// A variant's values of the relay's settings that are varied, as `NAME=VALUE`.

@@ -11,5 +11,5 @@ pub(crate) const TRANSPORTS: &str = "Transports";
 /// The flags that every scenario takes.
 pub(crate) const REPORT: &str = "Runs and reports";
 
-/// All of them, in the order of a scenario's help.
+/// All headings, in the order of a scenario's help.
 pub(crate) const ALL: [&str; 7] = [WORKLOAD, CALLS, TRANSPORTS, SPAWNED, RUNNING, LINK, REPORT];

@@ -82,7 +82,7 @@ pub(crate) fn has_link(args: &Options) -> bool {
 pub(crate) fn check(args: &Options) -> Result<(), Error> {
     match args.scenario.name {
         "link" => Ok(()),
-        // It needs a server or a port that the link's namespaces do not reach.
+        // Such a scenario needs a server or a port that the link's namespaces do not reach.
         name if !Usage::of(name).has_heading(LINK) => Err(Error::Usage(format!(
             "{name} does not run over the emulated link"
         ))),

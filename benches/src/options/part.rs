@@ -43,7 +43,7 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    /// The scenario that it belongs to.
+    /// The scenario that this part belongs to.
     pub(crate) fn scenario(self) -> &'static str {
         match self {
             Self::Console | Self::Pages | Self::Flood | Self::Delete | Self::Scale => "hosted",

@@ -31,7 +31,7 @@ pub trait QuicClient: Send + Sync {
     /// The configuration of a connection that begins now, and the handler of its packets if it is traced.
     fn connection(&self, now: Instant) -> (TransportConfig, Option<HandleEvent>);
 
-    /// The same for a connection whose first destination connection id is `id`, which its trace is named after.
+    /// As [`Self::connection`], with the first destination connection id, which the connection's trace is named after.
     #[doc(hidden)]
     fn internal_connection(&self, now: Instant, _id: u64) -> (TransportConfig, Option<HandleEvent>) {
         self.connection(now)
@@ -51,6 +51,8 @@ pub type NewQuicClient = fn(&[(&str, &str)]) -> Result<Arc<dyn QuicClient>, Stri
 pub(crate) fn client(args: &Options) -> Result<Option<Arc<dyn QuicClient>>, Error> {
     let stated = crate::options::network::quic_settings(args);
     let pairs: Vec<_> = stated.iter().map(|(name, value)| (&**name, &**value)).collect();
-    let new = args.shared.quic_client.get().filter(|_| !pairs.is_empty());
-    new.map(|new| new(&pairs).map_err(Error::Usage)).transpose()
+    match args.shared.quic_client.get() {
+        Some(new) if !pairs.is_empty() => new(&pairs).map(Some).map_err(Error::Usage),
+        _ => Ok(None),
+    }
 }

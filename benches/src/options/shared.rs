@@ -7,14 +7,21 @@ use ed25519_dalek::SigningKey;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-/// The admitted devices of a workspace, its groups, and whether they may create more.
-type Members = (Vec<SigningKey>, Vec<GroupId>, bool);
+/// The admitted devices of a workspace, and its groups.
+#[derive(Clone, Debug)]
+pub(crate) struct Members {
+    pub(crate) devices: Vec<SigningKey>,
+    pub(crate) groups: Vec<GroupId>,
+    /// Whether the devices may create groups by naming them.
+    pub(crate) creates_groups: bool,
+}
 
 /// State shared by all runs of one command.
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
     /// The workspace that `--invite` opened.
     pub(crate) workspace: OnceLock<Members>,
+    /// Makes the clients' QUIC configuration, if the calling program has supplied that function.
     pub(crate) quic_client: OnceLock<NewQuicClient>,
     conditions: Mutex<BTreeMap<String, String>>,
     failures: Mutex<Vec<Error>>,

@@ -3,17 +3,17 @@
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
-/// The ids of the stated arguments. It adds no argument of its own.
+/// The ids of the arguments that the command line states. Flattening it into a parser adds no argument.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Stated(Vec<clap::Id>);
+pub(crate) struct StatedFlags(Vec<clap::Id>);
 
-impl Stated {
+impl StatedFlags {
     pub(crate) fn contains(&self, id: &clap::Id) -> bool {
         self.0.contains(id)
     }
 }
 
-impl FromArgMatches for Stated {
+impl FromArgMatches for StatedFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let is_stated = |id: &&clap::Id| matches.value_source(id.as_str()) == Some(ValueSource::CommandLine);
         Ok(Self(matches.ids().filter(is_stated).cloned().collect()))
@@ -25,7 +25,7 @@ impl FromArgMatches for Stated {
     }
 }
 
-impl Args for Stated {
+impl Args for StatedFlags {
     fn augment_args(command: Command) -> Command {
         command
     }

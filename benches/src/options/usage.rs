@@ -13,9 +13,10 @@ use clap::Arg;
 pub(crate) struct Usage {
     /// The scenario's name, followed by the flags of a typical command.
     pub(crate) example: &'static str,
-    /// The headings whose flags it takes, besides [`REPORT`].
+    /// The headings whose flags the scenario takes, besides [`REPORT`].
     pub(crate) headings: &'static [&'static str],
-    /// The further flags that it takes, by the name of their field, and what each means here. An empty text keeps the flag's own.
+    /// The further flags that the scenario takes, by the name of their field, and what each means there. An empty text
+    /// keeps the flag's own help.
     pub(crate) flags: &'static [(&'static str, &'static str)],
 }
 
@@ -93,6 +94,7 @@ const OWN_RELAY: &[&str] = &[TRANSPORTS, SPAWNED, LINK];
 /// For the scenarios that run over plain WebSocket only.
 const OWN_PLAIN_RELAY: &[&str] = &[SPAWNED, LINK];
 
+/// The name of a flag's field, and the flag's meaning in a scenario.
 type Flag = (&'static str, &'static str);
 
 const SECONDS: Flag = ("seconds", "");
