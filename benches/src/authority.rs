@@ -39,7 +39,8 @@ pub(crate) struct Invite {
 impl Authority {
     /// Founds the workspace over a new connection, with `key` as its only authorizer.
     pub(crate) fn found(peer: &mut Peer, key: SigningKey, genesis: &Genesis) -> Result<Self, Error> {
-        let (founder, recovery) = (Identity::from_seed(key.as_bytes()), public_key(&new_key()));
+        let founder = Identity::from_seed(key.as_bytes());
+        let recovery = public_key(&new_key());
         let workspace = exchange(peer, async |peer| genesis.found(peer, &founder, &recovery).await)?;
         Ok(Self { key, workspace })
     }
@@ -84,6 +85,7 @@ impl Authority {
         let token = Token(random());
         let code = grouped_code(u64::from_le_bytes(random()));
         let code_hash = code_hash(&code, &token).map_err(|error| Error::Unexpected(error.to_string()))?;
+
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let record = Record {
             token,
@@ -101,6 +103,7 @@ impl Authority {
         }
         .signed(&self.key)
         .encode();
+
         let body = invite_admin::Request::Create { record: &record }.encode();
         peer.send(&encoded(&Frame::Invite { body: &body }))?;
         peer.answer(|frame| matches!(frame, Frame::Invite { .. }).then_some(()))?;

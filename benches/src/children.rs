@@ -7,7 +7,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-static CHILDREN: Mutex<Vec<(u32, Option<PathBuf>)>> = Mutex::new(Vec::new());
+/// A process that the bench has started.
+struct Child {
+    pid: u32,
+    /// The process's data folder, if the bench owns it.
+    folder: Option<PathBuf>,
+}
+
+static CHILDREN: Mutex<Vec<Child>> = Mutex::new(Vec::new());
 
 static CLEAN_UPS: Mutex<Vec<Action>> = Mutex::new(Vec::new());
 
@@ -36,25 +43,29 @@ impl Drop for CleanUp {
 /// Registers a child process, and its data folder if the bench owns that.
 pub(crate) fn remember(pid: u32, folder: Option<&Path>) {
     let mut children = CHILDREN.lock().unwrap_or_else(PoisonError::into_inner);
-    children.push((pid, folder.map(Path::to_owned)));
+    children.push(Child {
+        pid,
+        folder: folder.map(Path::to_owned),
+    });
 }
 
 /// Unregisters a process that has exited.
 pub(crate) fn forget(pid: u32) {
     let mut children = CHILDREN.lock().unwrap_or_else(PoisonError::into_inner);
-    children.retain(|(known, _)| *known != pid);
+    children.retain(|child| child.pid != pid);
 }
 
 /// Kills all child processes and removes their folders and keyspaces. Call it only just before the program exits.
 pub(crate) fn remove_all() {
     // The lock is never released, so other threads block instead of starting more processes.
     let children = CHILDREN.lock().unwrap_or_else(PoisonError::into_inner);
-    for (pid, _) in children.iter() {
-        if let Some(pid) = Pid::from_raw(*pid as i32) {
+    for child in children.iter() {
+        if let Some(pid) = Pid::from_raw(child.pid as i32) {
             let _ = kill_process(pid, Signal::KILL);
         }
     }
-    for folder in children.iter().filter_map(|(_, folder)| folder.as_ref()) {
+
+    for folder in children.iter().filter_map(|child| child.folder.as_ref()) {
         // Retry, since the process may still be exiting.
         for _ in 0..40 {
             if fs::remove_dir_all(folder).is_ok() || !folder.exists() {
@@ -63,6 +74,7 @@ pub(crate) fn remove_all() {
             thread::sleep(Duration::from_millis(25));
         }
     }
+
     let actions = CLEAN_UPS.lock().unwrap_or_else(PoisonError::into_inner);
     // On threads of their own, because the caller may be inside an async runtime and an action may start one.
     thread::scope(|scope| {

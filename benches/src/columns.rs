@@ -46,18 +46,21 @@ impl Column {
         }
     }
 
-    /// `has_decimal_commas` means that other numbers in the file show that a comma is not a thousands
-    /// separator.
+    /// Parses one field of this column. `has_decimal_commas` means that other numbers in the file show that a comma
+    /// is not a thousands separator.
     fn number(&self, field: &str, has_decimal_commas: bool) -> Result<f64, String> {
         let shown = || field.chars().take(SHOWN_CHARS_MAX).collect::<String>();
         let name = self.name;
-        let is_open = |mark| could_be_thousands(field, mark);
-        if (is_open(',') && (self.is_whole || !has_decimal_commas)) || (is_open('.') && self.is_whole) {
+
+        let comma_is_ambiguous = could_be_thousands(field, ',') && (self.is_whole || !has_decimal_commas);
+        let point_is_ambiguous = could_be_thousands(field, '.') && self.is_whole;
+        if comma_is_ambiguous || point_is_ambiguous {
             return Err(format!(
                 "the {name} {:?} is ambiguous: write it without a thousands separator, and a fraction with a point",
                 shown()
             ));
         }
+
         match field.replace(',', ".").parse::<f64>() {
             Ok(value) if value.is_finite() && value >= 0.0 && (!self.is_whole || value.fract() == 0.0) => {
                 Ok(value)
@@ -105,9 +108,11 @@ pub(crate) fn read<const N: usize>(path: &Path, columns: [Column; N]) -> Result<
             path.display()
         )));
     }
+
     parse(path, &decode(&bytes), columns)
 }
 
+/// Decodes UTF-16 with a byte order mark, or else UTF-8, and turns every line ending into `\n`.
 fn decode(bytes: &[u8]) -> String {
     let wide = |unit: fn([u8; 2]) -> u16| {
         let units = bytes.as_chunks().0.iter().copied().map(unit);
@@ -128,9 +133,12 @@ fn parse<const N: usize>(path: &Path, text: &str, columns: [Column; N]) -> Resul
         titles: [const { String::new() }; N],
         lines: Vec::new(),
     };
+
     let is_filler = |c: char| c.is_whitespace() || c == '"' || SEPARATORS.contains(&c);
     let lines = (1..).zip(text.lines());
     let lines = lines.filter(|(_, line)| !is_comment(line) && !line.chars().all(is_filler));
+
+    // The first line with a number decides the separator.
     let separator_of = |line: &str| SEPARATORS.into_iter().find(|mark| line.trim().contains(*mark));
     let has_number = |line: &str| {
         let is_number = |field: &&str| field.replace(',', ".").parse().is_ok_and(f64::is_finite);
@@ -142,26 +150,31 @@ fn parse<const N: usize>(path: &Path, text: &str, columns: [Column; N]) -> Resul
         return Err(Error::Usage(format!("{}: no line has numbers", path.display())));
     };
     let separator = separator_of(line);
+
+    // The line before that one may be a header. Unless it names every column, the columns are taken in order.
     let header = lines.clone().take_while(|(number, _)| *number < first).last();
     let header = header.map_or_else(Vec::new, |(_, line)| fields(line, separator));
     let named = places(&header, &columns);
-    let width = named.map_or(N, |_| header.len());
+    let width = if named.is_some() { header.len() } else { N };
     let places = named.unwrap_or(std::array::from_fn(|at| at));
     if named.is_some() || header.len() == N {
         table.titles = places.map(|at| header[at].to_lowercase());
     }
+
     let lines = lines.skip_while(|(number, _)| *number < first);
     let lines = lines.map(|(number, line)| (number, fields(line, separator)));
     let has_decimal_commas = lines.clone().any(|(_, fields)| {
         let mut read = places.iter().filter_map(|at| fields.get(*at));
         read.any(|field| field.contains(',') && !could_be_thousands(field, ','))
     });
+
     for (number, fields) in lines.filter(|(_, fields)| *fields != header) {
         if fields.len() > width || places.iter().any(|at| *at >= fields.len()) {
             let names = columns.map(|column| column.name).join(", ");
             let why = format!("{} field(s) instead of {width} ({names})", fields.len());
             return Err(table.refuse(number, why));
         }
+
         let mut values = [0.0; N];
         for (at, column) in columns.iter().enumerate() {
             let value = column.number(fields[places[at]], has_decimal_commas);

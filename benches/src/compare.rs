@@ -53,7 +53,7 @@ const JUDGED: [(&str, Better); 25] = [
 /// The settings in which two rows may differ and still be compared, if there is no closer match.
 const MAY_DIFFER: [&[&str]; 3] = [&["driver"], &["transport"], &["driver", "transport"]];
 
-/// The changes that the page plots.
+/// The largest number of changes that the page plots.
 const BARS_MAX: usize = 8;
 
 /// The result of comparing one figure.
@@ -87,6 +87,7 @@ pub(crate) fn run(CompareOptions { args, html }: &CompareOptions, out: &mut dyn 
     if !(args.tolerance >= 0.0 && args.tolerance.is_finite()) {
         return Err(Error::Usage("--tolerance has to be 0 or more per cent".into()));
     }
+
     let [before, after] = [&args.before, &args.after].map(|path| Document::load(path));
     let comparison = Comparison::new(&before?, &after?, args.tolerance / 100.0);
     let printed = out
@@ -95,6 +96,7 @@ pub(crate) fn run(CompareOptions { args, html }: &CompareOptions, out: &mut dyn 
     if let Some(path) = html {
         crate::report::write(path, &comparison.page())?;
     }
+
     match (comparison.changes().count(), comparison.count(Verdict::Worse)) {
         (0, _) => Err(Error::Usage("the files have no row in common".into())),
         (_, 0) => printed.doing("print the comparison"),
@@ -107,7 +109,7 @@ struct Comparison {
     /// Where the reports come from.
     notes: Vec<String>,
     pairs: Vec<Pair>,
-    /// The rows that only one of them has.
+    /// A line for each row that only one of the reports has.
     unmatched: Vec<String>,
 }
 
@@ -116,7 +118,7 @@ struct Pair {
     label: String,
     /// The label, reduced to what distinguishes it from the other rows.
     short: String,
-    /// Why one of the two is invalid.
+    /// Why one of the two rows is invalid, if one is.
     invalid: Option<String>,
     changes: Vec<Change>,
 }
@@ -157,6 +159,7 @@ impl Comparison {
             this.notes
                 .push("The machines or builds differ: CPU and latencies tell of both.".into());
         }
+
         let pairs: Vec<_> = pairs(before, after).collect();
         for (&(row, other), short) in pairs.iter().zip(labels::short(&before.rows)) {
             match other {
@@ -165,10 +168,10 @@ impl Comparison {
             }
         }
         for row in &after.rows {
-            if !pairs
+            let is_paired = pairs
                 .iter()
-                .any(|(_, other)| other.is_some_and(|other| std::ptr::eq(other, row)))
-            {
+                .any(|(_, other)| other.is_some_and(|other| std::ptr::eq(other, row)));
+            if !is_paired {
                 this.unmatched.push(format!("{}: only after", row.label()));
             }
         }
@@ -189,11 +192,13 @@ impl Comparison {
 
     /// The result in a sentence.
     fn answer(&self) -> String {
-        let (all, better) = (self.changes().count(), self.count(Verdict::Better));
+        let all = self.changes().count();
+        let better = self.count(Verdict::Better);
         let worse = self
             .changes()
             .filter(|(_, change)| change.verdict == Verdict::Worse);
-        let answer = match worse.max_by(|a, b| a.1.size().total_cmp(&b.1.size())) {
+        let worst = worse.max_by(|(_, a), (_, b)| a.size().total_cmp(&b.size()));
+        let answer = match worst {
             _ if all == 0 => "The reports have no row in common.".to_owned(),
             None => format!("Nothing is worse; {better} of {all} figures are better."),
             Some((pair, Change { figure, old, new, .. })) => format!(
@@ -202,6 +207,7 @@ impl Comparison {
                 pair.short
             ),
         };
+
         match self.pairs.iter().filter(|pair| pair.invalid.is_some()).count() {
             0 => answer,
             invalid => format!("{answer} {invalid} of {} rows are invalid.", self.pairs.len()),
@@ -227,11 +233,13 @@ impl Comparison {
                 verdict,
             } in &pair.changes
             {
-                let (ratio, verdict) = (change.ratio_text(), verdict.text());
+                let ratio = change.ratio_text();
+                let verdict = verdict.text();
                 let line = format!("  {figure:<26} {old:>14.3} {new:>14.3} {ratio:>8}  {verdict}");
                 let _ = writeln!(text, "{}", line.trim_end());
             }
         }
+
         for line in self.unmatched.iter().chain([&self.answer()]) {
             let _ = writeln!(text, "\n{line}");
         }
@@ -243,8 +251,9 @@ impl Comparison {
             .changes()
             .filter(|(_, change)| change.ratio().is_some())
             .collect();
+        // Regressions come first and noise comes last. Within a rank, larger changes come first.
         let rank = |change: &Change| (change.verdict != Verdict::Worse, change.verdict == Verdict::Same);
-        largest.sort_by(|a, b| rank(a.1).cmp(&rank(b.1)).then(b.1.size().total_cmp(&a.1.size())));
+        largest.sort_by(|(_, a), (_, b)| rank(a).cmp(&rank(b)).then(b.size().total_cmp(&a.size())));
         let bars = largest.iter().take(BARS_MAX).filter_map(|(pair, change)| {
             let value = change.ratio()?;
             Some(Bar {
@@ -258,6 +267,7 @@ impl Comparison {
                 spread: (value, value),
             })
         });
+
         page::frame(&self.answer(), |xml| {
             let title = "The largest changes, after / before";
             xml.words("h2", &[], title);
@@ -265,6 +275,7 @@ impl Comparison {
             let legend =
                 "Red is worse, blue is better, and grey is within the tolerance or the spread of the runs.";
             xml.words("p", &[("class", &"note")], legend);
+
             for pair in &self.pairs {
                 xml.words("h2", &[], &pair.label);
                 if let Some(why) = &pair.invalid {
@@ -280,6 +291,7 @@ impl Comparison {
                 });
                 page::table(xml, &["before", "after", "ratio"], lines);
             }
+
             xml.words("h2", &[], "The reports");
             for line in self.notes.iter().chain(&self.unmatched) {
                 xml.words("p", &[], line);
@@ -291,11 +303,14 @@ impl Comparison {
 impl Pair {
     fn new(before: &RowDocument, after: &RowDocument, short: String, tolerance: f64) -> Self {
         let changes = JUDGED.into_iter().filter_map(|(figure, better)| {
-            let (old, new) = (before.median(figure)?, after.median(figure)?);
+            let old = before.median(figure)?;
+            let new = after.median(figure)?;
             let spreads = [before, after].map(|row| row.spread(figure).unwrap_or_default());
-            let verdict = match before.is_baseline() {
-                true => Verdict::Same,
-                false => verdict(better, [old, new], spreads, tolerance),
+            // A baseline measures the machine, so it is shown but not judged.
+            let verdict = if before.is_baseline() {
+                Verdict::Same
+            } else {
+                verdict(better, [old, new], spreads, tolerance)
             };
             Some(Change {
                 figure,
@@ -304,12 +319,15 @@ impl Pair {
                 verdict,
             })
         });
+
+        let label = if before.settings == after.settings {
+            before.label()
+        } else {
+            format!("{}, then {}", before.label(), after.label())
+        };
         let mut sides = [("before", before), ("after", after)].into_iter();
         Self {
-            label: match before.settings == after.settings {
-                true => before.label(),
-                false => format!("{}, then {}", before.label(), after.label()),
-            },
+            label,
             invalid: sides.find_map(|(side, row)| Some(format!("{side}: {}", row.invalid_reason.as_ref()?))),
             short,
             changes: changes.collect(),
@@ -317,17 +335,20 @@ impl Pair {
     }
 }
 
+/// Judges one figure by its medians, and by the lowest and highest value among the runs of each report.
 fn verdict(
     better: Better,
     [old, new]: [f64; 2],
-    [before, after]: [(f64, f64); 2],
+    [(old_min, old_max), (new_min, new_max)]: [(f64, f64); 2],
     tolerance: f64,
 ) -> Verdict {
     // With few runs, the ranges of two equal relays often do not overlap, but the gap seldom exceeds the wider range.
-    let apart = (after.0 - before.1).max(before.0 - after.1);
-    if apart <= (before.1 - before.0).max(after.1 - after.0) {
+    let gap = (new_min - old_max).max(old_min - new_max);
+    let wider_range = (old_max - old_min).max(new_max - new_min);
+    if gap <= wider_range {
         return Verdict::Same;
     }
+
     let is_worse = match better {
         Better::Less => new > old,
         Better::More => new < old,
@@ -336,10 +357,12 @@ fn verdict(
         Better::Less => new <= old * (1.0 + tolerance),
         Better::More => new >= old * (1.0 - tolerance),
     };
-    match (is_worse, is_within) {
-        (false, _) => Verdict::Better,
-        (true, true) => Verdict::Within,
-        (true, false) => Verdict::Worse,
+    if !is_worse {
+        Verdict::Better
+    } else if is_within {
+        Verdict::Within
+    } else {
+        Verdict::Worse
     }
 }
 
@@ -354,11 +377,14 @@ fn pairs<'a>(
         .map(|row| (row, counterpart(row, before, after)))
 }
 
+/// The row of `after` to compare `row` with. A row whose settings differ qualifies only if the match is unambiguous in
+/// both reports.
 fn counterpart<'a>(row: &RowDocument, before: &Document, after: &'a Document) -> Option<&'a RowDocument> {
     let is_same = |other: &&RowDocument| other.name == row.name && other.settings == row.settings;
     if let Some(same) = after.rows.iter().find(is_same) {
         return Some(same);
     }
+
     MAY_DIFFER.iter().find_map(|but| {
         let alike = |other: &RowDocument| {
             let of = |row: &RowDocument| {
@@ -368,8 +394,12 @@ fn counterpart<'a>(row: &RowDocument, before: &Document, after: &'a Document) ->
             };
             other.name == row.name && of(other) == of(row)
         };
+
         let mut candidates = after.rows.iter().filter(|other| alike(other));
-        let only = candidates.next().filter(|_| candidates.next().is_none())?;
+        let only = candidates.next()?;
+        if candidates.next().is_some() {
+            return None;
+        }
         let rivals = before.rows.iter().filter(|other| alike(other)).count();
         (rivals == 1).then_some(only)
     })

@@ -55,7 +55,8 @@ pub(crate) fn beside<T>(args: &Options, work: impl FnOnce() -> Result<T, Error>)
     result
 }
 
-/// Connects a flow from this port of the client, and adds its task to `flows`. The end at index `way` sends.
+/// Connects a flow from this port of the client, and adds its task to `flows`. The client's end sends if `way` is 0, and
+/// the relay's end if it is 1.
 fn connect(
     competitor: Competitor,
     way: usize,
@@ -85,8 +86,10 @@ fn connect(
     let listener = TcpListener::bind(near).doing(DOING)?;
     let address = listener.local_addr().doing(DOING)?;
     let far = network::at_relay(|| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).doing(DOING))?;
-    let mut ends = [listener.accept().doing(DOING)?.0, far];
+    let (accepted, _) = listener.accept().doing(DOING)?;
+    let mut ends = [accepted, far];
     ends.rotate_left(way);
+
     let name = match competitor.controller {
         Controller::Cubic => "cubic",
         Controller::NewReno => "reno",
@@ -104,7 +107,11 @@ async fn tcp(ends: [TcpStream; 2], start: impl Future<Output = ()>) -> io::Resul
         end.set_nonblocking(true)
             .and_then(|()| tokio::net::TcpStream::from_std(end))
     });
-    let (mut from, mut to, mut source, mut sink) = (from?, to?, repeat(0), sink());
+    let mut from = from?;
+    let mut to = to?;
+    let mut source = repeat(0);
+    let mut sink = sink();
+
     start.await;
     tokio::try_join!(copy(&mut source, &mut from), copy(&mut to, &mut sink)).map(drop)
 }
@@ -127,8 +134,10 @@ async fn quic(
         .send_window(WINDOW_BYTES.into())
         .congestion_controller_factory(factory);
     let transport = Arc::new(transport);
+
     let mut server = crate::baseline::quic::config().map_err(io::Error::other)?;
     server.transport_config(transport.clone());
+
     let mut tls = rustls::ClientConfig::clone(&crate::link::unchecked_tls());
     tls.alpn_protocols = vec![drover_wire::quic::ALPN.to_vec()];
     let mut client = ClientConfig::new(Arc::new(
@@ -138,7 +147,9 @@ async fn quic(
 
     let address = to.local_addr()?;
     let endpoint = |config, socket| Endpoint::new(Default::default(), config, socket, Arc::new(TokioRuntime));
-    let (from, to) = (endpoint(None, from)?, endpoint(Some(server), to)?);
+    let from = endpoint(None, from)?;
+    let to = endpoint(Some(server), to)?;
+
     let send = async {
         let connection = from
             .connect_with(client, address, "competitor")

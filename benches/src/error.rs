@@ -120,12 +120,14 @@ impl<T> Doing<T> for io::Result<T> {
 }
 
 fn system_hint(error: &io::Error) -> String {
-    // QUIC tells only the TLS alert. These are about a certificate or its signature (RFC 8446 §6).
+    // QUIC reports only the TLS alert, as 0x100 plus its number. The alerts below are about a certificate or its
+    // signature (RFC 8446 §6).
     let is_about_certificate = |code| matches!(u64::from(code).checked_sub(0x100), Some(42..=46 | 48 | 51));
     let is_refused = error.get_ref().is_some_and(|cause| {
         matches!(cause.downcast_ref(), Some(rustls::Error::InvalidCertificate(_)))
             || matches!(cause.downcast_ref(), Some(ConnectionError::TransportError(it)) if is_about_certificate(it.code))
     });
+
     let hint = if is_refused {
         Some("--ca must name the relay's certificate or its authority")
     } else if is_full(error) {

@@ -1,4 +1,4 @@
-//! What the [table of usages](crate::options::usage) tells the user: each scenario's help, the warnings about flags that it
+//! Turns the [table of usages](crate::options::usage) into each scenario's help, the warnings about flags that a scenario
 //! ignores, and the scenarios' part of the reference of commands.
 
 use crate::command::BenchCommand;
@@ -146,7 +146,7 @@ fn describe(out: &mut String, flag: &Arg, scenario: &Scenario) {
     };
     for value in values {
         let about = value.get_help().map(ToString::to_string).unwrap_or_default();
-        // In the list of all parts, each says whose it is.
+        // A part's help begins with its scenario's name, which only the list of all parts needs.
         let about = about.trim_start_matches(&format!("{}: ", scenario.name));
         entry(out, &format!("    {}", value.get_name()), about);
     }

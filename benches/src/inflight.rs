@@ -17,10 +17,17 @@ pub(crate) fn latencies() -> Latencies {
     Histogram::new_with_bounds(1_000, LATENCY_NS_MAX, 3).expect("constant bounds are valid")
 }
 
+/// Operations that were sent at the same time and have not finished.
+#[derive(Debug)]
+struct Batch {
+    sent_ns: u64,
+    left: usize,
+}
+
 /// The unfinished operations of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
-    batches: VecDeque<(u64, usize)>,
+    batches: VecDeque<Batch>,
     count: usize,
 }
 
@@ -33,7 +40,10 @@ impl InFlight {
     /// Records that `count` operations were sent at `now_ns`.
     pub(crate) fn sent(&mut self, count: usize, now_ns: u64) {
         if count > 0 {
-            self.batches.push_back((now_ns, count));
+            self.batches.push_back(Batch {
+                sent_ns: now_ns,
+                left: count,
+            });
             self.count += count;
         }
     }
@@ -44,9 +54,10 @@ impl InFlight {
         if count > self.count {
             return false;
         }
+
         self.count -= count;
         while count > 0 {
-            let Some((sent_ns, left)) = self.batches.front_mut() else {
+            let Some(Batch { sent_ns, left }) = self.batches.front_mut() else {
                 return false;
             };
             let done = count.min(*left);
@@ -75,7 +86,7 @@ pub(crate) struct Pacer {
 }
 
 impl Pacer {
-    /// The first send is due now.
+    /// Creates a pacer whose first send is due now.
     pub(crate) fn new(period: Duration) -> Self {
         Self {
             period,
@@ -91,7 +102,8 @@ impl Pacer {
 
     /// If a send is due by `now`, consumes it and returns its due time, in ns after `epoch`.
     pub(crate) fn take(&mut self, epoch: Instant, now: Instant) -> Option<u64> {
-        let (due, late) = (self.next, now.checked_duration_since(self.next)?);
+        let due = self.next;
+        let late = now.checked_duration_since(due)?;
         record(&mut self.late, late.as_nanos() as u64, 1);
         self.next += self.period;
         Some(due.saturating_duration_since(epoch).as_nanos() as u64)

@@ -14,7 +14,9 @@ const GRACE: Duration = Duration::from_secs(3);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(50);
 
+/// When the signal arrived.
 static INTERRUPTED: OnceLock<Instant> = OnceLock::new();
+/// Set while a measurement runs whose report [`abandon`] has to wait for.
 static IS_REPORT_DUE: AtomicBool = AtomicBool::new(false);
 
 /// Stops a running measurement and waits for its report. Then kills all child processes and removes their folders and
@@ -43,7 +45,8 @@ pub(crate) fn reporting<T>(work: impl FnOnce() -> T) -> T {
     IS_REPORT_DUE.store(true, SeqCst);
     let result = work();
     IS_REPORT_DUE.store(false, SeqCst);
-    // The caller of `abandon` chooses the exit code.
+
+    // After a signal this thread must not return, because the caller of `abandon` chooses the exit code.
     while check().is_err() {
         thread::park();
     }
@@ -56,9 +59,11 @@ pub(crate) fn unless_stuck<T: Send + 'static>(
 ) -> Result<T, Error> {
     let (sender, ended) = mpsc::channel::<()>();
     let thread = thread::spawn(move || {
+        // Dropping the sender tells the caller that the work has ended, also by a panic.
         let _sender = sender;
         work()
     });
+
     while ended.recv_timeout(POLL) == Err(RecvTimeoutError::Timeout) {
         if INTERRUPTED.get().is_some_and(|at| at.elapsed() > GRACE) {
             check()?;

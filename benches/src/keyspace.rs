@@ -10,13 +10,13 @@ use scylla::client::session_builder::SessionBuilder;
 /// A keyspace that a relay creates. It is dropped with this value, or when the bench is interrupted.
 pub(crate) struct Keyspace {
     pub(crate) name: String,
-    /// The options with which a relay starts on it.
+    /// The options that make a relay start on this keyspace.
     pub(crate) args: Options,
     _clean_up: CleanUp,
 }
 
 impl Keyspace {
-    /// Chooses a new name.
+    /// Chooses a random name for a keyspace, which does not exist yet.
     pub(crate) fn new(args: &Options) -> Result<Self, Error> {
         let hosts = hosts(args)?.to_owned();
         let name = format!("bench_{:x}", u64::from_le_bytes(random()));

@@ -18,12 +18,15 @@ pub(crate) struct Lane {
     ct: Vec<u8>,
     /// One masked WebSocket message with a SEND in it.
     template: Vec<u8>,
-    /// The offset of the payload in `template`, and the offsets of the hash and the counter in the payload.
+    /// The offset of the payload in `template`.
     payload_at: usize,
+    /// The offset of the hash in the payload.
     hash_at: usize,
+    /// The offset of the counter in the payload. The counter is the start of the ciphertext.
     counter_at: usize,
     /// The number of the next envelope to be hashed.
     hashed: u64,
+    /// Hashes of the next envelopes to be written.
     ready: VecDeque<Hash>,
     /// The number of the next envelope to be written.
     written: u64,
@@ -48,11 +51,14 @@ impl Lane {
             written: 0,
             unacknowledged: VecDeque::new(),
         };
+
         let mut envelope = Vec::new();
         lane.envelope(Hash([0; 32])).encode(&mut envelope);
         let mut frame = Vec::new();
         Frame::Send { envelope: &envelope }.encode(&mut frame);
         wsframe::put_message(&frame, &mut lane.template);
+
+        // The frame ends with the hash, the ciphertext's CBOR header and the ciphertext.
         lane.payload_at = lane.template.len() - frame.len();
         lane.counter_at = frame.len() - lane.ct.len();
         lane.hash_at = lane.counter_at - ct_head_bytes(lane.ct.len()) - Hash::LEN;
@@ -72,7 +78,7 @@ impl Lane {
         }
     }
 
-    /// Bytes of one of its SENDs on the wire; a PUSH has about as many.
+    /// The length of one of this lane's SENDs on the wire. A PUSH is about as long.
     pub(crate) fn message_bytes(&self) -> usize {
         self.template.len()
     }
@@ -91,11 +97,13 @@ impl Lane {
     pub(crate) fn put_next(&mut self, out: &mut Vec<u8>) {
         self.prepare(1);
         let hash = self.ready.pop_front().expect("one was just prepared");
+
         let start = out.len();
         out.extend_from_slice(&self.template);
         let payload = &mut out[start + self.payload_at..];
         patch(payload, self.hash_at, &hash.0);
         patch(payload, self.counter_at, &self.written.to_le_bytes());
+
         self.written += 1;
         self.unacknowledged.push_back(hash);
     }
@@ -113,6 +121,7 @@ fn ct_head_bytes(len: usize) -> usize {
     drover_wire::cbor::head_len(len as u64)
 }
 
+/// Overwrites the masked `payload` at this offset with `bytes`, and masks them.
 fn patch(payload: &mut [u8], at: usize, bytes: &[u8]) {
     let place = &mut payload[at..at + bytes.len()];
     place.copy_from_slice(bytes);

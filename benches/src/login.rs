@@ -15,7 +15,7 @@ use std::collections::{BinaryHeap, HashMap};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// The logins that [`Logins::in_turn`] has under way.
+/// The largest number of logins that [`Logins::in_turn`] has under way at once.
 pub(crate) const IN_TURN_MAX: usize = 64;
 /// The logins have failed if none succeeds for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -58,7 +58,7 @@ pub(crate) struct Logins<'a> {
     answers: Vec<u8>,
     last_success: Instant,
     last_failure: Option<Error>,
-    /// The attempts that had to be repeated.
+    /// The number of attempts that had to be repeated.
     pub(crate) repeated: u64,
     /// The time from each device's first attempt until it was logged in.
     pub(crate) latencies: Latencies,
@@ -81,7 +81,7 @@ impl<'a> Logins<'a> {
         }
     }
 
-    /// Closes these connections and logs their devices in again, all at once. Those that are turned away keep trying.
+    /// Closes these connections and logs their devices in again, all at once. A device that is turned away keeps trying.
     pub(crate) fn all_again(
         net: &mut Net,
         numbers: &[usize],
@@ -206,7 +206,8 @@ impl<'a> Logins<'a> {
         }
 
         let Some(group) = device.subscription else {
-            return self.succeeded(number);
+            self.succeeded(number);
+            return;
         };
         // The cursor lies beyond the head, so that nothing of earlier runs is replayed.
         let from_seq = u32::MAX.into();

@@ -57,10 +57,10 @@ impl Machine {
     }
 }
 
-/// ARM kernels name no model.
+/// The processor's model in the text of `/proc/cpuinfo`. ARM kernels name none.
 fn cpu_model(cpuinfo: &str) -> Option<String> {
     let line = cpuinfo.lines().find(|line| line.starts_with("model name"))?;
-    let model = line.split_once(':')?.1;
+    let (_, model) = line.split_once(':')?;
     Some(model.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 

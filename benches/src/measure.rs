@@ -21,14 +21,24 @@ pub(crate) fn lateness(late: &Latencies) -> [(&'static str, f64); 2] {
         .map(|(name, quantile)| (name, late.value_at_quantile(quantile) as f64 / 1e6))
 }
 
+/// The measured server, and its counters when the window opened.
+struct ServerAtStart<'a> {
+    process: &'a Process,
+    mark: CpuMark,
+    switches: u64,
+}
+
 /// A measurement in progress.
 pub(crate) struct Window<'a> {
-    server: Option<(&'a Process, CpuMark, u64)>,
+    server: Option<ServerAtStart<'a>>,
+    /// The generator's CPU time when the window opened.
     generator: CpuTime,
     started: Instant,
     series: Series,
-    /// When the last sample was taken, and the server's CPU time until then, ns.
-    sampled: (Duration, u64),
+    /// When the last sample was taken, counted from `started`.
+    sampled_at: Duration,
+    /// The server's CPU time from `started` until the last sample.
+    sampled_ran_ns: u64,
     link: Option<Recorder>,
 }
 
@@ -48,7 +58,7 @@ impl<'a> Window<'a> {
         Self::begin(server, true, Duration::MAX, ramp.map(Recorder::finish))
     }
 
-    /// A window of a run that has several. After the first, the link's traces and outages continue.
+    /// Starts one of the several windows of a run. After the first, the link's traces and outages continue.
     pub(crate) fn open_part(server: Option<&'a Process>, is_first: bool) -> Result<Self, Error> {
         Self::begin(server, is_first, Duration::MAX, None)
     }
@@ -60,8 +70,13 @@ impl<'a> Window<'a> {
         ramp: Option<Recording>,
     ) -> Result<Self, Error> {
         crate::interruption::check()?;
+
         let server = match server {
-            Some(process) => Some((process, process.mark()?, process.context_switches()?)),
+            Some(process) => Some(ServerAtStart {
+                process,
+                mark: process.mark()?,
+                switches: process.context_switches()?,
+            }),
             None => None,
         };
         Ok(Self {
@@ -69,7 +84,8 @@ impl<'a> Window<'a> {
             generator: process::this_thread()?,
             started: Instant::now(),
             series: Series::default(),
-            sampled: (Duration::ZERO, 0),
+            sampled_at: Duration::ZERO,
+            sampled_ran_ns: 0,
             link: crate::network::window_opens(restarts_link, length, ramp),
         })
     }
@@ -81,8 +97,8 @@ impl<'a> Window<'a> {
 
     /// The CPU time of the server's busiest thread since the measurement started, ns.
     pub(crate) fn busiest_thread_ns(&self) -> Option<u64> {
-        let (process, mark, _) = self.server.as_ref()?;
-        let threads = process.each_since(mark).ok()?;
+        let server = self.server.as_ref()?;
+        let threads = server.process.each_since(&server.mark).ok()?;
         threads.iter().map(|used| used.ran_ns).max()
     }
 
@@ -98,16 +114,21 @@ impl<'a> Window<'a> {
 
     /// Adds a sample to the time series and shows it as progress. See [`Series::add`].
     pub(crate) fn sample(&mut self, at_of: [Duration; 2], ops: u64, latencies: &Latencies) {
-        let used = self
-            .server
-            .as_ref()
-            .and_then(|(process, mark, _)| process.since(mark).ok());
-        let cores = used.map(|used| {
-            let now = self.elapsed();
-            let (then, ran_ns) = std::mem::replace(&mut self.sampled, (now, used.ran_ns));
-            used.ran_ns.saturating_sub(ran_ns) as f64 / (now - then).as_nanos().max(1) as f64
-        });
+        let cores = self.cores_since_last_sample();
         self.series.add(at_of, ops, latencies, cores);
+    }
+
+    /// The cores that the server has used since the last sample. The next call counts from now.
+    fn cores_since_last_sample(&mut self) -> Option<f64> {
+        let server = self.server.as_ref()?;
+        let used = server.process.since(&server.mark).ok()?;
+        let now = self.elapsed();
+
+        let ran_ns = used.ran_ns.saturating_sub(self.sampled_ran_ns);
+        let interval = now - self.sampled_at;
+        self.sampled_at = now;
+        self.sampled_ran_ns = used.ran_ns;
+        Some(ran_ns as f64 / interval.as_nanos().max(1) as f64)
     }
 
     /// Ends the measurement, during which `ops` operations finished.
@@ -131,7 +152,13 @@ impl<'a> Window<'a> {
             cut_short: None,
             link: None,
         };
-        if let Some((process, mark, switches)) = self.server {
+
+        if let Some(ServerAtStart {
+            process,
+            mark,
+            switches,
+        }) = self.server
+        {
             run.server = Some(process.since(&mark)?);
             run.switches = Some(process.context_switches()?.saturating_sub(switches));
         }
@@ -150,10 +177,15 @@ impl<'a> Window<'a> {
         let Err(error) = outcome else {
             return self.close(ops, latencies);
         };
+
         // A relay that has exited has lost its threads' CPU times.
-        let sampled_ns = self.sampled.1.max(1);
-        self.server
-            .take_if(|(process, mark, _)| !process.since(mark).is_ok_and(|used| used.ran_ns >= sampled_ns));
+        let sampled_ns = self.sampled_ran_ns.max(1);
+        if let Some(ServerAtStart { process, mark, .. }) = &self.server
+            && !process.since(mark).is_ok_and(|used| used.ran_ns >= sampled_ns)
+        {
+            self.server = None;
+        }
+
         let mut run = self.close(ops, latencies)?;
         run.fail(args, error);
         Ok(run)
@@ -173,12 +205,12 @@ const HALF_FIGURES: [&str; 3] = [
 
 /// The figures of the quantiles, if any latency was taken.
 pub(crate) fn quantiles(latencies: &Latencies, is_round_trip: bool) -> Vec<(&'static str, f64)> {
+    if latencies.is_empty() {
+        return Vec::new();
+    }
+
     let mut figures = Vec::new();
-    for (place, quantile) in QUANTILES
-        .into_iter()
-        .enumerate()
-        .filter(|_| !latencies.is_empty())
-    {
+    for (place, quantile) in QUANTILES.into_iter().enumerate() {
         let ms = latencies.value_at_quantile(quantile) as f64 / 1e6;
         if is_round_trip {
             figures.extend([(ROUND_TRIP_FIGURES[place], ms), (HALF_FIGURES[place], ms / 2.0)]);
@@ -208,7 +240,8 @@ pub(crate) struct Run {
     pub(crate) extra: Vec<(&'static str, f64)>,
     /// Empty unless the scenario takes samples.
     pub(crate) series: Vec<Sample>,
-    /// The p99 that a search allows, or 0. Lateness that is small beside it does not make the run invalid.
+    /// The p99 that a search allows, or 0 without a search. Lateness that is small compared with this bound does not
+    /// make the run invalid.
     pub(crate) bound_ms: f64,
     /// The error that ended the run early.
     pub(crate) cut_short: Option<String>,
@@ -239,6 +272,7 @@ impl Run {
                 self.seconds()
             ));
         }
+
         let above = |name, most: f64| self.extra(name).filter(|value| *value > most);
         let how = if let Some(share) = self.extra("sent_share").filter(|share| *share < SENT_SHARE_MIN) {
             format!("it sent {:.0}% of the frames", 100.0 * share)
@@ -246,9 +280,10 @@ impl Run {
             format!("a frame left {ms:.0} ms late")
         } else if let Some(ms) = above("late_p99_ms", LATE_P99_MS_MAX.max(self.bound_ms / 4.0)) {
             format!("1% of the frames left {ms:.1} ms late or more")
-        } else {
-            self.extra("sent_share").and(above("refused", 0.0))?;
+        } else if self.extra("sent_share").is_some() && above("refused", 0.0).is_some() {
             "it caught up faster than the relay allows".to_owned()
+        } else {
+            return None;
         };
         Some(format!("the generator fell behind: {how}"))
     }
@@ -286,7 +321,10 @@ impl Run {
 
     /// CPU time of the server per 1000 operations, ms.
     pub(crate) fn cpu_ms(&self) -> Option<f64> {
-        let server = self.server.filter(|_| self.ops > 0)?;
+        if self.ops == 0 {
+            return None;
+        }
+        let server = self.server?;
         Some(server.ran_ns as f64 / self.ops as f64 / 1e3)
     }
 
@@ -302,34 +340,27 @@ impl Run {
             ("ops", self.ops as f64),
             ("seconds", self.seconds()),
         ];
-        let mut put = |name, value: Option<f64>| figures.extend(value.map(|value| (name, value)));
-        put("cpu_ms_per_1000", self.cpu_ms());
-        figures.extend(quantiles(&self.latencies, self.is_round_trip));
-        let mut put = |name, value: Option<f64>| figures.extend(value.map(|value| (name, value)));
-        if let Some(server) = self.server {
-            put(
-                "server_cores",
-                Some(server.ran_ns as f64 / self.elapsed_ns as f64),
-            );
-            put(
-                "server_waited_cores",
-                Some(server.waited_ns as f64 / self.elapsed_ns as f64),
-            );
+        if let Some(cpu_ms) = self.cpu_ms() {
+            figures.push(("cpu_ms_per_1000", cpu_ms));
         }
-        let per_1000 = |count: u64| count as f64 / self.ops as f64 * 1e3;
-        put(
-            "switches_per_1000",
-            self.switches.filter(|_| self.ops > 0).map(per_1000),
-        );
-        put(
-            "generator_cores",
-            Some(self.generator_ran_ns as f64 / self.elapsed_ns as f64),
-        );
-        put(
-            "generator_waited_cores",
-            Some(self.generator_waited_ns as f64 / self.elapsed_ns as f64),
-        );
-        put("load_average", self.load_average);
+        figures.extend(quantiles(&self.latencies, self.is_round_trip));
+
+        let cores = |ns: u64| ns as f64 / self.elapsed_ns as f64;
+        if let Some(server) = self.server {
+            figures.push(("server_cores", cores(server.ran_ns)));
+            figures.push(("server_waited_cores", cores(server.waited_ns)));
+        }
+        if let Some(switches) = self.switches
+            && self.ops > 0
+        {
+            figures.push(("switches_per_1000", switches as f64 / self.ops as f64 * 1e3));
+        }
+        figures.push(("generator_cores", cores(self.generator_ran_ns)));
+        figures.push(("generator_waited_cores", cores(self.generator_waited_ns)));
+        if let Some(load_average) = self.load_average {
+            figures.push(("load_average", load_average));
+        }
+
         figures.extend(self.extra.iter().copied());
         figures.extend(self.link.iter().flat_map(Recording::figures));
         figures
@@ -344,9 +375,9 @@ pub(crate) fn is_baseline(name: &str) -> bool {
 /// All runs of one row of the table.
 #[derive(Debug)]
 pub(crate) struct Row {
-    /// Stable name, by which targets and baselines refer to it.
+    /// The row's stable name, by which targets and baselines refer to it.
     pub(crate) name: &'static str,
-    /// The settings that distinguish it from other rows of that name, and that match it to its baseline.
+    /// The settings that distinguish this row from others of its name, and that match it to its baseline.
     pub(crate) settings: Settings,
     /// A description of one operation and of the settings.
     pub(crate) what: String,
@@ -367,7 +398,7 @@ impl Row {
         }
     }
 
-    /// Whether it was measured without a relay.
+    /// Whether the row was measured without a relay.
     pub(crate) fn is_baseline(&self) -> bool {
         is_baseline(self.name)
     }

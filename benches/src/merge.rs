@@ -40,6 +40,7 @@ const LARGEST: [&str; 9] = [
     "server_waited_cores",
     "shed",
 ];
+/// Figures that are merged by taking the minimum, which is their worst case.
 const SMALLEST: [&str; 2] = ["sent_share", "worst_mos"];
 /// The count that a ratio or a mean refers to.
 type Weight = fn(&RowDocument) -> Option<f64>;
@@ -71,8 +72,10 @@ pub(crate) fn run(args: &MergeArgs, out: &mut dyn Write) -> Result<(), Error> {
 
 /// Joins reports, which come with the names of their files.
 fn merge(reports: &[(String, Document)]) -> Result<Document, String> {
+    let (_, first_report) = &reports[0];
+    // A group holds the rows that become one, each with the number of its report.
     let mut groups: Vec<Vec<(usize, &RowDocument)>> = Vec::new();
-    let mut conditions = reports[0].1.conditions.clone();
+    let mut conditions = first_report.conditions.clone();
     for (number, (file, report)) in reports.iter().enumerate() {
         for row in report.rows.iter().filter(|row| !report.is_yardstick(row)) {
             if row.saturation.is_some() {
@@ -85,12 +88,13 @@ fn merge(reports: &[(String, Document)]) -> Result<Document, String> {
                     "{file}: has no histograms, since an earlier release wrote it"
                 ));
             }
-            let is_its = |group: &&mut Vec<(usize, &RowDocument)>| {
+
+            let fits = |group: &&mut Vec<(usize, &RowDocument)>| {
                 group
                     .iter()
                     .all(|(of, other)| *of != number && is_alike(row, other))
             };
-            match groups.iter_mut().find(is_its) {
+            match groups.iter_mut().find(fits) {
                 Some(group) => group.push((number, row)),
                 None => groups.push(vec![(number, row)]),
             }
@@ -98,26 +102,26 @@ fn merge(reports: &[(String, Document)]) -> Result<Document, String> {
         let source = format!("{}; {}; {}", report.command, report.date(), report.machine.line());
         conditions.insert(format!("Generator {}", number + 1), source);
     }
+
     if let Some(group) = groups.iter().find(|group| group.len() < reports.len()) {
         let (number, row) = group[0];
-        return Err(format!(
-            "{}: not every report has a row like {}",
-            reports[number].0,
-            row.label()
-        ));
+        let (file, _) = &reports[number];
+        return Err(format!("{file}: not every report has a row like {}", row.label()));
     }
-    let runs = groups.first().ok_or("the reports have no rows to merge")?[0]
-        .1
-        .runs
-        .len();
+
+    let (_, first_row) = groups.first().ok_or("the reports have no rows to merge")?[0];
+    let runs = first_row.runs.len();
+
     let ends = || reports.iter().map(|(_, report)| report.measured_at_ms);
-    let (first_ms, last_ms) = (ends().min().unwrap_or(0), ends().max().unwrap_or(0));
-    let (apart_s, seconds) = ((last_ms - first_ms) as f64 / 1e3, reports[0].1.seconds);
-    if apart_s > APART_MAX * seconds * runs as f64 {
+    let first_ms = ends().min().unwrap_or(0);
+    let last_ms = ends().max().unwrap_or(0);
+    let apart_s = (last_ms - first_ms) as f64 / 1e3;
+    if apart_s > APART_MAX * first_report.seconds * runs as f64 {
         let warning =
             format!("the generators ended {apart_s:.1} s apart, so their loads did not fully add up");
         conditions.insert("Warning".into(), warning);
     }
+
     let rows = groups
         .iter()
         .map(|group| join(&Vec::from_iter(group.iter().map(|(_, row)| *row))));
@@ -133,10 +137,11 @@ fn merge(reports: &[(String, Document)]) -> Result<Document, String> {
             .flat_map(|(_, report)| report.failures.clone())
             .collect(),
         conditions,
-        ..reports[0].1.clone()
+        ..first_report.clone()
     })
 }
 
+/// Whether two rows agree in their names and settings, apart from the number of calls.
 fn is_alike(row: &RowDocument, other: &RowDocument) -> bool {
     let rest = |row: &RowDocument| {
         let mut settings = row.settings.clone();
@@ -158,6 +163,7 @@ fn join(rows: &[&RowDocument]) -> RowDocument {
     for (latency_ns, count) in rows.iter().flat_map(|row| &row.histogram_ns) {
         all.saturating_record_n(*latency_ns, *count);
     }
+
     let mut figures = Figures::new();
     let mut fold = |names: &[&str], with: fn(f64, f64) -> f64| {
         for name in names {
@@ -168,13 +174,15 @@ fn join(rows: &[&RowDocument]) -> RowDocument {
     fold(&SUMS, |a, b| a + b);
     fold(&LARGEST, f64::max);
     fold(&SMALLEST, f64::min);
+
     for (name, weight) in MEANS {
         let weighted = rows.iter().filter_map(|row| row.median(name).zip(weight(row)));
         let sums = weighted
             .map(|(value, weight)| (value * weight, weight))
-            .reduce(|a, b| (a.0 + b.0, a.1 + b.1));
+            .reduce(|(sum, total_weight), (product, weight)| (sum + product, total_weight + weight));
         figures.extend(sums.map(|(sum, weight)| (name.to_owned(), sum / weight.max(f64::MIN_POSITIVE))));
     }
+
     // The E-model is not linear, so it is applied to the joined figures.
     let inputs = [
         "mouth_to_ear_ms",
@@ -188,9 +196,11 @@ fn join(rows: &[&RowDocument]) -> RowDocument {
         let rating = emodel::rating(delay_ms, lost + late, burst);
         figures.extend([("r_factor".into(), rating), ("mos".into(), emodel::mos(rating))]);
     }
+
     if let (Some(&cores), Some(&rate)) = (figures.get("server_cores"), figures.get("rate_per_s")) {
         figures.insert("cpu_ms_per_1000".into(), cores * 1e6 / rate);
     }
+
     let is_round_trip = rows[0].median("round_trip_p99_ms").is_some();
     figures.extend(
         quantiles(&all, is_round_trip)
@@ -198,7 +208,9 @@ fn join(rows: &[&RowDocument]) -> RowDocument {
             .map(|(name, ms)| (name.to_owned(), ms)),
     );
     figures.retain(|_, value| value.is_finite());
-    let (mut settings, mut what) = (rows[0].settings.clone(), rows[0].what.clone());
+
+    let mut settings = rows[0].settings.clone();
+    let mut what = rows[0].what.clone();
     if let Some(Setting::Number(calls)) = settings.get_mut("calls") {
         let sum = rows
             .iter()
@@ -207,6 +219,7 @@ fn join(rows: &[&RowDocument]) -> RowDocument {
         what = what.replacen(&format!(" {calls} calls"), &format!(" {sum} calls"), 1);
         *calls = sum;
     }
+
     let why = |(number, row): (usize, &&RowDocument)| {
         Some(format!("{} (generator {number})", row.invalid_reason.as_ref()?))
     };

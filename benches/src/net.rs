@@ -46,6 +46,15 @@ pub(crate) trait Load {
     }
 }
 
+/// A connection whose socket or timer needs attention in this turn.
+#[derive(Clone, Copy)]
+struct Ready {
+    number: usize,
+    /// Whether to read the connection. Otherwise it is only flushed.
+    is_readable: bool,
+}
+
+/// One connection of the loop, with its buffers.
 struct Conn {
     link: Link,
     /// The start of an incomplete frame.
@@ -60,7 +69,7 @@ struct Conn {
     /// While the upgrade is unanswered, the messages that wait for it.
     after_upgrade: Option<Vec<u8>>,
     has_failed: bool,
-    /// The WebSocket pings that have arrived.
+    /// The number of WebSocket pings that have arrived.
     pings: u64,
 }
 
@@ -77,8 +86,8 @@ pub(crate) struct Net {
     timer: OwnedFd,
     /// QUIC timers, earliest first.
     deadlines: BinaryHeap<Reverse<(Instant, usize)>>,
-    /// The connections to serve in this turn, and whether to read them.
-    ready: Vec<(usize, bool)>,
+    /// The connections to serve in this turn.
+    ready: Vec<Ready>,
     messages: u64,
 }
 
@@ -123,7 +132,8 @@ impl Net {
     }
 
     /// Makes a new connection, whose handshake begins with the first frame that is sent on it. Over QUIC it shares a socket.
-    /// `number` is the next one, or that of a connection to replace. That one's link is returned, and closes when dropped.
+    /// `number` is the next free one, or that of a connection to replace. The replaced link is returned, and closes when
+    /// it is dropped.
     pub(crate) fn open(&mut self, number: usize, target: &Target) -> Result<Option<Link>, Error> {
         let link = target.connect_sharing(|relay| self.seat(number, relay))?;
         let mut conn = Conn::new(link, Vec::new());
@@ -188,6 +198,7 @@ impl Net {
         if wait_ns == 0 {
             return self.turn(Some(Duration::ZERO), load);
         }
+
         let once = Itimerspec {
             it_interval: Timespec {
                 tv_sec: 0,
@@ -207,6 +218,7 @@ impl Net {
     /// Waits for at most this long, then serves every socket that is ready.
     pub(crate) fn turn(&mut self, timeout: Option<Duration>, load: &mut impl Load) -> Result<(), Error> {
         crate::interruption::check()?;
+
         let next = self
             .deadlines
             .peek()
@@ -218,31 +230,34 @@ impl Net {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
             result => result.doing("wait for sockets")?,
         }
+
         self.ready.clear();
         for event in self.events.iter().filter(|event| event.token() != TIMER) {
             let Token(token) = event.token();
             match token.checked_sub(FIRST_SHARED) {
                 Some(index) => read_shared(&self.shared[index], &mut self.conns, &mut self.ready)?,
-                None => self
-                    .ready
-                    .push((token, event.is_readable() || event.is_read_closed())),
+                None => self.ready.push(Ready {
+                    number: token,
+                    is_readable: event.is_readable() || event.is_read_closed(),
+                }),
             }
         }
+
         while let Some(&Reverse((at, number))) = self.deadlines.peek()
             && at <= Instant::now()
         {
             self.deadlines.pop();
             let conn = &mut self.conns[number];
-            if conn.deadline.take_if(|deadline| *deadline == at).is_some() {
+            if conn.deadline == Some(at) {
+                conn.deadline = None;
                 // The link may have postponed its timer since.
-                self.ready.push((
-                    number,
-                    conn.link.deadline().is_some_and(|at| at <= Instant::now()),
-                ));
+                let is_readable = conn.link.deadline().is_some_and(|at| at <= Instant::now());
+                self.ready.push(Ready { number, is_readable });
             }
         }
+
         for at in 0..self.ready.len() {
-            let (number, is_readable) = self.ready[at];
+            let Ready { number, is_readable } = self.ready[at];
             if self.conns[number].has_failed {
                 continue;
             }
@@ -284,6 +299,7 @@ impl Net {
         self.nudge(number, load)
     }
 
+    /// Writes a connection's output, and schedules its link's timer if that is now due earlier.
     fn flush(&mut self, number: usize) -> Result<(), Error> {
         let conn = &mut self.conns[number];
         conn.flush()?;
@@ -313,15 +329,21 @@ impl Net {
 }
 
 /// Gives the packets of a shared socket to their connections, and lists those as ready to be read.
-fn read_shared(udp: &Udp, conns: &mut [Conn], ready: &mut Vec<(usize, bool)>) -> Result<(), Error> {
+fn read_shared(udp: &Udp, conns: &mut [Conn], ready: &mut Vec<Ready>) -> Result<(), Error> {
     let now = Instant::now();
     let received = udp.receive(|from, ecn, packet| {
         if let Some(number) = shared::addressee(&packet)
             && let Some(Link::Quic(quic)) = conns.get_mut(number).map(|conn| &mut conn.link)
         {
             quic.deliver(now, from, ecn, packet);
-            if ready.last() != Some(&(number, true)) {
-                ready.push((number, true));
+            let is_listed = ready
+                .last()
+                .is_some_and(|last| last.number == number && last.is_readable);
+            if !is_listed {
+                ready.push(Ready {
+                    number,
+                    is_readable: true,
+                });
             }
         }
     });
@@ -356,6 +378,7 @@ impl Conn {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error).doing("receive"),
             };
+
             let bytes = &buffer[..held + read];
             let mut at = 0;
             if self.after_upgrade.is_some()
@@ -364,6 +387,7 @@ impl Conn {
                 at = end;
                 self.out.extend(self.after_upgrade.take().unwrap_or_default());
             }
+
             while self.after_upgrade.is_none()
                 && let Some((inbound, len)) = wsframe::first(&bytes[at..])?
             {
@@ -381,6 +405,7 @@ impl Conn {
                 }
                 at += len;
             }
+
             self.carry.clear();
             self.carry.extend_from_slice(&bytes[at..]);
             if read < READ_BYTES && self.link.short_read_is_last() {
@@ -398,6 +423,7 @@ impl Conn {
                 Err(error) => return Err(error).doing("send"),
             }
         }
+
         self.out.clear();
         self.written = 0;
         match self.link.flush() {

@@ -46,6 +46,7 @@ impl Peer {
             quic.await_hello().doing("connect")?;
             return Ok(peer);
         }
+
         peer.link
             .write_all(upgrade_request(target).as_bytes())
             .doing("send the upgrade request")?;
@@ -69,7 +70,7 @@ impl Peer {
         Ok(peer)
     }
 
-    /// CONNECT and AUTH.
+    /// Logs in with CONNECT and AUTH.
     pub(crate) fn authenticate(&mut self, device: &SigningKey, groups: &[GroupId]) -> Result<(), Error> {
         self.send(&connect_frame(groups))?;
         self.answer(|frame| matches!(frame, Frame::ConnectAck { .. }).then_some(()))?;
@@ -81,7 +82,7 @@ impl Peer {
         self.answer(|frame| matches!(frame, Frame::AuthAck { .. }).then_some(()))
     }
 
-    /// SUB; returns the group's head.
+    /// Subscribes to a group, and returns the sequence number of its head.
     pub(crate) fn subscribe(&mut self, group: GroupId, from_seq: u64) -> Result<u64, Error> {
         self.send(&encoded(&Frame::Sub { group, from_seq }))?;
         self.answer(|frame| match frame {
@@ -134,6 +135,7 @@ impl Peer {
                 }
                 None => (),
             }
+
             let mut buffer = [0; 512];
             match self.link.read(&mut buffer) {
                 Ok(0) => return Ok(true),
@@ -176,34 +178,40 @@ pub(crate) fn open_all(
 ) -> Result<Vec<Peer>, Error> {
     const THREADS: usize = 16;
     const ACKNOWLEDGE_EVERY: Duration = Duration::from_millis(10);
-    // Older connections have nothing left to acknowledge.
+    // Only this many of the newest connections are served, because older ones have nothing left to acknowledge.
     const RECENT: usize = 512;
+
     thread::scope(|scope| {
         let (sender, opened) = mpsc::channel();
         for first in 0..THREADS.min(count) {
-            let (sender, open) = (sender.clone(), &open);
+            let sender = sender.clone();
+            let open = &open;
             scope.spawn(move || {
-                (first..count)
-                    .step_by(THREADS)
-                    .all(|number| sender.send(open(number).map(|peer| (number, peer))).is_ok())
+                for number in (first..count).step_by(THREADS) {
+                    let outcome = open(number).map(|peer| (number, peer));
+                    // The receiver is gone once a connection has failed.
+                    if sender.send(outcome).is_err() {
+                        break;
+                    }
+                }
             });
         }
         drop(sender);
-        let mut peers = Vec::new();
+
+        let mut peers: Vec<(usize, Peer)> = Vec::new();
         loop {
             match opened.try_recv() {
                 Ok(peer) => peers.push(peer?),
                 Err(mpsc::TryRecvError::Disconnected) => break,
                 Err(mpsc::TryRecvError::Empty) => {
-                    peers
-                        .iter_mut()
-                        .rev()
-                        .take(RECENT)
-                        .try_for_each(|(_, peer)| peer.acknowledge())?;
+                    for (_, peer) in peers.iter_mut().rev().take(RECENT) {
+                        peer.acknowledge()?;
+                    }
                     thread::sleep(ACKNOWLEDGE_EVERY);
                 }
             }
         }
+
         peers.sort_by_key(|(number, _)| *number);
         Ok(peers.into_iter().map(|(_, peer)| peer).collect())
     })
@@ -228,6 +236,7 @@ pub(crate) fn upgraded(bytes: &[u8]) -> Result<Option<usize>, Error> {
     if bytes.starts_with(b"HTTP/1.1 101") {
         return Ok(Some(end + 4));
     }
+
     let line = bytes.split(|&byte| byte == b'\r').next().unwrap_or_default();
     let line = String::from_utf8_lossy(line);
     let status = line.split(' ').nth(1).and_then(|status| status.parse().ok());
@@ -238,7 +247,7 @@ pub(crate) fn upgraded(bytes: &[u8]) -> Result<Option<usize>, Error> {
     )))
 }
 
-/// CONNECT naming these groups.
+/// A CONNECT frame that names these groups.
 pub(crate) fn connect_frame(groups: &[GroupId]) -> Vec<u8> {
     let groups: List32Buf = groups.iter().copied().collect();
     encoded(&Frame::Connect {
@@ -248,7 +257,7 @@ pub(crate) fn connect_frame(groups: &[GroupId]) -> Vec<u8> {
     })
 }
 
-/// AUTH over this challenge.
+/// An AUTH frame with the device's signature of this challenge.
 pub(crate) fn auth_frame(device: &SigningKey, challenge: &[u8]) -> Vec<u8> {
     encoded(&Frame::Auth {
         device_key: public_key(device),

@@ -39,6 +39,7 @@ pub(crate) fn public_address() -> Result<String, Error> {
     Ok(free_address()?.replace("127.0.0.1", &network::relay_host()))
 }
 
+/// The ports from [`FIRST_PORT`] up to the ephemeral range.
 fn candidates() -> Range<u16> {
     let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
     let first = range.split_whitespace().next().and_then(|port| port.parse().ok());

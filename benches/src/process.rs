@@ -6,13 +6,13 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// No such process.
+/// The error number for "no such process".
 const ESRCH: i32 = 3;
 
-/// CPU time and waiting for a CPU, of all threads, ns.
+/// The time that threads have spent on a CPU, and waiting for one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CpuTime {
-    /// User and system.
+    /// Time spent running, in user and in system mode.
     pub(crate) ran_ns: u64,
     /// Time spent runnable but waiting for a core, which shows how much other work disturbed a measurement.
     pub(crate) waited_ns: u64,
@@ -29,15 +29,17 @@ impl std::ops::AddAssign for CpuTime {
 #[derive(Clone, Debug)]
 pub(crate) struct Process {
     proc_dir: PathBuf,
-    /// Directories with one thread each.
+    /// Which threads are measured.
     threads: Threads,
 }
 
 #[derive(Clone, Debug)]
 enum Threads {
+    /// All threads of this process.
     All,
     /// The threads of this process, and those of the processes with these directories.
     With(Vec<PathBuf>),
+    /// One thread, whose directory is [`Process::proc_dir`].
     This,
 }
 
@@ -108,6 +110,7 @@ impl Process {
         if matches!(self.threads, Threads::This) {
             return Ok(vec![self.proc_dir.clone()]);
         }
+
         let mut dirs = Vec::new();
         for dir in self.proc_dirs() {
             for task in fs::read_dir(dir.join("task")).doing("list the process's threads")? {

@@ -35,16 +35,21 @@ pub(crate) fn rename(
         }
     };
     let variant: String = variant.chars().map(safe).take(VARIANT_CHARS_MAX).collect();
+
     let new = &list(dir) - earlier;
-    let relays: HashMap<u64, &String> = new
-        .iter()
-        .filter(|_| has_relay)
-        .filter_map(|name| Some((connection_id(&dir.join(name))?, name)))
-        .collect();
+    let mut relays: HashMap<u64, &String> = HashMap::new();
+    if has_relay {
+        for name in &new {
+            if let Some(id) = connection_id(&dir.join(name)) {
+                relays.insert(id, name);
+            }
+        }
+    }
     let clients = new.iter().filter_map(|name| {
         let (time, id) = name.strip_suffix(".sqlog")?.split_once("-client-")?;
         Some((name, time, id.parse::<u64>().ok()?))
     });
+
     for (pair, (name, time, id)) in (1..).zip(clients) {
         let relay = relays.get(&id).map(|name| (*name, "relay"));
         for (name, end) in relay.into_iter().chain([(name, "client")]) {

@@ -10,7 +10,7 @@ use std::{fs, io};
 
 /// Open files that the bench needs beside the sockets of its clients.
 const OWN_FILES: u64 = 32;
-/// Those that a spawned relay keeps from its TCP clients. Of a low limit it keeps half.
+/// Open files that a spawned relay reserves, and does not use for TCP clients. Of a low limit it reserves half.
 const RELAY_RESERVED_FILES: u64 = 512;
 const GIB: f64 = (1_u64 << 30) as f64;
 
@@ -18,7 +18,7 @@ const GIB: f64 = (1_u64 << 30) as f64;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Demand {
     clients: u64,
-    /// The sockets that they take over QUIC. Over TCP, each takes one.
+    /// The sockets that the clients take over QUIC. Over TCP, each takes one.
     quic_sockets: u64,
 }
 

@@ -53,6 +53,7 @@ fn measure(stated: &Options, out: &mut dyn Write) -> Result<(), Error> {
     if let [client, relay] = &stated.network.join[..] {
         return network::join(stated, client, relay, out);
     }
+
     let mut args = stated.without_ignored();
     args.env.extend(stated.network.settings());
     let is_linked = sweep::prepare(&args)?;
@@ -64,13 +65,13 @@ fn measure(stated: &Options, out: &mut dyn Write) -> Result<(), Error> {
     // The baselines run on loopback, so ratios to them would mean nothing.
     args.no_baselines |= is_linked;
     let args = &args;
+
     args.check_outputs()?;
     crate::link::check_key_log()?;
-    args.network
-        .pcap
-        .as_deref()
-        .map(network::capture::begin)
-        .transpose()?;
+    if let Some(path) = &args.network.pcap {
+        network::capture::begin(path)?;
+    }
+
     interruption::reporting(|| measure_and_report(args, is_linked, out))
 }
 
@@ -86,15 +87,20 @@ fn measure_and_report(args: &Options, is_linked: bool, out: &mut dyn Write) -> R
     if !args.vary.is_empty() {
         tell!("{}", forecast(args)?);
     }
+
     for scenario in Scenario::named(args.scenario.name).parts(args) {
         let rows = rounds(args, scenario, &mut report, &mut errors)?;
         report.add(rows);
     }
     errors.extend(network::capture::finish().err());
+
     let is_empty = report.is_empty();
     let shown = report.show(args, out);
+    // The caller prints the error that is returned, and the earlier ones are printed here.
     let last = errors.pop();
-    errors.iter().for_each(|error| tell!("{error}"));
+    for error in &errors {
+        tell!("{error}");
+    }
     match last {
         Some(error) => Err(error),
         None if is_empty => Err(Error::Usage(
@@ -141,6 +147,7 @@ fn rounds(
     } else {
         (1, args.runs)
     };
+
     variants.retain(|variant| {
         let Err(error) = resources::check(&variant.args, (scenario.demand)(&variant.args)) else {
             return true;
@@ -149,11 +156,15 @@ fn rounds(
         errors.push(error.in_scenario(scenario.name));
         false
     });
-    let mut baselines = (!args.no_baselines || args.scenario.name == "peers").then(|| Variant {
+
+    let has_baselines = !args.no_baselines || args.scenario.name == "peers";
+    let mut baselines = has_baselines.then(|| Variant {
         args: args.clone(),
         settings: Settings::new(),
     });
     let mut rows = Vec::new();
+
+    // Measures one variant in one round, reports its failures, and returns whether it had none.
     let mut attempt = |variant: &Variant, measure: Measure, round: usize| {
         if interruption::check().is_err() && !errors.is_empty() {
             return false;
@@ -162,12 +173,14 @@ fn rounds(
             index: round,
             count: args.runs,
         };
+
         let ended = variant.measure(measure, round, runs, &mut rows).err();
         let ended = ended.map(|error| interruption::check().err().unwrap_or(error));
         let mut failures = std::mem::take(&mut *args.shared.failures());
         failures.extend(ended);
         failures.dedup_by_key(|error| error.to_string());
         let has_succeeded = failures.is_empty();
+
         for error in failures {
             match (variant.settings.get("driver"), about_driver(&error)) {
                 (Some(driver), Some(why)) => report.skip(format!("driver {driver}"), why.to_owned()),
@@ -179,23 +192,28 @@ fn rounds(
         }
         has_succeeded
     };
+
     for round in 0..rounds {
         variants.retain(|variant| attempt(variant, scenario.run, round));
-        baselines = baselines
-            .filter(|baselines| !variants.is_empty() && attempt(baselines, scenario.baselines, round));
+        if let Some(variant) = &baselines
+            && (variants.is_empty() || !attempt(variant, scenario.baselines, round))
+        {
+            baselines = None;
+        }
     }
     Ok(rows)
 }
 
+/// One combination of build, setting, driver and transport.
 #[derive(Clone)]
 struct Variant {
     args: Options,
-    /// Its value on each axis that the command line uses.
+    /// The variant's value on each axis that the command line uses.
     settings: Settings,
 }
 
 impl Variant {
-    /// Its settings in one line.
+    /// The variant's settings in one line.
     fn label(&self) -> String {
         Vec::from_iter(self.settings.values().map(ToString::to_string)).join(" ")
     }
@@ -208,6 +226,7 @@ impl Variant {
             round,
             ..self.args.clone()
         };
+
         let traces = self
             .args
             .network
@@ -217,12 +236,14 @@ impl Variant {
         let measured = interruption::unless_stuck(move || {
             network::through(&args, || competitor::beside(&args, || measure(&args)))
         });
+
         if let Some((dir, earlier)) = traces {
             let name = format!("{} {}", self.args.scenario.name, self.label());
             let name = format!("{} run{}", name.trim(), round.index + 1);
             let renamed = qlog::rename(dir, &earlier, &name, self.args.is_spawned());
             self.args.shared.failures().extend(renamed.err());
         }
+
         let mut measured = measured?;
         for row in measured.iter_mut().filter(|row| !row.is_baseline()) {
             row.settings.extend(self.settings.clone());
@@ -232,11 +253,13 @@ impl Variant {
     }
 }
 
+/// Every variant that the options ask for. Transports that the scenario does not support are reported as skipped.
 fn variants(args: &Options, scenario: Scenario, report: &mut Report) -> Result<Vec<Variant>, Error> {
     let mut variants = vec![Variant {
         args: args.clone(),
         settings: Settings::new(),
     }];
+    // Replaces each variant so far by one for each label. `apply` gets the options and the label's index.
     let mut multiply = |axis: &str, labels: Vec<String>, apply: &dyn Fn(&mut Options, usize)| {
         for base in std::mem::take(&mut variants) {
             for (at, label) in labels.iter().enumerate() {
@@ -247,6 +270,7 @@ fn variants(args: &Options, scenario: Scenario, report: &mut Report) -> Result<V
             }
         }
     };
+
     if args.against.is_some() && !scenario.compares_builds {
         let programs = [&args.against, &args.spawn_command];
         multiply("build", vec!["other".into(), "this".into()], &|args, at| {
@@ -265,6 +289,7 @@ fn variants(args: &Options, scenario: Scenario, report: &mut Report) -> Result<V
             args.env.push(format!("{DRIVER}={}", args.drivers[at]))
         });
     }
+
     let transports = match &args.transports[..] {
         [] if args.is_spawned() => scenario.default_transports,
         stated => stated,

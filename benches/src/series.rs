@@ -13,7 +13,7 @@ const CLEAR_LINE: &str = "\r\x1b[K";
 /// One second of a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Sample {
-    /// Its end, since the start of the run.
+    /// The end of the sample's interval, counted from the start of the run.
     pub(crate) at_s: f64,
     pub(crate) rate_per_s: f64,
     pub(crate) p50_ms: Option<f64>,
@@ -48,6 +48,7 @@ impl Series {
         let mut new = taken.clone();
         let before = self.latencies.replace(taken.clone()).unwrap_or_else(latencies);
         new.subtract(before).expect("totals only grow");
+
         let ms = |quantile| (!new.is_empty()).then(|| new.value_at_quantile(quantile) as f64 / 1e6);
         let sample = Sample {
             at_s: at.as_secs_f64(),
@@ -57,7 +58,9 @@ impl Series {
             max_ms: ms(1.0),
             server_cores,
         };
-        (self.at, self.ops) = (at, ops);
+        self.at = at;
+        self.ops = ops;
+
         let mut errors = std::io::stderr();
         if length > SHORT {
             tell!("{}", sample.line(length));
@@ -80,7 +83,7 @@ impl Series {
 }
 
 impl Sample {
-    /// Its values by name.
+    /// The sample's values by name.
     pub(crate) fn figures(&self) -> std::collections::BTreeMap<String, f64> {
         let all = [
             ("at_s", Some(self.at_s)),

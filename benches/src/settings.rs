@@ -87,7 +87,7 @@ pub(crate) struct Step {
     /// Frames delivered per second: the offered rate and the measured one.
     pub(crate) offered_per_s: f64,
     pub(crate) rate_per_s: f64,
-    /// Half a round trip where that is measured.
+    /// The p99 latency. Where round trips are measured, it is half of theirs.
     pub(crate) p99_ms: Option<f64>,
     pub(crate) lost: f64,
     #[serde(default)]
@@ -95,6 +95,6 @@ pub(crate) struct Step {
     /// The share of a core that the server's busiest thread used. A server is at its limit when one of its threads is.
     #[serde(default)]
     pub(crate) busiest_thread_cores: Option<f64>,
-    /// `None` if the load passed.
+    /// Why the load failed, or `None` if it passed.
     pub(crate) failed_by: Option<String>,
 }

@@ -18,9 +18,9 @@ use tempfile::TempDir;
 
 /// How long a relay may take to print its invite and to listen.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long it may take to stop, or to become ready on a database, where it may create tables or wait for a lease.
+/// How long a relay may take to stop, or to become ready on a database, where it may create tables or wait for a lease.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
-/// The bytes of its log that are shown if it fails to start.
+/// How many of the last bytes of a relay's log are shown if it fails to start.
 const LOG_TAIL_BYTES: usize = 2000;
 
 /// The setting that selects the relay's I/O driver.
@@ -43,25 +43,25 @@ pub(crate) const SETTINGS: [(&str, &str); 7] = [
 /// A running relay; dropping it kills it and removes its data.
 pub(crate) struct Relay {
     child: Process,
-    /// Its program, with the environment it was started in.
+    /// The relay's program, with the environment it was started in.
     command: Command,
     dir: TempDir,
-    /// `HOST:PORT` of its public listener.
+    /// `HOST:PORT` of the public listener.
     pub(crate) address: String,
-    /// The address of its private listener.
+    /// The address of the private listener.
     pub(crate) private: String,
     /// The operator token for the private listener.
     token: String,
-    /// The URL of its public listener.
+    /// The URL of the public listener.
     pub(crate) url: String,
-    /// Its bootstrap invite, as printed.
+    /// The bootstrap invite, as the relay printed it.
     pub(crate) invite: String,
     /// The invite's code.
     pub(crate) code: String,
 }
 
 impl Relay {
-    /// Starts one with `args.env`, and with a self-signed certificate if the transport needs TLS.
+    /// Starts a relay with `args.env`, and with a self-signed certificate if the transport needs TLS.
     pub(crate) fn start(args: &Options) -> Result<Self, Error> {
         let mut relay = Self::spawn(args, None)?;
         let deadline = Instant::now() + START_TIMEOUT;
@@ -71,18 +71,20 @@ impl Relay {
         let Some(Banner { link, code }) = printed.ok().and_then(|lines| Banner::find(&lines)) else {
             return Err(relay.failure("no invite link and code on its standard output"));
         };
-        (relay.invite, relay.code) = (link, code);
+        relay.invite = link;
+        relay.code = code;
+
         wait_for_listener(&relay.address, deadline).map_err(|what| relay.failure(what))?;
         note_quic_profiles(args, &relay.private, Some(&relay.token));
         Ok(relay)
     }
 
-    /// Starts one and waits until it is ready. For the nodes of a cluster, of which only one prints an invite.
+    /// Starts a relay and waits until it is ready. This is for the nodes of a cluster, of which only one prints an invite.
     pub(crate) fn start_without_invite(args: &Options) -> Result<Self, Error> {
         Self::spawn(args, None)?.into_ready()
     }
 
-    /// Imports a file into a new store, starts one on that, and waits until it is ready.
+    /// Imports a file into a new store, starts a relay on that store, and waits until it is ready.
     pub(crate) fn start_from(args: &Options, file: &Path) -> Result<Self, Error> {
         let relay = Self::spawn(args, Some(file))?.into_ready()?;
         note_quic_profiles(args, &relay.private, Some(&relay.token));
@@ -90,7 +92,7 @@ impl Relay {
     }
 
     fn into_ready(mut self) -> Result<Self, Error> {
-        // Only discards its output.
+        // This call waits for nothing. It only has the relay's output discarded.
         let _ = self.child.await_output(|_| true, Duration::ZERO, drop);
         self.await_ready()?;
         Ok(self)
@@ -121,6 +123,7 @@ impl Relay {
         let address = public_address()?;
         let private = free_address()?;
         let token = hex(&random::<16>());
+
         let mut command = Command::new(program);
         launch::place(&mut command, &dir.path().join("data"), &address, &private)
             .arg("serve")
@@ -141,6 +144,7 @@ impl Relay {
                 value.replace("{name}", &format!("bench_{:x}", u64::from_le_bytes(random()))),
             );
         }
+
         if let Some(file) = imported {
             import(&command, file, dir.path())?;
         }
@@ -194,7 +198,7 @@ impl Relay {
         with_arguments(&self.command, arguments)
     }
 
-    /// Kills it and starts it again on the same data and addresses.
+    /// Kills the relay and starts it again on the same data and addresses.
     pub(crate) fn restart(&mut self) -> Result<(), Error> {
         self.child.end();
         self.start_again()
@@ -211,6 +215,7 @@ impl Relay {
                 "after SIGTERM, the relay ended with {status}"
             )));
         }
+
         self.start_again()?;
         self.await_ready()
     }
@@ -220,6 +225,7 @@ impl Relay {
         children::forget(self.child.id());
         // The kernel tears down an io_uring after its process has exited, and the listener stays open until then.
         wait::until(START_TIMEOUT, 1, || TcpStream::connect(&self.address).is_err());
+
         let log = File::create(self.dir.path().join("stderr")).doing("make the relay's log")?;
         let mut command = self.command(&["serve"]);
         command.stdout(Stdio::null()).stderr(log);
@@ -228,7 +234,7 @@ impl Relay {
         wait_for_listener(&self.address, Instant::now() + START_TIMEOUT).map_err(|what| self.failure(what))
     }
 
-    /// The segments of its log.
+    /// The segment files of the relay's log.
     pub(crate) fn segments(&self) -> Result<BTreeSet<PathBuf>, Error> {
         let folder = self.dir.path().join("data/store/log");
         let entries = fs::read_dir(folder).doing("list the relay's segments")?;
@@ -238,12 +244,12 @@ impl Relay {
             .collect())
     }
 
-    /// Its data directory.
+    /// The relay's data directory.
     pub(crate) fn data_dir(&self) -> PathBuf {
         self.dir.path().join("data")
     }
 
-    /// Runs a pass of its collector and returns the summary.
+    /// Runs a pass of the relay's collector and returns the summary.
     pub(crate) fn sweep(&self) -> Option<String> {
         private_request(
             "POST",
@@ -267,12 +273,12 @@ impl Relay {
         )
     }
 
-    /// Its process id.
+    /// The relay's process id.
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Its I/O driver, if it reports one.
+    /// The relay's I/O driver, if it reports one.
     pub(crate) fn driver(&self) -> Option<String> {
         let ready = private_page(&self.private, "/readyz", Some(&self.token))?;
         let ready: serde_json::Value = serde_json::from_str(&ready).ok()?;
@@ -344,21 +350,25 @@ fn takes_lab(program: &std::ffi::OsStr, settings: &[String]) -> bool {
 
 /// Adds the relay's QUIC settings, and on the emulated link its congestion state, to the report of a QUIC transport.
 pub(crate) fn note_quic_profiles(args: &Options, private: &str, bearer: Option<&str>) {
-    if args.transport().quic().is_some() {
-        let (private, bearer) = (private.to_owned(), bearer.map(str::to_owned));
-        network::watch_quic_relay(move || private_page(&private, "/quic/connections", bearer.as_deref()));
+    if args.transport().quic().is_none() {
+        return;
     }
-    let page = args
-        .transport()
-        .quic()
-        .and_then(|_| private_page(private, "/readyz", bearer));
+
+    let address = private.to_owned();
+    let token = bearer.map(str::to_owned);
+    network::watch_quic_relay(move || private_page(&address, "/quic/connections", token.as_deref()));
+
+    let page = private_page(private, "/readyz", bearer);
     let ready: serde_json::Value = page
         .and_then(|page| serde_json::from_str(&page).ok())
         .unwrap_or_default();
-    let variant = match crate::options::env::varied_settings(args).join(" ") {
-        none if none.is_empty() => none,
-        pairs => format!(" with {pairs}"),
+    let varied = crate::options::env::varied_settings(args).join(" ");
+    let variant = if varied.is_empty() {
+        String::new()
+    } else {
+        format!(" with {varied}")
     };
+
     for profile in ready["quic_profiles"].as_array().into_iter().flatten() {
         let knobs = profile
             .as_object()
@@ -375,11 +385,12 @@ pub(crate) fn note_quic_profiles(args: &Options, private: &str, bearer: Option<&
     }
 }
 
-/// A page of a relay's private listener, if it has it.
+/// Fetches a page of a relay's private listener. `None` if the request fails.
 pub(crate) fn private_page(address: &str, path: &str, bearer: Option<&str>) -> Option<String> {
     private_request("GET", address, path, bearer, "", START_TIMEOUT)
 }
 
+/// Sends one HTTP request to a relay's private listener. Returns the body of the answer if its status is 2xx.
 fn private_request(
     method: &str,
     address: &str,
@@ -390,6 +401,7 @@ fn private_request(
 ) -> Option<String> {
     let mut stream = network::at_relay(|| TcpStream::connect(address).doing("connect")).ok()?;
     stream.set_read_timeout(Some(timeout)).ok()?;
+
     let bearer = bearer.map_or_else(String::new, |token| format!("Authorization: Bearer {token}\r\n"));
     let content = match body.len() {
         0 => String::new(),
@@ -399,6 +411,7 @@ fn private_request(
         "{method} {path} HTTP/1.1\r\nHost: {address}\r\n{bearer}{content}Connection: close\r\n\r\n{body}"
     );
     stream.write_all(request.as_bytes()).ok()?;
+
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
     let (head, page) = answer.split_once("\r\n\r\n")?;

@@ -17,7 +17,8 @@ const WINDOW_S: f64 = 1.0;
 
 /// Every combination, as `NAME=VALUE` pairs in the order of the options. The last option changes fastest.
 pub(crate) fn combinations(args: &Options) -> Result<Vec<Vec<String>>, Error> {
-    let (mut combinations, mut names) = (vec![Vec::new()], BTreeSet::new());
+    let mut combinations = vec![Vec::new()];
+    let mut names = BTreeSet::new();
     for vary in &args.vary {
         let refuse = |why: &str| Error::Usage(format!("--vary {vary}: {why}"));
         let parts = vary.split_once('=').filter(|(name, _)| !name.is_empty());
@@ -29,6 +30,7 @@ pub(crate) fn combinations(args: &Options) -> Result<Vec<Vec<String>>, Error> {
         if combinations.len() * values.len() > COMBINATIONS_MAX {
             return Err(refuse(&format!("more than {COMBINATIONS_MAX} combinations")));
         }
+
         let extended = |before: &Vec<String>| {
             let with = |value: &&str| [&before[..], &[format!("{name}={value}")]].concat();
             values.iter().map(with).collect::<Vec<_>>()
@@ -63,11 +65,16 @@ pub(crate) fn prepare(args: &Options) -> Result<bool, Error> {
     };
     let variants: Vec<Options> = combinations(args)?.iter().map(variant).collect();
     let is_linked = has_link(&variants[0]);
-    // Before a trace is read, which may be a pipe. A mistake in the options is the more useful error, though.
-    let privileges = match is_linked {
-        true => crate::options::network::check(args).map(|()| namespace::gain_privileges())?,
-        false => Ok(()),
+
+    // Privileges are gained before a trace is read, because a trace may be a pipe and this may start the process again.
+    // A failure is returned only later, since a mistake in the options is the more useful error.
+    let privileges = if is_linked {
+        crate::options::network::check(args)?;
+        namespace::gain_privileges()
+    } else {
+        Ok(())
     };
+
     let mut checked = BTreeSet::new();
     let mut controllers = Vec::new();
     for variant in &variants {
@@ -83,10 +90,12 @@ pub(crate) fn prepare(args: &Options) -> Result<bool, Error> {
         }
     }
     privileges?;
+
     if is_linked {
         for (_, variant) in &controllers {
             network::through(variant, || Ok(()))?;
         }
+
         let mut parts: Vec<String> = args
             .network
             .link
@@ -122,12 +131,11 @@ fn check_settings(variant: &Options) -> Result<(), Error> {
         for (name, value) in variant.env.iter().filter_map(|pair| pair.split_once('=')) {
             command.env(name, value.replace("{name}", "bench"));
         }
+
         let done = command.output().doing("check the relay's settings")?;
         if !done.status.success() {
-            let (said, varied) = (
-                String::from_utf8_lossy(&done.stderr),
-                varied_settings(variant).join(" "),
-            );
+            let said = String::from_utf8_lossy(&done.stderr);
+            let varied = varied_settings(variant).join(" ");
             let with = if varied.is_empty() {
                 "its settings"
             } else {

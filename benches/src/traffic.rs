@@ -27,7 +27,7 @@ pub(crate) enum Traffic {
     /// Equal frames at equal intervals.
     #[default]
     Steady,
-    /// The same during talk spurts, and nothing between them.
+    /// Steady frames during talk spurts, and nothing between them.
     Voice,
     /// Pictures of varying size, and key frames.
     Video,
@@ -53,7 +53,7 @@ impl Traffic {
         })
     }
 
-    /// Its name in reports.
+    /// The traffic's name in reports.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Steady => "steady",
@@ -63,7 +63,7 @@ impl Traffic {
         }
     }
 
-    /// Whether it consists of equal frames, as speech does.
+    /// Whether the traffic consists of equal frames, as speech does.
     pub(crate) fn is_audio(self) -> bool {
         matches!(self, Self::Steady | Self::Voice)
     }
@@ -75,7 +75,7 @@ pub(crate) struct Recording {
     name: String,
     /// Seconds since the first entry, and bytes.
     entries: Vec<(f64, usize)>,
-    /// The time after which it repeats: that of the last entry, and one mean interval.
+    /// The time after which the recording repeats: that of the last entry, plus one mean interval.
     period_s: f64,
 }
 
@@ -88,7 +88,10 @@ impl Recording {
         let table = columns::read(path, columns)?;
         let unit_s = unit_s(&table.titles[0]);
         let (_, [first, _]) = table.lines[0];
-        let (mut entries, mut last_line, mut last_s) = (Vec::new(), 0, 0.0);
+
+        let mut entries = Vec::new();
+        let mut last_line = 0;
+        let mut last_s = 0.0;
         for &(line, [time, size]) in &table.lines {
             let at_s = (time - first) * unit_s;
             if at_s < last_s {
@@ -101,8 +104,10 @@ impl Recording {
                 return Err(table.refuse(line, format!("the size is above {BURST_BYTES_MAX}")));
             }
             entries.push((at_s, size as usize));
-            (last_line, last_s) = (line, at_s);
+            last_line = line;
+            last_s = at_s;
         }
+
         let intervals = (entries.len() - 1) as f64;
         if last_s == 0.0 {
             return Err(table.refuse(last_line, "at least two different times are needed"));
@@ -113,6 +118,7 @@ impl Recording {
             );
             return Err(table.refuse(last_line, why));
         }
+
         Ok(Self {
             name: path
                 .file_name()
@@ -165,7 +171,7 @@ pub(crate) struct Schedule {
     traffic: Traffic,
     period_s: f64,
     size_bytes: usize,
-    /// Added to every time.
+    /// The offset that is added to every time of the schedule.
     offset_s: f64,
     /// Periods or entries so far.
     step: u64,
@@ -200,6 +206,7 @@ impl Schedule {
         this
     }
 
+    /// Skips the steps of one pause, whose length is exponentially distributed.
     fn pause(&mut self) {
         let pause_s = -(1.0 - self.rng.f64()).ln() * PAUSE_S;
         self.step += (pause_s / self.period_s).round() as u64;
@@ -209,7 +216,7 @@ impl Schedule {
         (KEY_INTERVAL_S / self.period_s).round().max(1.0) as u64
     }
 
-    /// The next entry.
+    /// Returns the next entry: its time in seconds since the start, and its bytes.
     pub(crate) fn advance(&mut self) -> (f64, usize) {
         let step = self.step;
         self.step += 1;
@@ -233,9 +240,10 @@ impl Schedule {
         (self.offset_s + step as f64 * self.period_s, bytes)
     }
 
-    /// The MEDIA frames of its busiest second, and the bytes of its first minute.
+    /// The MEDIA frames of the schedule's busiest second, and the bytes of its first minute.
     pub(crate) fn demand(mut self) -> (usize, usize) {
-        let (mut frames, mut bytes) = ([0; 60], 0);
+        let mut frames = [0; 60];
+        let mut bytes = 0;
         while let (at_s, size) = self.advance()
             && let Some(second) = frames.get_mut(at_s as usize)
         {

@@ -7,8 +7,13 @@ use drover_wire::weald::frame::Frame;
 /// the work it does for any client.
 pub(crate) const MASK: [u8; 4] = [0x5a, 0xc3, 0x17, 0x8e];
 
+// The first byte of a frame: the FIN bit and the opcode.
 const BINARY: u8 = 0x82;
+const CLOSE: u8 = 0x88;
+const PING: u8 = 0x89;
 const PONG: u8 = 0x8a;
+
+/// The bit of a frame's second byte that says that its payload is masked.
 const MASKED: u8 = 0x80;
 
 /// Appends `payload` as one masked binary message.
@@ -40,6 +45,7 @@ fn put_frame(first: u8, payload: &[u8], out: &mut Vec<u8>) {
         out.push(MASKED | 127);
         out.extend_from_slice(&(len as u64).to_be_bytes());
     }
+
     out.extend_from_slice(&MASK);
     let start = out.len();
     out.extend_from_slice(payload);
@@ -53,7 +59,9 @@ pub(crate) fn mask(bytes: &mut [u8], offset: usize) {
     for word in words {
         *word = (u32::from_ne_bytes(*word) ^ u32::from_ne_bytes(key)).to_ne_bytes();
     }
-    rest.iter_mut().zip(key).for_each(|(byte, key)| *byte ^= key);
+    for (byte, key) in rest.iter_mut().zip(key) {
+        *byte ^= key;
+    }
 }
 
 /// The masked payload of the first message that [`put_message`] wrote to `bytes`, and the bytes after it.
@@ -104,13 +112,14 @@ pub(crate) fn first(bytes: &[u8]) -> Result<Option<(Inbound<'_>, usize)>, Error>
             ));
         }
     };
+
     let Some(payload) = bytes.get(head..head + len) else {
         return Ok(None);
     };
     let inbound = match opcode {
         BINARY => Inbound::Message(payload),
-        0x88 => Inbound::Close,
-        0x89 => Inbound::Ping(payload),
+        CLOSE => Inbound::Close,
+        PING => Inbound::Ping(payload),
         PONG => Inbound::Pong,
         other => return Err(Error::Unexpected(format!("WebSocket opcode {other:#x}"))),
     };
