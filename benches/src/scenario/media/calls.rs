@@ -1,6 +1,6 @@
 //! The call participants of one thread: their schedules, echoes and received frames.
 
-use super::frames::{Kind, Label, Template};
+use super::frames::{Kind, Label, Masking, Template};
 use super::listener::{Heard, Stream};
 use super::plan::Plan;
 use super::replay::Replay;
@@ -15,8 +15,8 @@ use drover_wire::weald::error::Code;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// Frames are due on multiples of this, because waking for each one costs more than sending it. It is half of the time
-/// for which a busy relay batches anyway.
+/// Frames are due on multiples of this interval, because waking for each one costs more than sending it. It is half of
+/// the time for which a busy relay batches anyway.
 const TICK_NS: u64 = 250_000;
 /// A sender whose connection is this far behind drops its frames, which then count as lost.
 const BACKLOG_BYTES_MAX: usize = 4 << 20;
@@ -37,13 +37,15 @@ struct Seat {
 /// Counts of the frames that were due in the measured window.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Counts {
-    /// Frames that were sent by the schedule, and those that never were.
+    /// Frames that were sent by the schedule.
     pub(super) sent: u64,
+    /// Frames that were due, but had not been sent when the run ended.
     pub(super) unsent: u64,
     /// Frames that reached their recipients.
     pub(super) delivered: u64,
-    /// Frames from this process that its own recipients should receive, and those that have not arrived.
+    /// Frames from this process that its own recipients should receive.
     pub(super) expected: u64,
+    /// Expected frames that have not arrived.
     pub(super) missing: u64,
     /// Probes without an answer.
     pub(super) unanswered: u64,
@@ -55,16 +57,16 @@ pub(super) struct Counts {
 /// The participants of whole calls.
 pub(super) struct Calls {
     pub(super) plan: Plan,
-    /// Whether frames arrive masked, as they were sent. The raw forwarder does not unmask them.
-    is_masked: bool,
+    masking: Masking,
     seats: Vec<Seat>,
     /// Frame templates by size, created on first use.
     templates: Vec<Option<Template>>,
-    /// When each sender is due, earliest first.
+    /// The due time and the connection of each sender, earliest first.
     queue: BinaryHeap<Reverse<(u64, usize)>>,
     began_ns: u64,
-    /// Frames that are due from the first time until before the second are measured. None is sent after that.
+    /// The start of the measured window. Frames that are due earlier are not measured.
     opens_ns: u64,
+    /// The end of the measured window. Frames that are due then or later are not sent.
     pub(super) ends_ns: u64,
     /// When the loop's timer fires.
     timer_ns: u64,
@@ -72,12 +74,12 @@ pub(super) struct Calls {
     due: Option<(u64, usize)>,
     /// The frames of the current read.
     arrived: Vec<Label>,
-    /// For each connection, one per sender of its call. Empty unless latencies are one-way.
+    /// For each connection, one stream per sender of its call. Empty unless latencies are one-way.
     streams: Vec<Stream>,
     /// The shortest latency of the run, from which the playout buffer counts.
     pub(super) fastest_ns: u64,
     pub(super) counts: Counts,
-    /// One-way or round trips, as the plan says.
+    /// The one-way or round-trip latencies, as the plan says.
     pub(super) latencies: Latencies,
     /// The latencies at the participant that replays.
     pub(super) replayer: Latencies,
@@ -88,10 +90,10 @@ pub(super) struct Calls {
 
 impl Calls {
     /// Starts without participants.
-    pub(super) fn new(plan: Plan, is_masked: bool) -> Self {
+    pub(super) fn new(plan: Plan, masking: Masking) -> Self {
         Self {
             plan,
-            is_masked,
+            masking,
             seats: Vec::new(),
             templates: (0..=FRAME_BYTES_MAX).map(|_| None).collect(),
             queue: BinaryHeap::new(),
@@ -131,8 +133,12 @@ impl Calls {
     /// Starts a run in the calls whose number is below `calls`. Nothing is measured yet.
     pub(super) fn begin(&mut self, calls: usize, now_ns: u64) {
         self.plan.calls = calls;
-        (self.began_ns, self.opens_ns, self.ends_ns) = (now_ns, u64::MAX, u64::MAX);
-        (self.counts, self.fastest_ns) = (Counts::default(), u64::MAX);
+        self.began_ns = now_ns;
+        self.opens_ns = u64::MAX;
+        self.ends_ns = u64::MAX;
+
+        self.counts = Counts::default();
+        self.fastest_ns = u64::MAX;
         for histogram in [&mut self.latencies, &mut self.replayer, &mut self.late] {
             histogram.reset();
         }
@@ -141,6 +147,7 @@ impl Calls {
             self.streams
                 .resize(self.seats.len() * self.plan.senders, Stream::default());
         }
+
         self.queue.clear();
         for connection in 0..self.seats.len() {
             let seat = &mut self.seats[connection];
@@ -174,25 +181,30 @@ impl Calls {
         if let Some((due_ns, _)) = self.next_due() {
             record(&mut self.late, now_ns.saturating_sub(due_ns), 1);
         }
+
         while let Some((due_ns, connection)) = self.next_due() {
             self.queue.pop();
             let frames = pieces(self.enqueue(connection)).len() as u64;
-            self.counts.unsent += if due_ns >= self.opens_ns { frames } else { 0 };
+            if due_ns >= self.opens_ns {
+                self.counts.unsent += frames;
+            }
         }
+
         let listeners = self
             .streams
             .chunks(self.plan.senders)
             .zip(&self.seats)
             .enumerate();
         let heard = listeners.map(|(connection, (streams, seat))| {
-            let senders = streams.iter().zip(&self.seats[connection - seat.place..]);
+            let first_of_call = connection - seat.place;
+            let senders = streams.iter().zip(&self.seats[first_of_call..]);
             let others = senders.filter(|(_, sender)| sender.place != seat.place);
             others.map(|(stream, sender)| stream.close(sender.measured)).sum()
         });
         heard.collect()
     }
 
-    /// Queues a sender's next entry, and returns the bytes of the one before.
+    /// Queues the next entry of a sender's schedule, and returns the bytes of the entry before it.
     fn enqueue(&mut self, connection: usize) -> usize {
         let Some((schedule, bytes)) = &mut self.seats[connection].schedule else {
             return 0;
@@ -203,6 +215,7 @@ impl Calls {
         std::mem::replace(bytes, next_bytes)
     }
 
+    /// The due time and the connection of the next sender, unless that time is past the end of the window.
     fn next_due(&self) -> Option<(u64, usize)> {
         let next = self.queue.peek().map(|Reverse(next)| *next);
         next.filter(|(due_ns, _)| *due_ns < self.ends_ns)
@@ -211,7 +224,7 @@ impl Calls {
     /// Sends what is due, then waits for what arrives, until the next frame is due or at most until `until_ns`.
     pub(super) fn turn(&mut self, net: &mut Net, until_ns: u64) -> Result<(), Error> {
         let now_ns = net.now_ns();
-        // A bounded number, so that a generator that cannot keep up still reads and ends its run.
+        // The loop is bounded, so that a generator that cannot keep up still reads and ends its run.
         for _ in 0..self.queue.len() {
             let Some((due_ns, connection)) = self.next_due().filter(|(due_ns, _)| *due_ns <= now_ns) else {
                 break;
@@ -220,18 +233,20 @@ impl Calls {
             self.due = Some((due_ns, connection));
             net.nudge(connection, self)?;
         }
+
         let wake_ns = self
             .next_due()
             .map_or(until_ns, |(due_ns, _)| due_ns.min(until_ns));
         // Setting the timer costs as much as receiving a frame, so one that is still running is left alone.
-        if std::mem::replace(&mut self.timer_ns, wake_ns) == wake_ns && wake_ns > net.now_ns() {
+        let previous_wake_ns = std::mem::replace(&mut self.timer_ns, wake_ns);
+        if previous_wake_ns == wake_ns && wake_ns > net.now_ns() {
             return net.turn(None, self);
         }
         net.turn_until(wake_ns, self)
     }
 
     /// Appends one frame of a participant.
-    fn put(&mut self, connection: usize, [due_ns, number]: [u64; 2], size_bytes: usize, out: &mut Vec<u8>) {
+    fn put(&mut self, connection: usize, due_ns: u64, number: u64, size_bytes: usize, out: &mut Vec<u8>) {
         let seat = &mut self.seats[connection];
         let label = Label {
             kind: self.plan.kind(seat.place),
@@ -239,67 +254,78 @@ impl Calls {
             due_ns,
             number,
         };
+
         let template = self.templates[size_bytes].get_or_insert_with(|| Template::new(size_bytes));
         if out.len() < BACKLOG_BYTES_MAX {
             template.put(seat.call_id, label, (seat.sent % self.plan.streams) as u8, out);
         }
         seat.sent += 1;
+
         if due_ns >= self.opens_ns {
             let recipients_here = self.plan.places().len() as u64 - 1;
             seat.measured += 1;
             self.counts.expected += recipients_here;
             self.counts.missing += recipients_here;
-            self.counts.unanswered += u64::from(label.kind == Kind::Probe);
+            if label.kind == Kind::Probe {
+                self.counts.unanswered += 1;
+            }
         }
     }
 
+    /// Appends the frames of a sender that were due at `due_ns`, and queues its next ones.
     fn send(&mut self, connection: usize, due_ns: u64, now_ns: u64, out: &mut Vec<u8>) {
         let frames = pieces(self.enqueue(connection));
         if due_ns >= self.opens_ns {
             record(&mut self.late, now_ns.saturating_sub(due_ns), frames.len());
             self.counts.sent += frames.len() as u64;
         }
+
         for size_bytes in frames {
-            self.put(
-                connection,
-                [due_ns, self.seats[connection].measured],
-                size_bytes,
-                out,
-            );
+            let number = self.seats[connection].measured;
+            self.put(connection, due_ns, number, size_bytes, out);
         }
     }
 
+    /// Counts a frame that has arrived on `connection`, and records its latency.
     fn arrive(&mut self, connection: usize, label: Label, now_ns: u64) {
         // The far side cannot tell runs apart, because the times come from another clock.
         if self.plan.side == Side::Far {
             self.counts.delivered += 1;
             return;
         }
+
         let latency_ns = now_ns.saturating_sub(label.due_ns);
         self.fastest_ns = self.fastest_ns.min(latency_ns);
         if label.due_ns < self.opens_ns {
             return;
         }
-        let (place, counts) = (self.seats[connection].place, &mut self.counts);
+
+        let place = self.seats[connection].place;
+        let counts = &mut self.counts;
         let is_answer = label.kind == Kind::Answer;
         counts.delivered += 1;
         // Answers were expected only if this process sent them.
         if !is_answer || self.plan.side == Side::Both {
             counts.missing = counts.missing.saturating_sub(1);
         }
+
         if self.plan.latency == Latency::RoundTrip {
+            // A round trip ends when the answer reaches the first participant, who sent the probe.
             if !is_answer || place != 0 {
                 return;
             }
             counts.unanswered = counts.unanswered.saturating_sub(1);
         }
+
         record(&mut self.latencies, latency_ns, 1);
         if connection == 0 && self.replay.is_some() {
             record(&mut self.replayer, latency_ns, 1);
         }
+
         let from = usize::from(label.place);
         if self.plan.is_one_way() && from < self.plan.senders {
-            let number = label.whole_number(self.seats[connection - place + from].measured);
+            let sender = &self.seats[connection - place + from];
+            let number = label.whole_number(sender.measured);
             let is_in_time = latency_ns - self.fastest_ns <= self.plan.playout_ms * 1_000_000;
             self.streams[connection * self.plan.senders + from].arrive(number, latency_ns, is_in_time);
         }
@@ -308,26 +334,32 @@ impl Calls {
 
 impl Load for Calls {
     fn message(&mut self, connection: usize, message: &[u8]) -> Result<(), Error> {
-        if let Some(label) = Label::read(message, self.is_masked) {
+        if let Some(label) = Label::read(message, self.masking) {
             self.arrived.push(label);
             return Ok(());
         }
-        match &mut self.replay {
-            Some(replay) if connection == 0 => replay.message(message),
-            _ => match peer::decode(message) {
-                Err(Error::Refused {
-                    code: Code::GroupIngressLimited,
-                    ..
-                }) => {
-                    self.counts.refused += 1;
-                    match self.plan.exceeds_rate_caps {
- true => Err(Error::Usage(
- "more than 1 MiB a minute or 1600 frames a second from a participant need a relay with DROVER_LAB=on".into())),
- false => Ok(()),
-}
+
+        if connection == 0
+            && let Some(replay) = &mut self.replay
+        {
+            return replay.message(message);
+        }
+
+        match peer::decode(message) {
+            Err(Error::Refused {
+                code: Code::GroupIngressLimited,
+                ..
+            }) => {
+                self.counts.refused += 1;
+                if self.plan.exceeds_rate_caps {
+                    let advice = "more than 1 MiB a minute or 1600 frames a second from a participant \
+                              need a relay with DROVER_LAB=on";
+                    return Err(Error::Usage(advice.into()));
                 }
-                other => Err(peer::unexpected(&other?)),
-            },
+                // A generator that catches up after a stall can hit the cap too, so the run goes on.
+                Ok(())
+            }
+            other => Err(peer::unexpected(&other?)),
         }
     }
 
@@ -338,18 +370,20 @@ impl Load for Calls {
             self.arrive(connection, label, now_ns);
             if answers && label.kind == Kind::Probe {
                 let size_bytes = pieces(self.plan.size_bytes).next().unwrap_or(0);
-                self.put(connection, [label.due_ns, label.number], size_bytes, out);
+                self.put(connection, label.due_ns, label.number, size_bytes, out);
             }
         }
         self.arrived.clear();
+
         if let Some((due_ns, _)) = self.due.take_if(|(_, sender)| *sender == connection) {
             self.send(connection, due_ns, now_ns, out);
         }
+
         // A replay that began during the ramp could be over before anything is measured.
-        if let Some(replay) = self
-            .replay
-            .as_mut()
-            .filter(|_| connection == 0 && (self.opens_ns..self.ends_ns).contains(&now_ns))
+        let is_measuring = (self.opens_ns..self.ends_ns).contains(&now_ns);
+        if connection == 0
+            && is_measuring
+            && let Some(replay) = &mut self.replay
         {
             replay.ask(out);
         }
@@ -369,7 +403,7 @@ mod tests {
     fn calls(line: &str) -> Calls {
         Calls::new(
             Plan::all(&parse(line).expect("arguments")).expect("a plan")[0],
-            true,
+            Masking::Kept,
         )
     }
 

@@ -4,6 +4,7 @@
 //! server's CPU time and shows the progress, none of which may delay a frame.
 
 use super::calls::{Calls, Counts};
+use super::frames::Masking;
 use super::listener::{self, Heard};
 use super::plan::Plan;
 use super::replay::Replay;
@@ -43,9 +44,9 @@ struct Signals {
 /// A worker's report of one second. The last one includes the frames that arrived after the window.
 struct Second {
     at_ns: u64,
-    /// Since the window opened.
+    /// The frames delivered since the window opened.
     delivered: u64,
-    /// In this second.
+    /// The latencies of this second alone.
     latencies: Latencies,
 }
 
@@ -54,7 +55,7 @@ struct Outcome {
     ran_ns: u64,
     waited_ns: u64,
     heard: Vec<Heard>,
-    /// What ended its run early.
+    /// The error that ended the worker's run early.
     error: Option<Error>,
 }
 
@@ -63,13 +64,13 @@ pub(super) struct Crew {
     pub(super) plan: Plan,
     pub(super) workers: Vec<Worker>,
     pub(super) connections: usize,
-    /// False for a raw forwarder or coturn.
+    /// Whether the server is a relay, as opposed to a raw forwarder or coturn.
     pub(super) is_relay: bool,
 }
 
 impl Crew {
-    /// Workers without connections. `is_masked`: frames arrive masked, as they were sent.
-    pub(super) fn new(args: &Options, plan: Plan, is_masked: bool) -> Result<Self, Error> {
+    /// Creates workers without connections.
+    pub(super) fn new(args: &Options, plan: Plan, masking: Masking) -> Result<Self, Error> {
         let cores = thread::available_parallelism().map_or(1, usize::from);
         let wanted = args
             .call
@@ -81,8 +82,10 @@ impl Crew {
             Some(_) => usize::MAX,
             None => plan.calls,
         };
+
         let workers = (0..wanted.clamp(1, most)).map(|_| {
-            let (net, load) = (Net::new()?, Calls::new(plan, is_masked));
+            let net = Net::new()?;
+            let load = Calls::new(plan, masking);
             Ok(Worker { net, load })
         });
         Ok(Self {
@@ -112,23 +115,26 @@ impl Crew {
         calls: usize,
         server: Option<&Process>,
     ) -> Result<Run, Error> {
-        let (length, signals) = (Duration::from_secs_f64(args.seconds), &Signals::default());
+        let length = Duration::from_secs_f64(args.seconds);
+        let length_ns = length.as_nanos() as u64;
+        let signals = &Signals::default();
         let is_relay = self.is_relay;
+
         let (watched, outcomes) = thread::scope(|scope| {
-            let started = self.workers.iter_mut().map(|worker| {
+            let mut threads = Vec::new();
+            let mut reports = Vec::new();
+            for worker in &mut self.workers {
                 worker.load.plan.seed = args.run_seed();
                 let (sender, seconds) = mpsc::channel();
-                let length_ns = length.as_nanos() as u64;
-                (
-                    scope.spawn(move || worker.run(calls, length_ns, is_relay, signals, &sender)),
-                    seconds,
-                )
-            });
-            let (threads, reports): (Vec<_>, Vec<_>) = started.unzip();
+                threads.push(scope.spawn(move || worker.run(calls, length_ns, is_relay, signals, &sender)));
+                reports.push(seconds);
+            }
+
             let watched = watch(server, length, signals, &reports);
             signals.is_abandoned.store(true, Ordering::Relaxed);
             (watched, Vec::from_iter(threads.into_iter().map(joined)))
         });
+
         let mut outcomes = outcomes.into_iter().collect::<Result<Vec<_>, _>>()?;
         let Watched {
             window,
@@ -136,6 +142,7 @@ impl Crew {
             taken,
             at_ns,
         } = watched?;
+
         let error = outcomes.iter_mut().find_map(|outcome| outcome.error.take());
         let busiest_ns = window.busiest_thread_ns();
         let mut run = window.close_after(args, error.map_or(Ok(()), Err), delivered, taken)?;
@@ -151,18 +158,19 @@ impl Crew {
         Ok(run)
     }
 
-    /// Adds what the workers counted.
+    /// Adds the figures that the workers counted to a run.
     fn completed(&self, mut run: Run, outcomes: &[Outcome]) -> Run {
-        let (plan, loads) = (self.plan, || self.workers.iter().map(|worker| &worker.load));
+        let plan = self.plan;
+        let loads = || self.workers.iter().map(|worker| &worker.load);
         let sum = |count: fn(&Counts) -> u64| loads().map(|load| count(&load.counts)).sum::<u64>() as f64;
+
         run.is_round_trip = plan.latency == Latency::RoundTrip;
         run.generator_ran_ns = outcomes.iter().map(|outcome| outcome.ran_ns).sum();
         run.generator_waited_ns = outcomes.iter().map(|outcome| outcome.waited_ns).sum();
         let generator_cpu_ms = run.generator_ran_ns as f64 / run.ops as f64 / 1e3;
-        let (lost, due) = (
-            sum(|counts| counts.missing),
-            sum(|counts| counts.sent + counts.unsent),
-        );
+
+        let lost = sum(|counts| counts.missing);
+        let due = sum(|counts| counts.sent + counts.unsent);
         let sent_share = if due > 0.0 {
             sum(|counts| counts.sent) / due
         } else {
@@ -182,6 +190,7 @@ impl Crew {
             ("generator_threads", self.workers.len() as f64),
             ("generator_cpu_ms_per_1000", generator_cpu_ms),
         ];
+
         let ratio = run
             .cpu_ms()
             .map(|server_ms| ("generator_cpu_ratio", generator_cpu_ms / server_ms));
@@ -195,12 +204,14 @@ impl Crew {
             let p99_ms = load.replayer.value_at_quantile(0.99) as f64 / 1e6;
             run.extra.push(("replayer_p99_ms", p99_ms));
         }
+
         if run.cut_short.is_some() {
             // Frames that were still on their way cannot be told from lost ones.
             run.extra
                 .retain(|(name, _)| !["lost", "lost_percent"].contains(name));
             return run;
         }
+
         let heard: Vec<Heard> = outcomes
             .iter()
             .flat_map(|outcome| &outcome.heard)
@@ -239,15 +250,22 @@ fn watch<'a>(
     thread::sleep(RAMP);
     let mut window = Window::open_for(server, length)?;
     signals.is_open.store(true, Ordering::Relaxed);
-    let (mut taken, mut delivered, mut at_ns) = (latencies(), vec![0; reports.len()], 1);
+
+    let mut taken = latencies();
+    let mut delivered = vec![0; reports.len()];
+    let mut at_ns = 1;
+
     loop {
         let mut has_news = false;
         for (reports, delivered) in reports.iter().zip(&mut delivered) {
             if let Ok(second) = reports.recv() {
-                (has_news, *delivered, at_ns) = (true, second.delivered, at_ns.max(second.at_ns));
+                has_news = true;
+                *delivered = second.delivered;
+                at_ns = at_ns.max(second.at_ns);
                 taken += &second.latencies;
             }
         }
+
         let delivered = delivered.iter().sum();
         if !has_news {
             return Ok(Watched {
@@ -262,6 +280,8 @@ fn watch<'a>(
 }
 
 impl Worker {
+    /// Sends through the ramp and the window, with a report each second, and then waits for the frames in transit.
+    /// An error in one worker makes all of them stop.
     fn run(
         &mut self,
         calls: usize,
@@ -281,17 +301,24 @@ impl Worker {
                 latencies: std::mem::replace(&mut load.latencies, latencies()),
             });
         };
+
         load.begin(calls, net.now_ns());
         while goes_on() && !signals.is_open.load(Ordering::Relaxed) {
-            load.turn(net, net.now_ns() + TICK_NS)
-                .inspect_err(|_| abandon())?;
+            if let Err(error) = load.turn(net, net.now_ns() + TICK_NS) {
+                abandon();
+                return Err(error);
+            }
         }
-        let (before, opened_ns) = (process::this_thread()?, net.now_ns());
+
+        let before = process::this_thread()?;
+        let opened_ns = net.now_ns();
         load.open_window(opened_ns, length_ns);
+
         let mut work = || {
             if load.replay.is_some() {
                 net.nudge(0, load)?;
             }
+
             let mut second_ns = SECOND_NS;
             while goes_on() {
                 let now_ns = net.now_ns();
@@ -310,6 +337,7 @@ impl Worker {
                     load.turn(net, until_ns)?;
                 }
             }
+
             let given_up_ns = net.now_ns() + CATCH_UP_NS;
             while goes_on() && !load.has_sent_all() && net.now_ns() < given_up_ns {
                 load.turn(net, net.now_ns() + TICK_NS)?;
@@ -318,7 +346,11 @@ impl Worker {
                 if goes_on() { load.outstanding() } else { 0 }
             })
         };
-        let error = work().inspect_err(|_| abandon()).err();
+        let error = work().err();
+        if error.is_some() {
+            abandon();
+        }
+
         let after = process::this_thread()?;
         if !goes_on() {
             load.ends_ns = load.ends_ns.min(net.now_ns() + 1);

@@ -12,7 +12,7 @@ const TELR: f64 = 65.0;
 const WEPL: f64 = 110.0;
 /// Bpl, the codec's robustness to loss. Its own impairment Ie is 0.
 const ROBUSTNESS: f64 = 25.1;
-/// Beyond this, the formula gives impairments far above those of losing everything.
+/// The highest burst ratio that is used. Beyond it, the formula gives impairments far above those of losing everything.
 const BURST_RATIO_MAX: f64 = 8.0;
 
 /// The rating R, at most 93.2, for a delay from mouth to ear and losses with this mean number of frames in a row.
@@ -23,9 +23,10 @@ pub(crate) fn rating(delay_ms: f64, loss_percent: f64, burst_mean: f64) -> f64 {
     SIGNAL_TO_NOISE - SIMULTANEOUS - delay_impairment(delay_ms) - loss
 }
 
-/// Id: talker echo, listener echo, and the delay itself.
+/// The model's delay impairment Id: the sum of talker echo, listener echo, and the delay itself.
 fn delay_impairment(ms: f64) -> f64 {
     let excess = |difference: f64, floor: f64| difference / 2.0 + (difference / 2.0).hypot(floor);
+
     let terv = TELR - 40.0 * ((1.0 + ms / 10.0) / (1.0 + ms / 150.0)).log10() + 6.0 * (-0.3 * ms * ms).exp();
     let talker =
         (excess(ECHO_SIGNAL_TO_NOISE - (80.0 + 2.5 * (terv - 14.0)), 10.0) - 1.0) * (1.0 - (-ms).exp());
@@ -33,6 +34,7 @@ fn delay_impairment(ms: f64) -> f64 {
         SIGNAL_TO_NOISE - 10.5 * (WEPL + 7.0) * (2.0 * ms + 1.0).powf(-0.25),
         13.0,
     );
+
     let x = (ms / 100.0).max(1.0).log2();
     let norm = |x: f64| (1.0 + x.powi(6)).powf(1.0 / 6.0);
     talker + listener + 25.0 * (norm(x) - 3.0 * norm(x / 3.0) + 2.0)

@@ -10,8 +10,7 @@ use crate::measure::{Run, Window};
 use crate::scenario::TICK;
 use std::time::{Duration, Instant};
 
-/// After this long without frames, the near side has ended. It exceeds the pause between two of that side's
-/// runs.
+/// After this long without frames, the near side has ended. The time exceeds the pause between two of its runs.
 const QUIET: Duration = Duration::from_secs(5);
 /// The relay forgets a call after 120 s without frames, so this side rejoins at this interval until the near
 /// side arrives.
@@ -19,10 +18,12 @@ const REJOIN: Duration = Duration::from_secs(60);
 
 /// Echoes frames until the near side has ended.
 pub(super) fn answer(room: &mut Room<'_>) -> Result<Run, Error> {
-    let (calls, group) = (room.crew.plan.calls, room.bench.workspace.root());
+    let calls = room.crew.plan.calls;
+    let group = room.bench.workspace.root();
     let Worker { net, load } = &mut room.crew.workers[0];
     load.begin(calls, 0);
     crate::tell!("answering in {calls} calls: start the near side");
+
     let mut joined = Instant::now();
     while load.counts.delivered == 0 {
         net.turn(Some(TICK), load)?;
@@ -33,14 +34,18 @@ pub(super) fn answer(room: &mut Room<'_>) -> Result<Run, Error> {
             joined = Instant::now();
         }
     }
+
     let window = Window::open(None)?;
-    let (mut seen, mut last) = (load.counts.delivered, Instant::now());
+    let mut seen = load.counts.delivered;
+    let mut last = Instant::now();
     while last.elapsed() < QUIET {
         net.turn(Some(TICK), load)?;
         if load.counts.delivered > seen {
-            (seen, last) = (load.counts.delivered, Instant::now());
+            seen = load.counts.delivered;
+            last = Instant::now();
         }
     }
+
     let quiet_ns = last.elapsed().as_nanos() as u64;
     let mut run = window.close(seen, latencies())?;
     run.elapsed_ns = run.elapsed_ns.saturating_sub(quiet_ns).max(1);

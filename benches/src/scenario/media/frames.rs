@@ -11,11 +11,20 @@ const CALL_AT: usize = 5;
 const STREAM_AT: usize = 22;
 const SEQ_AT: usize = 27;
 const SEQ_END: usize = 35;
-/// Set in every sequence number, so that it encodes as eight bytes.
+/// A bit that is set in every sequence number, so that it encodes as eight bytes.
 const SEQ_BASE: u64 = 1 << 62;
 /// The low bits of a sequence number are the due time in µs, enough for 50 days. The frame's number is above them.
 const DUE_BITS: u32 = 42;
 const NUMBER_MASK: u64 = (1 << 20) - 1;
+
+/// What a server does with the WebSocket mask of the frames that it passes on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Masking {
+    /// Frames arrive masked, as they were sent. The raw forwarder, for example, does not unmask them.
+    Kept,
+    /// Frames arrive without a mask.
+    Removed,
+}
 
 /// How the recipient treats a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +33,7 @@ pub(super) enum Kind {
     Plain,
     /// Audio or video that the last participant echoes.
     Probe,
-    /// The answer, with the probe's time and number.
+    /// The echo of a probe, with the probe's time and number.
     Answer,
 }
 
@@ -34,19 +43,20 @@ pub(super) struct Label {
     pub(super) kind: Kind,
     /// The sender's place in the call.
     pub(super) place: u16,
-    /// The time it was due, by the sender's clock, in whole microseconds.
+    /// The time at which the frame was due, by the sender's clock, rounded down to whole microseconds.
     pub(super) due_ns: u64,
     /// Counts the sender's frames. Only the low bits are sent: see [`Label::whole_number`].
     pub(super) number: u64,
 }
 
 impl Label {
-    /// The label of a MEDIA frame that a bench sent. `is_masked`: it arrives masked, as it was sent.
-    pub(super) fn read(message: &[u8], is_masked: bool) -> Option<Self> {
+    /// Reads the label of a MEDIA frame that a bench sent.
+    pub(super) fn read(message: &[u8], masking: Masking) -> Option<Self> {
         let mut head: [u8; SEQ_END] = *message.first_chunk()?;
-        if is_masked {
+        if masking == Masking::Kept {
             wsframe::mask(&mut head, 0);
         }
+
         let seq = u64::from_be_bytes(*head.last_chunk()?);
         let kind = [Kind::Plain, Kind::Probe, Kind::Answer].get(usize::from(head[STREAM_AT]))?;
         head.starts_with(&MEDIA_HEAD).then_some(Self {
@@ -92,13 +102,15 @@ impl Template {
         Self { message, payload_at }
     }
 
-    /// Appends it, on one of the sender's streams.
+    /// Appends the frame with this call id and label, on one of the sender's streams.
     pub(super) fn put(&self, call_id: CallId, label: Label, stream: u8, out: &mut Vec<u8>) {
         let start = out.len() + self.payload_at;
         out.extend_from_slice(&self.message);
         let head = &mut out[start..start + SEQ_END];
+
         let [low, high] = label.place.to_le_bytes();
         let seq = SEQ_BASE | ((label.number & NUMBER_MASK) << DUE_BITS) | (label.due_ns / 1000);
+
         wsframe::mask(head, 0);
         head[CALL_AT..CALL_AT + 16].copy_from_slice(&call_id.0);
         head[STREAM_AT..STREAM_AT + 4].copy_from_slice(&[label.kind as u8, low, high, stream]);
@@ -125,11 +137,11 @@ mod tests {
             template.put(id, label, 1, &mut out);
             template.put(id, label, 2, &mut out);
             let second = &mut out[template.message.len() + template.payload_at..];
-            let read = Label::read(second, true).expect("a label");
+            let read = Label::read(second, Masking::Kept).expect("a label");
             assert_eq!(read.whole_number(number + 9), number);
             assert_eq!(Label { number, ..read }, label);
             wsframe::mask(second, 0);
-            assert_eq!(Label::read(second, false), Some(read));
+            assert_eq!(Label::read(second, Masking::Removed), Some(read));
             let Ok(Frame::Media { call_id, ct, .. }) = Frame::decode(second) else {
                 panic!("no MEDIA")
             };

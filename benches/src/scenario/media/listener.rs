@@ -9,12 +9,12 @@ use std::ops::Range;
 pub(super) struct Stream {
     /// One more than the highest number that was played.
     next: u64,
-    /// The numbers below it that were not played, in order.
+    /// The numbers below `next` that were not played, in order.
     gaps: Vec<Range<u64>>,
     last_transit_ns: Option<u64>,
     /// The interarrival jitter of RFC 3550, section 6.4.1.
     jitter_ns: f64,
-    /// Its sum over all arrivals.
+    /// The sum of `jitter_ns` over all arrivals.
     jitter_sum_ns: f64,
     arrived: u64,
     too_late: u64,
@@ -28,6 +28,7 @@ impl Stream {
         }
         self.jitter_sum_ns += self.jitter_ns;
         self.arrived += 1;
+
         if !is_in_time {
             self.too_late += 1;
         } else if number >= self.next {
@@ -36,6 +37,7 @@ impl Stream {
             }
             self.next = number + 1;
         } else if let Some(at) = self.gaps.iter().rposition(|gap| gap.contains(&number)) {
+            // A frame that was overtaken but is still in time splits the gap that it had left.
             let Range { start, end } = self.gaps[at];
             let rest = [start..number, number + 1..end];
             self.gaps
@@ -87,6 +89,7 @@ impl Heard {
         self.jitter_sum_ns / self.arrived.max(1) as f64 / 1e6
     }
 
+    /// The number of frames that were lost or too late.
     fn unplayed(&self) -> f64 {
         (self.sent.saturating_sub(self.arrived) + self.too_late) as f64
     }
@@ -111,6 +114,7 @@ pub(super) fn figures(listeners: &[Heard], delay_ms: Option<f64>) -> Vec<(&'stat
     if all.sent == 0 {
         return Vec::new();
     }
+
     let each = || listeners.iter().filter(|heard| heard.sent > 0);
     let most = |figure: fn(&Heard) -> f64| each().map(figure).fold(0.0, f64::max);
     let mut figures = vec![
@@ -122,6 +126,7 @@ pub(super) fn figures(listeners: &[Heard], delay_ms: Option<f64>) -> Vec<(&'stat
         ("worst_jitter_ms", most(Heard::jitter_ms)),
         ("worst_unplayed_percent", most(Heard::unplayed_percent)),
     ];
+
     if let Some(delay_ms) = delay_ms {
         let rating = all.rating(delay_ms);
         let worst = each().map(|heard| heard.rating(delay_ms)).fold(rating, f64::min);

@@ -124,6 +124,7 @@ fn workspace_counts(args: &Options) -> Vec<Option<usize>> {
     }
 }
 
+/// Measures every plan on one relay, and appends the rows.
 fn add_rows(args: &Options, plans: &[Plan], spread: &Spread, rows: &mut Vec<Row>) -> Result<(), Error> {
     let bench = &spread.bench;
     let transport = args.transport().name();
@@ -133,7 +134,8 @@ fn add_rows(args: &Options, plans: &[Plan], spread: &Spread, rows: &mut Vec<Row>
         over += &format!(", {driver}");
         variant.insert("driver".into(), driver.as_str().into());
     }
-    // A row of one workspace needs no such setting unless others stand beside it. Without it, it pairs with older reports.
+    // A row of one workspace omits the setting `workspaces`, so that it pairs with older reports, unless rows of other
+    // numbers stand beside it.
     if spread.workspaces() > 1 || workspace_counts(args).len() > 1 {
         let shards = bench.shards()?.len();
         let used = shards.min(spread.workspaces());
@@ -153,6 +155,7 @@ fn add_rows(args: &Options, plans: &[Plan], spread: &Spread, rows: &mut Vec<Row>
             rows.push(found);
             continue;
         }
+
         if plan.side == Side::Far {
             let run = far::answer(&mut room)?;
             let row = row(
@@ -163,13 +166,15 @@ fn add_rows(args: &Options, plans: &[Plan], spread: &Spread, rows: &mut Vec<Row>
             rows.push(with_settings(row, settings(plan)));
             continue;
         }
+
         let runs = repeat(args, |args| room.measure(args, plan.calls))?;
         let is_complete = runs.iter().all(|run| run.cut_short.is_none());
         rows.push(with_settings(
             row("media", plan.what(&over), runs),
             settings(plan),
         ));
-        if let Some(mb) = args.replay_mb.filter(|_| is_complete) {
+
+        if is_complete && let Some(mb) = args.replay_mb {
             let runs = replayed(args, bench, &mut room, mb)?;
             let what = plan.what(&format!("{over}, while one participant replays"));
             rows.push(with_settings(row("media-replay", what, runs), settings(plan)));
@@ -183,6 +188,7 @@ fn replayed(args: &Options, bench: &Bench, room: &mut Room<'_>, mb: f64) -> Resu
     let log = bench.workspace.groups(1)[0];
     let envelopes = (mb * 1e6 / replay::SIZE_BYTES as f64).ceil() as usize;
     Ingest::fill(bench, log, replay::SIZE_BYTES, envelopes.min(replay::ENVELOPES))?;
+
     let calls = room.crew.plan.calls;
     repeat(args, |args| {
         room.crew.workers[0].load.replay = Some(Replay::new(log, (mb * 1e6) as u64));

@@ -1,6 +1,7 @@
 //! The same calls through servers other than the relay: the raw TCP and QUIC forwarders, and coturn.
 
 use super::crew::Crew;
+use super::frames::Masking;
 use super::plan::Plan;
 use super::room::{forwarded, forwarded_crew, load_forwarder};
 use super::saturate::{Venue, saturate};
@@ -38,13 +39,14 @@ pub(crate) fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
                 rows.push(with_settings(Row::new(name, what, runs), plan.settings()));
             }
         }
+
         if args.has_transport(|transport| transport == Transport::QuicDatagrams) {
             for (name, what, stack) in QUIC {
                 let (forwarder, target) = Forwarder::quic(stack)?;
                 let peers = open_all(plan.connections(), |number| {
                     quic::join(&target, plan.seat(number).0)
                 })?;
-                let runs = load_forwarder(args, plan, peers, false, &forwarder.process)?;
+                let runs = load_forwarder(args, plan, peers, Masking::Removed, &forwarder.process)?;
                 let mut settings = plan.settings();
                 settings.insert("transport".into(), Transport::QuicDatagrams.name().into());
                 rows.push(with_settings(Row::new(name, plan.what(what), runs), settings));
@@ -78,7 +80,13 @@ pub(crate) fn coturn(args: &Options) -> Result<Vec<Row>, Error> {
                 ..found
             });
         } else {
-            let runs = load_forwarder(args, plan, join_coturn(&server, plan)?, true, &server.process()?)?;
+            let runs = load_forwarder(
+                args,
+                plan,
+                join_coturn(&server, plan)?,
+                Masking::Kept,
+                &server.process()?,
+            )?;
             rows.push(with_settings(
                 Row::new("coturn", plan.what(&what), runs),
                 plan.settings(),
@@ -88,7 +96,8 @@ pub(crate) fn coturn(args: &Options) -> Result<Vec<Row>, Error> {
     Ok(rows)
 }
 
-/// As [`coturn`], if the relay is on this machine too. A comparison with another machine would say nothing.
+/// Measures coturn like [`coturn`], but only if the relay is on this machine too. A comparison with another machine
+/// would say nothing.
 pub(crate) fn coturn_capacity(args: &Options) -> Result<Vec<Row>, Error> {
     if args.is_spawned() {
         coturn(args)
@@ -107,7 +116,7 @@ fn join_coturn(server: &Server, plan: Plan) -> Result<Vec<Peer>, Error> {
     Ok(peers)
 }
 
-/// coturn in a search.
+/// coturn as the venue of a search for the most calls.
 struct Coturn<'a> {
     args: &'a Options,
     plan: Plan,
@@ -121,7 +130,7 @@ impl Venue for Coturn<'_> {
         let plan = Plan { calls, ..self.plan };
         let server =
             coturn::start(self.args)?.ok_or_else(|| Error::Spawn("coturn does not start again".into()))?;
-        let crew = forwarded_crew(self.args, plan, join_coturn(&server, plan)?, true)?;
+        let crew = forwarded_crew(self.args, plan, join_coturn(&server, plan)?, Masking::Kept)?;
         self.running = Some((server, crew));
         Ok(())
     }

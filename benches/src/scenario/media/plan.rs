@@ -8,9 +8,25 @@ use crate::settings::Settings;
 use crate::traffic::{BURST_BYTES_MAX, FRAME_BYTES_MAX, FRAMES_PER_S_MAX, SPAN_S_MAX, Schedule, Traffic};
 use std::ops::Range;
 
-/// Calls, frames per second and their bytes: the reference setting, and video of about 0.9 Mbit/s.
-const AUDIO: (usize, f64, usize) = (80, 50.0, 160);
-const VIDEO: (usize, f64, usize) = (10, 30.0, 3300);
+/// The default load of one kind of traffic.
+struct Defaults {
+    calls: usize,
+    frames_per_s: f64,
+    size_bytes: usize,
+}
+
+/// The reference setting for audio.
+const AUDIO: Defaults = Defaults {
+    calls: 80,
+    frames_per_s: 50.0,
+    size_bytes: 160,
+};
+/// Video of about 0.9 Mbit/s.
+const VIDEO: Defaults = Defaults {
+    calls: 10,
+    frames_per_s: 30.0,
+    size_bytes: 3300,
+};
 
 /// The protocol's caps: participants per call, bytes per connection and minute, and streams per connection.
 const PARTICIPANTS_CAP: usize = 5;
@@ -21,10 +37,10 @@ const STREAMS_CAP: usize = 32;
 const STREAM_FRAMES_PER_S: usize = 50;
 /// A frame names its sender's place in 16 bits.
 const PARTICIPANTS_MAX: usize = 1 << 16;
-/// Pairs of a sender and a listener, each of which takes about 80 bytes.
+/// The most pairs of a sender and a listener, each of which takes about 80 bytes.
 const PAIRS_MAX: usize = 4_000_000;
 
-/// One combination.
+/// One combination of call options.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Plan {
     pub(super) calls: usize,
@@ -32,8 +48,9 @@ pub(crate) struct Plan {
     /// The number of participants who send. They have the first places.
     pub(super) senders: usize,
     pub(super) traffic: Traffic,
-    /// For video, these two fields describe pictures. For a recording, they are its means.
+    /// The size of a frame. For video it is that of a picture, and for a recording the mean.
     pub(super) size_bytes: usize,
+    /// The rate of frames. For video it is that of pictures, and for a recording the mean.
     pub(super) frames_per_s: f64,
     /// The streams over which a sender spreads its frames.
     pub(super) streams: u64,
@@ -57,13 +74,18 @@ impl Plan {
                 stated => stated.to_vec(),
             }
         }
+
         let traffic = args.call.traffic.unwrap_or_default();
-        let (calls, frames_per_s, size_bytes) = match traffic {
+        let defaults = match traffic {
             Traffic::Steady | Traffic::Voice => AUDIO,
             Traffic::Video => VIDEO,
             Traffic::Recorded(recording) if args.frames.is_empty() && args.size.is_empty() => {
                 let (per_s, bytes) = recording.means();
-                (VIDEO.0, ((per_s * 10.0).round() / 10.0).max(0.1), bytes)
+                Defaults {
+                    calls: VIDEO.calls,
+                    frames_per_s: ((per_s * 10.0).round() / 10.0).max(0.1),
+                    size_bytes: bytes,
+                }
             }
             Traffic::Recorded(_) => {
                 return Err(Error::Usage(
@@ -71,12 +93,13 @@ impl Plan {
                 ));
             }
         };
+
         let is_large = args.participants.iter().any(|count| *count > PARTICIPANTS_CAP);
         let mut plans = Vec::new();
-        for &calls in &list(&args.calls, if is_large { 1 } else { calls }) {
+        for &calls in &list(&args.calls, if is_large { 1 } else { defaults.calls }) {
             for &participants in &list(&args.participants, PARTICIPANTS_CAP) {
-                for &frames_per_s in &list(&args.frames, frames_per_s) {
-                    for &size_bytes in &list(&args.size, size_bytes) {
+                for &frames_per_s in &list(&args.frames, defaults.frames_per_s) {
+                    for &size_bytes in &list(&args.size, defaults.size_bytes) {
                         let plan = Self {
                             calls,
                             participants,
@@ -97,6 +120,7 @@ impl Plan {
                 }
             }
         }
+
         if args.side != Side::Both && plans.len() > 1 {
             return Err(Error::Usage("--side is for one combination at a time".into()));
         }
@@ -109,6 +133,7 @@ impl Plan {
         } else {
             BURST_BYTES_MAX
         };
+
         if self.calls == 0 {
             return Err("--calls has to be above 0".into());
         }
@@ -160,14 +185,14 @@ impl Plan {
         PAIRS_MAX / (self.participants * self.senders)
     }
 
-    /// Whether its calls have more participants than the protocol allows.
+    /// Whether the plan's calls have more participants than the protocol allows.
     pub(super) fn is_large(&self) -> bool {
         self.participants > PARTICIPANTS_CAP
     }
 
     /// Whether latencies are one-way, which needs senders and recipients to share a clock.
     pub(super) fn is_one_way(&self) -> bool {
-        (self.latency, self.side) == (Latency::OneWay, Side::Both)
+        self.latency == Latency::OneWay && self.side == Side::Both
     }
 
     /// The participants of each call that this process runs.
@@ -180,12 +205,12 @@ impl Plan {
         }
     }
 
-    /// Connections of this process.
+    /// The number of connections that this process opens.
     pub(super) fn connections(&self) -> usize {
         self.calls * self.places().len()
     }
 
-    /// Call and place of a connection.
+    /// The number of a connection's call, and its place in that call.
     pub(super) fn seat(&self, connection: usize) -> (usize, usize) {
         let places = self.places();
         (
@@ -207,23 +232,34 @@ impl Plan {
 
     /// The schedule of a participant who sends by the clock.
     pub(super) fn schedule(&self, call: usize, place: usize) -> Option<Schedule> {
-        (call < self.calls && place < self.senders && self.kind(place) != Kind::Answer).then(|| {
-            // Interleave the calls, so that consecutive frames belong to different ones.
-            let phase = (place * self.calls + call) as f64 / (self.senders * self.calls) as f64;
-            let seed = self.seed.rotate_left(40) ^ (call * self.participants + place) as u64;
-            // Generators with neighbouring seeds give related numbers, so use the first of them as the seed.
-            let seed = fastrand::Rng::with_seed(seed).u64(..);
-            Schedule::new(self.traffic, self.frames_per_s, self.size_bytes, phase, seed)
-        })
+        let sends_by_clock = call < self.calls && place < self.senders && self.kind(place) != Kind::Answer;
+        if !sends_by_clock {
+            return None;
+        }
+
+        // Interleave the calls, so that consecutive frames belong to different ones.
+        let phase = (place * self.calls + call) as f64 / (self.senders * self.calls) as f64;
+
+        let seed = self.seed.rotate_left(40) ^ (call * self.participants + place) as u64;
+        // Generators with neighbouring seeds give related numbers, so use the first of them as the seed.
+        let seed = fastrand::Rng::with_seed(seed).u64(..);
+        Some(Schedule::new(
+            self.traffic,
+            self.frames_per_s,
+            self.size_bytes,
+            phase,
+            seed,
+        ))
     }
 
-    /// The settings that distinguish its row from others, and match it to its baseline.
+    /// The settings that distinguish the plan's row from others, and match it to its baseline.
     pub(super) fn settings(&self) -> Settings {
         let mut settings = Settings::new();
         settings.insert("calls".into(), self.calls.into());
         settings.insert("participants".into(), self.participants.into());
         settings.insert("frames_per_s".into(), self.frames_per_s.into());
         settings.insert("size_bytes".into(), self.size_bytes.into());
+
         if self.traffic != Traffic::Steady {
             settings.insert("traffic".into(), self.traffic.name().into());
         }
@@ -233,6 +269,7 @@ impl Plan {
         if self.playout_ms != PLAYOUT_MS {
             settings.insert("playout_ms".into(), (self.playout_ms as f64).into());
         }
+
         let latency = match self.latency {
             Latency::OneWay => "one-way",
             Latency::RoundTrip => "round-trip",
@@ -252,14 +289,16 @@ impl Plan {
             Latency::OneWay => "",
             Latency::RoundTrip => ", round trips through the last participant",
         };
-        let senders = match self.senders < self.participants {
-            true => format!(" with {} sending", self.senders),
-            false => String::new(),
+        let senders = if self.senders < self.participants {
+            format!(" with {} sending", self.senders)
+        } else {
+            String::new()
         };
         let traffic = match self.traffic {
             Traffic::Steady => String::new(),
             other => format!("{} of ", other.name()),
         };
+
         format!(
             "{of}, {} calls of {}{senders}, {traffic}{} B at {}/s{method}",
             self.calls, self.participants, self.size_bytes, self.frames_per_s

@@ -2,6 +2,7 @@
 
 use crate::error::Error;
 use crate::peer::{self};
+use crate::scenario::TAG_SUB_ACK;
 use crate::scenario::fanout::push_seq;
 use crate::wsframe;
 use crate::wsframe::encoded;
@@ -36,19 +37,20 @@ impl Replay {
         }
     }
 
-    /// Whether all of it was read.
+    /// Whether the participant has read `bytes_max` bytes of the log.
     pub(super) fn is_over(&self) -> bool {
         self.bytes >= self.bytes_max
     }
 
-    /// SUB_ACK or PUSH.
+    /// Handles a SUB_ACK or a PUSH of the log.
     pub(super) fn message(&mut self, message: &[u8]) -> Result<(), Error> {
-        if let [0x82, 8, ..] = message {
+        if let [0x82, TAG_SUB_ACK, ..] = message {
             if let Frame::SubAck { head_seq, .. } = peer::decode(message)? {
                 self.head_seq = head_seq;
             }
             return Ok(());
         }
+
         self.last_seq = push_seq(message)?;
         self.bytes += message.len() as u64;
         // A backfill has at most 255 envelopes. Subscribing again a little early only causes some duplicates.

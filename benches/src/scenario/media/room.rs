@@ -1,7 +1,7 @@
 //! The participants of a plan, joined in their calls on a relay or connected to a forwarder.
 
 use super::crew::Crew;
-use super::frames::{Template, call_id};
+use super::frames::{Masking, Template, call_id};
 use super::plan::Plan;
 use super::saturate::Venue;
 use crate::baseline::forward::{self, Forwarder};
@@ -24,8 +24,8 @@ pub(super) struct Room<'a> {
     pub(super) bench: &'a Bench,
     /// The workspaces that the calls take in turn, beginning with the bench's.
     workspaces: Vec<&'a Workspace>,
-    /// Distinguishes its calls from those of other generators, and from earlier ones that the relay may still
-    /// hold.
+    /// A number that distinguishes the room's calls from those of other generators, and from earlier ones that the
+    /// relay may still hold.
     session: u64,
     pub(super) crew: Crew,
 }
@@ -46,8 +46,9 @@ impl<'a> Room<'a> {
                 // Both sides must derive the same call ids.
                 Side::Near | Side::Far => args.seed,
             },
-            crew: Crew::new(args, plan, false)?,
+            crew: Crew::new(args, plan, Masking::Removed)?,
         };
+
         room.prepare(plan.calls).map_err(|error| match error {
             // The caps on calls have the same code, so a relay that refuses the second call also gets here.
             Error::Refused {
@@ -63,9 +64,12 @@ impl<'a> Room<'a> {
 }
 
 impl Venue for Room<'_> {
-    /// Lets more join, until there are this many calls.
+    /// Connects more participants, until there are this many calls.
     fn prepare(&mut self, calls: usize) -> Result<(), Error> {
-        let (plan, first, bench, session) = (self.crew.plan, self.crew.connections, self.bench, self.session);
+        let plan = self.crew.plan;
+        let first = self.crew.connections;
+        let bench = self.bench;
+        let session = self.session;
         let workspaces = &self.workspaces;
         let workspace_of = |call: usize| workspaces[call % workspaces.len()];
         let id_of = |call: usize| call_id(workspace_of(call).root(), session, call);
@@ -75,6 +79,7 @@ impl Venue for Room<'_> {
             let group = workspace_of(call).root();
             // A participant uses the same device whichever process runs it.
             let device = workspace_of(call).device(call / workspaces.len() * plan.participants + place);
+
             let mut peer = Peer::authenticated(&bench.target, device, &[group])?;
             peer.send(&join(group, id_of(call)))?;
             // A join is not acknowledged, so send a query after it: frames are handled in order.
@@ -111,7 +116,7 @@ pub(crate) fn join(group: GroupId, call_id: CallId) -> Vec<u8> {
 pub(super) fn forwarded(args: &Options, plan: Plan, turn: Duration) -> Result<Vec<Run>, Error> {
     let forwarder = Forwarder::start(&forwarding(plan, turn))?;
     let peers = forward::connect(forwarder.address, plan.connections())?;
-    load_forwarder(args, plan, peers, true, &forwarder.process)
+    load_forwarder(args, plan, peers, Masking::Kept, &forwarder.process)
 }
 
 /// The forwarder's options for this plan.
@@ -130,15 +135,15 @@ fn forwarding(plan: Plan, turn: Duration) -> ForwarderArgs {
     }
 }
 
-/// Runs the plan over connections to a server that is not a relay. `is_masked`: frames arrive masked, as they were sent.
+/// Runs the plan over connections to a server that is not a relay.
 pub(super) fn load_forwarder(
     args: &Options,
     plan: Plan,
     peers: Vec<Peer>,
-    is_masked: bool,
+    masking: Masking,
     process: &Process,
 ) -> Result<Vec<Run>, Error> {
-    let mut crew = forwarded_crew(args, plan, peers, is_masked)?;
+    let mut crew = forwarded_crew(args, plan, peers, masking)?;
     crate::scenario::repeat(args, |args| crew.measure(args, plan.calls, Some(process)))
 }
 
@@ -147,9 +152,9 @@ pub(super) fn forwarded_crew(
     args: &Options,
     plan: Plan,
     peers: Vec<Peer>,
-    is_masked: bool,
+    masking: Masking,
 ) -> Result<Crew, Error> {
-    let mut crew = Crew::new(args, plan, is_masked)?;
+    let mut crew = Crew::new(args, plan, masking)?;
     crew.is_relay = false;
     crew.add(peers, |call| call_id(GroupId([0; 32]), 0, call))?;
     Ok(crew)
@@ -225,7 +230,7 @@ mod tests {
             let serving = thread::spawn(move || forward::serve(&forwarding, &listener));
             let process = Process::this_thread().expect("a thread");
             let peers = forward::connect(address, plan.connections()).expect("connections");
-            let runs = load_forwarder(&args, plan, peers, true, &process).expect("runs");
+            let runs = load_forwarder(&args, plan, peers, Masking::Kept, &process).expect("runs");
             serving.join().expect("no panic").expect("no error");
             let run = &runs[0];
             assert!(run.extra.contains(&("lost", 0.0)), "{line}: {run:?}");

@@ -9,7 +9,7 @@ use crate::settings::{Saturation, Step};
 
 /// The most connections of a search. More would run short of local ports.
 pub(super) const CONNECTIONS_MAX: usize = 16_000;
-/// The reasons for a failed load if the server was not the limit, or not alone.
+/// The reasons for a failed load when the limit was the generator or the machine, and not the server alone.
 const GENERATOR: &str = "the generator, which could not send as evenly or as much";
 const BUSY_GENERATOR: &str = "the generator, which had no time to spare for reading";
 const BUSY_MACHINE: &str = "the generator's share of the cores, all of which were busy";
@@ -31,7 +31,9 @@ pub(super) trait Venue {
 struct Search {
     first: usize,
     most: usize,
+    /// The most calls that have held.
     good: Option<usize>,
+    /// The fewest calls that have failed.
     bad: Option<usize>,
     /// The factor from `good` to the next load, while none has failed.
     growth: f64,
@@ -124,6 +126,7 @@ pub(super) fn saturate(
         best: None,
     };
     let found = progress.find(search);
+
     saturation.steps = progress.steps;
     let (calls, mut runs) = match (found, progress.best) {
         (Ok((calls, runs)), _) => {
@@ -178,6 +181,7 @@ impl Progress<'_> {
                 return Ok((calls, runs));
             }
         }
+
         self.best = None;
         Err(Error::Unexpected(format!(
             "p99 above {} ms, frames lost, or the generator behind its schedule, at every load",
@@ -185,7 +189,7 @@ impl Progress<'_> {
         )))
     }
 
-    /// A run in which this load held, if there is one.
+    /// Measures a load up to twice, and returns the first run in which it held.
     fn try_load(&mut self, calls: usize) -> Result<Option<Run>, Error> {
         if let Err(error) = self.venue.prepare(calls) {
             self.steps.push(refused(calls, error)?);
@@ -206,14 +210,16 @@ impl Progress<'_> {
         Ok(None)
     }
 
-    /// The valid ones of `--runs` runs, if this load holds in most.
+    /// Measures a load `--runs` times. Returns the valid runs, or `None` unless the load holds in most runs.
     fn confirm(&mut self, calls: usize) -> Result<Option<Vec<Run>>, Error> {
         self.venue.prepare(calls)?;
         let mut runs = Vec::new();
         let mut failures = 0;
         for later in 0..self.args.runs {
             let (run, holds) = self.measure(&self.args.later(later), calls)?;
-            failures += usize::from(!holds);
+            if !holds {
+                failures += 1;
+            }
             if 2 * failures >= self.args.runs {
                 return Ok(None);
             }
@@ -227,7 +233,9 @@ impl Progress<'_> {
     /// Measures one load, prints the result at once and adds it to the steps. Returns the run, and whether the load held.
     fn measure(&mut self, args: &Options, calls: usize) -> Result<(Run, bool), Error> {
         let mut run = self.venue.measure(args, calls)?;
-        if let Some(error) = run.cut_short.as_ref().and_then(|_| args.shared.failures().pop()) {
+        if run.cut_short.is_some()
+            && let Some(error) = args.shared.failures().pop()
+        {
             return Err(error);
         }
         run.bound_ms = self.bound_ms;
@@ -243,6 +251,7 @@ impl Progress<'_> {
             busiest_thread_cores: run.extra("busiest_thread_cores"),
             failed_by: failed_by.map(str::to_owned),
         };
+
         let verdict = match failed_by {
             None => "held".to_owned(),
             Some(GENERATOR) => "invalid, the generator fell behind".to_owned(),
@@ -271,6 +280,7 @@ fn refused(calls: usize, error: Error) -> Result<Step, Error> {
         }
         _ => return Err(error),
     };
+
     for line in fit(&format!("{calls:>6} calls: stopped by {failed_by}")).lines() {
         crate::tell!("{line}");
     }

@@ -57,7 +57,8 @@ fn name(number: usize, shards: usize) -> String {
     found.expect("the names do not end")
 }
 
-/// The relay's rule. The bench is a client and does not link the engine, so a test compares the two.
+/// The shard on which the relay places a workspace. The bench is a client and does not link the engine, so a test
+/// compares this copy of the rule with the relay's.
 fn shard_of(name: &str, shards: usize) -> usize {
     let hash = blake3::hash(format!("ws:{name}").as_bytes());
     let key = u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at]));
