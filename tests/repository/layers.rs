@@ -43,7 +43,7 @@ const CIRCLES: &[(&str, &str)] = &[
     ),
     (
         "benches/src/scenario",
-        "the cluster scenarios and their table share types",
+        "the table lists the scenarios, which reuse the clients of `cluster`; `cluster` runs their loads on its nodes",
     ),
     (
         "engine/src/federation",

@@ -52,7 +52,7 @@ struct Tenant {
     workspace: Workspace,
     /// The group that holds the backlog. Chat is in the workspace's root group.
     backlog: GroupId,
-    /// The nodes that its clients take in turn. Without any, they use the bench's target.
+    /// The nodes that the workspace's clients take in turn. Without any, they use the bench's target.
     entries: Vec<Target>,
 }
 
@@ -70,13 +70,14 @@ impl Tenant {
 /// A device that is connected.
 struct Member<'a> {
     tenant: &'a Tenant,
-    /// The number of its workspace, and its own number there.
+    /// The number of the device's workspace.
     workspace: usize,
+    /// The device's number within that workspace.
     device: usize,
 }
 
 impl<'a> Member<'a> {
-    /// How it logs in on the connection with this number. It subscribes to the chat, and joins `call`.
+    /// Describes the member's login on the connection with this number. It subscribes to the chat, and joins `call`.
     fn device(&self, bench: &'a Bench, connection: usize, call: Option<CallId>) -> Device<'a> {
         let tenant = self.tenant;
         let chat = tenant.workspace.root();
@@ -116,7 +117,7 @@ fn with_limits_lifted(args: &Options) -> Options {
     args
 }
 
-/// The options with which its relays are spawned.
+/// The options with which this scenario spawns its relays.
 fn prepared(args: &Options) -> Result<Options, Error> {
     if !args.is_spawned() {
         return Err(Error::Usage(
@@ -166,10 +167,12 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     if !args.parts.is_empty() {
         return operating::run(&args);
     }
+
     let tiers: Vec<_> = counts(&args)
         .iter()
         .map(|&count| tier(&args, count))
         .collect::<Result<_, _>>()?;
+
     let measure_tier = |args: &Options, (bench, tenants): &(Bench, Vec<Tenant>), rows: &mut Vec<Row>| {
         crate::network::begin_run(args);
         let mut traffic = Traffic::connect(args, bench, tenants, size)?;
@@ -183,9 +186,14 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         crate::measure::merge(rows, vec![row]);
         Ok::<_, Error>(())
     };
+
     super::keeping(&args, |rows| {
-        let mut order = (0..args.runs).flat_map(|round| std::iter::repeat(round).zip(&tiers));
-        order.try_for_each(|(round, tier)| measure_tier(&args.later(round), tier, rows))
+        for round in 0..args.runs {
+            for tier in &tiers {
+                measure_tier(&args.later(round), tier, rows)?;
+            }
+        }
+        Ok(())
     })
 }
 
@@ -203,14 +211,20 @@ fn name(workspace: usize) -> String {
     format!("tenant-{workspace}")
 }
 
+/// Founds a workspace with this many devices, and stores its backlog.
 fn found(bench: &Bench, name: &str, devices: usize) -> Result<Tenant, Error> {
     let (link, code) = bench.spawned()?.mint_by_request(name)?;
     let workspace = Workspace::join(&bench.target, &link, &code, devices)?;
+
     let backlog = workspace.groups(1)[0];
     let mut peer = workspace.connect(&bench.target, 0, backlog)?;
-    (0..BACKLOG).try_for_each(|_| peer.send(&stamped::send(backlog, 256, 0)))?;
-    (0..BACKLOG)
-        .try_for_each(|_| peer.answer(|frame| matches!(frame, Frame::SendAck { .. }).then_some(())))?;
+    for _ in 0..BACKLOG {
+        peer.send(&stamped::send(backlog, 256, 0))?;
+    }
+    for _ in 0..BACKLOG {
+        peer.answer(|frame| matches!(frame, Frame::SendAck { .. }).then_some(()))?;
+    }
+
     Ok(Tenant {
         workspace,
         backlog,
@@ -218,21 +232,26 @@ fn found(bench: &Bench, name: &str, devices: usize) -> Result<Tenant, Error> {
     })
 }
 
+/// Measures one run of the mixed traffic, while other threads reconnect devices and sample the relay's memory.
 fn measure(args: &Options, bench: &Bench, tenants: &[Tenant], traffic: &mut Traffic) -> Result<Run, Error> {
     let length = Duration::from_secs_f64(args.seconds);
     let mut arrivals = Arrivals::new();
     traffic.run_for(WARM_UP, &mut Arrivals::new(), |_| ())?;
+
     let shards = bench.shards()?;
     let marks = shards
         .iter()
         .map(|shard| shard.mark())
         .collect::<Result<Vec<_>, _>>()?;
     let mut window = Window::open(bench.server.as_ref())?;
+
     let (outcome, memory, reconnects) = thread::scope(|scope| {
-        let [(stop_reconnects, first), (stop_memory, second)] = [(); 2].map(|()| mpsc::channel());
-        let reconnects = scope.spawn(move || reconnect(args, bench, tenants, length, &first));
+        let (stop_reconnects, reconnects_stopped) = mpsc::channel();
+        let (stop_memory, memory_stopped) = mpsc::channel();
+        let reconnects = scope.spawn(move || reconnect(args, bench, tenants, length, &reconnects_stopped));
         // Reading the memory takes milliseconds, which must not count as latency.
-        let memory = scope.spawn(move || sample_memory(bench, length, &second));
+        let memory = scope.spawn(move || sample_memory(bench, length, &memory_stopped));
+
         let outcome = traffic.run_for(length, &mut arrivals, |[chat, presence, call]| {
             let all = chat.clone() + presence + call;
             window.sample([window.elapsed(), length], all.len(), &all);
@@ -242,15 +261,18 @@ fn measure(args: &Options, bench: &Bench, tenants: &[Tenant], traffic: &mut Traf
         }
         (outcome, super::joined(memory), super::joined(reconnects))
     });
+
     let (outcome, memory, [reconnect, catch_up]) = match (memory, reconnects) {
         (Ok(memory), Ok(reconnects)) => (outcome, memory, reconnects),
         (Err(error), _) | (_, Err(error)) => {
             (outcome.and(Err(error)), Vec::new(), [latencies(), latencies()])
         }
     };
+
     let [chat, presence, call] = &arrivals.latencies;
     let ops = chat.len() + presence.len() + call.len() + catch_up.len() * BACKLOG as u64;
     let mut run = window.close_after(args, outcome, ops, chat.clone() + presence + call)?;
+
     let kinds = [
         ("chat_p99_ms", chat),
         ("presence_p99_ms", presence),
@@ -265,10 +287,12 @@ fn measure(args: &Options, bench: &Bench, tenants: &[Tenant], traffic: &mut Traf
     if run.cut_short.is_some() && run.server.is_none() {
         return Ok(run);
     }
+
     for (number, (shard, mark)) in shards.iter().zip(&marks).enumerate() {
         let cores = shard.since(mark)?.ran_ns as f64 / run.elapsed_ns as f64;
         run.extra.push((format!("shard_{number}_cores").leak(), cores));
     }
+
     let (first_half, second_half) = memory.split_at(memory.len() / 2);
     let mean = |samples: &[f64]| samples.iter().sum::<f64>() / samples.len() as f64;
     run.extra.extend([
@@ -291,15 +315,21 @@ fn measure(args: &Options, bench: &Bench, tenants: &[Tenant], traffic: &mut Traf
 
 /// The relay's memory about every five seconds: an even number of samples, each from the middle of its interval.
 fn sample_memory(bench: &Bench, length: Duration, stop: &Receiver<()>) -> Result<Vec<f64>, Error> {
-    let (began, count) = (Instant::now(), 2 * (length.as_secs() as u32 / 10).max(1));
-    let sample = |number: u32| {
-        let wait = (length * (2 * number + 1) / (2 * count)).saturating_sub(began.elapsed());
-        (!is_stopped_within(stop, wait)).then(|| bench.memory_mib())
-    };
-    (0..count).map_while(sample).collect()
+    let began = Instant::now();
+    let count = 2 * (length.as_secs() as u32 / 10).max(1);
+
+    let mut samples = Vec::new();
+    for number in 0..count {
+        let due = length * (2 * number + 1) / (2 * count);
+        if is_stopped_within(stop, due.saturating_sub(began.elapsed())) {
+            break;
+        }
+        samples.push(bench.memory_mib()?);
+    }
+    Ok(samples)
 }
 
-/// Sleeps this long, unless the sender of `stop` is dropped.
+/// Sleeps for `wait`, unless the sender of `stop` is dropped first. Returns whether it was.
 fn is_stopped_within(stop: &Receiver<()>, wait: Duration) -> bool {
     stop.recv_timeout(wait) != Err(RecvTimeoutError::Timeout)
 }
@@ -313,7 +343,9 @@ fn reconnect(
     stop: &Receiver<()>,
 ) -> Result<[Latencies; 2], Error> {
     let mut rng = fastrand::Rng::with_seed(args.run_seed());
-    let (mut connecting, mut fetching) = (latencies(), latencies());
+    let mut connecting = latencies();
+    let mut fetching = latencies();
+
     let end = Instant::now() + length;
     while Instant::now() < end {
         let tenant = &tenants[rng.usize(..tenants.len())];
@@ -321,13 +353,16 @@ fn reconnect(
         let device = rng.usize(..);
         let mut peer = tenant.connect(bench, device, device, tenant.backlog)?;
         let connected = Instant::now();
+
         peer.send(&encoded(&Frame::Sub {
             group: tenant.backlog,
             from_seq: 0,
         }))?;
-        (0..=BACKLOG).try_for_each(|_| {
-            peer.answer(|frame| matches!(frame, Frame::SubAck { .. } | Frame::Push { .. }).then_some(()))
-        })?;
+        // One SUB_ACK comes besides the backlog's PUSHes.
+        for _ in 0..=BACKLOG {
+            peer.answer(|frame| matches!(frame, Frame::SubAck { .. } | Frame::Push { .. }).then_some(()))?;
+        }
+
         record(&mut connecting, (connected - started).as_nanos() as u64, 1);
         record(&mut fetching, connected.elapsed().as_nanos() as u64, 1);
         if is_stopped_within(stop, RECONNECT_EVERY.saturating_sub(started.elapsed())) {
@@ -402,7 +437,7 @@ impl Traffic {
         })
     }
 
-    /// `each_second` gets the latencies so far, also at the end.
+    /// Keeps the traffic going for `length`. `each_second` gets the latencies so far, once a second and at the end.
     fn run_for(
         &mut self,
         length: Duration,
@@ -431,6 +466,7 @@ impl Traffic {
             self.send_due(&mut pace, arrivals, |_| true)?;
             self.net.turn_until(pace.next_ns(), arrivals)?;
         }
+
         self.await_acknowledgements(arrivals)?;
         each_second(&arrivals.latencies);
         Ok(())
@@ -487,7 +523,8 @@ impl Traffic {
         self.net.send(number, &frame)
     }
 
-    /// If the relay has stalled, the slowest frames are still to come. Its acknowledgements show that it runs again.
+    /// Waits until every SEND is acknowledged. If the relay has stalled, the slowest frames are still to come, and its
+    /// acknowledgements show that it runs again.
     fn await_acknowledgements(&mut self, arrivals: &mut Arrivals) -> Result<(), Error> {
         super::turn_until(
             &mut self.net,
@@ -499,6 +536,12 @@ impl Traffic {
     }
 }
 
+/// The places of the kinds of traffic in [`Arrivals::latencies`].
+const CHAT: usize = 0;
+const PRESENCE: usize = 1;
+const CALL: usize = 2;
+
+/// What the connected devices have received.
 struct Arrivals {
     /// The latencies of PUSH, LIVE and MEDIA.
     latencies: [Latencies; 3],
@@ -528,9 +571,9 @@ impl Load for Arrivals {
     fn message(&mut self, _: usize, message: &[u8]) -> Result<(), Error> {
         let sent_ns = stamped::sent_ns(message);
         match peer::decode(message) {
-            Ok(Frame::Push { .. }) => self.unsettled.push((0, sent_ns)),
-            Ok(Frame::Live { .. }) => self.unsettled.push((1, sent_ns)),
-            Ok(Frame::Media { .. }) => self.unsettled.push((2, sent_ns)),
+            Ok(Frame::Push { .. }) => self.unsettled.push((CHAT, sent_ns)),
+            Ok(Frame::Live { .. }) => self.unsettled.push((PRESENCE, sent_ns)),
+            Ok(Frame::Media { .. }) => self.unsettled.push((CALL, sent_ns)),
             Ok(Frame::SendAck { .. }) => self.unacknowledged = self.unacknowledged.saturating_sub(1),
             Ok(Frame::SubAck { .. } | Frame::Call { .. }) => (),
             Err(Error::Refused {

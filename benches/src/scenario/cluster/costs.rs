@@ -14,7 +14,7 @@ use crate::scenario::media::{self, Plan};
 use crate::scenario::{Bench, idle, ingest, keeping, row};
 use crate::spawn::Relay;
 
-/// Fewer calls than `media` has, so that two nodes and the generator do not saturate two cores.
+/// The default number of calls. It is lower than in `media`, so that two nodes and the generator do not saturate two cores.
 const CALLS: usize = 20;
 /// Idle connections whose memory is measured.
 const IDLE_CONNECTIONS: usize = 2000;
@@ -52,15 +52,18 @@ fn add_sends(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
         Ok::<_, Error>((Relay::start_without_invite(&keyspace.args)?, keyspace))
     };
     let other = args.against.clone().map(start_other).transpose()?;
+
     let measure = |relay: &Relay, build: &str| {
         let mut row = ingest_once(args, relay, relay, &Process::new(relay.pid())?)?;
         row.name = "cluster-send";
         row.settings.insert("build".into(), build.into());
         Ok::<_, Error>(row)
     };
+
     for _ in 0..args.runs {
         let base = other.as_ref().map(|(relay, _)| measure(relay, "other"));
-        let (base, mut this) = (base.transpose()?, measure(&node, "this")?);
+        let base = base.transpose()?;
+        let mut this = measure(&node, "this")?;
         if let Some(base) = &base {
             let ratio = this.runs[0].rate() / base.runs[0].rate();
             this.runs[0].extra.push(("rate_ratio", ratio));
@@ -80,18 +83,25 @@ fn add_forwarded(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     if args.calls.is_empty() {
         args.calls.push(CALLS);
     }
-    let (args, plans) = (&args, Plan::all(&args)?);
+    let plans = Plan::all(&args)?;
+    let args = &args;
+
     let cluster = Cluster::new(args)?;
-    let (owner, forwarder) = (&cluster.start_node(1)?, &cluster.start_node(0)?);
+    let owner = &cluster.start_node(1)?;
+    let forwarder = &cluster.start_node(0)?;
     await_settled(&[owner, forwarder], 0.0)?;
     let both = &Process::new(owner.pid())?.with(forwarder.pid());
-    // First, while the nodes have no freed memory to reuse.
+
+    // Memory is measured first, while the nodes have no freed memory to reuse.
     rows.push(idle_connections(args, owner, forwarder, both)?);
+
     let mut compare = |names: [&'static str; 2], measure: &dyn Fn(&Relay) -> Result<Row, Error>| {
         let mut local = measure(owner)?;
         let mut forwarded = with_link_share(both, || measure(forwarder))?;
         [local.name, forwarded.name] = names;
-        let (base, run) = (&local.runs[0], &mut forwarded.runs[0]);
+
+        let base = &local.runs[0];
+        let run = &mut forwarded.runs[0];
         let cpu = |run: &Run| run.cpu_ms().unwrap_or(f64::NAN);
         let p99 = |run: &Run| run.latency_ms(0.99).unwrap_or(f64::NAN);
         let figures = [
@@ -99,9 +109,11 @@ fn add_forwarded(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
             ("p99_added_ms", p99(run) - p99(base)),
         ];
         run.extra.extend(figures);
+
         merge(rows, vec![local, forwarded]);
         Ok::<_, Error>(())
     };
+
     for (round, plan) in (0..args.runs).flat_map(|round| std::iter::repeat(round).zip(&plans)) {
         compare(["media-local", "media-forwarded"], &|entry| {
             media::once(
@@ -111,6 +123,7 @@ fn add_forwarded(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
             )
         })?;
     }
+
     for _ in 0..args.runs {
         compare(["send-local", "send-forwarded"], &|entry| {
             ingest_once(args, owner, entry, both)
@@ -119,15 +132,18 @@ fn add_forwarded(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Adds which share of the nodes' CPU time their link threads took.
+/// Runs `measure`, and adds the share of the nodes' CPU time that their link threads took.
 fn with_link_share(nodes: &Process, measure: impl FnOnce() -> Result<Row, Error>) -> Result<Row, Error> {
     let links = nodes.threads_named("drover-link")?;
     let marks: Vec<_> = links.iter().map(Process::mark).collect::<Result<_, _>>()?;
-    let (mark, mut row) = (nodes.mark()?, measure()?);
+    let mark = nodes.mark()?;
+    let mut row = measure()?;
+
     let mut link_ns = 0;
     for (link, mark) in links.iter().zip(&marks) {
         link_ns += link.since(mark)?.ran_ns;
     }
+
     let share = link_ns as f64 / nodes.since(&mark)?.ran_ns as f64;
     row.runs[0].extra.push(("link_share", share));
     Ok(row)
@@ -142,6 +158,7 @@ fn idle_connections(args: &Options, owner: &Relay, forwarder: &Relay, both: &Pro
     let Bench {
         target, workspace, ..
     } = bench(owner, forwarder, both, count)?;
+
     let run = idle::measure(&args, both, |number| {
         workspace.connect(&target, number, workspace.root())
     })?;

@@ -18,15 +18,15 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 pub(super) const WORKSPACES: usize = 1000;
-/// Clients during a rolling restart, each in a workspace of its own.
+/// The default number of clients during a rolling restart, each in a workspace of its own.
 const CLIENTS: usize = 30;
-/// Their pause between an acknowledgement and the next SEND.
+/// The pause of such a client between an acknowledgement and its next SEND.
 const PAUSE: Duration = Duration::from_millis(50);
-/// An AUTH counts as activity. Within this time the relay has saved it in the workspace's totals.
+/// The time within which the relay saves activity, which includes an AUTH, in a workspace's totals.
 pub(super) const TOTALS_SAVED: Duration = Duration::from_secs(35);
-/// With fewer workspaces the run is only a trial, and does not wait for that.
+/// With fewer workspaces than this, a run is only a trial and does not wait for [`TOTALS_SAVED`].
 pub(super) const TRIAL_WORKSPACES: usize = 100;
-/// Together these count every request to the database.
+/// The metrics that together count every request to the database.
 const REQUESTS: [&str; 3] = [
     "weald_relay_scylla_read_seconds_count",
     "weald_relay_scylla_write_seconds_count",
@@ -40,19 +40,24 @@ pub(super) fn with_workspaces(args: &Options) -> Result<Vec<Row>, Error> {
 
 fn add_with_workspaces(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     let all = args.workspaces.first().copied().unwrap_or(WORKSPACES);
-    let counts = match (Part::Idle.is_selected(args), Part::Busy.is_selected(args)) {
-        (true, _) => vec![all.div_ceil(100), all],
-        (false, true) => vec![all],
-        (false, false) => vec![1],
+    let counts = if Part::Idle.is_selected(args) {
+        vec![all.div_ceil(100), all]
+    } else if Part::Busy.is_selected(args) {
+        vec![all]
+    } else {
+        vec![1]
     };
+
     let cluster = Cluster::new(args)?;
     let mut owner = cluster.start_node(1)?;
-    let (mut workspaces, mut creating) = (Vec::new(), Duration::ZERO);
+    let mut workspaces = Vec::new();
+    let mut creating = Duration::ZERO;
     for count in counts {
         tell!("founding workspaces until there are {count}");
         let began = Instant::now();
         workspaces.extend(tenants::found_all(&owner, count - workspaces.len())?);
         creating += began.elapsed();
+
         if Part::Idle.is_selected(args) {
             let mut run = idle(&cluster, &owner, &workspaces, all < TRIAL_WORKSPACES)?;
             let ratio = rows.first().map(|few| run.rate() / few.runs[0].rate());
@@ -66,9 +71,11 @@ fn add_with_workspaces(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error>
             rows.push(row);
         }
     }
+
     if Part::Failover.is_selected(args) {
         let runs = crate::scenario::repeat(args, |args| {
-            Ok(kill_owner(args, &cluster, &mut owner, &workspaces[..1], false)?.1)
+            let (_, recovery) = kill_owner(args, &cluster, &mut owner, &workspaces[..1], false)?;
+            Ok(recovery)
         })?;
         rows.push(row(
             "cluster-failover",
@@ -76,6 +83,7 @@ fn add_with_workspaces(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error>
             runs,
         ));
     }
+
     if Part::Busy.is_selected(args) {
         let (load, mut recovery) = kill_owner(args, &cluster, &mut owner, &workspaces, true)?;
         let after_lease_s = recovery.elapsed_ns as f64 / 1e9 - cluster.lease.as_secs_f64();
@@ -96,7 +104,9 @@ fn idle(cluster: &Cluster, node: &Relay, workspaces: &[Workspace], is_trial: boo
     let _connections = tenants::serve_all(node, workspaces)?;
     thread::sleep(if is_trial { WARM_UP } else { TOTALS_SAVED });
     let process = Process::new(node.pid())?;
-    let (before, window) = (metrics(node, &REQUESTS)?, Window::open(Some(&process))?);
+
+    let before = metrics(node, &REQUESTS)?;
+    let window = Window::open(Some(&process))?;
     thread::sleep(cluster.lease);
     window.close((metrics(node, &REQUESTS)? - before) as u64, latencies())
 }
@@ -112,28 +122,38 @@ fn kill_owner(
     workspaces: &[Workspace],
     measures_load: bool,
 ) -> Result<(Option<Run>, Run), Error> {
-    let (mut net, mut load) = (Net::new()?, Ingest::new(1));
+    let mut net = Net::new()?;
+    let mut load = Ingest::new(1);
     for ((peer, _), workspace) in tenants::serve_all(owner, workspaces)?.into_iter().zip(workspaces) {
         net.add(peer)?;
         load.add_writer(workspace.root(), args.size_or(ingest::SIZE_BYTES));
     }
+
     let successor = cluster.start_node(1)?;
     await_settled(&[owner, &successor], 0.0)?;
+
     let process = Process::new(owner.pid())?;
-    let busy = measures_load.then(|| ingest::measure(args, Some(&process), &mut net, &mut load));
-    let busy = busy.transpose()?;
+    let busy = if measures_load {
+        Some(ingest::measure(args, Some(&process), &mut net, &mut load)?)
+    } else {
+        None
+    };
     load.start(&mut net)?;
 
     let process = Process::new(successor.pid())?;
     let requests = metrics(&successor, &REQUESTS)?;
-    let (window, killed) = (Window::open(Some(&process))?, Instant::now());
+    let window = Window::open(Some(&process))?;
+    let killed = Instant::now();
+    // Dropping a relay kills it.
     drop(std::mem::replace(owner, successor));
+
     let served = tenants::serve_all(owner, workspaces)?;
     let mut waits = latencies();
     for (_, at) in &served {
         record(&mut waits, (*at - killed).as_nanos() as u64, 1);
     }
     let mut run = window.close(served.len() as u64, waits)?;
+
     let served_s = run.elapsed_ns as f64 / 1e9;
     run.extra = vec![
         ("served_s", served_s),
@@ -153,13 +173,16 @@ pub(super) fn rolling_restart(args: &Options) -> Result<Vec<Row>, Error> {
     let workspaces = tenants::found_all(&first, args.connections.unwrap_or(CLIENTS).max(1))?;
     let mut nodes = [first, cluster.start_node(1)?, cluster.start_node(1)?];
     await_settled(&nodes.each_ref(), SLOTS / 3.0 - 2.0)?;
+
     let targets = nodes.iter().map(|node| Target::parse(&node.url));
     let clients = &Clients {
         targets: targets.collect::<Result<_, _>>()?,
         restarting: AtomicUsize::new(usize::MAX),
         are_stopped: AtomicBool::new(false),
     };
-    let (window, mut waits) = (Window::open(None)?, latencies());
+
+    let window = Window::open(None)?;
+    let mut waits = latencies();
     thread::scope(|scope| {
         let numbered = workspaces.iter().enumerate();
         let threads =
@@ -171,10 +194,17 @@ pub(super) fn rolling_restart(args: &Options) -> Result<Vec<Row>, Error> {
             clients.restarting.store(usize::MAX, Relaxed);
             await_settled(&nodes.each_ref(), 0.0)
         });
+
         clients.are_stopped.store(true, Relaxed);
-        let mut outcomes = threads.into_iter().map(joined);
-        restarted.and(outcomes.try_for_each(|outcome| outcome.map(|some| waits += some)))
+        for thread in threads {
+            match joined(thread) {
+                Ok(of_client) => waits += of_client,
+                Err(error) => return restarted.and(Err(error)),
+            }
+        }
+        restarted
     })?;
+
     let longest_s = waits.max() as f64 / 1e9;
     let mut run = window.close(waits.len(), waits)?;
     run.extra = vec![
@@ -205,7 +235,9 @@ impl Clients {
                 break &self.targets[node];
             }
         };
-        let (mut peer, mut waits) = (tenants::send(workspace, None, &mut next_node)?, latencies());
+
+        let mut peer = tenants::send(workspace, None, &mut next_node)?;
+        let mut waits = latencies();
         while !self.are_stopped.load(Relaxed) {
             thread::sleep(PAUSE);
             let began = Instant::now();

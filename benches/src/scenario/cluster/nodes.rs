@@ -30,12 +30,14 @@ impl Cluster {
         let parent = args.dir.clone().unwrap_or_else(env::temp_dir);
         let blobs = std::path::absolute(parent.join(&keyspace.name)).doing("find the blob folder")?;
         fs::create_dir(&blobs).doing("make the blob folder")?;
+
         let lease_s = args.lease.unwrap_or(LEASE_S);
         keyspace.args.env.extend([
             format!("DROVER_NODE_SECRET={}", hex(&random::<32>())),
             format!("DROVER_NODE_LEASE={lease_s}s"),
             format!("WEALD_RELAY_STORAGE_URL=file://{}", blobs.display()),
         ]);
+
         Ok(Self {
             lease: Duration::from_secs(lease_s),
             keyspace,
@@ -69,7 +71,8 @@ pub(crate) fn metrics(node: &Relay, names: &[&str]) -> Result<f64, Error> {
 /// Waits until each of these nodes has links to all others and at least `slots_min` slots, and all slots are served.
 pub(crate) fn await_settled(nodes: &[&Relay], slots_min: f64) -> Result<(), Error> {
     let settled = crate::wait::poll(TIMEOUT, 100, || {
-        let (mut served, mut is_settled) = (0.0, true);
+        let mut served = 0.0;
+        let mut is_settled = true;
         for node in nodes {
             let slots = metrics(node, &["drover_cluster_slots"])?;
             let links = metrics(node, &["drover_cluster_links"])?;
@@ -85,7 +88,7 @@ pub(crate) fn await_settled(nodes: &[&Relay], slots_min: f64) -> Result<(), Erro
     })
 }
 
-/// Runs `work`. Also returns the largest share that one of a node's threads of this name had of their CPU time.
+/// Runs `work`. Also returns the busiest thread's share of the CPU time that the node's threads of this name used.
 pub(crate) fn busiest_thread<T>(
     node: &Process,
     name: &str,
@@ -93,10 +96,14 @@ pub(crate) fn busiest_thread<T>(
 ) -> Result<(T, f64), Error> {
     let threads = node.threads_named(name)?;
     let marks: Vec<_> = threads.iter().map(Process::mark).collect::<Result<_, _>>()?;
-    let (result, mut busiest_ns, mut all_ns) = (work()?, 0, 0);
+    let result = work()?;
+
+    let mut busiest_ns = 0;
+    let mut all_ns = 0;
     for (thread, mark) in threads.iter().zip(&marks) {
         let ran_ns = thread.since(mark)?.ran_ns;
-        (busiest_ns, all_ns) = (ran_ns.max(busiest_ns), all_ns + ran_ns);
+        busiest_ns = ran_ns.max(busiest_ns);
+        all_ns += ran_ns;
     }
     Ok((result, busiest_ns as f64 / all_ns as f64))
 }

@@ -49,7 +49,8 @@ pub(super) fn send<'a>(
     mut open: Option<Peer>,
     mut next_node: impl FnMut() -> &'a Target,
 ) -> Result<Peer, Error> {
-    let (group, deadline) = (workspace.root(), Instant::now() + TIMEOUT);
+    let group = workspace.root();
+    let deadline = Instant::now() + TIMEOUT;
     let frame = stamped::send(group, SIZE_BYTES, 0);
     let mut attempt = || {
         let mut peer = match open.take() {
@@ -60,6 +61,7 @@ pub(super) fn send<'a>(
         peer.answer(|frame| matches!(frame, Frame::SendAck { .. }).then_some(()))?;
         Ok(peer)
     };
+
     loop {
         match attempt() {
             Err(error) if is_temporary(&error) && Instant::now() < deadline => thread::sleep(RETRY_AFTER),
@@ -84,14 +86,22 @@ pub(crate) fn in_parallel<T: Send>(
             std::iter::repeat_with(|| next.fetch_add(1, Relaxed)).take_while(|&number| number < count);
         let results = numbers.map(|number| Ok((number, work(number)?)));
         let results: Result<Vec<_>, Error> = results.collect();
-        results.inspect_err(|_| next.store(count, Relaxed))
+        if results.is_err() {
+            // This leaves no numbers for the other workers.
+            next.store(count, Relaxed);
+        }
+        results
     };
+
     let mut results = Vec::new();
     thread::scope(|scope| {
         let workers = Vec::from_iter((0..threads.min(count)).map(|_| scope.spawn(worker)));
-        let mut outcomes = workers.into_iter().map(joined);
-        outcomes.try_for_each(|outcome| outcome.map(|some| results.extend(some)))
+        for thread in workers {
+            results.extend(joined(thread)?);
+        }
+        Ok::<_, Error>(())
     })?;
+
     results.sort_by_key(|(number, _)| *number);
     Ok(results.into_iter().map(|(_, result)| result).collect())
 }

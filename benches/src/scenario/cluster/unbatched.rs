@@ -36,7 +36,9 @@ impl Side {
         let node = cluster.start_node(1)?;
         tell!("founding {count} workspaces");
         let workspaces = tenants::found_all(&node, count)?;
-        let (mut net, mut load) = (Net::new()?, Ingest::new(1));
+
+        let mut net = Net::new()?;
+        let mut load = Ingest::new(1);
         for ((peer, _), workspace) in tenants::serve_all(&node, &workspaces)?
             .into_iter()
             .zip(&workspaces)
@@ -60,13 +62,15 @@ impl Side {
     }
 
     fn send(&mut self, args: &Options) -> Result<Run, Error> {
-        let (node, process) = (&self.node, Process::new(self.node.pid())?);
+        let node = &self.node;
+        let process = Process::new(self.node.pid())?;
         let counts = || Ok::<_, Error>([metrics(node, &[WRITES])?, metrics(node, &[RECORDS])?]);
-        let before = counts()?;
+        let [writes_before, records_before] = counts()?;
         let measure = || ingest::measure(args, Some(&process), &mut self.net, &mut self.load);
         let (mut run, share) = busiest_thread(&process, "drover-cql", measure)?;
-        let after = counts()?;
-        let writes = (after[0] - before[0]) / (after[1] - before[1]);
+        let [writes_after, records_after] = counts()?;
+
+        let writes = (writes_after - writes_before) / (records_after - records_before);
         run.extra
             .extend([("writes_per_send", writes), ("busiest_thread_share", share)]);
         Ok(run)
@@ -86,28 +90,34 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
         sides.push(Side::start(&args, "other", count)?);
     }
     sides.push(Side::start(args, "this", count)?);
+
     // The first save of a workspace's totals creates their record.
     let is_trial = count < TRIAL_WORKSPACES;
     thread::sleep(if is_trial { Duration::ZERO } else { TOTALS_SAVED });
+
     for _ in 0..args.runs {
         let mut base = None;
         for side in &mut sides {
             let mut run = side.send(args)?;
-            let own = [run.rate(), run.cpu_ms().unwrap_or(f64::NAN)];
-            if let Some([rate, cpu]) = base.replace(own) {
-                run.extra
-                    .extend([("rate_ratio", own[0] / rate), ("cpu_ratio", own[1] / cpu)]);
+            let rate = run.rate();
+            let cpu_ms = run.cpu_ms().unwrap_or(f64::NAN);
+            // The other build comes first, so it is the base of this one's ratios.
+            if let Some((base_rate, base_cpu_ms)) = base.replace((rate, cpu_ms)) {
+                run.extra.extend([
+                    ("rate_ratio", rate / base_rate),
+                    ("cpu_ratio", cpu_ms / base_cpu_ms),
+                ]);
             }
             let what = format!("durable SEND, one in flight in each of {count} workspaces");
             merge(rows, vec![side.row("unbatched-send", what, run)]);
         }
     }
+
     // Every workspace stays active for one period, in which each is saved once.
     let open = |side: &Side| Ok((metrics(&side.node, &[CONDITIONAL])?, Window::open(None)?));
-    let (began, windows) = (
-        Instant::now(),
-        sides.iter().map(open).collect::<Result<Vec<_>, Error>>()?,
-    );
+    let began = Instant::now();
+    let windows = sides.iter().map(open).collect::<Result<Vec<_>, Error>>()?;
+
     while !is_trial && began.elapsed() < SAVE_EVERY {
         for side in &mut sides {
             side.load.start(&mut side.net)?;
@@ -115,6 +125,7 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
         }
         thread::sleep(SAVE_EVERY.saturating_sub(began.elapsed()).min(SAVE_EVERY / 5));
     }
+
     for (side, (before, window)) in sides.iter().zip(windows) {
         let run = window.close(
             (metrics(&side.node, &[CONDITIONAL])? - before) as u64,

@@ -21,7 +21,7 @@ const EMPTY_DUMP: &str = include_str!("empty.sql");
 /// The time of every row, as text and in Unix milliseconds.
 const CREATED: &str = "2024-01-01 00:00:00+00";
 const CREATED_MS: u64 = 1_704_067_200_000;
-/// The ciphertext of each envelope of a backlog.
+/// The size of the ciphertext of each envelope of a backlog.
 const CT_BYTES: usize = 256;
 
 /// Writes `count` workspaces with this many devices each, and returns them.

@@ -53,7 +53,8 @@ struct Tier {
     traffic: Traffic,
 }
 
-/// One relay is always connected. Beside it, the console's part has the other build, and then the pages' part has the tenth.
+/// One relay is always connected. At the same time, the part `console` connects the other build's relay, and after
+/// that the part `pages` connects a relay with a tenth of the workspaces.
 pub(super) fn demand(args: &Options) -> Demand {
     let count = args.workspaces.first().copied().unwrap_or(WORKSPACES);
     let beside = if args.against.is_some() && Part::Console.is_selected(args) {
@@ -68,19 +69,24 @@ pub(super) fn demand(args: &Options) -> Demand {
 
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let count = one_count(args, WORKSPACES)?;
-    // Creating the workspaces takes long, and the relay would close connections that are not read meanwhile.
-    let older = args.against.as_ref().filter(|_| Part::Console.is_selected(args));
-    let older = older.map(|program| {
-        let mut args = args.clone();
-        args.spawn_command = Some(program.clone());
-        tier(&args, count)
-    });
-    let older = older.transpose()?;
-    let tenth = Part::Pages
-        .is_selected(args)
-        .then(|| tier(args, count.div_ceil(10)));
-    let tenth = tenth.transpose()?;
+
+    // All relays are set up before any is connected: creating the workspaces takes long, and a relay would close
+    // connections that are not read meanwhile.
+    let older = match &args.against {
+        Some(program) if Part::Console.is_selected(args) => {
+            let mut args = args.clone();
+            args.spawn_command = Some(program.clone());
+            Some(tier(&args, count)?)
+        }
+        _ => None,
+    };
+    let tenth = if Part::Pages.is_selected(args) {
+        Some(tier(args, count.div_ceil(10))?)
+    } else {
+        None
+    };
     let mut this = Tier::connect(args, tier(args, count)?)?;
+
     let what = format!("{count} workspaces, {} connections", this.traffic.groups.len());
     let mut rows = Vec::new();
     let mut add = |name, about: &str, runs: Result<Vec<Run>, Error>| {
@@ -89,6 +95,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         rows.push(row);
         Ok::<_, Error>(())
     };
+
     if Part::Console.is_selected(args) {
         let mut older = older.map(|older| Tier::connect(args, older)).transpose()?;
         let runs = (0..args.runs).map(|_| this.console(args, older.as_mut()));
@@ -98,6 +105,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
             runs.collect(),
         )?;
     }
+
     if let Some(tenth) = tenth {
         let mut tenth = Tier::connect(args, tenth)?;
         let workspaces = |after| format!("/workspaces?limit={PAGE}&after={}", name(after));
@@ -107,10 +115,12 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         let runs = (0..args.runs).map(|_| this.pages_beside(args, &mut tenth, connections));
         add("hosted-connections-page", "a page of connections", runs.collect())?;
     }
+
     if Part::Flood.is_selected(args) {
         let runs = (0..args.runs).map(|run| this.flood(args, &format!("flooding-{run}")));
         add("hosted-flood", "chat beside a flood", runs.collect())?;
     }
+
     if Part::Delete.is_selected(args) {
         let envelopes = args.envelopes.unwrap_or(ENVELOPES);
         let runs = (0..args.runs).map(|run| this.delete(args, &format!("run-{run}-deleted"), envelopes));
@@ -142,10 +152,12 @@ impl Tier {
         measure(args, &self.bench, &self.tenants, &mut self.traffic)
     }
 
+    /// Measures the mixed traffic with the console closed and then open, and first on the `older` build if there is one.
     /// Counting usage cannot be turned off, so only an earlier build shows the cost without it.
     fn console(&mut self, args: &Options, older: Option<&mut Self>) -> Result<Run, Error> {
         let older = older.map(|older| older.mixed(args)).transpose()?;
         let closed = self.mixed(args)?;
+
         let Self {
             bench,
             tenants,
@@ -157,6 +169,7 @@ impl Tier {
             let run = measure(args, bench, tenants, traffic)?;
             joined(console).map(|()| run)
         })?;
+
         let cpu_ms = open.cpu_ms();
         open.extra = vec![("cpu_ratio", ratio(cpu_ms, closed.cpu_ms()))];
         open.extra
@@ -170,13 +183,17 @@ impl Tier {
         work: impl FnOnce(&Bench) -> Result<T, Error> + Send,
     ) -> Result<(Run, T), Error> {
         self.traffic.run_for(WARM_UP, &mut Arrivals::new(), |_| ())?;
-        let (bench, traffic, mut arrivals) = (&self.bench, &mut self.traffic, Arrivals::new());
+
+        let bench = &self.bench;
+        let traffic = &mut self.traffic;
+        let mut arrivals = Arrivals::new();
         let window = Window::open(bench.server.as_ref())?;
         let result = thread::scope(|scope| {
             let working = scope.spawn(|| work(bench));
             traffic.run_while(|_| !working.is_finished(), &mut arrivals, |_| ())?;
             joined(working)
         })?;
+
         let ops = arrivals.latencies.iter().map(Latencies::len).sum();
         let [chat, ..] = arrivals.latencies;
         let mut run = window.close(ops, chat)?;
@@ -184,7 +201,7 @@ impl Tier {
         Ok((run, result))
     }
 
-    /// As [`Self::during`], with the chat's p99 as a multiple of that just before.
+    /// Measures like [`Self::during`], and adds the chat's p99 as a multiple of its p99 in a quiet window just before.
     fn disturbed<T: Send>(
         &mut self,
         args: &Options,
@@ -195,6 +212,7 @@ impl Tier {
             Ok(())
         })?;
         let (mut run, result) = self.during(work)?;
+
         let quiet_ms = quiet.latency_ms(0.99);
         run.extra.extend([
             ("p99_ratio", ratio(run.latency_ms(0.99), quiet_ms)),
@@ -207,10 +225,12 @@ impl Tier {
     fn pages(&mut self, args: &Options, path: fn(usize) -> String) -> Result<Latencies, Error> {
         let count = self.tenants.len();
         let (_, times) = self.during(|bench| {
-            let (mut rng, mut times, began) =
-                (fastrand::Rng::with_seed(args.seed), latencies(), Instant::now());
+            let mut rng = fastrand::Rng::with_seed(args.seed);
+            let mut times = latencies();
+            let began = Instant::now();
             while began.elapsed() < length(args) {
-                let (path, asked) = (path(rng.usize(..count)), Instant::now());
+                let path = path(rng.usize(..count));
+                let asked = Instant::now();
                 request(bench, "GET", &path, "")?;
                 record(&mut times, asked.elapsed().as_nanos() as u64, 1);
                 thread::sleep(PAGE_PAUSE);
@@ -220,6 +240,7 @@ impl Tier {
         Ok(times)
     }
 
+    /// Measures the requests for pages, and compares their median with that on the relay with a tenth of the workspaces.
     fn pages_beside(
         &mut self,
         args: &Options,
@@ -231,6 +252,7 @@ impl Tier {
         let window = Window::open(None)?;
         let times = self.pages(args, path)?;
         let mut run = window.close(times.len(), times)?;
+
         run.extra = vec![
             ("p50_ratio", ratio(run.latency_ms(0.5), Some(tenth_ms))),
             ("tenth_p50_ms", tenth_ms),
@@ -238,22 +260,29 @@ impl Tier {
         Ok(run)
     }
 
+    /// Measures the chat while a new workspace with a low limit on ingress sends as fast as it can.
     fn flood(&mut self, args: &Options, name: &str) -> Result<Run, Error> {
         let workspace = found(&self.bench, name, FLOODERS)?.workspace;
         request(&self.bench, "PATCH", &format!("/workspaces/{name}"), FLOOD_LIMIT)?;
         let group = workspace.root();
         let connect = |device| workspace.connect(&self.bench.target, device, group);
         let mut peers: Vec<Peer> = (0..FLOODERS).map(connect).collect::<Result<_, _>>()?;
+
         let (mut run, refused) = self.disturbed(args, |_| {
             run_only_when_idle();
-            let (began, mut refused) = (Instant::now(), 0_u64);
+            let began = Instant::now();
+            let mut refused = 0_u64;
             while refused == 0 || began.elapsed() < length(args) {
                 if began.elapsed() > length(args) + FILL_TIMEOUT {
                     return Err(Error::Unexpected("the flood met no limit".into()));
                 }
+
                 for peer in &mut peers {
-                    (0..FLOOD_WINDOW).try_for_each(|_| peer.send(&stamped::send(group, SIZE_BYTES, 0)))?;
+                    for _ in 0..FLOOD_WINDOW {
+                        peer.send(&stamped::send(group, SIZE_BYTES, 0))?;
+                    }
                 }
+
                 for at in 0..FLOODERS * FLOOD_WINDOW {
                     let acknowledged = peers[at / FLOOD_WINDOW]
                         .answer(|frame| matches!(frame, Frame::SendAck { .. }).then_some(()));
@@ -268,21 +297,27 @@ impl Tier {
             }
             Ok(refused)
         })?;
+
         run.extra
             .push(("refused_per_s", refused as f64 * 1e9 / run.elapsed_ns as f64));
         Ok(run)
     }
 
+    /// Fills a new workspace with this many envelopes, and measures the chat while that workspace is deleted.
     fn delete(&mut self, args: &Options, name: &str, envelopes: usize) -> Result<Run, Error> {
         self.bench.workspace = found(&self.bench, name, LOADERS)?.workspace;
         self.during(|bench| Ingest::fill(bench, bench.workspace.root(), SIZE_BYTES, envelopes).map(drop))?;
         // Background work left over from filling the workspace must not disturb the baseline.
         self.during(await_idle_store)?;
+
         let path = format!("/workspaces/{name}");
         // No other name sorts between this name and its prefix.
         let page = format!("/workspaces?limit=1&after={}", &name[..name.len() - 1]);
+
         let (mut run, figures) = self.disturbed(args, |bench| {
-            let (began, before_mib) = (Instant::now(), log_mib(bench));
+            let began = Instant::now();
+            let before_mib = log_mib(bench);
+
             request(bench, "DELETE", &path, "")?;
             let listed =
                 || request(bench, "GET", &page, "").map(|page| page.contains(&format!("\"{name}\"")));
@@ -291,6 +326,7 @@ impl Tier {
             })?
             .ok_or_else(|| Error::Unexpected("the deletion does not end".into()))?;
             let took = began.elapsed();
+
             await_idle_store(bench)?;
             let freeing = began.elapsed().saturating_sub(took + STORE_IDLE);
             thread::sleep(DELETION_MIN.saturating_sub(began.elapsed()));
@@ -300,11 +336,14 @@ impl Tier {
                 ("freed_mib", before_mib - log_mib(bench)),
             ])
         })?;
+
         run.extra.extend(figures);
         Ok(run)
     }
 }
 
+/// Lets the calling thread run only on a core that would otherwise be idle.
+///
 /// On a real network the flooding client has its own cores, so its thread must not take one from the relay.
 /// With `nice` alone it would keep a core to the end of its time slice.
 #[allow(unsafe_code)]
@@ -325,8 +364,11 @@ fn log_mib(bench: &Bench) -> f64 {
 
 /// Waits until the embedded store has compacted its segments and freed their files.
 fn await_idle_store(bench: &Bench) -> Result<(), Error> {
-    let server = bench.server.as_ref();
-    for thread in server.map_or(Ok(Vec::new()), |server| server.threads_named("drover-maintain"))? {
+    let Some(server) = &bench.server else {
+        return Ok(());
+    };
+
+    for thread in server.threads_named("drover-maintain")? {
         let rested = wait::poll(FILL_TIMEOUT, 0, || {
             let mark = thread.mark()?;
             thread::sleep(STORE_IDLE);
@@ -341,7 +383,8 @@ fn await_idle_store(bench: &Bench) -> Result<(), Error> {
 fn poll(bench: &Bench, length: Duration) -> Result<(), Error> {
     let first = Instant::now() + WARM_UP + Duration::from_millis(100);
     for second in 0..length.as_secs_f64().ceil() as u32 {
-        thread::sleep((first + Duration::from_secs(second.into())).saturating_duration_since(Instant::now()));
+        let due = first + Duration::from_secs(second.into());
+        thread::sleep(due.saturating_duration_since(Instant::now()));
         for (path, _) in CONSOLE.iter().filter(|(_, every)| second.is_multiple_of(*every)) {
             request(bench, "GET", path, "")?;
         }

@@ -16,10 +16,9 @@ use std::{fs, io};
 const FORWARDED: &str = r#"drover_cluster_forwarded_connections{direction="out"}"#;
 
 pub(in crate::scenario) fn run(args: &Options) -> Result<Vec<Row>, Error> {
-    let (mut args, folder) = (
-        super::with_limits_lifted(args),
-        tempfile::tempdir().doing("make a folder")?,
-    );
+    let mut args = super::with_limits_lifted(args);
+    let folder = tempfile::tempdir().doing("make a folder")?;
+
     let made = rcgen::generate_simple_self_signed(["localhost".into()]);
     let made = made.map_err(io::Error::other).doing("make a certificate")?;
     args.env.push("WEALD_RELAY_TLS=file".into());
@@ -32,9 +31,11 @@ pub(in crate::scenario) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         args.env
             .push(format!("DROVER_TLS_{name}_FILE={}", path.display()));
     }
+
     keeping(&args, |rows| add(&args, rows))
 }
 
+/// Starts three nodes and founds the workspaces. Each round measures clients on any node, and then on their owner.
 fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     let cluster = Cluster::new(args)?;
     let [first, second, third] = [
@@ -43,6 +44,7 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
         cluster.start_node(1)?,
     ];
     await_settled(&[&first, &second, &third], SLOTS / 3.0 - 2.0)?;
+
     let target = |node: &Relay| Ok::<_, Error>(Target::parse(&node.url)?.over(Transport::Wss));
     let targets = [target(&first)?, target(&second)?, target(&third)?];
     let (link, code) = first.mint_by_request("bench")?;
@@ -54,10 +56,9 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
         private: None,
         relay: Some(first),
     };
-    let (nodes, count) = (
-        [bench.spawned()?, &second, &third],
-        args.workspaces.first().copied().unwrap_or(WORKSPACES[1]),
-    );
+    let nodes = [bench.spawned()?, &second, &third];
+
+    let count = args.workspaces.first().copied().unwrap_or(WORKSPACES[1]);
     tell!("founding {count} workspaces");
     let hostname = |number| name(number) + ".example";
     let mut tenants = in_parallel(count, FOUNDERS, |number| {
@@ -67,6 +68,7 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
         node.request("GET", "/hostnames?node=self", "")
             .unwrap_or_default()
     });
+
     let mut run_once = |args: &Options, is_routed: bool| {
         for (number, Tenant { entries, .. }) in tenants.iter_mut().enumerate() {
             let line = hostname(number) + " ";
@@ -76,9 +78,11 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
                 .filter(|(_, list)| !is_routed || list.contains(&line));
             *entries = usable.map(|(target, _)| target.clone()).collect();
         }
+
         let mut traffic = Traffic::connect(args, &bench, &tenants, size)?;
         let mix = || measure(args, &bench, &tenants, &mut traffic);
         let (mut run, share) = busiest_thread(&Process::new(second.pid())?, "drover-link", mix)?;
+
         let forwarded = nodes
             .iter()
             .map(|node| metrics(node, &[FORWARDED]))
@@ -87,16 +91,20 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
             "forwarded_percent",
             100.0 * forwarded / traffic.groups.len() as f64,
         ));
-        run.extra
-            .extend((!is_routed).then_some(("busiest_thread_share", share)));
+        if !is_routed {
+            run.extra.push(("busiest_thread_share", share));
+        }
         Ok::<_, Error>(run)
     };
+
     for args in (0..args.runs).map(|round| args.later(round)) {
-        let (in_turn, mut routed) = (run_once(&args, false)?, run_once(&args, true)?);
+        let in_turn = run_once(&args, false)?;
+        let mut routed = run_once(&args, true)?;
         let ratio = routed.cpu_ms().zip(in_turn.cpu_ms());
         routed
             .extra
             .extend(ratio.map(|(routed, in_turn)| ("cpu_ratio", routed / in_turn)));
+
         let what = |how| format!("mixed traffic of {count} workspaces on three nodes, clients {how}");
         let in_turn = row("mix-round-robin", what("on any node"), vec![in_turn]);
         merge(

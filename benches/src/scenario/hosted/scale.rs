@@ -23,7 +23,8 @@ const WORKSPACES: usize = 10_000;
 const DEVICES: usize = 10;
 /// The idle phase lasts this many times `--seconds`. By default that is 15 s, in which each QUIC client is pinged once.
 const IDLE_LENGTHS: f64 = 3.0;
-/// The same for the traffic. By default that is 25 s, in which the relay saves each workspace's totals once.
+/// The traffic phase lasts this many times `--seconds`. By default that is 25 s, in which the relay saves each
+/// workspace's totals once.
 const TRAFFIC_LENGTHS: f64 = 5.0;
 /// The operator's requests that concern every workspace or connection.
 const LISTINGS: [&str; 5] = [
@@ -89,7 +90,7 @@ pub(in crate::scenario) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 }
 
 impl Phases {
-    /// Adds the ratios to the figures of the smaller relay.
+    /// Adds the ratios of these figures to those of the smaller relay.
     fn compare_with(&mut self, small: &Self) {
         let add = |run: &mut Run, base: &Run, name, figure| {
             if let (Some(value), Some(base)) = (run.extra(figure), base.extra(figure))

@@ -5,7 +5,7 @@ use crate::scenario::Bench;
 const HISTOGRAM: &str = "drover_shard_long_turn_cpu_seconds";
 /// The relay does not record shorter turns.
 const RECORDED_FROM_MS: f64 = 1.0;
-/// Turns longer than this are counted.
+/// Turns longer than this are counted in `turns_above_10_ms`.
 const TOO_LONG_MS: f64 = 10.0;
 
 /// The histogram at one moment. It is empty for a relay that has none.
@@ -37,7 +37,8 @@ impl Turns {
     /// The figures of the turns since `earlier`. The longest turn is rounded up to the bound of its bucket.
     pub(super) fn since(&self, earlier: &Self) -> Vec<(&'static str, f64)> {
         let both = self.buckets.iter().zip(&earlier.buckets);
-        let added = Vec::from_iter(both.map(|(now, then)| (now.0, now.1.saturating_sub(then.1))));
+        let added =
+            Vec::from_iter(both.map(|(&(bound_ms, now), &(_, then))| (bound_ms, now.saturating_sub(then))));
         let Some(&(_, all)) = added.last() else {
             return Vec::new();
         };
