@@ -30,6 +30,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
     let dropped = args.connections.unwrap_or(DROPPED).clamp(1, DEVICES_MAX);
     let mut bench = Bench::enter(args, DEVICES_MAX)?;
     let entries = bench.workspace.authority()?.entries();
+
     let mut runs = Vec::new();
     for _ in 0..args.runs {
         runs.push(measure(args, &mut bench, dropped)?);
@@ -40,8 +41,11 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
 
 fn measure(args: &Options, bench: &mut Bench, dropped: usize) -> Result<Run, Error> {
     let mut publisher = bench.workspace.connect_founder(&bench.target, &[])?;
+
     let started = Instant::now();
-    let (mut windows, mut open_max, mut late_max) = (Vec::new(), 0, Duration::ZERO);
+    let mut windows = Vec::new();
+    let mut open_max = 0;
+    let mut late_max = Duration::ZERO;
     while windows.is_empty()
         || (windows.len() < PER_CONNECTION && started.elapsed().as_secs_f64() < args.seconds)
     {
@@ -50,6 +54,7 @@ fn measure(args: &Options, bench: &mut Bench, dropped: usize) -> Result<Run, Err
         late_max = late_max.max(one.late);
         windows.push(one.run);
     }
+
     let mut run = Run::merged(windows).ok_or_else(|| Error::Usage("--runs has to be above 0".into()))?;
     run.extra = vec![
         ("open_at_answer_max", open_max as f64),
@@ -64,7 +69,7 @@ fn measure(args: &Options, bench: &mut Bench, dropped: usize) -> Result<Run, Err
 
 struct Publication {
     run: Run,
-    /// Connections the relay had not ended when its answer was read.
+    /// The connections that the relay had not ended when its answer was read.
     open_at_answer: usize,
     /// Time from the response until the last connection was seen closed, polling them in turn.
     late: Duration,
@@ -87,6 +92,7 @@ fn publication(
         .iter()
         .map(|device| Peer::authenticated(&bench.target, device, &[root]))
         .collect::<Result<_, _>>()?;
+
     let new: Vec<SigningKey> = places.clone().map(|_| new_key()).collect();
     let set = bench.workspace.authority()?.replacing(&old, &new);
     let frame = encoded(&Frame::Access { body: &set.encode() });
@@ -102,12 +108,14 @@ fn publication(
     })?;
     let answered = Instant::now();
     record(&mut latencies, window.elapsed().as_nanos() as u64, 1);
+
     let open_at_answer = still_open(&mut connections)?;
     crate::wait::poll(EVICTION_TIMEOUT, 0, || {
         still_open(&mut connections).map(|open| (open == 0).then_some(()))
     })?
     .ok_or_else(|| Error::Unexpected("a dropped device keeps its connection".into()))?;
     let late = answered.elapsed();
+
     thread::sleep(SETTLE);
     let run = window.close(1, latencies)?;
 

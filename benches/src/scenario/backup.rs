@@ -29,12 +29,15 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     source.workspace = Workspace::join(&source.target, &invite, &code, LOADERS)?;
     let groups = source.workspace.groups(args.groups.unwrap_or(GROUPS).max(1));
     let each = args.envelopes.unwrap_or(ENVELOPES).div_ceil(groups.len());
+
     let fill = |count| {
         let fill = |group: &_| Ingest::fill(&source, *group, args.size_or(SIZE_BYTES), count).map(drop);
         groups.iter().try_for_each(fill)
     };
     fill(each)?;
-    let (relay, envelopes) = (source.spawned()?, (each * groups.len()) as u64);
+
+    let relay = source.spawned()?;
+    let envelopes = (each * groups.len()) as u64;
     let [full, increment, tenant] =
         ["full.tar", "increment.tar", "tenant.tar"].map(|name| relay.data_dir().join(name));
     let text = |path: &Path| path.display().to_string();
@@ -44,7 +47,10 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
             .doing("measure an archive")
     };
     command(relay, &["export", "--workspace", TENANT, &text(&tenant)], 0)?;
-    let (mut fulls, mut increments, mut adds) = (Vec::new(), Vec::new(), Vec::new());
+
+    let mut fulls = Vec::new();
+    let mut increments = Vec::new();
+    let mut adds = Vec::new();
     for _ in 0..args.runs {
         let mut whole = command(relay, &["export", &text(&full)], envelopes)?;
         fill(each.div_ceil(100))?;
@@ -53,6 +59,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
             &["export", "--since", &text(&full), &text(&increment)],
             envelopes,
         )?;
+
         whole.extra = vec![("archive_mib", bytes(&full)? / f64::from(1 << 20))];
         changed.extra = vec![
             ("bytes_percent", 100.0 * bytes(&increment)? / bytes(&full)?),
@@ -60,8 +67,10 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         ];
         fulls.push(whole);
         increments.push(changed);
+
         adds.push(add_beside_sends(args, &text(&tenant), envelopes)?);
     }
+
     Ok(vec![
         row(
             "backup-full",
@@ -85,28 +94,32 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 fn command(relay: &Relay, arguments: &[&str], ops: u64) -> Result<Run, Error> {
     let window = Window::open(None)?;
     let done = relay.command(arguments).output().doing("run the command")?;
-    match done.status.success() {
-        true => window.close(ops, latencies()),
-        false => Err(Error::Unexpected(
+    if !done.status.success() {
+        return Err(Error::Unexpected(
             String::from_utf8_lossy(&done.stderr).trim().into(),
-        )),
+        ));
     }
+    window.close(ops, latencies())
 }
 
 /// Adds the archive to a new relay. Its own workspace sends steadily: first alone for `--seconds`, then during the import.
 fn add_beside_sends(args: &Options, archive: &str, envelopes: u64) -> Result<Run, Error> {
     let bench = Bench::enter(args, steady::WRITERS)?;
-    let (relay, groups) = (bench.spawned()?, bench.workspace.groups(steady::WRITERS));
-    let (mut net, mut load) = (Net::new()?, Steady::new(groups.iter().copied()));
+    let relay = bench.spawned()?;
+    let groups = bench.workspace.groups(steady::WRITERS);
+    let mut net = Net::new()?;
+    let mut load = Steady::new(groups.iter().copied());
     for (number, group) in groups.into_iter().enumerate() {
         net.add(bench.workspace.connect(&bench.target, number, group)?)?;
     }
-    // Otherwise the baseline would wait for the disk to write and free the files of the exports.
+
+    // Without this sync, the baseline would wait for the disk to write and free the files of the exports.
     rustix::fs::sync();
     steady::turn_for(&mut net, &mut load, RAMP.max(SETTLE))?;
     load.latencies.reset();
     steady::turn_for(&mut net, &mut load, Duration::from_secs_f64(args.seconds))?;
     let alone_ms = load.take_latencies().value_at_quantile(0.99) as f64 / 1e6;
+
     let mut run = thread::scope(|scope| {
         let adding = scope.spawn(|| command(relay, &["import", "--add", archive], envelopes));
         while !adding.is_finished() {
@@ -115,6 +128,7 @@ fn add_beside_sends(args: &Options, archive: &str, envelopes: u64) -> Result<Run
         joined(adding)
     })?;
     turn_until(&mut net, &mut load, DRAIN_TIMEOUT, "SEND_ACK", Steady::is_quiet)?;
+
     run.latencies = load.take_latencies();
     let p99_ms = run.latency_ms(0.99).unwrap_or(f64::NAN);
     run.extra = vec![("alone_p99_ms", alone_ms), ("p99_ratio", p99_ms / alone_ms)];

@@ -35,24 +35,25 @@ const TRANSFERS: usize = 8;
 const SETTLE: Duration = Duration::from_secs(3);
 
 /// One device's connection.
-struct Device<'a>(&'a Bench, Peer);
+struct Device<'a> {
+    bench: &'a Bench,
+    peer: Peer,
+}
 
 impl<'a> Device<'a> {
     fn connect(bench: &'a Bench, number: usize) -> Result<Self, Error> {
-        Ok(Self(
-            bench,
-            bench
-                .workspace
-                .connect(&bench.target, number, bench.workspace.root())?,
-        ))
+        let peer = bench
+            .workspace
+            .connect(&bench.target, number, bench.workspace.root())?;
+        Ok(Self { bench, peer })
     }
 
-    /// The URL or the session in the answer.
+    /// Sends a request, and returns the URL or the session in its answer. The answer to a completion gives no bytes.
     fn ask(&mut self, request: &Request<'_>) -> Result<Vec<u8>, Error> {
-        self.1.send(&encoded(&Frame::Blob {
+        self.peer.send(&encoded(&Frame::Blob {
             payload: &request.encode(),
         }))?;
-        self.1.answer(|frame| {
+        self.peer.answer(|frame| {
             let Frame::Blob { payload } = frame else {
                 return None;
             };
@@ -69,7 +70,7 @@ impl<'a> Device<'a> {
     fn put(&mut self, hash: Hash, mib: u64) -> Result<Vec<u8>, Error> {
         self.ask(&Request::Put {
             workspace: b"",
-            group: self.0.workspace.root(),
+            group: self.bench.workspace.root(),
             hash,
             ciphertext_bytes: mib << 20,
         })
@@ -79,6 +80,7 @@ impl<'a> Device<'a> {
     fn upload(&mut self, mib: u64) -> Result<Vec<u8>, Error> {
         let hash = Hash(random());
         let session = &self.put(hash, mib)?[..];
+
         let mut parts = Vec::new();
         for (part_number, from) in (1..).zip((0..mib).step_by(PART_MIB as usize)) {
             let part_mib = PART_MIB.min(mib - from);
@@ -90,10 +92,11 @@ impl<'a> Device<'a> {
             transfer(&url, part_mib, || true).doing("upload a part")?;
             parts.push((part_number, &b""[..]));
         }
+
         self.ask(&Request::MultipartComplete { session, parts })?;
         self.ask(&Request::Get {
             workspace: b"",
-            group: self.0.workspace.root(),
+            group: self.bench.workspace.root(),
             hash,
         })
     }
@@ -104,11 +107,13 @@ impl<'a> Device<'a> {
 fn transfer(url: &[u8], mib: u64, mut goes_on: impl FnMut() -> bool) -> io::Result<u64> {
     static PAYLOAD: std::sync::LazyLock<Vec<u8>> =
         std::sync::LazyLock::new(|| (0..MIB).map(|_| fastrand::u8(..)).collect());
+
     let url = String::from_utf8_lossy(url);
     let (host, path) = url
         .trim_start_matches("http://")
         .split_once('/')
         .unwrap_or_default();
+
     let mut stream = TcpStream::connect(host)?;
     let method = if mib > 0 { "PUT" } else { "GET" };
     let head = format!(
@@ -116,18 +121,23 @@ fn transfer(url: &[u8], mib: u64, mut goes_on: impl FnMut() -> bool) -> io::Resu
         mib << 20
     );
     stream.write_all(head.as_bytes())?;
+
     for _ in 0..mib {
         stream.write_all(&PAYLOAD)?;
         if !goes_on() {
             return Ok(0);
         }
     }
-    let (mut stream, mut status) = (BufReader::new(stream), String::new());
+
+    let mut stream = BufReader::new(stream);
+    let mut status = String::new();
     stream.read_line(&mut status)?;
     if !status.starts_with("HTTP/1.1 200") {
         return Err(io::Error::other(status));
     }
-    let (mut buffer, mut received) = (vec![0; MIB], 0);
+
+    let mut buffer = vec![0; MIB];
+    let mut received = 0;
     while stream.read_exact(&mut buffer).is_ok() && goes_on() {
         received += 1;
     }
@@ -153,20 +163,22 @@ fn timed<T>(ops: u64, work: impl FnOnce() -> Result<T, Error>) -> Result<(Run, T
     Ok((window.close(ops, latencies())?, value))
 }
 
-/// The second of two downloads, so that the file is in the page cache.
+/// Downloads the object twice, and measures the second time, when the file is in the page cache.
 fn download(url: &[u8]) -> Result<Run, Error> {
     let once = || match transfer(url, 0, || true).doing("download")? {
         OBJECT_MIB => Ok(()),
         short => Err(Error::Unexpected(format!("a download of {short} MiB"))),
     };
     once()?;
-    Ok(timed(OBJECT_MIB, once)?.0)
+    let (run, ()) = timed(OBJECT_MIB, once)?;
+    Ok(run)
 }
 
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let bench = Bench::enter(args, 1)?;
     let scratch = bench.spawned()?.data_dir();
     let mut device = Device::connect(&bench, 0)?;
+
     let (up, url) = timed(OBJECT_MIB, || device.upload(OBJECT_MIB))?;
     let file = object_path(&bench, &url)?;
     let mut rows = vec![
@@ -177,19 +189,20 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
             vec![download(&url)?],
         ),
     ];
+
     rows.extend(
         nginx(&file, &scratch)?.map(|run| row("nginx", "the same file from nginx".into(), vec![run])),
     );
+
     let mut dd = Command::new("dd");
     dd.arg(format!("if={}", file.display()))
         .args(["of=copy", "bs=1M", "conv=fsync"])
         .current_dir(&scratch);
-    match timed(OBJECT_MIB, || dd.output().doing("run dd"))? {
-        (run, done) if done.status.success() => {
-            rows.push(row("dd", "the same bytes, dd conv=fsync".into(), vec![run]))
-        }
-        (_, done) => return Err(Error::Spawn(String::from_utf8_lossy(&done.stderr).into())),
+    let (run, done) = timed(OBJECT_MIB, || dd.output().doing("run dd"))?;
+    if !done.status.success() {
+        return Err(Error::Spawn(String::from_utf8_lossy(&done.stderr).into()));
     }
+    rows.push(row("dd", "the same bytes, dd conv=fsync".into(), vec![run]));
     Ok(rows)
 }
 
@@ -199,6 +212,7 @@ pub(super) fn sends(args: &Options) -> Result<Vec<Row>, Error> {
     let mut device = Device::connect(&bench, 0)?;
     let url = device.upload(PART_MIB + 1)?;
     thread::sleep(SETTLE);
+
     let mut rows = Vec::new();
     for uploads in [0, TRANSFERS / 2, TRANSFERS] {
         let mut jobs = vec![(url.clone(), 0); TRANSFERS];
@@ -216,6 +230,7 @@ pub(super) fn sends(args: &Options) -> Result<Vec<Row>, Error> {
     Ok(rows)
 }
 
+/// Measures a download of `file` from nginx. Returns `None` if nginx is not installed.
 fn nginx(file: &Path, scratch: &Path) -> Result<Option<Run>, Error> {
     let address = free_address()?;
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
@@ -226,6 +241,7 @@ fn nginx(file: &Path, scratch: &Path) -> Result<Option<Run>, Error> {
          {temporary} server {{ listen {address}; location = /object {{ alias {file:?}; }} }} }}"
     );
     fs::write(scratch.join("nginx.conf"), config).doing("configure nginx")?;
+
     let mut command = Command::new("nginx");
     command
         .args(["-e", "stderr", "-c", "nginx.conf", "-p"])
@@ -236,23 +252,29 @@ fn nginx(file: &Path, scratch: &Path) -> Result<Option<Run>, Error> {
         return Ok(None);
     };
     children::remember(child.id(), None);
+
     let listening = crate::spawn::wait_for_listener(&address, Instant::now() + super::DRAIN_TIMEOUT);
     let run = listening
         .map_err(|what| Error::Spawn(what.into()))
         .and_then(|()| download(format!("http://{address}/object").as_bytes()));
+
     let _ = child.kill().and_then(|()| child.wait());
     children::forget(child.id());
     run.map(Some)
 }
 
-/// Steady SENDs, first alone and then while each job repeats its transfer.
+/// Steady SENDs, first alone and then while each job repeats its transfer. A job is a URL and the MiB to upload to it,
+/// or 0 for a download.
 fn sends_beside(args: &Options, bench: &Bench, jobs: &[(Vec<u8>, u64)]) -> Result<Run, Error> {
     let groups = bench.workspace.groups(steady::WRITERS);
-    let (mut net, mut load) = (Net::new()?, Steady::new(groups.iter().copied()));
+    let mut net = Net::new()?;
+    let mut load = Steady::new(groups.iter().copied());
     for (number, group) in groups.into_iter().enumerate() {
         net.add(bench.workspace.connect(&bench.target, number, group)?)?;
     }
-    let (stop, moved_mib) = (AtomicBool::new(false), AtomicU64::new(0));
+
+    let stop = AtomicBool::new(false);
+    let moved_mib = AtomicU64::new(0);
     let mut measure = || {
         steady::turn_for(&mut net, &mut load, RAMP)?;
         load.latencies.reset();
@@ -264,8 +286,9 @@ fn sends_beside(args: &Options, bench: &Bench, jobs: &[(Vec<u8>, u64)]) -> Resul
             bench.memory_mib()?,
         ))
     };
+
     let repeat = |(url, mib): &(Vec<u8>, u64)| {
-        // These stand for clients on other machines, so they yield the CPU.
+        // These threads stand for clients on other machines, so they yield the CPU.
         #[cfg(target_os = "linux")]
         let _ = rustix::process::nice(19);
         while !stop.load(Relaxed) {
@@ -276,6 +299,7 @@ fn sends_beside(args: &Options, bench: &Bench, jobs: &[(Vec<u8>, u64)]) -> Resul
         }
         io::Result::Ok(())
     };
+
     let (idle, idle_mib) = measure()?;
     let (mut busy, busy_mib) = thread::scope(|scope| {
         let threads: Vec<_> = jobs.iter().map(|job| scope.spawn(|| repeat(job))).collect();
@@ -284,6 +308,7 @@ fn sends_beside(args: &Options, bench: &Bench, jobs: &[(Vec<u8>, u64)]) -> Resul
         threads.into_iter().try_for_each(joined).doing("transfer")?;
         measured
     })?;
+
     let p99_ms = |run: &Run| run.latency_ms(0.99).unwrap_or(f64::NAN);
     busy.extra = vec![
         ("p99_ms_idle", p99_ms(&idle)),

@@ -19,7 +19,7 @@ type Failed = Box<dyn std::error::Error + Send + Sync>;
 
 /// The approximate overhead of an envelope, in bytes.
 const ENVELOPE_BYTES: usize = 90;
-/// As in the relay's store.
+/// The rows in one bucket of a stream, as in the relay's store.
 const BUCKET_ROWS: usize = 16_384;
 
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
@@ -32,22 +32,27 @@ fn measure(args: &Options, hosts: &str) -> Result<Vec<Row>, Failed> {
         .enable_all()
         .build()?;
     let session = Arc::new(runtime.block_on(SessionBuilder::new().known_nodes(hosts.split(',')).build())?);
+
     let mut embedded = args.clone();
     embedded.env.retain(|pair| !pair.starts_with(URL));
     let mut rows = vec![Row {
         name: "ingest-embedded",
         ..ingest::run(&embedded)?
     }];
+
     let mut on_new_keyspace = |devices, run: &dyn Fn(Bench) -> Result<[Row; 2], Failed>| {
         let keyspace = Keyspace::new(args)?;
         let bench = Bench::enter(&keyspace.args, devices)?;
         runtime.block_on(session.use_keyspace(&keyspace.name, false))?;
-        run(bench).map(|pair| rows.extend(pair))
+        rows.extend(run(bench)?);
+        Ok::<_, Failed>(())
     };
+
     let connections = ingest::connections(args);
     on_new_keyspace(connections, &|bench| {
         let mut relay = ingest::run_on(args, &bench)?;
         relay.name = "ingest-cql";
+
         let page = bench.metrics().unwrap_or_default();
         let metric = |name: &str| {
             let value = page.lines().find_map(|line| {
@@ -68,6 +73,7 @@ fn measure(args: &Options, hosts: &str) -> Result<Vec<Row>, Failed> {
                 ("sends_per_write_request", records / requests),
             ]);
         }
+
         let bare = runtime.block_on(write(
             args,
             &session,
@@ -83,6 +89,7 @@ fn measure(args: &Options, hosts: &str) -> Result<Vec<Row>, Failed> {
             ),
         ])
     })?;
+
     on_new_keyspace(LOADERS, &|bench| {
         let mut relay = replay::run_on(args, &bench)?;
         relay.name = "replay-cql";
@@ -99,7 +106,7 @@ fn measure(args: &Options, hosts: &str) -> Result<Vec<Row>, Failed> {
     Ok(rows)
 }
 
-/// Each of `streams` writers keeps one batch in flight.
+/// Measures writes through the bare driver. Each of `streams` writers keeps one batch of `rows` rows in flight.
 async fn write(args: &Options, session: &Arc<Session>, streams: usize, rows: usize) -> Result<Run, Failed> {
     let insert =
         "INSERT INTO records (stream, bucket, position, id, size, budget, data) VALUES (?, ?, ?, ?, ?, ?, ?)";
@@ -112,13 +119,15 @@ async fn write(args: &Options, session: &Arc<Session>, streams: usize, rows: usi
         .flatten()
         .take(size * rows)
         .collect();
-    let (window, end) = (
-        Window::open(None)?,
-        Instant::now() + Duration::from_secs_f64(args.seconds),
-    );
+
+    let window = Window::open(None)?;
+    let end = Instant::now() + Duration::from_secs_f64(args.seconds);
     let mut writers = tokio::task::JoinSet::new();
     for _ in 0..streams {
-        let (session, batch, data, stream) = (session.clone(), batch.clone(), data.clone(), random::<33>());
+        let session = session.clone();
+        let batch = batch.clone();
+        let data = data.clone();
+        let stream = random::<33>();
         writers.spawn(async move {
             let mut written = 0;
             while Instant::now() < end {
@@ -134,10 +143,12 @@ async fn write(args: &Options, session: &Arc<Session>, streams: usize, rows: usi
             Ok::<_, Failed>(written as u64)
         });
     }
+
     let written = writers.join_all().await.into_iter().sum::<Result<u64, _>>()?;
     Ok(window.close(written, latencies())?)
 }
 
+/// Measures reads through the bare driver: every bucket in pages of one backfill, over and over.
 async fn read(args: &Options, session: &Session) -> Result<Run, Failed> {
     let buckets = session
         .query_unpaged("SELECT DISTINCT stream, bucket FROM records", ())
@@ -148,10 +159,14 @@ async fn read(args: &Options, session: &Session) -> Result<Run, Failed> {
             "SELECT position, data FROM records WHERE stream = ? AND bucket = ? AND position > ? LIMIT ?",
         )
         .await?;
-    let (window, mut count) = (Window::open(None)?, 0);
+
+    let window = Window::open(None)?;
+    let mut count = 0;
     while window.elapsed().as_secs_f64() < args.seconds {
         for bucket in buckets.rows::<(&[u8], i64)>()? {
-            let ((stream, bucket), mut after) = (bucket?, Some(-1));
+            let (stream, bucket) = bucket?;
+            // An empty page leaves this `None`, which ends the bucket.
+            let mut after = Some(-1);
             while let Some(position) = after.take() {
                 let page = session
                     .execute_unpaged(
@@ -160,7 +175,9 @@ async fn read(args: &Options, session: &Session) -> Result<Run, Failed> {
                     )
                     .await?;
                 for row in page.into_rows_result()?.rows::<(i32, &[u8])>()? {
-                    (after, count) = (Some(row?.0), count + 1);
+                    let (last_position, _) = row?;
+                    after = Some(last_position);
+                    count += 1;
                 }
             }
         }

@@ -31,9 +31,11 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     Ok(vec![row("call-downlink", what, runs)])
 }
 
-/// The frames that arrive while the speaker talks. Those still under way at the end count neither as old nor as lost.
+/// Measures the frames that arrive while the speaker talks. Frames that are still under way at the end count neither as
+/// old nor as lost.
 fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
-    let (root, call_id) = (bench.workspace.root(), CallId(random()));
+    let root = bench.workspace.root();
+    let call_id = CallId(random());
     let join = |target: &Target, number| {
         let mut peer = Peer::authenticated(target, bench.workspace.device(number), &[root])?;
         peer.send(&media::join(root, call_id))?;
@@ -42,6 +44,7 @@ fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
         peer.answer(|frame| matches!(frame, Frame::Wake(_)).then_some(()))?;
         Ok(peer)
     };
+
     let mut net = Net::new()?;
     let speaker = net.add(network::at_relay(|| join(&bench.target.websocket(), 0))?)?;
     net.add(join(&bench.target, 1)?)?;
@@ -51,24 +54,24 @@ fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
         old: 0,
         due: 0,
     };
+
     let window = Window::open(bench.server.as_ref())?;
     let began_ns = net.now_ns();
     for seq in 0..(args.seconds * 1e9 / FRAME_NS as f64).ceil() as u64 {
         let due_ns = began_ns + seq * FRAME_NS;
-        let (stream, ct) = ([0; 4], &stamped::ciphertext(FRAME_BYTES, due_ns));
-        net.send(
-            speaker,
-            &encoded(&Frame::Media {
-                call_id,
-                stream,
-                seq,
-                ct,
-            }),
-        )?;
+        let frame = Frame::Media {
+            call_id,
+            stream: [0; 4],
+            seq,
+            ct: &stamped::ciphertext(FRAME_BYTES, due_ns),
+        };
+        net.send(speaker, &encoded(&frame))?;
+
         while net.now_ns() < due_ns + FRAME_NS {
             net.turn_until(due_ns + FRAME_NS, &mut load)?;
         }
     }
+
     let arrived = load.latencies.len();
     let mut run = window.close(arrived, load.latencies)?;
     let lost_percent = 100.0 * load.due.saturating_sub(arrived) as f64 / load.due.max(1) as f64;
@@ -83,8 +86,9 @@ struct Listener {
     /// When the frames of the current read were due to be sent.
     unsettled: Vec<u64>,
     latencies: Latencies,
+    /// The frames that were older than [`OLD_NS`] when they arrived.
     old: u64,
-    /// The frames up to the latest that has arrived.
+    /// The number of frames sent up to the latest one that has arrived.
     due: u64,
 }
 
@@ -104,7 +108,9 @@ impl Load for Listener {
         for due_ns in self.unsettled.drain(..) {
             let age_ns = now_ns.saturating_sub(due_ns);
             record(&mut self.latencies, age_ns, 1);
-            self.old += u64::from(age_ns > OLD_NS);
+            if age_ns > OLD_NS {
+                self.old += 1;
+            }
         }
         Ok(())
     }

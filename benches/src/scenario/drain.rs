@@ -37,6 +37,7 @@ pub(super) fn drain<L: Load>(
     missing: impl Fn(&L) -> u64,
 ) -> Result<(), Error> {
     await_silence(net, load, QUIET + network::round_trip(), &missing)?;
+
     let mut round_trip = Duration::ZERO;
     for _ in 0..2 {
         if is_relay && missing(load) > 0 {
@@ -45,9 +46,11 @@ pub(super) fn drain<L: Load>(
             round_trip = probe_all(net, load)?;
         }
     }
+
     await_silence(net, load, QUIET + round_trip, &missing)
 }
 
+/// Runs the loop until no frame is `missing`, or until their number has not changed for `quiet`.
 fn await_silence<L: Load>(
     net: &mut Net,
     load: &mut L,
@@ -60,19 +63,24 @@ fn await_silence<L: Load>(
     {
         let began = Instant::now();
         net.turn(Some(TICK), load)?;
-        silent = match missing(load) == before {
+        if missing(load) == before {
             // Time in which this thread did not run must not turn frames into lost ones.
-            true => silent + began.elapsed().min(2 * TICK),
-            false => Duration::ZERO,
-        };
+            silent += began.elapsed().min(2 * TICK);
+        } else {
+            silent = Duration::ZERO;
+        }
     }
     Ok(())
 }
 
 /// Probes every connection, and returns the time until the last answer.
 fn probe_all(net: &mut Net, load: &mut impl Load) -> Result<Duration, Error> {
-    let (began, unanswered) = (Instant::now(), net.connections());
-    (0..unanswered).try_for_each(|number| net.send(number, &probe()))?;
+    let began = Instant::now();
+    let unanswered = net.connections();
+    for number in 0..unanswered {
+        net.send(number, &probe())?;
+    }
+
     let mut probing = Probing { load, unanswered };
     super::turn_until(
         net,
@@ -84,7 +92,7 @@ fn probe_all(net: &mut Net, load: &mut impl Load) -> Result<Duration, Error> {
     Ok(began.elapsed())
 }
 
-/// Keeps the answers to probes from a load.
+/// A wrapper that counts the answers to probes, and passes all other messages on to a load.
 struct Probing<'a, L> {
     load: &'a mut L,
     unanswered: usize,

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 /// The default number of envelopes to delete.
 const ENVELOPES: usize = 100_000;
-/// Their ciphertext, bytes.
+/// The default size of an envelope's ciphertext, in bytes.
 const SIZE_BYTES: usize = 256;
 /// How long a DROP may take.
 const DROP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -37,13 +37,16 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let envelopes = args.envelopes.unwrap_or(ENVELOPES).max(1);
     let size_bytes = args.size_or(SIZE_BYTES);
     let (mut bench, second) = enter(args)?;
-    let (mut alone, mut beside) = (Vec::new(), Vec::new());
+
+    let mut alone = Vec::new();
+    let mut beside = Vec::new();
     for _ in 0..args.runs {
         let log = Log::fill(&mut bench, &second, size_bytes, envelopes, None)?;
         alone.push(log.drop_alone(&bench)?);
         let log = Log::fill(&mut bench, &second, size_bytes, envelopes, None)?;
         beside.push(log.drop_beside_sends(args, &bench)?);
     }
+
     Ok(vec![
         row(
             "drop",
@@ -67,11 +70,13 @@ const COMPACT_TIMEOUT: Duration = Duration::from_secs(120);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Measures SEND latency during compaction. One compaction lasts a second or two, too short for a reliable p99, so the
-/// samples of all runs are pooled. So are the idle samples taken before each.
+/// samples of all runs are pooled, as are the idle samples taken before each compaction.
 pub(super) fn compact(args: &Options) -> Result<Row, Error> {
     let size_bytes = args.size_or(SIZE_BYTES);
     let (mut bench, second) = enter(args)?;
-    let (mut idle, mut windows) = (latencies(), Vec::new());
+
+    let mut idle = latencies();
+    let mut windows = Vec::new();
     for _ in 0..args.runs {
         let kept = bench.workspace.groups(1)[0];
         let log = Log::fill(&mut bench, &second, size_bytes, COMPACT_PIECE, Some(kept))?;
@@ -79,6 +84,7 @@ pub(super) fn compact(args: &Options) -> Result<Row, Error> {
         idle.add(&before).expect("all histograms have the same bounds");
         windows.push(window);
     }
+
     let compactions = windows.len() as f64;
     let mut run = Run::merged(windows).ok_or_else(|| Error::Usage("--runs: at least 1".into()))?;
     let ms = |latencies: &Latencies| latencies.value_at_quantile(0.99) as f64 / 1e6;
@@ -97,6 +103,7 @@ pub(super) fn compact(args: &Options) -> Result<Row, Error> {
 /// Sets up a workspace with two authorizers, which can authorize a DROP, and returns the second one's key.
 fn enter(args: &Options) -> Result<(Bench, SigningKey), Error> {
     let mut bench = Bench::enter(args, super::LOADERS.max(steady::WRITERS))?;
+
     // A policy that is due at once takes two authorizers.
     let mut founder = bench.workspace.connect_founder(&bench.target, &[])?;
     let second = bench.workspace.device(0).clone();
@@ -109,6 +116,7 @@ fn enter(args: &Options) -> Result<(Bench, SigningKey), Error> {
 struct Log {
     peer: Peer,
     envelopes: usize,
+    /// The encoded DROP frame.
     instruction: Vec<u8>,
 }
 
@@ -134,6 +142,7 @@ impl Log {
             envelopes *= COMPACT_PIECES + 1;
         }
         let (_, checkpoint) = stored.into_iter().max().unwrap_or_default();
+
         let mut peer = bench.workspace.connect_founder(&bench.target, &[group])?;
         let key = new_key();
         let control = Control {
@@ -144,6 +153,7 @@ impl Log {
             sig: UNSIGNED,
         };
         settle(&mut peer, blob::Request::Control(control.signed(&key)))?;
+
         let policy = Policy {
             group,
             version: 1,
@@ -155,6 +165,7 @@ impl Log {
         };
         let policy = policy.signed(&bench.workspace.authority()?.key).signed(second);
         settle(&mut peer, blob::Request::Policy(policy))?;
+
         let payload = Request {
             group,
             checkpoint: Hash(checkpoint),
@@ -166,6 +177,7 @@ impl Log {
         }
         .signed(&key)
         .encode();
+
         // Let the store finish its background writes, so they are not charged to the DROP.
         thread::sleep(SETTLE);
         Ok(Self {
@@ -184,6 +196,7 @@ impl Log {
             _ => None,
         })??;
         record(&mut latencies, window.elapsed().as_nanos() as u64, 1);
+
         self.check(deleted)?;
         thread::sleep(SETTLE);
         let mut run = window.close(deleted, latencies)?;
@@ -209,6 +222,7 @@ impl Log {
         while load.deleted.is_none() && started.elapsed() < DROP_TIMEOUT {
             steady::turn(&mut net, &mut load)?;
         }
+
         load.steady.latencies.reset();
         let window = Window::open(bench.server.as_ref())?;
         while relay.segments()?.is_superset(&before) {
@@ -223,7 +237,7 @@ impl Log {
         Ok((idle, window.close(busy.len(), busy)?))
     }
 
-    /// Sets up steady SENDs. Also returns the connection for the DROP and its unsent instruction.
+    /// Sets up steady SENDs. Also returns the number of the connection for the DROP, and the DROP frame.
     fn beside(self, bench: &Bench) -> Result<(Net, Beside, usize, Vec<u8>), Error> {
         let groups: Vec<GroupId> = bench.workspace.groups(steady::WRITERS);
         let mut net = Net::new()?;
@@ -260,14 +274,17 @@ impl Log {
             steady::turn(&mut net, &mut load)?;
         }
         let took = window.elapsed();
+
         // Include the SENDs that were in flight when the DROP finished.
         turn_until(&mut net, &mut load, DROP_TIMEOUT, "SEND_ACK", |load| {
             load.steady.is_quiet()
         })?;
         let busy = load.steady.take_latencies();
+
         if load.deleted != Some(envelopes as u64) {
             return Err(Error::Unexpected(format!("{:?} envelopes deleted", load.deleted)));
         }
+
         let ms = |latencies: &Latencies, quantile| latencies.value_at_quantile(quantile) as f64 / 1e6;
         let extra = vec![
             ("p99_ms_idle", ms(&idle, 0.99)),
@@ -312,6 +329,7 @@ fn deleted(payload: &[u8]) -> Result<u64, Error> {
     }
 }
 
+/// Steady SENDs, and one further connection that sends a DROP.
 struct Beside {
     steady: Steady,
     /// The DROP, until it is sent.

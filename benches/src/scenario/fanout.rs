@@ -6,7 +6,7 @@
 
 use super::ingest::read_uint;
 use super::writer::send_ack;
-use super::{Bench, DRAIN_TIMEOUT, TICK, ramp, row, turn_until};
+use super::{Bench, DRAIN_TIMEOUT, TAG_PUSH, TICK, ramp, row, turn_until};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::lane::Lane;
@@ -30,6 +30,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
     let groups = args.groups.unwrap_or(1).clamp(1, subscribers);
     let bench = Bench::enter(args, subscribers + groups)?;
     let ids = bench.workspace.groups(groups);
+
     let mut net = Net::new()?;
     let mut load = Fanout {
         window: args.window.max(1) as u64,
@@ -39,6 +40,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
         delivered: 0,
         latencies: latencies(),
     };
+
     let peers = peer::open_all(groups + subscribers, |number| {
         let group = ids[number % groups];
         let mut peer = bench.workspace.connect(&bench.target, number, group)?;
@@ -53,6 +55,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
             number => load.subscribers.push(Subscriber::new(number % groups)),
         }
     }
+
     let runs = super::repeat(args, |args| measure(args, &bench, &mut net, &mut load))?;
     let pace = match args.rate {
         Some(rate) => format!("{rate} SENDs/s"),
@@ -75,9 +78,11 @@ fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> R
     while started.elapsed() < ramp() {
         turn(net, load, &mut pace)?;
     }
+
     load.latencies.reset();
     load.delivered = 0;
     pace.late.reset();
+
     let mut window = Window::open_after(bench.server.as_ref(), recorded_ramp)?;
     let length = Duration::from_secs_f64(args.seconds);
     let mut outcome = Ok(());
@@ -86,6 +91,7 @@ fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> R
     }
     let taken = std::mem::replace(&mut load.latencies, latencies());
     let mut run = window.close_after(args, outcome, load.delivered, taken)?;
+
     if pace.period_ns.is_some() {
         // The next SEND may be overdue already.
         record(
@@ -95,6 +101,7 @@ fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> R
         );
         run.extra.extend(lateness(&pace.late));
     }
+
     load.closed_loop = false;
     if run.cut_short.is_none() {
         turn_until(
@@ -131,6 +138,7 @@ impl Schedule {
     }
 }
 
+/// Sends what the window allows in a closed loop, or what is due in an open one, and then waits for socket events.
 fn turn(net: &mut Net, load: &mut Fanout, pace: &mut Schedule) -> Result<(), Error> {
     let Some(period_ns) = pace.period_ns else {
         for group in 0..load.groups.len() {
@@ -140,9 +148,14 @@ fn turn(net: &mut Net, load: &mut Fanout, pace: &mut Schedule) -> Result<(), Err
         }
         return net.turn(Some(TICK), load);
     };
-    while let (due_ns, now_ns) = (pace.next_ns as u64, net.now_ns())
-        && due_ns <= now_ns
-    {
+
+    loop {
+        let due_ns = pace.next_ns as u64;
+        let now_ns = net.now_ns();
+        if due_ns > now_ns {
+            break;
+        }
+
         let group = pace.sent % load.groups.len();
         load.groups[group].due_ns = Some(due_ns);
         net.nudge(group, load)?;
@@ -169,8 +182,16 @@ struct Group {
     acknowledged: u64,
     /// In an open loop, the due time of the SEND that has not been sent yet.
     due_ns: Option<u64>,
-    /// For each batch of SENDs, the total sent up to its end, and its send time in ns.
-    batches: Vec<(u64, u64)>,
+    batches: Vec<Batch>,
+}
+
+/// SENDs that were written together.
+#[derive(Clone, Copy)]
+struct Batch {
+    /// The number of the group's SENDs up to and including this batch.
+    end: u64,
+    /// The time from which the batch's latencies count.
+    sent_ns: u64,
 }
 
 impl Group {
@@ -212,8 +233,9 @@ impl Fanout {
     fn room(&self, number: usize) -> u64 {
         let group = &self.groups[number];
         if !self.closed_loop {
-            return group.due_ns.is_some().into();
+            return if group.due_ns.is_some() { 1 } else { 0 };
         }
+
         let slowest = self
             .subscribers
             .iter()
@@ -244,6 +266,7 @@ impl Load for Fanout {
             group.acknowledged += 1;
             return Ok(());
         };
+
         let subscriber = &mut self.subscribers[number];
         let seq = push_seq(message)?;
         if seq <= subscriber.last_seq {
@@ -266,17 +289,20 @@ impl Load for Fanout {
             }
             if count > 0 {
                 group.sent += count;
-                group
-                    .batches
-                    .push((group.sent, group.due_ns.take().unwrap_or(now_ns)));
+                let sent_ns = group.due_ns.take().unwrap_or(now_ns);
+                group.batches.push(Batch {
+                    end: group.sent,
+                    sent_ns,
+                });
             }
             return Ok(());
         };
+
         let subscriber = &mut self.subscribers[number];
         let batches = &self.groups[subscriber.group].batches;
         self.delivered += subscriber.arrived;
         while subscriber.arrived > 0 {
-            let Some(&(end, sent_ns)) = batches.get(subscriber.batch) else {
+            let Some(&Batch { end, sent_ns }) = batches.get(subscriber.batch) else {
                 return Err(Error::Unexpected("a PUSH that was never sent".into()));
             };
             let count = subscriber.arrived.min(end - subscriber.received);
@@ -293,15 +319,19 @@ impl Load for Fanout {
 
 /// The seq of a PUSH. Any other frame is decoded in full for the error message.
 pub(super) fn push_seq(message: &[u8]) -> Result<u64, Error> {
-    if let [0x82, 10, 0x81, head, rest @ ..] = message {
-        // The byte string's head, then `88 01 01 5820`, the group, the epoch and the seq.
+    /// An envelope begins with `88 01 01 5820` and the 32 bytes of its group. The epoch and the seq follow.
+    const EPOCH_AT: usize = 37;
+
+    if let [0x82, TAG_PUSH, 0x81, head, rest @ ..] = message {
+        // The envelope is in a byte string, whose length is skipped.
         let envelope = rest.get(uint_bytes(*head)..).unwrap_or_default();
-        if let Some(&[epoch, ref after @ ..]) = envelope.get(37..)
+        if let Some(&[epoch, ref after @ ..]) = envelope.get(EPOCH_AT..)
             && let Some(seq) = after.get(uint_bytes(epoch)..).and_then(read_uint)
         {
             return Ok(seq);
         }
     }
+
     match peer::decode(message)? {
         Frame::SubAck { head_seq: 0, .. } => Err(Error::Unexpected(
             "a subscriber was downgraded: the relay could not send as fast as it accepted".into(),

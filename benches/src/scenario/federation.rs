@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 const EDGES: usize = 16;
 const ENVELOPE_BYTES: usize = 1024;
-/// The envelopes of one burst, in bytes. They are signed before it starts.
+/// The total size of the envelopes of one burst, in bytes. They are signed before it starts.
 const BURST_BYTES: usize = 8 << 20;
 const BURST_TIMEOUT: Duration = Duration::from_secs(60);
 /// An edge acknowledges this many deliveries at once: a quarter of the window.
@@ -39,10 +39,9 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 }
 
 async fn measure(args: &Options) -> Result<Vec<Row>, Error> {
-    let (count, size) = (
-        args.connections.unwrap_or(EDGES).max(2),
-        args.size_or(ENVELOPE_BYTES).max(512),
-    );
+    let count = args.connections.unwrap_or(EDGES).max(2);
+    let size = args.size_or(ENVELOPE_BYTES).max(512);
+
     let identity = |id: &str| Identity::new(id, &random()).map_err(unexpected);
     let hub = identity("main")?;
     let edges = (0..count)
@@ -50,6 +49,7 @@ async fn measure(args: &Options) -> Result<Vec<Row>, Error> {
         .collect::<Result<Vec<_>, _>>()?;
     let (relay, url, _files) = start(args, &hub, &edges)?;
     let server = Process::new(relay.pid())?;
+
     let mut options = client::Options::default();
     if let Ok(pem) = std::fs::read(relay.data_dir().join("dev-cert.pem")) {
         options.tls = Some(drover_client::Tls::ca_pem(&pem).map_err(unexpected)?);
@@ -63,7 +63,9 @@ async fn measure(args: &Options) -> Result<Vec<Row>, Error> {
     let each = ((BURST_BYTES as f64 * args.seconds.min(1.0)) as usize / size / count).max(window);
     let mut runs = Vec::new();
     for _ in 0..args.runs {
-        let (mut bursts, mut bare_ns, mut seconds) = (Vec::new(), 0, 0.0);
+        let mut bursts = Vec::new();
+        let mut bare_ns = 0;
+        let mut seconds = 0.0;
         while seconds <= args.seconds {
             let mut tasks = JoinSet::new();
             for (i, link) in links.drain(..).enumerate() {
@@ -71,11 +73,14 @@ async fn measure(args: &Options) -> Result<Vec<Row>, Error> {
                 bare_ns += verify(&edges[i], &envelopes)?;
                 tasks.spawn(async move { (i, exchange(link, envelopes, window).await) });
             }
-            let (measured, mut all) = (Window::open(Some(&server))?, latencies());
+
+            let measured = Window::open(Some(&server))?;
+            let mut all = latencies();
             let mut results = tokio::time::timeout(BURST_TIMEOUT, tasks.join_all())
                 .await
                 .map_err(unexpected)?;
-            results.sort_by_key(|result| result.0);
+            // The next burst finds each edge's link by its place.
+            results.sort_by_key(|(edge, _)| *edge);
             for (_, result) in results {
                 let (link, latencies) = result?;
                 links.push(link);
@@ -84,6 +89,7 @@ async fn measure(args: &Options) -> Result<Vec<Row>, Error> {
             seconds += measured.elapsed().as_secs_f64();
             bursts.push(measured.close((each * count) as u64, all)?);
         }
+
         let mut run = Run::merged(bursts).expect("at least one burst");
         let bare_us = bare_ns as f64 / 1000.0 / run.ops as f64;
         run.extra.push(("bare_verify_us", bare_us));
@@ -93,11 +99,12 @@ async fn measure(args: &Options) -> Result<Vec<Row>, Error> {
         );
         runs.push(run);
     }
+
     let what = format!("envelope accepted and delivered, {count} edges, {size} B, window {window}");
     Ok(vec![Row::new("federation", what, runs)])
 }
 
-/// The relay, the hub's URL, and its key and trust files.
+/// Starts a relay as the hub of these edges. Returns it, the hub's URL, and its key and trust files.
 fn start(
     args: &Options,
     hub: &Identity,
@@ -111,10 +118,9 @@ fn start(
     let record =
         |edge: &Identity| json!({ "edge_id": edge.edge_id(), "public_key": edge.public_key().to_string() });
     let records: Vec<_> = edges.iter().map(record).collect();
-    let (key, trust) = (
-        file(hub.key_file())?,
-        file(json!({ "version": 1, "edges": records }).to_string())?,
-    );
+    let key = file(hub.key_file())?;
+    let trust = file(json!({ "version": 1, "edges": records }).to_string())?;
+
     let address = crate::ports::public_address()?;
     let scheme = args
         .transport()
@@ -132,6 +138,7 @@ fn start(
         "DROVER_FEDERATION_SUBMIT_RATE=1000000000".into(),
         "DROVER_FEDERATION_SUBMIT_BURST=1000000000".into(),
     ];
+
     let mut args = args.clone();
     args.env.splice(..0, settings);
     Ok((
@@ -174,6 +181,7 @@ fn sign(origin: &Identity, target_edge: &str, size: usize, count: usize) -> Vec<
         }
         .sign(origin, id, 0)
     };
+
     let content: String = (envelope("").len()..size)
         .map(|_| fastrand::alphanumeric())
         .collect();
@@ -185,12 +193,10 @@ fn verify(origin: &Identity, envelopes: &[String]) -> Result<u64, Error> {
     let prepared = envelopes
         .iter()
         .map(|text| Envelope::parse(text).map(|e| (e.signed_bytes(), e.signature)));
-    let (prepared, key) = (
-        prepared.collect::<Result<Vec<_>, _>>().map_err(unexpected)?,
-        origin.public_key(),
-    );
-    let key = unhex(key.to_string().as_bytes()).unwrap_or_default();
+    let prepared = prepared.collect::<Result<Vec<_>, _>>().map_err(unexpected)?;
+    let key = unhex(origin.public_key().to_string().as_bytes()).unwrap_or_default();
     let key = ed25519_dalek::VerifyingKey::from_bytes(&key).map_err(unexpected)?;
+
     let before = clock_gettime(ClockId::ThreadCPUTime);
     if !prepared
         .iter()
@@ -204,40 +210,43 @@ fn verify(origin: &Identity, envelopes: &[String]) -> Result<u64, Error> {
 
 /// Submits the envelopes and receives as many. The latency is that from submit to acknowledgement.
 async fn exchange(mut link: Link, envelopes: Vec<String>, window: usize) -> Result<(Link, Latencies), Error> {
-    let (started, mut in_flight, mut latencies) = (Instant::now(), InFlight::default(), latencies());
+    let started = Instant::now();
     let now_ns = || started.elapsed().as_nanos() as u64;
-    let (mut unsent, mut undelivered, mut frames) = (envelopes.iter(), envelopes.len(), Vec::new());
+    let mut in_flight = InFlight::default();
+    let mut latencies = latencies();
+
+    let mut unsent = envelopes.iter();
+    let mut undelivered = envelopes.len();
+    let mut frames = Vec::new();
     loop {
         for envelope in unsent.by_ref().take(window - in_flight.count()) {
-            frames.push(
-                Frame::Submit {
-                    id: "0".into(),
-                    after: None,
-                    envelope,
-                }
-                .to_string(),
-            );
+            let submit = Frame::Submit {
+                id: "0".into(),
+                after: None,
+                envelope,
+            };
+            frames.push(submit.to_string());
             in_flight.sent(1, now_ns());
         }
         if !frames.is_empty() {
             link.send(std::mem::take(&mut frames)).await.map_err(unexpected)?;
         }
+
         if in_flight.count() + undelivered == 0 {
             return Ok((link, latencies));
         }
+
         match Frame::parse(&link.receive().await.map_err(unexpected)?).map_err(unexpected)? {
             Frame::SubmitAck { duplicate: false, .. } => _ = in_flight.finished(1, now_ns(), &mut latencies),
             Frame::Deliver { epoch, seq, .. } if undelivered > 0 => {
                 undelivered -= 1;
                 if undelivered % ACK_EVERY == 0 {
-                    frames.push(
-                        Frame::DeliverAck {
-                            epoch,
-                            up_to: seq,
-                            rejected: Vec::new(),
-                        }
-                        .to_string(),
-                    );
+                    let acknowledgement = Frame::DeliverAck {
+                        epoch,
+                        up_to: seq,
+                        rejected: Vec::new(),
+                    };
+                    frames.push(acknowledgement.to_string());
                 }
             }
             Frame::Ping { .. } => {}

@@ -25,6 +25,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
             "history restarts the relay: --spawn is needed".into(),
         ));
     }
+
     let mut rows = Vec::new();
     for envelopes in args.envelopes.map_or(ENVELOPES.to_vec(), |stated| vec![stated]) {
         let mut bench = Bench::enter(args, LOADERS)?;
@@ -32,17 +33,24 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         let items = recon::stored(&bench, group, args.size_or(SIZE_BYTES), envelopes)?;
         let mut client = recon::Client::new(group, items, args.missing);
         let reconcile = |client: &mut recon::Client, bench: &Bench| {
-            bench.counting_turns(|| Ok(client.connection(bench, Duration::ZERO, 1)?.0))
+            bench.counting_turns(|| {
+                let (run, _rounds) = client.connection(bench, Duration::ZERO, 1)?;
+                Ok(run)
+            })
         };
 
-        // Once beside other SENDs for their waits, and once alone for the CPU time.
+        // The first RECON is measured twice: beside other SENDs for their waits, and alone for the CPU time.
         bench.restart()?;
         let waits = beside_sends(args, &bench, |bench| reconcile(&mut client, bench))?.extra;
+
         bench.restart()?;
         thread::sleep(RAMP);
         let mut first = reconcile(&mut client.clone(), &bench)?;
+
         // The same envelopes are missing again, and then others, which shifts the bounds of every range.
-        let (repeat, other) = (reconcile(&mut client, &bench)?, reconcile(&mut client, &bench)?);
+        let repeat = reconcile(&mut client, &bench)?;
+        let other = reconcile(&mut client, &bench)?;
+
         let cpu_ms = |run: &Run| run.server.map_or(f64::NAN, |time| time.ran_ns as f64 / 1e6);
         let cpu = [
             ("cpu_ms_each", cpu_ms(&first)),
@@ -67,10 +75,12 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 }
 
 fn first_send(bench: &Bench, group: GroupId) -> Result<Run, Error> {
-    let (mut net, mut load) = (Net::new()?, Ingest::new(1));
+    let mut net = Net::new()?;
+    let mut load = Ingest::new(1);
     net.add(bench.workspace.connect(&bench.target, 0, group)?)?;
     load.add_writer(group, SIZE_BYTES);
     load.left = 1;
+
     let window = Window::open(bench.server.as_ref())?;
     load.start(&mut net)?;
     turn_until(&mut net, &mut load, FILL_TIMEOUT, "SEND_ACK", |load| {
@@ -87,10 +97,12 @@ fn beside_sends(
     work: impl FnOnce(&Bench) -> Result<Run, Error> + Send,
 ) -> Result<Run, Error> {
     let groups = bench.workspace.groups(steady::WRITERS);
-    let (mut net, mut load) = (Net::new()?, Steady::new(groups.iter().copied()));
+    let mut net = Net::new()?;
+    let mut load = Steady::new(groups.iter().copied());
     for (number, group) in groups.into_iter().enumerate() {
         net.add(bench.workspace.connect(&bench.target, number, group)?)?;
     }
+
     let length = Duration::from_secs_f64(args.seconds);
     // The relay returns the memory of its recovery to the system after a delay.
     let mut settled_mib = f64::INFINITY;
@@ -100,10 +112,12 @@ fn beside_sends(
         settled_mib = mib;
         steady::turn_for(&mut net, &mut load, SETTLE)?;
     }
+
     steady::turn_for(&mut net, &mut load, RAMP)?;
     load.latencies.reset();
     steady::turn_for(&mut net, &mut load, length)?;
     let idle_ms = load.take_latencies().max() as f64 / 1e6;
+
     let before_mib = bench.memory_mib()?;
     let mut run = thread::scope(|scope| {
         let working = scope.spawn(|| work(bench));
@@ -114,6 +128,7 @@ fn beside_sends(
         super::joined(working)
     })?;
     turn_until(&mut net, &mut load, DRAIN_TIMEOUT, "SEND_ACK", Steady::is_quiet)?;
+
     run.extra = vec![
         ("others_max_ms", load.latencies.max() as f64 / 1e6),
         ("others_idle_max_ms", idle_ms),

@@ -43,8 +43,9 @@ const RATE: f64 = 200.0;
 const SIZE_BYTES: usize = 256;
 /// The attack runs this long before the measurement starts, so that its sockets are open.
 const RAMP: Duration = Duration::from_millis(700);
-/// The most sockets that may be in TIME_WAIT before an attack that opens many, and how long to wait for that.
+/// The most sockets that may be in TIME_WAIT before an attack that opens many.
 const TIME_WAIT_MAX: u64 = 2_000;
+/// The longest wait for the sockets in TIME_WAIT to fall to [`TIME_WAIT_MAX`].
 const TIME_WAIT: Duration = Duration::from_secs(70);
 /// The time that the relay gets to close the sockets of a finished attack.
 const CALM: Duration = Duration::from_millis(500);
@@ -58,15 +59,19 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
             "hostile attacks a relay of its own only: --spawn is needed".into(),
         ));
     }
+
     let mut args = args.clone();
     args.env.insert(0, "WEALD_RELAY_MAX_CONNECTIONS=256".into());
-    let all = match args.attacks.is_empty() {
-        true => Attack::ALL.to_vec(),
-        false => args.attacks.clone(),
+    let all = if args.attacks.is_empty() {
+        Attack::ALL.to_vec()
+    } else {
+        args.attacks.clone()
     };
     all.into_iter().map(|attack| measure(&args, attack)).collect()
 }
 
+/// Measures one attack on a relay of its own. Each run has a window without the attack and one with it, and for an
+/// attack before the upgrade a third one, in which the sink is attacked.
 fn measure(args: &Options, attack: Attack) -> Result<Row, Error> {
     let bench = Bench::enter(args, 2)?;
     let group = bench.workspace.groups(1)[0];
@@ -79,6 +84,7 @@ fn measure(args: &Options, attack: Attack) -> Result<Row, Error> {
         client.fill(LOG)?;
     }
     let scene = Scene::new(&bench, group, attack)?;
+
     let length = Duration::from_secs_f64(args.seconds);
     let mut runs = Vec::new();
     client.work(RAMP)?;
@@ -92,11 +98,13 @@ fn measure(args: &Options, attack: Attack) -> Result<Row, Error> {
             mb_per_s,
             opens_per_s,
         } = beside(&bench, &mut client, &scene, &bench.target, length)?;
+
         let cores = |run: &Run| {
             run.server
                 .map_or(0.0, |time| time.ran_ns as f64 / run.elapsed_ns as f64)
         };
-        let (p99, idle_p99) = (run.latency_ms(0.99), idle.latency_ms(0.99));
+        let p99 = run.latency_ms(0.99);
+        let idle_p99 = idle.latency_ms(0.99);
         let ratio = |p99: Option<f64>, to: Option<f64>| p99.zip(to).map_or(f64::NAN, |(p99, to)| p99 / to);
         run.extra = vec![
             ("idle_p99_ms", idle_p99.unwrap_or(f64::NAN)),
@@ -105,6 +113,7 @@ fn measure(args: &Options, attack: Attack) -> Result<Row, Error> {
             ("attack_mb_per_s", mb_per_s),
             ("attack_opens_per_s", opens_per_s),
         ];
+
         if attack.is_before_upgrade() {
             wait_for_ports(&mut client)?;
             let sink = Sink::begin()?;
@@ -132,6 +141,7 @@ fn wait_for_ports(client: &mut Client) -> Result<(), Error> {
         let (_, rest) = page.split_once(" tw ")?;
         rest.split_whitespace().next()?.parse::<u64>().ok()
     };
+
     let begun = Instant::now();
     let is_waiting = || waiting().is_some_and(|sockets| sockets > TIME_WAIT_MAX);
     if is_waiting() {
@@ -161,11 +171,14 @@ fn beside(
 ) -> Result<Beside, Error> {
     let assault = Assault::begin(scene.clone(), target.websocket());
     client.work(RAMP)?;
+
     let (bytes, opened) = assault.counts();
     let (run, attacked) = window(bench, client, length)?;
     let (bytes_after, opened_after) = assault.counts();
+
     assault.end()?;
     thread::sleep(CALM);
+
     let seconds = attacked.as_secs_f64();
     Ok(Beside {
         run,
@@ -225,13 +238,15 @@ impl Client {
     /// Runs an open loop: each SEND is sent when it is due, however many are in flight, and its latency
     /// counts from that time. At the end it waits for the outstanding answers.
     fn work(&mut self, length: Duration) -> Result<(u64, Latencies), Error> {
-        let (started, pace) = (Instant::now(), Duration::from_secs_f64(1.0 / RATE));
+        let started = Instant::now();
+        let pace = Duration::from_secs_f64(1.0 / RATE);
         let started_ns = self.net.now_ns();
         self.load
             .writer
             .prepare((length.as_secs_f64() * RATE) as usize + 1);
         self.load.latencies.reset();
         self.load.acknowledged = 0;
+
         let mut sent = 0u32;
         while pace * sent < length {
             let wait = (started + pace * sent).saturating_duration_since(Instant::now());
@@ -244,6 +259,7 @@ impl Client {
                 self.net.turn(Some(wait), &mut self.load)?;
             }
         }
+
         self.drain()?;
         let taken = std::mem::replace(&mut self.load.latencies, latencies());
         Ok((self.load.acknowledged, taken))
@@ -283,13 +299,19 @@ struct Assault {
 
 impl Assault {
     fn begin(scene: Scene, target: Target) -> Self {
-        let (over, bytes, opened) = <(Arc<AtomicBool>, Arc<AtomicU64>, Arc<AtomicU64>)>::default();
-        let (until, written, connected) = (over.clone(), bytes.clone(), opened.clone());
+        let over = Arc::new(AtomicBool::new(false));
+        let bytes = Arc::new(AtomicU64::new(0));
+        let opened = Arc::new(AtomicU64::new(0));
+
+        let until = over.clone();
+        let written = bytes.clone();
+        let connected = opened.clone();
         let thread = thread::spawn(move || {
             // On Linux this changes only the priority of this thread.
             rustix::process::nice(19)
                 .map_err(std::io::Error::from)
                 .doing("give way to the relay")?;
+
             let mut crowd = Crowd::new(scene, target);
             while !until.load(Ordering::Relaxed) {
                 crowd.pass(&until);
@@ -298,6 +320,7 @@ impl Assault {
             }
             Ok(())
         });
+
         Self {
             over,
             bytes,

@@ -30,7 +30,7 @@ pub(super) fn demand(args: &Options) -> Demand {
 pub(super) fn run(args: &Options) -> Result<Row, Error> {
     let connections = connections(args);
     let runs = (0..args.runs).map(|_| {
-        // A fresh relay, because it would reuse the memory of an earlier run.
+        // Each run needs a fresh relay, because a used one would reuse the memory of an earlier run.
         let bench = Bench::enter(args, connections)?;
         let server = bench
             .server
@@ -38,6 +38,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
             .ok_or_else(|| Error::Usage("idle needs --pid or --spawn".into()))?;
         measure_devices(args, &bench, server)
     });
+
     let (name, over) = match args.transport() {
         Transport::Ws => ("idle", "plain"),
         _ => ("idle-tls", "TLS"),
@@ -59,6 +60,7 @@ pub(super) fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
         connections: Some(connections(args).min(CONNECTIONS)),
         ..args.clone()
     };
+
     let runs = (0..args.runs).map(|_| {
         let (forwarder, target) = Forwarder::quic(Stack::Proto)?;
         measure(args, &forwarder.process, |number| quic::join(&target, number))
@@ -84,8 +86,8 @@ impl Load for Silence {
     }
 }
 
-/// As [`measure`], for the devices of the bench's workspace. They are on the event loop, which answers the relay's pings
-/// however long the logins take.
+/// Measures like [`measure`], with the devices of the bench's workspace. They are on the event loop, which answers the
+/// relay's pings however long the logins take.
 fn measure_devices(args: &Options, bench: &Bench, server: &Process) -> Result<Run, Error> {
     let named = bench.workspace.named(bench.workspace.groups(1)[0]);
     let describe = |number| Device {
@@ -139,13 +141,18 @@ pub(super) fn measure(
     let grow = || {
         let mut peers = open_all(connections(args), &open)?;
         for _ in 0..20 {
-            peers.iter_mut().try_for_each(Peer::acknowledge)?;
+            for peer in &mut peers {
+                peer.acknowledge()?;
+            }
             thread::sleep(SETTLE / 20);
         }
         Ok::<_, Error>((peers, server.resident_bytes()?))
     };
+
     // The first batch absorbs one-time allocations and the memory that the set-up has freed.
-    let ((_warm, before), (_idle, after)) = (grow()?, grow()?);
+    let (_warm, before) = grow()?;
+    let (_idle, after) = grow()?;
+
     let window = Window::open(Some(server))?;
     thread::sleep(window_length(args));
     close(args, window, after.saturating_sub(before))

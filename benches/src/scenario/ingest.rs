@@ -35,6 +35,7 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
     let connections = connections(args);
     let size_bytes = args.size_or(SIZE_BYTES);
     let groups = bench.workspace.groups(args.groups.unwrap_or(connections).max(1));
+
     let mut net = Net::new()?;
     let mut load = Ingest::new(args.window);
     let group = |connection: usize| groups[connection % groups.len()];
@@ -43,6 +44,7 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
     })? {
         load.add_writer(group(net.add(peer)?), size_bytes);
     }
+
     // On the emulated link, a warm-up would take the connections through slow start before the link is recorded.
     let warm_rate = if network::is_emulated() {
         0.0
@@ -53,6 +55,7 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
         load.prepare((warm_rate * (args.seconds + ramp().as_secs_f64()) * SPARE) as usize);
         measure(args, bench.server.as_ref(), &mut net, &mut load)
     })?;
+
     let what = format!(
         "durable SEND, {connections} connections, {} groups, {size_bytes} B, window {}",
         groups.len(),
@@ -86,8 +89,10 @@ pub(super) fn measure(
     while started.elapsed() < ramp() {
         net.turn(Some(TICK), load)?;
     }
+
     load.latencies.reset();
     load.acknowledged = 0;
+
     let mut window = Window::open_after(server, recorded_ramp)?;
     let length = Duration::from_secs_f64(args.seconds);
     let mut outcome = Ok(());
@@ -96,6 +101,7 @@ pub(super) fn measure(
     }
     let taken = std::mem::replace(&mut load.latencies, latencies());
     let mut run = window.close_after(args, outcome, load.acknowledged, taken)?;
+
     if run.cut_short.is_none() {
         load.stop(net).unwrap_or_else(|error| run.fail(args, error));
     }
@@ -114,7 +120,7 @@ pub(super) struct Ingest {
     pub(super) left: usize,
     pub(super) acknowledged: u64,
     pub(super) latencies: Latencies,
-    /// (seq, hash) of every SEND_ACK, if they are kept.
+    /// The seq and the hash of every SEND_ACK, if they are kept.
     pub(super) kept: Option<Vec<(u64, [u8; 32])>>,
 }
 
@@ -146,7 +152,10 @@ impl Ingest {
 
     pub(super) fn start(&mut self, net: &mut Net) -> Result<(), Error> {
         self.open = true;
-        (0..self.writers.len()).try_for_each(|writer| net.nudge(writer, self))
+        for writer in 0..self.writers.len() {
+            net.nudge(writer, self)?;
+        }
+        Ok(())
     }
 
     /// Stops sending, and waits for the outstanding answers.

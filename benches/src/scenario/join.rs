@@ -31,7 +31,7 @@ const RACERS: usize = 64;
 const RACES: usize = 18;
 /// Devices whose codes are being hashed beside SENDs.
 const JOINERS: usize = 8;
-/// JOINs of one connection, below its budget.
+/// The JOINs that a joiner sends on one connection, which is below the relay's budget for it.
 const PER_CONNECTION: usize = 18;
 /// Connections of one joiner, used one after the other.
 const SPARES: usize = 24;
@@ -48,13 +48,16 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let mut bench = Bench::enter_as(&args, racers.max(steady::WRITERS), |target| {
         target.forwarded_for("192.0.2.1".into())
     })?;
-    let (mut races, mut hashing) = (Vec::new(), Vec::new());
+
+    let mut races = Vec::new();
+    let mut hashing = Vec::new();
     for _ in 0..args.runs {
         races.push(race(&args, &mut bench, racers)?);
     }
     for _ in 0..args.runs {
         hashing.push(beside_hashes(&args, &mut bench)?);
     }
+
     Ok(vec![
         row("join-race", format!("{racers} JOINs racing for one seat"), races),
         row(
@@ -106,7 +109,8 @@ fn reservation(invite: &Invite) -> Vec<u8> {
         token: Token(token),
         code,
     } = invite;
-    let (nonce, device): ([u8; 16], [u8; 32]) = (random(), random());
+    let nonce: [u8; 16] = random();
+    let device: [u8; 32] = random();
     let body = Request::Reserve {
         token,
         code,
@@ -125,6 +129,7 @@ fn race(args: &Options, bench: &mut Bench, racers: usize) -> Result<Run, Error> 
     for _ in 0..RACES {
         invites.push(bench.workspace.authority()?.invite(&mut founder, root, 1)?);
     }
+
     let mut net = Net::new()?;
     for number in 0..racers {
         let target = source(bench, number);
@@ -134,12 +139,16 @@ fn race(args: &Options, bench: &mut Bench, racers: usize) -> Result<Run, Error> 
             &[root],
         )?)?;
     }
-    let (mut windows, mut again, mut winners_sum) = (Vec::new(), 0, 0);
+
+    let mut windows = Vec::new();
+    let mut again = 0;
+    let mut winners_sum = 0;
     let started = Instant::now();
     for invite in &invites {
         if !windows.is_empty() && started.elapsed().as_secs_f64() > args.seconds {
             break;
         }
+
         let mut load = Race {
             requests: (0..racers).map(|_| Some(reservation(invite))).collect(),
             outcomes: Vec::new(),
@@ -147,11 +156,14 @@ fn race(args: &Options, bench: &mut Bench, racers: usize) -> Result<Run, Error> 
             latencies: latencies(),
         };
         let window = Window::open(bench.server.as_ref())?;
-        (0..racers).try_for_each(|racer| net.nudge(racer, &mut load))?;
+        for racer in 0..racers {
+            net.nudge(racer, &mut load)?;
+        }
         turn_until(&mut net, &mut load, RACE_TIMEOUT, "answer to a JOIN", |load| {
             load.outcomes.len() == racers
         })?;
         windows.push(window.close(racers as u64, load.latencies)?);
+
         let count = |wanted| load.outcomes.iter().filter(|outcome| **outcome == wanted).count();
         let winners = count(Outcome::Reserved);
         // Fail at once: a median over the runs would hide a single wrong result.
@@ -161,6 +173,7 @@ fn race(args: &Options, bench: &mut Bench, racers: usize) -> Result<Run, Error> 
         winners_sum += winners;
         again += count(Outcome::ComeAgain);
     }
+
     let races = windows.len() as f64;
     let mut run = Run::merged(windows).ok_or_else(|| Error::Usage("--runs has to be above 0".into()))?;
     run.extra = vec![
@@ -202,6 +215,7 @@ fn beside_hashes(args: &Options, bench: &mut Bench) -> Result<Run, Error> {
         .workspace
         .authority()?
         .invite(&mut founder, root, JOINERS as u8)?;
+
     let groups = bench.workspace.groups(steady::WRITERS);
     let mut net = Net::new()?;
     for (number, &group) in groups.iter().enumerate() {
@@ -213,6 +227,7 @@ fn beside_hashes(args: &Options, bench: &mut Bench) -> Result<Run, Error> {
         hashed: 0,
         again: 0,
     };
+
     for joiner in 0..JOINERS {
         let target = source(bench, RACERS + joiner);
         for _ in 0..SPARES {
@@ -228,6 +243,7 @@ fn beside_hashes(args: &Options, bench: &mut Bench) -> Result<Run, Error> {
             state: State::Idle(0),
         });
     }
+
     let half = Duration::from_secs_f64(args.seconds / 2.0);
     steady::turn_for(&mut net, &mut load, RAMP)?;
     load.steady.latencies.reset();
@@ -237,14 +253,18 @@ fn beside_hashes(args: &Options, bench: &mut Bench) -> Result<Run, Error> {
     let deadline = Instant::now() + RAMP;
     load.hash_until(&mut net, deadline)?;
     load.steady.latencies.reset();
-    (load.hashed, load.again) = (0, 0);
+    load.hashed = 0;
+    load.again = 0;
     let window = Window::open(bench.server.as_ref())?;
     load.hash_until(&mut net, Instant::now() + half)?;
+
     let busy = load.steady.take_latencies();
     let sent = busy.len();
-    let (hashed, again) = (load.hashed, load.again);
+    let hashed = load.hashed;
+    let again = load.again;
     let p99_ms = |latencies: &Latencies| latencies.value_at_quantile(0.99) as f64 / 1e6;
-    let (idle_ms, busy_ms) = (p99_ms(&idle), p99_ms(&busy));
+    let idle_ms = p99_ms(&idle);
+    let busy_ms = p99_ms(&busy);
     let mut run = window.close(sent, busy)?;
     run.extra = vec![
         ("p99_ms_idle", idle_ms),
@@ -252,6 +272,7 @@ fn beside_hashes(args: &Options, bench: &mut Bench) -> Result<Run, Error> {
         ("hashes_per_s", hashed as f64 / half.as_secs_f64()),
         ("told_to_come_again", again as f64),
     ];
+
     turn_until(&mut net, &mut load, RACE_TIMEOUT, "answer to a JOIN", |load| {
         load.steady.is_quiet()
             && load
@@ -279,10 +300,13 @@ struct Joiner {
 }
 
 enum State {
-    /// Waits until this time on the loop's clock before the next JOIN.
+    /// The joiner waits until this time on the loop's clock before its next JOIN.
     Idle(u64),
-    /// The bytes to write next.
+    /// The relay has told the joiner to come again. `settle`, which knows the time, schedules the retry.
+    ToldToComeAgain,
+    /// The JOIN is written when its connection next settles.
     Asking,
+    /// The JOIN awaits its answer.
     Asked,
 }
 
@@ -315,18 +339,18 @@ impl Load for Beside {
         let Some(number) = self.joiner_of(connection) else {
             return self.steady.message(connection, message);
         };
-        let outcome = outcome(message)?;
-        match outcome {
-            Outcome::Reserved => self.hashed += 1,
-            Outcome::ComeAgain => self.again += 1,
+
+        self.joiners[number].state = match outcome(message)? {
+            Outcome::Reserved => {
+                self.hashed += 1;
+                State::Idle(0)
+            }
+            Outcome::ComeAgain => {
+                self.again += 1;
+                State::ToldToComeAgain
+            }
             Outcome::Refused => return Err(Error::Unexpected("a joiner with a seat was refused".into())),
-        }
-        // `settle`, which has the time, replaces `u64::MAX` with the time of the retry.
-        self.joiners[number].state = State::Idle(if outcome == Outcome::ComeAgain {
-            u64::MAX
-        } else {
-            0
-        });
+        };
         Ok(())
     }
 
@@ -340,7 +364,7 @@ impl Load for Beside {
                 joiner.state = State::Asked;
                 wsframe::put_message(&joiner.request, out);
             }
-            State::Idle(u64::MAX) => joiner.state = State::Idle(now_ns + AGAIN.as_nanos() as u64),
+            State::ToldToComeAgain => joiner.state = State::Idle(now_ns + AGAIN.as_nanos() as u64),
             State::Idle(_) | State::Asked => (),
         }
         Ok(())

@@ -25,7 +25,9 @@ const SILENCE: Duration = Duration::from_millis(50);
 
 /// Measures the three rows in alternation.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
-    let (size, rate) = (args.size_or(SIZE_BYTES), args.rate.unwrap_or(RATE));
+    let size = args.size_or(SIZE_BYTES);
+    let rate = args.rate.unwrap_or(RATE);
+    // The payload must hold a time stamp of eight bytes.
     if !(HEADER_BYTES + 8..=1500).contains(&size) {
         return Err(Error::Usage(
             "--size is that of an IP packet here: 36 to 1500".into(),
@@ -37,6 +39,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
             "link measures the link alone, without compete".into(),
         ));
     }
+
     let bind = |host: &str| UdpSocket::bind((host, 0)).doing("bind a UDP socket");
     let names = [
         ("link-up", "to the relay's end"),
@@ -45,30 +48,34 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     ];
     let mut rows =
         names.map(|(name, way)| row(name, format!("{rate} packets/s of {size} B {way}"), Vec::new()));
+    let [up, down, loopback] = &mut rows;
+
     for later in 0..args.runs {
         network::begin_run(&args.later(later));
         let plain = send(args, &bind("127.0.0.1")?, &bind("127.0.0.1")?, 0.0)?;
-        let (client, relay) = (
-            bind(network::CLIENT)?,
-            network::at_relay(|| bind(&network::relay_host()))?,
-        );
-        for (at, from, to, delay_ms) in [
-            (0, &client, &relay, shapes.up.delay_ms),
-            (1, &relay, &client, shapes.down.delay_ms),
+
+        let client = bind(network::CLIENT)?;
+        let relay = network::at_relay(|| bind(&network::relay_host()))?;
+        for (direction, from, to, delay_ms) in [
+            (&mut *up, &client, &relay, shapes.up.delay_ms),
+            (&mut *down, &relay, &client, shapes.down.delay_ms),
         ] {
             let mut run = send(args, from, to, delay_ms)?;
             let p99s = run.latency_ms(0.99).zip(plain.latency_ms(0.99));
             run.extra
                 .extend(p99s.map(|(linked, plain)| ("added_p99_ms", linked - delay_ms - plain)));
-            rows[at].runs.push(run);
+            direction.runs.push(run);
         }
-        rows[2].runs.push(plain);
+        loopback.runs.push(plain);
     }
     Ok(rows.into())
 }
 
+/// Sends evenly spaced packets from one socket to the other, and measures their latencies. `delay_ms` is the stated
+/// delay of the link between them.
 fn send(args: &Options, from: &UdpSocket, to: &UdpSocket, delay_ms: f64) -> Result<Run, Error> {
-    let (size, rate) = (args.size_or(SIZE_BYTES), args.rate.unwrap_or(RATE));
+    let size = args.size_or(SIZE_BYTES);
+    let rate = args.rate.unwrap_or(RATE);
     let packets = (rate * args.seconds).ceil() as u64;
     let connect = || {
         from.connect(to.local_addr()?)?;
@@ -76,10 +83,13 @@ fn send(args: &Options, from: &UdpSocket, to: &UdpSocket, delay_ms: f64) -> Resu
         to.set_read_timeout(Some(SILENCE))
     };
     connect().doing("set up a UDP socket")?;
+
     let window = Window::open(None)?;
-    let (began, ended) = (Instant::now(), OnceLock::new());
+    let began = Instant::now();
+    let ended = OnceLock::new();
     let now_ns = || began.elapsed().as_nanos() as u64;
-    let (mut taken, mut last_ns) = (latencies(), 0);
+    let mut taken = latencies();
+    let mut last_ns = 0;
     let mut late = latencies();
     thread::scope(|scope| {
         let sender = scope.spawn(|| {
@@ -94,6 +104,7 @@ fn send(args: &Options, from: &UdpSocket, to: &UdpSocket, delay_ms: f64) -> Resu
             ended.get_or_init(Instant::now);
             sent
         });
+
         let mut stamp = [0; 8];
         while taken.len() < packets {
             let is_over = ended.get().is_some_and(|time| network::has_carried(*time));
@@ -110,14 +121,16 @@ fn send(args: &Options, from: &UdpSocket, to: &UdpSocket, delay_ms: f64) -> Resu
         joined(sender)
     })
     .doing("send UDP packets")?;
+
     let received = taken.len();
     let mut run = window.close(received, taken)?;
     // The rows are about these packets, which cross the link in one direction or not at all.
     run.link = None;
-    // Until the last arrival, without the link's delay.
+    // The run lasts until the last arrival, less the link's delay.
     run.elapsed_ns = last_ns
         .saturating_sub((delay_ms * 1e6) as u64)
         .max((args.seconds * 1e9) as u64);
+
     run.extra.extend(run.latency_ms(0.0).map(|ms| ("min_ms", ms)));
     run.extra.extend([
         (

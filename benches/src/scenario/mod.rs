@@ -45,23 +45,29 @@ use std::thread::ScopedJoinHandle;
 
 use std::time::{Duration, Instant};
 
-/// Load before a measured window opens, so that it is in its steady state.
+/// How long the load runs before a measured window opens, so that it is in its steady state.
 const RAMP: Duration = Duration::from_millis(300);
-/// Load before the first run, to warm the relay and to learn how many envelopes a run needs.
+/// How long the load runs before the first run, to warm the relay and to learn how many envelopes a run needs.
 const WARM_UP: Duration = Duration::from_secs(1);
 /// How long the relay may be silent while answers are outstanding.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// The connections that fill a log before it is read, and the SENDs that each has in flight.
 const LOADERS: usize = 8;
 const LOADER_WINDOW: usize = 256;
-/// How long the relay may be silent while it stores them.
+/// How long the relay may be silent while a log is being filled.
 const FILL_TIMEOUT: Duration = Duration::from_secs(300);
 /// The longest wait of the loop while it has a deadline.
 const TICK: Duration = Duration::from_millis(5);
 
+/// The tags of the frames that the loads recognise without decoding them. A frame begins with `0x82`, the head of a
+/// CBOR array of two items, and its tag follows.
+const TAG_SUB_ACK: u8 = 8;
+const TAG_PUSH: u8 = 10;
+const TAG_SEND_ACK: u8 = 12;
+
 /// The relay under load, and the workspace in it.
 struct Bench {
-    /// Killed when it is dropped.
+    /// The relay, if the bench has spawned it. Dropping it kills the process.
     relay: Option<Relay>,
     target: Target,
     workspace: Workspace,
@@ -92,6 +98,7 @@ impl Bench {
                 server,
             });
         }
+
         let url = args
             .url
             .as_deref()
@@ -103,6 +110,7 @@ impl Bench {
                 .tuned(args)?,
         );
         let workspace = Workspace::enter(args, &target, devices)?;
+
         if let Some(private) = &args.metrics {
             spawn::note_quic_profiles(
                 args,
@@ -110,6 +118,7 @@ impl Bench {
                 std::env::var("WEALD_RELAY_OPERATOR_TOKEN").ok().as_deref(),
             );
         }
+
         Ok(Self {
             relay: None,
             target,
@@ -140,7 +149,11 @@ impl Bench {
                 ("turns_above_5_ms", all - up_to("0.005")?),
             ])
         };
-        let (before, mut run, after) = (read(), work()?, read());
+
+        let before = read();
+        let mut run = work()?;
+        let after = read();
+
         let counts = before.into_iter().flatten().zip(after.into_iter().flatten());
         run.extra
             .extend(counts.map(|((name, before), (_, after))| (name, after - before)));
@@ -169,7 +182,9 @@ impl Bench {
 
     /// Kills a spawned relay, and starts it again on the same data.
     fn restart(&mut self) -> Result<(), Error> {
-        self.relay.iter_mut().try_for_each(Relay::restart)?;
+        if let Some(relay) = &mut self.relay {
+            relay.restart()?;
+        }
         let pid = self.spawned()?.pid();
         self.server = Some(Process::new(pid)?);
         Ok(())
@@ -186,7 +201,8 @@ fn ramp() -> Duration {
     RAMP + 8 * crate::network::round_trip()
 }
 
-/// What `work` collects. If it fails after the first item, those so far are returned and the runner gets the error.
+/// Returns the items that `work` collects. If it fails after the first item, those so far are returned, and the error
+/// is left in the shared failures for the runner.
 fn keeping<T>(args: &Options, work: impl FnOnce(&mut Vec<T>) -> Result<(), Error>) -> Result<Vec<T>, Error> {
     let mut kept = Vec::new();
     match work(&mut kept) {
@@ -230,10 +246,12 @@ fn turn_until<L: Load>(
     waiting_for: &str,
     mut done: impl FnMut(&L) -> bool,
 ) -> Result<(), Error> {
-    let (mut messages, mut heard) = (net.messages(), Instant::now());
+    let mut messages = net.messages();
+    let mut heard = Instant::now();
     while !done(load) {
         if messages != net.messages() {
-            (messages, heard) = (net.messages(), Instant::now());
+            messages = net.messages();
+            heard = Instant::now();
         } else if heard.elapsed() > timeout {
             return Err(Error::Unexpected(format!("no {waiting_for} within {timeout:?}")));
         }

@@ -31,6 +31,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
         let attempt = opener.attempt(index)?;
         opener.attempts.push(attempt);
     }
+
     let runs = super::repeat(args, |args| {
         opener.work(ramp())?;
         opener.opened = 0;
@@ -45,6 +46,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
         run.latencies += &opener.latencies;
         Ok(run)
     })?;
+
     let what = format!("open, authenticate, close; {connections} at a time");
     Ok(row("open", what, runs))
 }
@@ -85,12 +87,16 @@ impl<'a> Opener<'a> {
         let started = Instant::now();
         let mut link = self.bench.target.connect()?;
         link.register(&self.poll, index)?;
+
+        // A QUIC connection has no WebSocket upgrade.
         let upgraded = matches!(link, Link::Quic(_));
         let mut out = Vec::new();
-        match upgraded {
-            true => wsframe::put_message(&connect_frame(&self.named), &mut out),
-            false => out.extend(upgrade_request(&self.bench.target).into_bytes()),
+        if upgraded {
+            wsframe::put_message(&connect_frame(&self.named), &mut out);
+        } else {
+            out.extend(upgrade_request(&self.bench.target).into_bytes());
         }
+
         let mut attempt = Attempt {
             link,
             started,
@@ -125,10 +131,12 @@ impl<'a> Opener<'a> {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 result => result.doing("wait for sockets")?,
             }
+
             let now = Instant::now();
             let due = (0..self.attempts.len())
                 .filter(|index| self.attempts[*index].link.deadline().is_some_and(|at| at <= now));
             let indexes: Vec<usize> = events.iter().map(|event| event.token().0).chain(due).collect();
+
             for index in indexes {
                 let device = self.bench.workspace.device(index);
                 let attempt = &mut self.attempts[index];
@@ -150,6 +158,7 @@ impl Attempt {
     /// Reads the available input, answers it, and writes as much as the socket accepts.
     fn advance(&mut self, device: &SigningKey, named: &[GroupId]) -> Result<(), Error> {
         self.write()?;
+
         let mut buffer = [0; READ_BYTES];
         loop {
             match self.link.read(&mut buffer) {
@@ -159,6 +168,7 @@ impl Attempt {
                 Err(error) => return Err(error).doing("receive"),
             }
         }
+
         if !self.upgraded {
             let Some(end) = upgraded(&self.inbound)? else {
                 return Ok(());
@@ -167,6 +177,7 @@ impl Attempt {
             self.upgraded = true;
             wsframe::put_message(&connect_frame(named), &mut self.out);
         }
+
         while let Some((inbound, len)) = wsframe::first(&self.inbound)? {
             if let Inbound::Message(message) = inbound {
                 match peer::decode(message)? {

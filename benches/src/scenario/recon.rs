@@ -32,6 +32,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
     let items = stored(&bench, group, size_bytes, args.stored())?;
     let mut client = Client::new(group, items, args.missing);
     client.connection(&bench, Duration::ZERO, 0)?;
+
     let runs = super::repeat(args, |args| {
         let deadline = Instant::now() + Duration::from_secs_f64(args.seconds);
         let mut windows = Vec::new();
@@ -43,6 +44,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
             windows.push(window);
             rounds_max = rounds_max.max(rounds);
         }
+
         let mut run =
             Run::merged(windows).ok_or_else(|| Error::Usage("--seconds has to be above 0".into()))?;
         run.extra = vec![("rounds_max", rounds_max as f64)];
@@ -52,6 +54,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
         }
         Ok(run)
     })?;
+
     let what = format!(
         "RECON of {} envelopes of which the client lacks {}",
         args.stored(),
@@ -62,7 +65,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
 
 /// The groups of `recon-cold`, each of which is reconciled once after a restart.
 const COLD_GROUPS: usize = 8;
-/// The ciphertext size of their envelopes, in bytes. Together they exceed what the log keeps in memory.
+/// The ciphertext size of the envelopes of `recon-cold`, in bytes. Together they exceed what the log keeps in memory.
 const COLD_SIZE_BYTES: usize = 1024;
 
 /// Measures RECON on groups that are not in memory: the relay is killed and restarted before each run.
@@ -75,14 +78,17 @@ pub(super) fn cold(args: &Options) -> Result<Row, Error> {
     let (last, groups) = groups
         .split_last()
         .ok_or_else(|| Error::Usage("--groups: at least 1".into()))?;
+
     let mut clients = Vec::new();
     for group in groups {
         let items = stored(&bench, *group, size_bytes, args.stored())?;
         clients.push(Client::new(*group, items, args.missing));
     }
+
     // Fill two more segments, because the newest envelopes may stay in a segment whose index is in memory.
     let filling = 2 * SEGMENT_BYTES / size_bytes.max(1);
     stored(&bench, *last, size_bytes, filling)?;
+
     let mut runs = Vec::new();
     for _ in 0..args.runs {
         bench.restart()?;
@@ -93,6 +99,7 @@ pub(super) fn cold(args: &Options) -> Result<Row, Error> {
             windows.push(window);
             rounds_max = rounds_max.max(rounds);
         }
+
         let mut run = Run::merged(windows).ok_or_else(|| Error::Usage("--groups: at least 1".into()))?;
         let ms = |quantile| run.latencies.value_at_quantile(quantile) as f64 / 1e6;
         run.extra = vec![
@@ -102,6 +109,7 @@ pub(super) fn cold(args: &Options) -> Result<Row, Error> {
         ];
         runs.push(run);
     }
+
     let what = format!(
         "RECON of {} envelopes of which the client lacks {}, group cold",
         args.stored(),
@@ -160,6 +168,7 @@ impl Client {
         let mut latencies = latencies();
         let mut rounds_max = 0;
         let mut done = 0;
+
         let window = Window::open_part(bench.server.as_ref(), !self.continues_run)?;
         while done == 0 || (done < limit && window.elapsed() < length) {
             rounds_max = rounds_max.max(self.reconcile(&mut peer, &mut latencies)?);
@@ -175,6 +184,7 @@ impl Client {
             let at = self.next_random() % held.len();
             held.remove(at);
         }
+
         let started = Instant::now();
         let mut ranges = recon::opening(&held);
         for round in 1..=ROUNDS_MAX {
@@ -205,6 +215,7 @@ impl Client {
             group: self.group,
             payload: &payload,
         }))?;
+
         loop {
             let answer = peer.answer(|frame| match frame {
                 Frame::Push { envelope } => Envelope::decode(envelope)

@@ -7,7 +7,7 @@
 use super::drain::{is_answer, probe};
 use super::fanout::push_seq;
 use super::ingest::Ingest;
-use super::{Bench, row};
+use super::{Bench, TAG_SUB_ACK, row};
 use crate::error::Error;
 use crate::inflight::{InFlight, Latencies, latencies};
 use crate::measure::{Row, Run, Window};
@@ -25,8 +25,8 @@ use std::time::{Duration, Instant};
 const SIZE_BYTES: usize = 1024;
 /// After this much silence, probes find out whether a backfill has ended early or is still in transit.
 const STALL: Duration = Duration::from_millis(50);
-/// A backfill has ended once this many probes in a row were answered without a PUSH between them. One would do on a
-/// WebSocket, but on QUIC an answer can overtake the group's stream.
+/// A backfill has ended once this many probes in a row were answered without a PUSH between them. One probe would do on
+/// a WebSocket, but on QUIC an answer can overtake the group's stream.
 const SILENT_PROBES: usize = 3;
 /// A pass that receives nothing for this long has failed.
 const PASS_TIMEOUT: Duration = Duration::from_secs(20);
@@ -46,6 +46,7 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
     let size_bytes = args.size_or(SIZE_BYTES);
     let group = bench.workspace.groups(1)[0];
     Ingest::fill(bench, group, size_bytes, args.stored())?;
+
     let mut batch_max =
         (BACKFILL_BYTES / (BACKFILL_OVERHEAD_BYTES + frame_bytes(size_bytes))).clamp(1, BACKFILL_ENVELOPES);
     // The first pass warms the relay and finds its actual backfill size, which depends on how much queue space it
@@ -54,6 +55,7 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
     if warm.stalls > 1 {
         batch_max = warm.stalled_at_max;
     }
+
     let runs = super::repeat(args, |args| {
         let mut passes = Vec::new();
         let mut left = Duration::from_secs_f64(args.seconds);
@@ -62,6 +64,7 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
             passes.push(pass(args, bench, group, batch_max, passes.is_empty())?);
             left = left.saturating_sub(started.elapsed());
         }
+
         let stalls = passes.iter().map(|pass| pass.stalls as f64).sum();
         let duplicates = passes.iter().map(|pass| pass.duplicates as f64).sum();
         let count = passes.len() as f64;
@@ -82,6 +85,7 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
             .extend(first_cpu_ms.map(|ms| ("first_pass_cpu_ms_per_1000", ms)));
         Ok(run)
     })?;
+
     let what = format!("replay of {} envelopes of {size_bytes} B by SUB", args.stored());
     Ok(row("replay", what, runs))
 }
@@ -91,7 +95,7 @@ struct Pass {
     run: Run,
     /// How often the reader had to wait for silence, because a backfill was shorter than expected.
     stalls: usize,
-    /// The most envelopes in such a backfill.
+    /// The most envelopes in a backfill after which the reader had to wait.
     stalled_at_max: usize,
     duplicates: u64,
 }
@@ -125,37 +129,47 @@ fn pass(
         in_flight: InFlight::default(),
         latencies: latencies(),
     };
-    let (mut stalls, mut stalled_at_max) = (0, 0);
+
+    let mut stalls = 0;
+    let mut stalled_at_max = 0;
     let window = Window::open_part(bench.server.as_ref(), is_first)?;
     net.nudge(0, &mut load)?;
-    let mut progress = (0, Instant::now());
+    let mut last_received = 0;
+    let mut quiet_since = Instant::now();
     while load.last_seq < load.head_seq {
         if load.due && load.subs == SUBS_MAX {
-            (net, load.subs, load.is_probing) = (connect()?, 0, false);
+            // This connection's budget of SUBs is used up, so the pass continues on a new one.
+            net = connect()?;
+            load.subs = 0;
+            load.is_probing = false;
             net.nudge(0, &mut load)?;
         }
+
         net.turn(Some(STALL), &mut load)?;
-        if load.received != progress.0 {
-            progress = (load.received, Instant::now());
-        } else if progress.1.elapsed() > PASS_TIMEOUT {
+        if load.received != last_received {
+            last_received = load.received;
+            quiet_since = Instant::now();
+        } else if quiet_since.elapsed() > PASS_TIMEOUT {
             return Err(Error::Unexpected(format!("no PUSH within {PASS_TIMEOUT:?}")));
-        } else if progress.1.elapsed() > STALL && load.in_batch > 0 && !load.is_probing {
+        } else if quiet_since.elapsed() > STALL && load.in_batch > 0 && !load.is_probing {
             if load.silent_probes < SILENT_PROBES {
                 load.is_probing = true;
                 net.send(0, &probe())?;
                 continue;
             }
+
             stalls += 1;
             // Two stalls at the same length reveal the relay's backfill limit.
             if load.in_batch == stalled_at_max {
                 load.batch_max = load.in_batch;
             }
             stalled_at_max = stalled_at_max.max(load.in_batch);
-            progress.1 = Instant::now();
+            quiet_since = Instant::now();
             load.due = true;
             net.nudge(0, &mut load)?;
         }
     }
+
     let run = window.close(load.received, std::mem::replace(&mut load.latencies, latencies()))?;
     if load.received < args.stored() as u64 {
         return Err(Error::Unexpected(format!(
@@ -191,8 +205,9 @@ struct Replay {
     subs: usize,
     /// Envelopes that arrived a second time.
     duplicates: u64,
-    /// Whether a probe is unanswered, and how many were answered since the last PUSH.
+    /// Whether a probe is unanswered.
     is_probing: bool,
+    /// The probes that were answered since the last PUSH.
     silent_probes: usize,
     in_flight: InFlight,
     /// Latencies from a SUB to the last envelope of its backfill.
@@ -201,7 +216,7 @@ struct Replay {
 
 impl Load for Replay {
     fn message(&mut self, _: usize, message: &[u8]) -> Result<(), Error> {
-        if let [0x82, 8, ..] = message {
+        if let [0x82, TAG_SUB_ACK, ..] = message {
             return match peer::decode(message)? {
                 Frame::SubAck { head_seq: 0, .. } => {
                     Err(Error::Unexpected("the reader was downgraded".into()))
@@ -213,16 +228,20 @@ impl Load for Replay {
                 frame => Err(peer::unexpected(&frame)),
             };
         }
+
         if self.is_probing && is_answer(message) {
-            (self.is_probing, self.silent_probes) = (false, self.silent_probes + 1);
+            self.is_probing = false;
+            self.silent_probes += 1;
             return Ok(());
         }
+
         let seq = push_seq(message)?;
         self.silent_probes = 0;
         if seq <= self.last_seq {
             self.duplicates += 1;
             return Ok(());
         }
+
         self.last_seq = seq;
         self.received += 1;
         self.in_batch += 1;
@@ -233,27 +252,31 @@ impl Load for Replay {
     }
 
     fn settle(&mut self, _: usize, now_ns: u64, out: &mut Vec<u8>) -> Result<(), Error> {
-        if self.due {
-            self.due = self.subs == SUBS_MAX;
-            self.in_batch = 0;
-            let under_way = self.in_flight.count();
-            self.in_flight.finished(under_way, now_ns, &mut self.latencies);
-            if self.last_seq < self.head_seq && !self.due {
-                self.subs += 1;
-                let sub = Frame::Sub {
-                    group: self.group,
-                    from_seq: self.last_seq + 1,
-                };
-                wsframe::put_message(&encoded(&sub), out);
-                self.in_flight.sent(1, now_ns);
-            }
+        if !self.due {
+            return Ok(());
+        }
+
+        // On a connection whose budget is used up, the SUB stays due until `pass` has opened the next one.
+        self.due = self.subs == SUBS_MAX;
+        self.in_batch = 0;
+        let under_way = self.in_flight.count();
+        self.in_flight.finished(under_way, now_ns, &mut self.latencies);
+
+        if self.last_seq < self.head_seq && !self.due {
+            self.subs += 1;
+            let sub = Frame::Sub {
+                group: self.group,
+                from_seq: self.last_seq + 1,
+            };
+            wsframe::put_message(&encoded(&sub), out);
+            self.in_flight.sent(1, now_ns);
         }
         Ok(())
     }
 }
 
 impl Ingest {
-    /// Stores this many envelopes in the group; returns (seq, hash) of each.
+    /// Stores this many envelopes in the group, and returns the seq and the hash of each.
     pub(super) fn fill(
         bench: &Bench,
         group: GroupId,
@@ -264,19 +287,22 @@ impl Ingest {
         let mut load = Ingest::new(super::LOADER_WINDOW);
         load.kept = Some(Vec::with_capacity(envelopes));
         load.left = envelopes;
+
         for connection in 0..super::LOADERS {
             // Filling is not measured, so it does not cross the emulated link.
-            let peer: Peer = match network::is_emulated() {
-                true => network::at_relay(|| {
+            let peer: Peer = if network::is_emulated() {
+                network::at_relay(|| {
                     bench
                         .workspace
                         .connect(&bench.target.websocket(), connection, group)
-                })?,
-                false => bench.workspace.connect(&bench.target, connection, group)?,
+                })?
+            } else {
+                bench.workspace.connect(&bench.target, connection, group)?
             };
             net.add(peer)?;
             load.add_writer(group, size_bytes);
         }
+
         load.start(&mut net)?;
         super::turn_until(&mut net, &mut load, super::FILL_TIMEOUT, "SEND_ACK", |load| {
             load.acknowledged == envelopes as u64

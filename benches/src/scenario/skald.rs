@@ -22,13 +22,15 @@ const IDLE_CONNECTIONS: usize = 10_000;
 
 /// Messages and presence between pairs of an agent and a phone.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
-    let (count, size) = (args.connections.unwrap_or(PAIRS).max(1), args.size_or(SIZE_BYTES));
+    let count = args.connections.unwrap_or(PAIRS).max(1);
+    let size = args.size_or(SIZE_BYTES);
     let site = Site::enter(args)?;
     let pairs = site.pair(count)?;
     let mut net = Net::new()?;
     for peer in site.connect(&pairs)? {
         net.add(peer)?;
     }
+
     let ciphertext = vec![0x5a; size];
     let message = |pair: &Pair, live| Sealed {
         ciphertext: &ciphertext,
@@ -43,10 +45,10 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         ("skald-presence", "presence request".to_owned(), None),
     ] {
         let flows = pairs.iter().map(|pair| {
-            let frame = live.map_or_else(
-                || presence_request().to_vec(),
-                |live| message(pair, live).to_vec(),
-            );
+            let frame = match live {
+                Some(live) => message(pair, live).to_vec(),
+                None => presence_request().to_vec(),
+            };
             let mut flow = Flow::default();
             wsframe::put_message(&frame, &mut flow.request);
             flow
@@ -57,6 +59,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
             finished: 0,
             latencies: latencies(),
         };
+
         let runs = (0..args.runs)
             .map(|_| load.measure(args, &site, &mut net))
             .collect::<Result<_, _>>()?;
@@ -66,6 +69,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
             runs,
         ));
     }
+
     let runs = (0..args.runs)
         .map(|_| transitions(args, &site))
         .collect::<Result<_, _>>()?;
@@ -95,7 +99,7 @@ pub(super) fn weald(args: &Options) -> Result<Vec<Row>, Error> {
     }])
 }
 
-/// Half as many connections again warm the relay up.
+/// The connections of `skald-idle`: those that are measured, and half as many again that warm the relay up.
 pub(super) fn idle_demand(args: &Options) -> Demand {
     let measured = args.connections.unwrap_or(IDLE_CONNECTIONS);
     Demand::with_own_sockets(measured.saturating_add(measured / 2))
@@ -106,7 +110,9 @@ pub(super) fn idle(args: &Options) -> Result<Vec<Row>, Error> {
     let count = args.connections.unwrap_or(IDLE_CONNECTIONS).div_ceil(2).max(1);
     let measure = |_| {
         let mut site = Site::enter(args)?;
-        let (warm, pairs) = (site.pair(count.div_ceil(2))?, site.pair(count)?);
+        let warm = site.pair(count.div_ceil(2))?;
+        let pairs = site.pair(count)?;
+
         // After a restart no namespace is in memory, and the store's cost of the pairing is in the baseline.
         let relay = site
             .relay
@@ -114,14 +120,17 @@ pub(super) fn idle(args: &Options) -> Result<Vec<Row>, Error> {
             .ok_or_else(|| Error::Usage("skald-idle needs --spawn".into()))?;
         relay.restart()?;
         let server = &Process::new(relay.pid())?;
+
         let settled = || {
             std::thread::sleep(Duration::from_secs(1));
             server.resident_bytes()
         };
+
         // These first connections absorb the relay's one-time allocations.
         let _warm = site.connect(&warm)?;
         let before = settled()?;
         let idle = site.connect(&pairs)?;
+
         let window = Window::open(Some(server))?;
         let each = settled()?.saturating_sub(before) as f64 / idle.len() as f64;
         let mut run = window.close(0, latencies())?;
@@ -136,9 +145,12 @@ pub(super) fn idle(args: &Options) -> Result<Vec<Row>, Error> {
     )])
 }
 
+/// Measures how long a phone takes to log in and disconnect, until its agent has had both presence events.
 fn transitions(args: &Options, site: &Site) -> Result<Run, Error> {
     let pair = &site.pair(1)?[0];
-    let (mut agent, mut taken) = (site.login(pair, Role::Agent)?, latencies());
+    let mut agent = site.login(pair, Role::Agent)?;
+    let mut taken = latencies();
+
     let window = Window::open(site.server.as_ref())?;
     while window.elapsed().as_secs_f64() < args.seconds {
         let began = Instant::now();
@@ -170,7 +182,12 @@ impl Site {
             .map(|name| format!("DROVER_SKALD_{name}=1000000000"));
         args.env
             .splice(..0, limits.into_iter().chain(["DROVER_SKALD=on".into()]));
-        let relay = args.is_spawned().then(|| Relay::start(&args)).transpose()?;
+
+        let relay = if args.is_spawned() {
+            Some(Relay::start(&args)?)
+        } else {
+            None
+        };
         let url = match (&relay, &args.url) {
             (Some(relay), _) => format!("{}://{}", args.transport().name(), relay.address),
             (None, Some(url)) => url.trim_end_matches('/').to_owned(),
@@ -178,19 +195,19 @@ impl Site {
         };
         let path = if url.contains(PATH) { "" } else { PATH };
         let target = Target::parse(&format!("{url}{path}"))?;
+
+        let target = if relay.is_some() {
+            target
+        } else {
+            target.verified(&args, crate::peer::handshake)?
+        };
+
+        let pid = relay.as_ref().map(Relay::pid).or(args.pid);
+        let server = pid.map(Process::new).transpose()?;
         Ok(Self {
-            target: if relay.is_some() {
-                target
-            } else {
-                target.verified(&args, crate::peer::handshake)?
-            },
-            server: relay
-                .as_ref()
-                .map(Relay::pid)
-                .or(args.pid)
-                .map(Process::new)
-                .transpose()?,
             relay,
+            target,
+            server,
         })
     }
 
@@ -202,17 +219,19 @@ impl Site {
                 phone: Identity::generate(),
             })
             .collect();
+
         open_all(count, |number| {
-            let (pair, token) = (&pairs[number], crate::keys::random::<32>());
+            let pair = &pairs[number];
+            let token = crate::keys::random::<32>();
             let mut agent = self.login(pair, Role::Agent)?;
-            agent.send(
-                &Frame::PairingStart(proto::PairingStart {
-                    pairing_token: token.into(),
-                    ttl: 0,
-                })
-                .to_vec(),
-            )?;
+
+            let start = proto::PairingStart {
+                pairing_token: token.into(),
+                ttl: 0,
+            };
+            agent.send(&Frame::PairingStart(start).to_vec())?;
             wait_for(&mut agent, |frame| matches!(frame, Frame::PairingReady(_)))?;
+
             self.login(
                 pair,
                 Role::Pairing {
@@ -221,19 +240,18 @@ impl Site {
                     token,
                 },
             )?;
-            agent.send(
-                &Frame::Authorize(proto::Authorize {
-                    clients: vec![pair.phone.public().0.into()],
-                })
-                .to_vec(),
-            )?;
+
+            let authorize = proto::Authorize {
+                clients: vec![pair.phone.public().0.into()],
+            };
+            agent.send(&Frame::Authorize(authorize).to_vec())?;
             wait_for(&mut agent, |frame| matches!(frame, Frame::AuthorizeOk(_)))?;
             Ok(agent)
         })?;
         Ok(pairs)
     }
 
-    /// Connection `2n` is the agent of pair `n`, and `2n + 1` its phone.
+    /// Logs both ends of each pair in. Connection `2n` is the agent of pair `n`, and `2n + 1` its phone.
     fn connect(&self, pairs: &[Pair]) -> Result<Vec<Peer>, Error> {
         let roles = [Role::Agent, Role::Client(Device::ios(""))];
         open_all(2 * pairs.len(), |number| {
@@ -248,6 +266,7 @@ impl Site {
             _ => None,
         };
         let nonce = nonce.ok_or_else(|| Error::Unexpected("the relay sent no challenge".into()))?;
+
         let identity = if role == Role::Agent {
             &pair.agent
         } else {
@@ -308,10 +327,13 @@ impl Traffic {
     fn measure(&mut self, args: &Options, site: &Site, net: &mut Net) -> Result<Run, Error> {
         self.window = args.window.max(1);
         self.drive(net, RAMP)?;
-        (self.finished, self.latencies) = (0, latencies());
+        self.finished = 0;
+        self.latencies = latencies();
+
         let window = Window::open(site.server.as_ref())?;
         self.drive(net, Duration::from_secs_f64(args.seconds))?;
         let mut run = window.close(self.finished, latencies())?;
+
         self.window = 0;
         turn_until(net, self, DRAIN_TIMEOUT, "delivery", |load| {
             load.flows.iter().all(|flow| flow.in_flight.count() == 0)
@@ -349,9 +371,13 @@ impl Load for Traffic {
             return Err(Error::Unexpected("more arrived than was sent".into()));
         }
         self.finished += arrived as u64;
-        if connection.is_multiple_of(2) {
+
+        let is_agent = connection.is_multiple_of(2);
+        if is_agent {
             let count = self.window.saturating_sub(flow.in_flight.count());
-            (0..count).for_each(|_| out.extend_from_slice(&flow.request));
+            for _ in 0..count {
+                out.extend_from_slice(&flow.request);
+            }
             flow.in_flight.sent(count, now_ns);
         }
         Ok(())

@@ -34,11 +34,9 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 }
 
 fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
-    let (root, group, call_id) = (
-        bench.workspace.root(),
-        bench.workspace.groups(1)[0],
-        CallId(random()),
-    );
+    let root = bench.workspace.root();
+    let group = bench.workspace.groups(1)[0];
+    let call_id = CallId(random());
     let join = |target: &Target, number| {
         let mut peer = Peer::authenticated(target, bench.workspace.device(number), &[root, group])?;
         peer.send(&media::join(root, call_id))?;
@@ -47,6 +45,7 @@ fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
         peer.answer(|frame| matches!(frame, Frame::Wake(_)).then_some(()))?;
         Ok(peer)
     };
+
     let speaker = network::at_relay(|| join(&bench.target.websocket(), LISTENERS))?;
     let mut net = Net::new()?;
     for peer in open_all(LISTENERS, |number| {
@@ -61,38 +60,47 @@ fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
         unsettled: Vec::new(),
         latencies: latencies(),
     };
+
     let frames = (args.seconds * 1e9 / FRAME_NS as f64).ceil() as u64;
     let window = Window::open(bench.server.as_ref())?;
-    let (began_ns, mut late) = (net.now_ns(), latencies());
+    let began_ns = net.now_ns();
+    let mut late = latencies();
     for seq in 0..frames {
         let due_ns = began_ns + seq * FRAME_NS;
         while net.now_ns() < due_ns {
             net.turn_until(due_ns, &mut load)?;
         }
+
         if seq.is_multiple_of(STALL_FRAMES) {
             let stalled = (seq / STALL_FRAMES % 2 == 1).then_some(group);
-            (0..LISTENERS).try_for_each(|number| net.stall(number, stalled, &mut load))?;
+            for number in 0..LISTENERS {
+                net.stall(number, stalled, &mut load)?;
+            }
         }
+
         record(&mut late, net.now_ns() - due_ns, 1);
-        let (stream, ct) = ([0; 4], &stamped::ciphertext(FRAME_BYTES, due_ns));
-        net.send(
-            speaker,
-            &encoded(&Frame::Media {
-                call_id,
-                stream,
-                seq,
-                ct,
-            }),
-        )?;
+        let frame = Frame::Media {
+            call_id,
+            stream: [0; 4],
+            seq,
+            ct: &stamped::ciphertext(FRAME_BYTES, due_ns),
+        };
+        net.send(speaker, &encoded(&frame))?;
         net.send(speaker, &stamped::send(group, ENVELOPE_BYTES, 0))?;
     }
-    (0..LISTENERS).try_for_each(|number| net.stall(number, None, &mut load))?;
+    for number in 0..LISTENERS {
+        net.stall(number, None, &mut load)?;
+    }
+
     let expected = frames * LISTENERS as u64;
     let mut run = window.close(0, latencies())?;
-    drain(&mut net, &mut load, true, |load| {
+    let is_relay = true;
+    drain(&mut net, &mut load, is_relay, |load| {
         expected.saturating_sub(load.latencies.len())
     })?;
-    (run.ops, run.latencies) = (load.latencies.len(), load.latencies);
+
+    run.ops = load.latencies.len();
+    run.latencies = load.latencies;
     run.extra.push((
         "lost_percent",
         100.0 * expected.saturating_sub(run.ops) as f64 / expected as f64,

@@ -35,7 +35,7 @@ pub(super) fn envelope(group: GroupId, ct: &[u8]) -> Envelope<'_> {
     envelope
 }
 
-/// A SEND of such a ciphertext.
+/// A SEND whose ciphertext is made by [`ciphertext`].
 pub(super) fn send(group: GroupId, size_bytes: usize, now_ns: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     envelope(group, &ciphertext(size_bytes, now_ns)).encode(&mut bytes);

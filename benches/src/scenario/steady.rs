@@ -12,22 +12,27 @@ use std::time::{Duration, Instant};
 pub(super) const WRITERS: usize = 8;
 /// SENDs per second in all.
 pub(super) const RATE: f64 = 500.0;
-/// Ciphertext, bytes.
+/// The size of each ciphertext, in bytes.
 const SIZE_BYTES: usize = 256;
 
 /// Writers that send at a fixed rate.
 pub(super) struct Steady {
-    /// Each writer, with the number of SENDs that are due on it.
-    writers: Vec<(Writer, usize)>,
+    writers: Vec<PacedWriter>,
     /// When the next SEND is due, by the loop's clock.
     next_ns: u64,
     sent: usize,
     pub(super) latencies: Latencies,
 }
 
+/// A writer, with the number of SENDs that are due on it.
+struct PacedWriter {
+    writer: Writer,
+    due: usize,
+}
+
 /// A load that carries steady SENDs.
 pub(super) trait Carries: Load {
-    /// The SENDs.
+    /// The steady SENDs within this load.
     fn steady(&mut self) -> &mut Steady;
 }
 
@@ -35,7 +40,12 @@ impl Steady {
     /// Writers of these groups.
     pub(super) fn new(groups: impl Iterator<Item = GroupId>) -> Self {
         Self {
-            writers: groups.map(|group| (Writer::new(group, SIZE_BYTES), 0)).collect(),
+            writers: groups
+                .map(|group| PacedWriter {
+                    writer: Writer::new(group, SIZE_BYTES),
+                    due: 0,
+                })
+                .collect(),
             next_ns: 0,
             sent: 0,
             latencies: latencies(),
@@ -47,23 +57,25 @@ impl Steady {
         connection < self.writers.len()
     }
 
-    /// The writer whose SEND is due.
+    /// Assigns the next SEND to a writer if it is due, and returns that writer's connection.
     fn due(&mut self, now_ns: u64) -> Option<usize> {
         if now_ns < self.next_ns {
             return None;
         }
+
         let period_ns = (1e9 / RATE) as u64;
         // After a stall of this thread, skip the missed SENDs instead of sending them in a burst.
         self.next_ns = (self.next_ns + period_ns).max(now_ns.saturating_sub(period_ns));
+
         let writer = self.sent % self.writers.len();
         self.sent += 1;
-        self.writers[writer].1 += 1;
+        self.writers[writer].due += 1;
         Some(writer)
     }
 
     /// Whether no SEND is in flight.
     pub(super) fn is_quiet(&self) -> bool {
-        self.writers.iter().all(|(writer, _)| writer.under_way() == 0)
+        self.writers.iter().all(|paced| paced.writer.under_way() == 0)
     }
 
     /// Takes the measurements made since the last call.
@@ -74,12 +86,12 @@ impl Steady {
 
 impl Load for Steady {
     fn message(&mut self, connection: usize, message: &[u8]) -> Result<(), Error> {
-        self.writers[connection].0.acknowledged(message)?;
+        self.writers[connection].writer.acknowledged(message)?;
         Ok(())
     }
 
     fn settle(&mut self, connection: usize, now_ns: u64, out: &mut Vec<u8>) -> Result<(), Error> {
-        let (writer, due) = &mut self.writers[connection];
+        let PacedWriter { writer, due } = &mut self.writers[connection];
         writer.finish(now_ns, &mut self.latencies)?;
         writer.send(std::mem::take(due), now_ns, out);
         Ok(())
@@ -94,10 +106,7 @@ impl Carries for Steady {
 
 /// Sends what is due, then waits for socket events or until the next SEND is due.
 pub(super) fn turn(net: &mut Net, load: &mut impl Carries) -> Result<(), Error> {
-    while let Some(writer) = {
-        let now_ns = net.now_ns();
-        load.steady().due(now_ns)
-    } {
+    while let Some(writer) = load.steady().due(net.now_ns()) {
         net.nudge(writer, load)?;
     }
     let wait_ns = load.steady().next_ns.saturating_sub(net.now_ns());

@@ -39,7 +39,7 @@ pub(crate) struct Scenario {
     pub(crate) demand: fn(&Options) -> Demand,
     /// Pairs of row names whose ratio is reported.
     pub(crate) compared: &'static [(&'static str, &'static str)],
-    /// The transports it supports; others are reported as skipped.
+    /// The transports that the scenario supports. Others are reported as skipped.
     pub(crate) transports: &'static [Transport],
     /// The transports of a spawned relay without `--transports`, if not just ws.
     pub(crate) default_transports: &'static [Transport],
@@ -132,22 +132,23 @@ impl Scenario {
                 parts
             }
             "peers" => {
-                let beside = |part: Part, name, baselines| {
+                let beside = |part: Part, name, baselines: Measure| {
                     part.is_selected(args).then(|| Self {
                         baselines,
                         default_transports: &[],
                         ..named(name)
                     })
                 };
-                let parts = [
-                    beside(Part::Ingest, "ingest", peers::ingest),
-                    beside(Part::Fanout, "fanout", peers::fanout).filter(|_| args.rate.is_none()),
-                    beside(Part::FanoutPaced, "fanout-paced", |args| {
-                        peers::fanout(&paced(args))
-                    }),
-                    beside(Part::Media, "media", media::coturn),
-                ];
-                parts.into_iter().flatten().collect()
+                let mut parts = Vec::new();
+                parts.extend(beside(Part::Ingest, "ingest", peers::ingest));
+                if args.rate.is_none() {
+                    parts.extend(beside(Part::Fanout, "fanout", peers::fanout));
+                }
+                parts.extend(beside(Part::FanoutPaced, "fanout-paced", |args| {
+                    peers::fanout(&paced(args))
+                }));
+                parts.extend(beside(Part::Media, "media", media::coturn));
+                parts
             }
             _ => vec![self],
         }

@@ -21,7 +21,7 @@ use drover_wire::id::GroupId;
 use drover_wire::weald::envelope::Envelope;
 use drover_wire::weald::frame::Frame;
 
-/// Ratios are relative to the first.
+/// The default transports. Ratios are relative to the first.
 const TRANSPORTS: [Transport; 4] = [
     Transport::Wss,
     Transport::Ws,
@@ -46,8 +46,13 @@ enum Other {
 
 /// The measured windows of one run with `calls` kinds of call.
 pub(crate) fn windows(args: &Options, calls: usize) -> usize {
-    let transports = Some(args.transports.len()).filter(|count| *count > 0);
-    transports.unwrap_or(TRANSPORTS.len()) * (calls + 2)
+    let transports = if args.transports.is_empty() {
+        TRANSPORTS.len()
+    } else {
+        args.transports.len()
+    };
+    // Each transport also has the two rows of chat.
+    transports * (calls + 2)
 }
 
 /// Measures every transport in alternation.
@@ -64,14 +69,18 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     if args.calls.is_empty() {
         args.calls.push(CALLS);
     }
+
     let plain = ports::public_address()?;
     if transports.contains(&Transport::Ws) {
         args.env.insert(0, format!("DROVER_PLAIN_LISTEN={plain}"));
     }
+
     let plans = media::Plan::all(&args)?;
     let subscribers = args.connections.unwrap_or(SUBSCRIBERS).max(1);
     let mut bench = Bench::enter(&args, media::devices(&plans).max(subscribers + 1))?;
-    let (secure, plain) = (bench.target.clone(), Target::parse(&format!("ws://{plain}"))?);
+    let secure = bench.target.clone();
+    let plain = Target::parse(&format!("ws://{plain}"))?;
+
     let mut measure = |args: &Options, transport: Transport, rows: &mut Vec<Row>| {
         network::begin_run(args);
         bench.target = if transport == Transport::Ws {
@@ -79,6 +88,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         } else {
             secure.over(transport)
         };
+
         let mut measured = plans
             .iter()
             .map(|plan| media::once(args, &bench, *plan))
@@ -94,6 +104,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
                 vec![run],
             ));
         }
+
         for row in &mut measured {
             row.settings.insert("transport".into(), transport.name().into());
             let run = &mut row.runs[0];
@@ -105,14 +116,20 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         crate::measure::merge(rows, measured);
         Ok::<_, Error>(())
     };
+
     let mut rows = super::keeping(&args, |rows| {
-        let mut order = (0..args.runs).flat_map(|round| std::iter::repeat(round).zip(&transports));
-        order.try_for_each(|(round, transport)| measure(&args.later(round), *transport, rows))
+        for round in 0..args.runs {
+            for transport in &transports {
+                measure(&args.later(round), *transport, rows)?;
+            }
+        }
+        Ok(())
     })?;
     rows.sort_by_key(|row| row.name);
     Ok(rows)
 }
 
+/// Measures the PUSHes of one group, while a second group of the same subscribers is disturbed as `other` says.
 fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other) -> Result<Run, Error> {
     let groups = bench.workspace.groups(2);
     let named = [bench.workspace.root(), groups[0], groups[1]];
@@ -122,11 +139,12 @@ fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other) -> Resu
     let writer = network::at_relay(|| connect(&bench.target.websocket(), subscribers))?;
     let peers = open_all(subscribers, |number| {
         let mut peer = connect(&bench.target, number)?;
-        groups
-            .iter()
-            .try_for_each(|group| peer.subscribe(*group, 0).map(drop))?;
+        for group in &groups {
+            peer.subscribe(*group, 0)?;
+        }
         Ok(peer)
     })?;
+
     let mut net = Net::new()?;
     for peer in peers {
         net.add(peer)?;
@@ -137,35 +155,50 @@ fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other) -> Resu
         unsettled: Vec::new(),
         latencies: latencies(),
     };
+
     let mut rng = fastrand::Rng::with_seed(args.run_seed());
     let window = Window::open(bench.server.as_ref())?;
-    let (start_ns, mut late) = (net.now_ns(), latencies());
-    let (mut send_ns, mut halves, mut expected) = (0, 1, 0);
+    let start_ns = net.now_ns();
+    let mut late = latencies();
+    let mut send_ns = 0;
+    let mut halves = 1;
+    let mut expected = 0;
     while send_ns < (args.seconds * 1e9) as u64 {
         net.turn_until(start_ns + send_ns.min(halves * HALF_SECOND_NS), &mut load)?;
+
         if start_ns + halves * HALF_SECOND_NS <= net.now_ns() {
             let disturbed = (halves % 2 == 1).then_some(groups[1]);
             halves += 1;
             match (other, disturbed) {
                 (Other::Stalls, _) => {
-                    (0..subscribers).try_for_each(|number| net.stall(number, disturbed, &mut load))?
+                    for number in 0..subscribers {
+                        net.stall(number, disturbed, &mut load)?;
+                    }
                 }
                 (Other::Bursts, Some(group)) => {
-                    (0..BURST).try_for_each(|_| net.send(writer, &stamped::send(group, 1024, 0)))?
+                    for _ in 0..BURST {
+                        net.send(writer, &stamped::send(group, 1024, 0))?;
+                    }
                 }
                 (Other::Bursts, None) => (),
             }
         }
+
         if start_ns + send_ns <= net.now_ns() {
             let due_ns = start_ns + send_ns;
             record(&mut late, net.now_ns() - due_ns, 1);
             send_ns += stamped::interval_ns(&mut rng, 2.0 * args.rate.unwrap_or(RATE));
             let group = groups[rng.usize(..2)];
-            expected += u64::from(group == load.measured) * subscribers as u64;
+            if group == load.measured {
+                expected += subscribers as u64;
+            }
             net.send(writer, &stamped::send(group, SIZE_BYTES, due_ns))?;
         }
     }
-    (0..subscribers).try_for_each(|number| net.stall(number, None, &mut load))?;
+    for number in 0..subscribers {
+        net.stall(number, None, &mut load)?;
+    }
+
     let mut run = window.close(expected, latencies())?;
     turn_until(&mut net, &mut load, DRAIN_TIMEOUT, "PUSH", |load| {
         load.latencies.len() >= expected
@@ -186,11 +219,11 @@ impl Load for Pushes {
     fn message(&mut self, _: usize, message: &[u8]) -> Result<(), Error> {
         match peer::decode(message)? {
             Frame::Push { envelope } => {
-                let envelope = Envelope::decode(envelope)
-                    .ok()
-                    .filter(|envelope| envelope.group == self.measured);
-                self.unsettled
-                    .extend(envelope.map(|envelope| stamped::sent_ns(envelope.ct)));
+                if let Ok(envelope) = Envelope::decode(envelope)
+                    && envelope.group == self.measured
+                {
+                    self.unsettled.push(stamped::sent_ns(envelope.ct));
+                }
             }
             Frame::SubAck { group, .. } if group == self.measured => {
                 return Err(Error::Unexpected(

@@ -3,7 +3,7 @@
 
 use super::{WARM_UP, ingest, replay};
 use crate::error::{Doing, Error};
-use crate::inflight::latencies;
+use crate::inflight::{Latencies, latencies};
 use crate::measure::{Row, Run, Window};
 use crate::options::{Options, Transport};
 use crate::ports::free_address;
@@ -71,11 +71,11 @@ struct Spawned {
 }
 
 fn spawn(args: &Options) -> Result<Spawned, Error> {
-    let (keypair, folder) = (
-        Keypair::generate(),
-        tempfile::tempdir().doing("make a temporary directory")?,
-    );
-    let (receive, push) = (free_address()?, free_address()?);
+    let keypair = Keypair::generate();
+    let folder = tempfile::tempdir().doing("make a temporary directory")?;
+    let receive = free_address()?;
+    let push = free_address()?;
+
     let own = [
         format!("KEYPAIR_PATH={}", folder.path().join("key").display()),
         format!("KEYPAIR_HEX={}", keypair.secret_hex()),
@@ -89,6 +89,7 @@ fn spawn(args: &Options) -> Result<Spawned, Error> {
         .chain(args.env.clone())
         .collect();
     let relay = Relay::start(&Options { env, ..args.clone() })?;
+
     let push_port = push.rsplit(':').next().unwrap_or_default();
     let address = format!("trueseal://{}@{receive}?push={push_port}", keypair.public())
         .parse()
@@ -129,13 +130,16 @@ async fn pusher(
     mut acknowledged: impl FnMut(Duration),
 ) -> Result<(), Error> {
     let mut session = PushSession::connect(relay).await.map_err(failed)?;
-    let (envelope, mut sent) = (random_envelope(to, args.size_or(SIZE_BYTES)), VecDeque::new());
+    let envelope = random_envelope(to, args.size_or(SIZE_BYTES));
+
+    let mut sent = VecDeque::new();
     let mut now = Instant::now();
     for left in (1..=count).rev() {
         while sent.len() < args.window.clamp(1, left) {
             session.queue(to, &envelope).map_err(refused)?;
             sent.push_back(now);
         }
+
         session.reply().await.map_err(failed)?.map_err(refused)?;
         now = Instant::now();
         acknowledged(now - sent.pop_front().unwrap_or(now));
@@ -143,14 +147,31 @@ async fn pusher(
     Ok(())
 }
 
+/// The acknowledgements that all pushers have received.
+struct Tally {
+    count: Cell<u64>,
+    latencies: RefCell<Latencies>,
+}
+
 async fn push(args: &Options) -> Result<Row, Error> {
-    let (relay, connections) = (spawn(args)?, args.connections.unwrap_or(PUSHERS).max(1));
-    let (mut pushers, tally) = (JoinSet::new(), Rc::new((Cell::new(0), RefCell::new(latencies()))));
+    let relay = spawn(args)?;
+    let connections = args.connections.unwrap_or(PUSHERS).max(1);
+
+    let mut pushers = JoinSet::new();
+    let tally = Rc::new(Tally {
+        count: Cell::new(0),
+        latencies: RefCell::new(latencies()),
+    });
     for _ in 0..connections {
-        let (args, address, tally) = (args.clone(), relay.address.clone(), tally.clone());
+        let args = args.clone();
+        let address = relay.address.clone();
+        let tally = tally.clone();
         let acknowledged = move |latency: Duration| {
-            tally.0.update(|count| count + 1);
-            tally.1.borrow_mut().saturating_record(latency.as_nanos() as u64);
+            tally.count.update(|count| count + 1);
+            tally
+                .latencies
+                .borrow_mut()
+                .saturating_record(latency.as_nanos() as u64);
         };
         pushers.spawn_local(async move {
             pusher(
@@ -163,15 +184,18 @@ async fn push(args: &Options) -> Result<Row, Error> {
             .await
         });
     }
+
     sleep(WARM_UP).await;
-    tally.0.set(0);
-    tally.1.borrow_mut().reset();
+    tally.count.set(0);
+    tally.latencies.borrow_mut().reset();
+
     let window = Window::open(Some(&relay.process))?;
     sleep(Duration::from_secs_f64(args.seconds)).await;
-    let run = window.close(tally.0.get(), tally.1.replace(latencies()))?;
+    let run = window.close(tally.count.get(), tally.latencies.replace(latencies()))?;
     if let Some(ended) = pushers.try_join_next() {
         ended.map_err(failed)??;
     }
+
     let what = format!(
         "durable push, {connections} connections and inboxes, {} B, window {}",
         args.size_or(SIZE_BYTES),
@@ -180,15 +204,16 @@ async fn push(args: &Options) -> Result<Row, Error> {
     Ok(Row::new("trueseal-push", what, vec![run]))
 }
 
-/// Each pass is a new session, handshake included. Nothing is acknowledged, so the inbox stays full.
+/// Measures the delivery of a full inbox. Each pass is a new session, handshake included. Nothing is acknowledged, so
+/// the inbox stays full.
 async fn deliver(args: &Options) -> Result<Row, Error> {
-    let (relay, device, blobs) = (
-        spawn(args)?,
-        Keypair::generate(),
-        args.envelopes.unwrap_or(INBOX_BLOBS),
-    );
+    let relay = spawn(args)?;
+    let device = Keypair::generate();
+    let blobs = args.envelopes.unwrap_or(INBOX_BLOBS);
     pusher(args, &relay.address, device.public(), blobs, drop).await?;
-    let (window, mut passes) = (Window::open(Some(&relay.process))?, latencies());
+
+    let window = Window::open(Some(&relay.process))?;
+    let mut passes = latencies();
     while window.elapsed().as_secs_f64() < args.seconds {
         let began = Instant::now();
         let mut session = ReceiveSession::connect(&relay.address, &device)
@@ -199,6 +224,7 @@ async fn deliver(args: &Options) -> Result<Row, Error> {
         }
         passes.saturating_record(began.elapsed().as_nanos() as u64);
     }
+
     let what = format!(
         "delivery of an inbox of {blobs} blobs of {} B",
         args.size_or(SIZE_BYTES)
@@ -211,8 +237,11 @@ async fn deliver(args: &Options) -> Result<Row, Error> {
 }
 
 async fn idle(args: &Options) -> Result<Row, Error> {
-    let (relay, count) = (spawn(args)?, args.connections.unwrap_or(IDLE_SESSIONS).max(1));
-    let (mut sessions, mut resident) = (Vec::new(), Vec::new());
+    let relay = spawn(args)?;
+    let count = args.connections.unwrap_or(IDLE_SESSIONS).max(1);
+
+    let mut sessions = Vec::new();
+    let mut resident = Vec::new();
     // The first sessions take up the memory that the relay needs once, or has freed since it started.
     for more in [count / 2, count] {
         for _ in 0..more {
@@ -225,6 +254,7 @@ async fn idle(args: &Options) -> Result<Row, Error> {
         sleep(WARM_UP).await;
         resident.push(relay.process.resident_bytes()? as f64);
     }
+
     let window = Window::open(Some(&relay.process))?;
     sleep(Duration::from_secs_f64(args.seconds.min(1.0))).await;
     let extra = vec![(

@@ -44,8 +44,9 @@ struct Tenant {
 
 /// What the gateway has received.
 struct Received {
-    /// When each workspace's messages were sent, and how many wakes it has had for them.
+    /// When each workspace's messages were sent.
     messages: Vec<Vec<Instant>>,
+    /// The number of wakes that each workspace has had.
     wakes: Vec<usize>,
     devices_each: usize,
     latencies: Latencies,
@@ -65,6 +66,7 @@ impl Received {
         }
     }
 
+    /// Records a wake for the workspace's oldest message that has not yet woken all its devices, if there is one.
     fn add_wake(&mut self, workspace: usize) -> Option<()> {
         let now = Instant::now();
         let wakes = self.wakes.get_mut(workspace)?;
@@ -122,12 +124,13 @@ async fn answer(mut stream: TcpStream, received: Arc<Mutex<Received>>) -> Option
     loop {
         request.clear();
         while !request.ends_with(b"}") {
-            stream
-                .read_buf(&mut request)
-                .await
-                .ok()
-                .filter(|bytes| *bytes > 0)?;
+            let read_bytes = stream.read_buf(&mut request).await.ok()?;
+            if read_bytes == 0 {
+                return None;
+            }
         }
+
+        // The first byte of a handle is its workspace's number.
         let (_, handle) = str::from_utf8(&request).ok()?.split_once(r#""handle":""#)?;
         let workspace = usize::from_str_radix(handle.get(..2)?, 16).ok()?;
         lock(&received).add_wake(workspace);
@@ -145,6 +148,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
             "wakes sets the relay's push gateway: --spawn is needed".into(),
         ));
     }
+
     let devices_each = args.connections.unwrap_or(DEVICES).div_ceil(WORKSPACES).max(1);
     let gateway = Gateway::start(devices_each).doing("start the push gateway")?;
     let mut args = args.clone();
@@ -202,6 +206,7 @@ fn measure(
 ) -> Result<Run, Error> {
     let rounds = ((args.seconds / ROUND.as_secs_f64()) as usize).max(ROUNDS_MIN);
     let messages = rounds * WORKSPACES;
+
     let window = Window::open(bench.server.as_ref())?;
     let began = Instant::now();
     for message in 0..messages {

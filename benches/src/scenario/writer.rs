@@ -1,5 +1,6 @@
 //! One connection that sends envelopes of one group.
 
+use super::TAG_SEND_ACK;
 use crate::error::Error;
 use crate::inflight::{InFlight, Latencies};
 use crate::lane::Lane;
@@ -15,7 +16,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// `size_bytes` is that of a ciphertext.
+    /// Creates a writer whose envelopes have ciphertexts of `size_bytes`.
     pub(super) fn new(group: GroupId, size_bytes: usize) -> Self {
         Self {
             lane: Lane::new(group, size_bytes),
@@ -64,7 +65,8 @@ impl Writer {
 
 /// The hash and encoded seq of a SEND_ACK. Any other frame is decoded in full for the error message.
 pub(super) fn send_ack(message: &[u8]) -> Result<(&[u8; 32], &[u8]), Error> {
-    if let [0x82, 12, 0x82, 0x58, 32, rest @ ..] = message
+    // The frame's body is an array of two, whose first item is a byte string of 32.
+    if let [0x82, TAG_SEND_ACK, 0x82, 0x58, 32, rest @ ..] = message
         && let Some((hash, seq)) = rest.split_first_chunk()
     {
         return Ok((hash, seq));

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 const OBJECTS: usize = 100_000;
-/// A device's budget for one minute.
+/// The uploads that the relay's budget allows a device in one minute.
 const PUTS_PER_DEVICE: usize = 50;
 const PROBE_PAUSE: Duration = Duration::from_micros(200);
 const ENVELOPE_BYTES: usize = 4096;
@@ -31,6 +31,7 @@ pub(in crate::scenario) fn collect(args: &Options) -> Result<Vec<Row>, Error> {
         .extend(["DROVER_SHARDS=1", "WEALD_RELAY_MEDIA_UNCLAIMED_GRACE_SECONDS=0"].map(String::from));
     let devices = args.envelopes.unwrap_or(OBJECTS).div_ceil(PUTS_PER_DEVICE);
     let mut bench = Bench::enter(&args, devices)?;
+
     for number in 0..devices {
         let mut device = Device::connect(&bench, number)?;
         for _ in 0..PUTS_PER_DEVICE {
@@ -40,14 +41,17 @@ pub(in crate::scenario) fn collect(args: &Options) -> Result<Vec<Row>, Error> {
                 .doing("create an object")?;
         }
     }
+
     bench.restart()?;
     let relay = bench.spawned()?;
     let (invite, code) = relay.mint("probe.example")?;
     let other = Workspace::join(&bench.target, &invite, &code, 1)?;
     let mut probe = other.connect(&bench.target, 0, other.root())?;
+
     let objects = devices * PUTS_PER_DEVICE;
     let run = bench.counting_turns(|| {
-        let (window, mut waits) = (Window::open(None)?, latencies());
+        let window = Window::open(None)?;
+        let mut waits = latencies();
         let summary = thread::scope(|scope| {
             let pass = scope.spawn(|| relay.sweep());
             while !pass.is_finished() {
@@ -59,6 +63,7 @@ pub(in crate::scenario) fn collect(args: &Options) -> Result<Vec<Row>, Error> {
             }
             Ok::<_, Error>(joined(pass).unwrap_or_default())
         })?;
+
         if !summary.contains(&format!("\"blobs_deleted\":{objects},")) {
             return Err(Error::Unexpected(format!("the pass reported {summary}")));
         }
@@ -88,10 +93,12 @@ pub(in crate::scenario) fn archive(args: &Options) -> Result<Vec<Row>, Error> {
             (mib as usize / 2) * (super::MIB / ENVELOPE_BYTES),
         )?;
         Device::connect(&bench, 0)?.upload(mib / 2)?;
+
         let relay = bench.spawned()?;
-        let mut commands = ["export", "import"].map(|command| relay.command(&[command, "archive.tar"]));
-        commands[1].env("DROVER_DATA_DIR", relay.data_dir().join("imported"));
-        for (name, mut command) in names.into_iter().zip(commands) {
+        let export = relay.command(&["export", "archive.tar"]);
+        let mut import = relay.command(&["import", "archive.tar"]);
+        import.env("DROVER_DATA_DIR", relay.data_dir().join("imported"));
+        for (name, mut command) in names.into_iter().zip([export, import]) {
             let run = peak_memory(command.current_dir(relay.data_dir()), mib)?;
             rows.push(row(name, format!("MiB of an archive of {mib} MiB"), vec![run]));
         }
@@ -99,6 +106,7 @@ pub(in crate::scenario) fn archive(args: &Options) -> Result<Vec<Row>, Error> {
     Ok(rows)
 }
 
+/// Runs a command as `ops` operations, and adds the peak of its resident memory.
 fn peak_memory(command: &mut Command, ops: u64) -> Result<Run, Error> {
     let (mut run, bytes) = timed(ops, || {
         let mut child = command.stdout(Stdio::null()).spawn().doing("start the command")?;

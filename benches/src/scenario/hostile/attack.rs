@@ -19,11 +19,11 @@ use std::sync::Arc;
 /// How far a socket's handshake goes before the attack starts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Opening {
-    /// Connected.
+    /// The socket is only connected.
     Bare,
-    /// Upgraded.
+    /// The socket is upgraded to a WebSocket.
     Upgraded,
-    /// Authenticated as the second device.
+    /// The socket is authenticated as the workspace's second device.
     Member,
 }
 
@@ -42,8 +42,9 @@ pub(super) struct Scene {
     pub(super) pace: usize,
     /// Whether answers are read.
     pub(super) reads: bool,
-    /// Bytes after which the socket is closed and another opened.
+    /// The bytes after which a socket is closed and another one opened.
     pub(super) life: usize,
+    /// The key and the groups with which a socket authenticates for [`Opening::Member`].
     pub(super) member: Arc<(SigningKey, [GroupId; 2])>,
 }
 
@@ -59,6 +60,7 @@ impl Scene {
             Attack::DeclaredLengths => (200, 4, Upgraded),
             Attack::Fragments | Attack::Pings | Attack::Malformed | Attack::JoinGuesses => (60, 1, Upgraded),
         };
+
         let (first, then) = words(bench, group, attack)?;
         Ok(Self {
             sockets,
@@ -97,6 +99,7 @@ fn words(bench: &Bench, group: GroupId, attack: Attack) -> Result<(Vec<u8>, Vec<
         wsframe::put_message(&encoded(frame), &mut out);
         out
     };
+
     Ok(match attack {
         Attack::SlowUpgrades => (request[..request.len() - 4].into(), b"x".repeat(64)),
         Attack::EndlessHeaders => (
@@ -123,6 +126,7 @@ fn words(bench: &Bench, group: GroupId, attack: Attack) -> Result<(Vec<u8>, Vec<
                     Hash(id)
                 })
                 .collect();
+
             let range = |n: u64, last: u64, step: u64, mode: &Mode| Range {
                 upper: if n == last { recon::OPEN_END } else { n * step },
                 mode: mode.clone(),
@@ -132,6 +136,7 @@ fn words(bench: &Bench, group: GroupId, attack: Attack) -> Result<(Vec<u8>, Vec<
             let wrong = Mode::Fingerprint(Hash([9; 32]));
             let many = recon::RANGES_MAX as u64;
             let fingerprints: Vec<Range> = (1..=many).map(|n| range(n, many, 18, &wrong)).collect();
+
             let mut out = Vec::new();
             for ranges in [lists, fingerprints] {
                 let mut payload = Vec::new();
@@ -154,6 +159,7 @@ fn words(bench: &Bench, group: GroupId, attack: Attack) -> Result<(Vec<u8>, Vec<
                 };
                 (1..=count).map(span).collect()
             };
+
             let mut out = Vec::new();
             for spans in [list(1, 0), list(recon::RANGES_MAX as u64, 18)] {
                 let mut frame = Vec::new();
@@ -166,6 +172,7 @@ fn words(bench: &Bench, group: GroupId, attack: Attack) -> Result<(Vec<u8>, Vec<
             let token = bench.spawned()?.mint("guessed.example")?.0;
             let token =
                 parse_token(&token).ok_or_else(|| Error::Unexpected("a link without token".into()))?;
+
             let mut out = Vec::new();
             for n in 0..20 {
                 let body = Request::Reserve {

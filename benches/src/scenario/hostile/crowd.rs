@@ -49,11 +49,13 @@ impl Crowd {
 
     /// Gives each socket one turn, reopening closed ones.
     pub(super) fn pass(&mut self, over: &AtomicBool) {
-        let (mut progress, mut opened) = (false, 0);
+        let mut progress = false;
+        let mut opened = 0;
         for number in 0..self.members.len() {
             if over.load(Ordering::Relaxed) {
                 return;
             }
+
             if self.members[number].is_none() && opened < OPENED_MAX && self.may_open() {
                 opened += 1;
                 match self.open(number) {
@@ -65,6 +67,7 @@ impl Crowd {
                     Err(_) => self.refused_until = Some(Instant::now() + REFUSED),
                 }
             }
+
             if let Some(member) = &mut self.members[number] {
                 match turn(member, &self.scene) {
                     Ok(bytes) => {
@@ -78,6 +81,7 @@ impl Crowd {
                 }
             }
         }
+
         // An attack that writes one byte at a time is meant to be slow.
         if !progress || self.scene.pace == 1 {
             thread::sleep(REST);
@@ -94,9 +98,10 @@ impl Crowd {
             Opening::Bare => self.connect(source)?,
             Opening::Upgraded => {
                 let mut stream = self.connect(source)?;
-
                 stream.write_all(upgrade_request(&self.target).as_bytes())?;
-                let (mut head, mut byte) = (Vec::new(), [0]);
+
+                let mut head = Vec::new();
+                let mut byte = [0];
                 while upgraded(&head).map_err(io::Error::other)?.is_none() {
                     stream.read_exact(&mut byte)?;
                     head.push(byte[0]);
@@ -136,6 +141,7 @@ fn turn(member: &mut Member, scene: &Scene) -> io::Result<usize> {
         if most == 0 {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
+
         match member.stream.write(&words[..most]) {
             Ok(taken) => {
                 member.said += taken;
@@ -145,6 +151,7 @@ fn turn(member: &mut Member, scene: &Scene) -> io::Result<usize> {
             Err(error) => return Err(error),
         }
     }
+
     // A socket with nothing more to write can detect a close only by reading.
     if scene.reads || scene.then.is_empty() {
         let mut buffer = [0; 16 << 10];

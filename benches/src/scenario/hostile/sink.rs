@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-/// A head that is longer is refused, as by the relay.
+/// The longest request head. A longer one is refused, as by the relay.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 /// The most open sockets, equal to the relay's limit on connections before the upgrade. Further ones are closed at once.
 const HELD_MAX: usize = 1_024;
-/// Sockets accepted in a row.
+/// The most sockets that are accepted in a row.
 const ACCEPTS_MAX: usize = 32;
 /// How often the sink checks whether it should stop.
 const LOOK: Duration = Duration::from_millis(20);
@@ -51,6 +51,7 @@ impl Sink {
     }
 }
 
+/// An accepted socket whose request head is being read.
 struct Held {
     stream: TcpStream,
     read: usize,
@@ -58,9 +59,11 @@ struct Held {
     tail: [u8; 4],
 }
 
+/// The event loop of the sink's thread.
 struct Drain {
     poll: Poll,
     listener: TcpListener,
+    /// Whether connections may be waiting at the listener.
     acceptable: bool,
     held: Vec<Option<Held>>,
     free: Vec<usize>,
@@ -91,6 +94,7 @@ impl Drain {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 result => result.doing("wait for sockets")?,
             }
+
             for event in &events {
                 match event.token() {
                     LISTENER => self.acceptable = true,
@@ -113,6 +117,7 @@ impl Drain {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
                 Err(error) => return Err(error).doing("accept"),
             };
+
             // With no free place, the socket is dropped and so closed.
             if let Some(at) = self.free.pop() {
                 self.poll
@@ -154,6 +159,7 @@ impl Drain {
                 Err(_) => break true,
             }
         };
+
         if is_over {
             self.held[at] = None;
             self.free.push(at);
