@@ -7,59 +7,74 @@ use drover_storage::stream::{Delete, Stream};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-enum Asked {
-    /// The deletions of each part.
+/// A store request whose answer is still to be checked.
+enum PendingRequest {
+    /// An append, with the deletions of each of its parts.
     Append(Vec<Vec<Delete>>),
-    /// The stream, and how many of its deletions had been confirmed.
-    Read(Stream, usize),
+    Read {
+        stream: Stream,
+        /// How many of the stream's deleted ranges had been confirmed when the read began.
+        confirmed_before: usize,
+    },
 }
 
 #[derive(Default)]
 pub(super) struct Deletions {
-    asked: BTreeMap<(At, u64), Asked>,
+    /// The unanswered requests, by shard and ticket.
+    pending: BTreeMap<(At, u64), PendingRequest>,
     confirmed: BTreeMap<Stream, Vec<RangeInclusive<u64>>>,
 }
 
 impl Deletions {
     pub(super) fn asked(&mut self, at: At, ticket: Ticket, request: &Request) {
-        let asked = match request {
-            Request::Append(parts) => Asked::Append(parts.iter().map(|part| part.deletes.clone()).collect()),
+        let pending = match request {
+            Request::Append(parts) => {
+                PendingRequest::Append(parts.iter().map(|part| part.deletes.clone()).collect())
+            }
             Request::Index { stream, .. }
             | Request::Read { stream, .. }
-            | Request::ReadSeqs { stream, .. } => {
-                Asked::Read(*stream, self.confirmed.entry(*stream).or_default().len())
-            }
+            | Request::ReadSeqs { stream, .. } => PendingRequest::Read {
+                stream: *stream,
+                confirmed_before: self.confirmed.entry(*stream).or_default().len(),
+            },
             _ => return,
         };
-        self.asked.insert((at, ticket.0), asked);
+        self.pending.insert((at, ticket.0), pending);
     }
 }
 
 impl Io {
+    /// Records the deletions that an answer confirms, or checks that it holds no deleted record.
     pub(super) fn check_answer(&mut self, at: At, ticket: Ticket, answer: &Answer) {
-        let (stream, known, seqs): (_, _, Vec<_>) =
-            match (self.deletions.asked.remove(&(at, ticket.0)), answer) {
-                (Some(Asked::Append(parts)), Answer::Append(outcomes)) => {
-                    let applied = parts.iter().zip(outcomes).filter(|(_, outcome)| outcome.is_ok());
-                    for delete in applied.flat_map(|(deletes, _)| deletes) {
-                        self.coverage.add("deletions", 1);
-                        self.deletions
-                            .confirmed
-                            .entry(delete.stream())
-                            .or_default()
-                            .extend(delete.ranges());
-                    }
-                    return;
+        match (self.deletions.pending.remove(&(at, ticket.0)), answer) {
+            (Some(PendingRequest::Append(parts)), Answer::Append(outcomes)) => {
+                let applied = parts.iter().zip(outcomes).filter(|(_, outcome)| outcome.is_ok());
+                for delete in applied.flat_map(|(deletes, _)| deletes) {
+                    self.coverage.add("deletions", 1);
+                    let confirmed = self.deletions.confirmed.entry(delete.stream()).or_default();
+                    confirmed.extend(delete.ranges());
                 }
-                (Some(Asked::Read(stream, known)), Answer::Index(Ok(entries))) => {
-                    (stream, known, entries.iter().map(|it| it.seq).collect())
-                }
-                (Some(Asked::Read(stream, known)), Answer::Read(Ok(records))) => {
-                    (stream, known, records.iter().map(|it| it.seq).collect())
-                }
-                _ => return,
-            };
-        let deleted = &self.deletions.confirmed[&stream][..known];
+            }
+            (
+                Some(PendingRequest::Read {
+                    stream,
+                    confirmed_before,
+                }),
+                _,
+            ) => {
+                let seqs: Vec<u64> = match answer {
+                    Answer::Index(Ok(entries)) => entries.iter().map(|entry| entry.seq).collect(),
+                    Answer::Read(Ok(records)) => records.iter().map(|record| record.seq).collect(),
+                    _ => return,
+                };
+                self.check_read(at, stream, confirmed_before, &seqs);
+            }
+            _ => {}
+        }
+    }
+
+    fn check_read(&mut self, at: At, stream: Stream, confirmed_before: usize, seqs: &[u64]) {
+        let deleted = &self.deletions.confirmed[&stream][..confirmed_before];
         if let Some(seq) = seqs
             .iter()
             .find(|seq| deleted.iter().any(|range| range.contains(seq)))

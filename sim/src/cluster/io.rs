@@ -68,10 +68,10 @@ pub(super) enum Delivery {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Client {
     pub(super) workload: usize,
-    /// Within its workload.
+    /// The client's number within its workload.
     pub(super) number: usize,
     line: Option<Line>,
-    /// It gives up its connection after this much silence.
+    /// The client gives up its connection after this much silence.
     patience_ms: u64,
     heard_ms: u64,
 }
@@ -94,13 +94,13 @@ pub(super) struct Conn {
     /// The shard whose engine has its session; `None` while it moves and after its end.
     pub(super) holder: Option<At>,
     pub(super) is_forwarded: bool,
-    /// The process that it was forwarded to.
+    /// The process that the connection was forwarded to.
     pub(super) owner: Option<usize>,
     pub(super) is_paused: bool,
     pub(super) unread: VecDeque<Bytes>,
-    /// The client has closed it.
+    /// Whether the client has closed the connection.
     pub(super) has_left: bool,
-    /// When its last delivery arrives.
+    /// When the connection's last scheduled delivery arrives.
     delivered_ms: u64,
 }
 
@@ -109,7 +109,7 @@ pub(super) struct Io {
     pub(super) lease_ms: u64,
     pub(super) now_ms: u64,
     pub(super) phase: Phase,
-    /// For the clients.
+    /// The source of the clients' random choices.
     pub(super) rng: Rng,
     pub(super) faults: Rng,
     pub(super) coverage: Coverage,
@@ -130,7 +130,7 @@ pub(super) struct Io {
     pub(super) clients: Vec<Client>,
     /// The client that acts or receives.
     client: usize,
-    /// By time, then in the order they were added.
+    /// The scheduled events, by time and then in the order in which they were added.
     events: BTreeMap<(u64, u64), Event>,
     added: u64,
     trace: Trace,
@@ -226,10 +226,10 @@ impl Io {
     /// Schedules the client's next action, and ends its connection if that has been silent for too long.
     pub(super) fn begin_action(&mut self, client: usize) -> Client {
         self.client = client;
-        let pause_ms = self
-            .rng
-            .skewed(30, if self.phase == Phase::Faulty { 2_000 } else { 500 });
+        let pause_ms_max = if self.phase == Phase::Faulty { 2_000 } else { 500 };
+        let pause_ms = self.rng.skewed(30, pause_ms_max);
         self.after(pause_ms, Event::Acts(client));
+
         let Client {
             heard_ms,
             patience_ms,
@@ -247,7 +247,8 @@ impl Io {
 
     /// Connects the current client to any node, mostly to one that is ready. Returns whether there was one.
     pub(super) fn connect(&mut self, protocol: Protocol, opening: Opening) -> bool {
-        let (mut nodes, must_be_ready) = (self.running(), self.rng.chance(0.9));
+        let mut nodes = self.running();
+        let must_be_ready = self.rng.chance(0.9);
         nodes.retain(|it| {
             self.processes[*it]
                 .state()
@@ -256,11 +257,10 @@ impl Io {
         let Some(&process) = self.rng.pick(&nodes) else {
             return false;
         };
-        let (client, line, at) = (
-            self.client,
-            self.conns.len(),
-            (process, self.rng.below(self.plan.shards)),
-        );
+
+        let client = self.client;
+        let line = self.conns.len();
+        let at = (process, self.rng.below(self.plan.shards));
         self.conns.push(Conn {
             client,
             protocol,
@@ -274,16 +274,18 @@ impl Io {
             delivered_ms: 0,
         });
         self.open.insert(line);
-        let patience_ms = self.rng.between(
-            1_000,
-            if self.phase == Phase::Faulty {
-                5 * self.lease_ms
-            } else {
-                4_000
-            },
-        );
+
+        let patience_ms_max = if self.phase == Phase::Faulty {
+            5 * self.lease_ms
+        } else {
+            4_000
+        };
+        let patience_ms = self.rng.between(1_000, patience_ms_max);
         let state = &mut self.clients[client];
-        (state.line, state.heard_ms, state.patience_ms) = (Some(line), self.now_ms, patience_ms);
+        state.line = Some(line);
+        state.heard_ms = self.now_ms;
+        state.patience_ms = patience_ms;
+
         self.note(line, || {
             format!("client {client} opens connection {line} to {at:?}, {protocol:?}")
         });
@@ -320,6 +322,7 @@ impl Io {
         }
     }
 
+    /// Whether the connection's client still uses it.
     pub(super) fn is_held(&self, line: Line) -> bool {
         self.clients[self.conns[line].client].line == Some(line)
     }
@@ -332,6 +335,7 @@ impl Io {
         }
     }
 
+    /// Schedules a delivery after a random latency, but never before the connection's earlier ones.
     pub(super) fn deliver(&mut self, line: Line, delivery: Delivery) {
         let at_ms = self.conns[line]
             .delivered_ms
@@ -342,7 +346,11 @@ impl Io {
 
     /// Makes the message's recipient the current client, unless it has given up that connection.
     pub(super) fn receive(&mut self, line: Line, message: &[u8]) -> Option<Client> {
-        self.client = self.is_held(line).then_some(self.conns[line].client)?;
+        if !self.is_held(line) {
+            return None;
+        }
+
+        self.client = self.conns[line].client;
         self.trace.hash_bytes(message);
         self.note(line, || {
             format!("received on connection {line}: {}", hex(message, 48))
@@ -352,7 +360,9 @@ impl Io {
     }
 
     pub(super) fn report_written(&mut self, line: Line) {
-        if let Some(at) = self.conns[line].holder.filter(|_| self.is_held(line)) {
+        if let Some(at) = self.conns[line].holder
+            && self.is_held(line)
+        {
             self.post(at, Input::Written(line));
         }
     }

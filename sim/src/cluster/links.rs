@@ -77,7 +77,7 @@ impl Io {
         self.seems_linked(a, b, 0)
     }
 
-    /// The same, for one who notices a cut only after this time.
+    /// Whether the link that `a` dials to `b` seems to work, if a cut is noticed only after `delay_ms`.
     fn seems_linked(&self, a: usize, b: usize, delay_ms: u64) -> bool {
         let is_noticed = |cut: &Cut| (cut.during.start + delay_ms..cut.during.end).contains(&self.now_ms);
         let is_broken = self
@@ -85,27 +85,25 @@ impl Io {
             .cuts
             .iter()
             .any(|cut| cut.parts(a, b) && is_noticed(cut));
-        a == b
-            || !(is_broken
-                || [a, b]
-                    .iter()
-                    .any(|it| self.processes[*it].unlinked.contains(&self.now_ms)))
+        let is_unlinked = |process: usize| self.processes[process].unlinked.contains(&self.now_ms);
+        a == b || !(is_broken || is_unlinked(a) || is_unlinked(b))
     }
 
     pub(super) fn has_cuts(&self) -> bool {
         self.links.cuts.iter().any(|cut| self.now_ms < cut.during.end)
     }
 
-    /// Ends these links, with their connections and calls, for a time.
+    /// Ends the links from `from` to `to`, with their connections and calls, for `ms`. `None` stands for every process.
     pub(super) fn cut(&mut self, from: Option<usize>, to: Option<usize>, ms: u64) {
-        let (now_ms, during) = (self.now_ms, self.now_ms..self.now_ms + ms);
+        let now_ms = self.now_ms;
+        let during = now_ms..now_ms + ms;
         let cut = Cut { from, to, during };
         self.sever_where(|from, to| cut.parts(from, to));
         self.links.cuts.retain(|cut| now_ms < cut.during.end);
         self.links.cuts.push(cut);
     }
 
-    /// What the process's host says. A link counts until it has been silent for half a lease.
+    /// The nodes that the process's host reports as reachable. A link counts until it has been silent for half a lease.
     pub(super) fn reachable(&self, process: usize) -> Vec<NodeId> {
         let is_claimed = self.server.saboteur.is("claimed-links");
         let peers = (0..self.processes.len())
@@ -113,6 +111,7 @@ impl Io {
         peers.map(|peer| self.processes[peer].view.me).collect()
     }
 
+    /// The process that runs as `node`, if `from` has a link to it.
     fn find(&self, from: usize, node: NodeId) -> Option<usize> {
         (0..self.processes.len())
             .find(|peer| self.processes[*peer].view.me == node && self.is_linked(from, *peer))
@@ -128,15 +127,18 @@ impl Io {
     /// A process has published a view. It closes its links to those who are no members any more.
     pub(super) fn follow(&mut self, process: usize, view: Arc<View>) {
         self.note(process, || {
-            let (members, stopped) = (view.map.members.len(), view.stopped.iter().count());
+            let members = view.map.members.len();
+            let stopped = view.stopped.iter().count();
             format!(
                 "process {process} as {}: map {}, {members} members, {stopped} stopped",
                 view.me, view.map.version
             )
         });
+
         let old = mem::replace(&mut self.processes[process].view, view.clone());
         self.coverage
             .add("rejoins", (old.me != view.me && old.map.version > 0).into());
+
         for member in old
             .map
             .members
@@ -145,10 +147,9 @@ impl Io {
         {
             if let Some(peer) = self.find(process, member.id) {
                 self.sever(process, peer);
-                self.processes[peer]
-                    .store
-                    .iter()
-                    .for_each(|(_, node)| node.removed(member.id));
+                if let Some((_, node)) = &self.processes[peer].store {
+                    node.removed(member.id);
+                }
             }
         }
     }
@@ -160,6 +161,7 @@ impl Io {
         }
     }
 
+    /// The shard that serves a destination in the view of the process `from`, if that process can reach it.
     fn resolve(&self, from: usize, to: Destination) -> Option<At> {
         let (slot, shard_key) = match to {
             Destination::Node(node) => return Some((self.find(from, node)?, 0)),
@@ -209,6 +211,7 @@ impl Io {
         }
     }
 
+    /// Passes the reply to the calling shard. Returns that shard's process, unless the call has already ended.
     fn end_call(&mut self, call: u64, reply: Result<Bytes, CallError>) -> Option<usize> {
         let call = self.links.calls.remove(&call)?;
         self.post(call.from, Input::Replied(call.ticket, reply));
@@ -219,7 +222,7 @@ impl Io {
         self.end_call(call, Err(CallError::Unknown));
     }
 
-    /// The callee does not serve the slot.
+    /// Fails a call whose callee does not serve the slot, and has the caller read the map.
     pub(super) fn refuse_call(&mut self, call: u64) {
         if let Some(caller) = self.end_call(call, Err(CallError::NotDelivered)) {
             self.refresh(caller);
@@ -229,8 +232,12 @@ impl Io {
     /// Takes a forwarded connection from its owner, and gives it back to the shard that accepted it.
     pub(super) fn strand(&mut self, line: Line) {
         let conn = &mut self.conns[line];
-        let (holder, accepted) = (conn.holder.take(), conn.accepted);
-        (conn.is_forwarded, conn.owner, conn.is_paused) = (false, None, true);
+        let holder = conn.holder.take();
+        let accepted = conn.accepted;
+        conn.is_forwarded = false;
+        conn.owner = None;
+        conn.is_paused = true;
+
         if let Some(holder) = holder {
             self.post(holder, Input::Event(ShardEvent::Closed { conn: conn_id(line) }));
         }
@@ -254,6 +261,7 @@ impl Io {
                 self.strand(line);
             }
         }
+
         let calls = self
             .links
             .calls
@@ -377,11 +385,10 @@ impl Effects for ShardEffects<'_> {
 
     fn request(&mut self, ticket: Ticket, request: Request) {
         self.io.deletions.asked(self.at, ticket, &request);
-        let (process, shard) = (&self.io.processes[self.at.0], self.at.1);
-        let (outputs, (store, _)) = (
-            process.sender(),
-            process.store.as_ref().expect("shards follow the store"),
-        );
+        let (process, shard) = self.at;
+        let process = &self.io.processes[process];
+        let outputs = process.sender();
+        let (store, _) = process.store.as_ref().expect("shards follow the store");
         request.submit(&**store, move |answer| {
             drop(outputs.send(Output::Stored(shard, ticket, answer)))
         });

@@ -23,7 +23,8 @@ const NEMESES: [(Fault, &str, Nemesis); 12] = [
         _ = io.server.cut_until_ms.insert(process, io.now_ms + ms)
     }),
     (Fault::SlowWrite, "silent replicas", |io, _, ms| {
-        io.server.silent = (1 + io.faults.below(2), io.now_ms + ms)
+        io.server.silent_coordinator = 1 + io.faults.below(2);
+        io.server.silent_until_ms = io.now_ms + ms;
     }),
     (Fault::FailedWrite, "lost quorums", |io, _, ms| {
         io.server.no_quorum_until_ms = io.now_ms + ms / 2
@@ -41,26 +42,31 @@ impl Io {
         self.strike_for(ms);
     }
 
-    /// One of the plan's faults, if it has any.
+    /// Strikes a random process with one of the plan's faults, for `ms`. Returns that fault, if one has struck.
     pub(super) fn strike_for(&mut self, ms: u64) -> Option<Fault> {
-        let nemeses = Vec::from_iter(NEMESES.into_iter().filter(|it| self.plan.probability(it.0) > 0.0));
+        let nemeses = Vec::from_iter(
+            NEMESES
+                .into_iter()
+                .filter(|(fault, ..)| self.plan.probability(*fault) > 0.0),
+        );
         let mut processes = self.running();
         processes.retain(|process| self.processes[*process].paused_until_ms <= self.now_ms);
         let (&(fault, name, nemesis), &process) =
             self.faults.pick(&nemeses).zip(self.faults.pick(&processes))?;
+
         self.coverage.add(name, 1);
         self.note(process, || format!("fault, {name}: process {process}, {ms} ms"));
         nemesis(self, process, ms);
         Some(fault)
     }
 
-    /// As SIGSTOP: the process's clocks run on.
+    /// Pauses a process as SIGSTOP does: its clocks run on.
     fn pause(&mut self, process: usize, ms: u64) {
         self.processes[process].paused_until_ms = self.now_ms + ms;
         self.fall_silent(process, self.now_ms + ms);
     }
 
-    /// As a virtual machine that is paused with its clocks, for longer than its lease.
+    /// Pauses a process together with its clocks, like a virtual machine, for longer than its lease.
     fn freeze(&mut self, process: usize, ms: u64) {
         let ms = self.lease_ms + ms;
         self.pause(process, ms);
@@ -93,7 +99,9 @@ impl Io {
         let Some(&peer) = self.faults.pick(&peers) else {
             return;
         };
-        let (process, peer) = (Some(process), Some(peer));
+
+        let process = Some(process);
+        let peer = Some(peer);
         let kinds: [(&str, &[_]); 5] = [
             ("cuts between two nodes", &[(process, peer), (peer, process)]),
             ("one-way cuts between two nodes", &[(process, peer)]),
@@ -104,7 +112,9 @@ impl Io {
         let (name, links) = kinds[self.faults.below(kinds.len())];
         self.coverage.add(name, 1);
         self.note(0, || format!("{name}: {links:?}"));
-        links.iter().for_each(|(from, to)| self.cut(*from, *to, ms));
+        for (from, to) in links {
+            self.cut(*from, *to, ms);
+        }
     }
 
     fn balance(&mut self, process: usize, _: u64) {

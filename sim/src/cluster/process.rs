@@ -24,16 +24,20 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
-/// Called by the last shard that holds it.
+/// The callback that reports a view as settled. The last shard that holds it calls it.
 pub(super) type Settled = Rc<Box<dyn FnOnce() + Send>>;
-/// Completed by the last shard that holds it.
-pub(super) type Surveyed = Rc<(Cell<Survey>, Box<dyn FnOnce(Survey) + Send>)>;
+
+/// A survey to which each shard adds its part. The last shard that holds it calls `done`.
+pub(super) struct PendingSurvey {
+    pub(super) so_far: Cell<Survey>,
+    pub(super) done: Box<dyn FnOnce(Survey) + Send>,
+}
 
 /// What waits in a shard's mailbox.
 pub(super) enum Input {
     View(Arc<View>, Settled),
     Renew(u64),
-    Survey(Surveyed),
+    Survey(Rc<PendingSurvey>),
     Opened(Line, Opening),
     Arrived(Line, Box<Migration>),
     Joined(Line, Destination, Bytes),
@@ -67,7 +71,7 @@ struct Surroundings {
 /// The store's [`Environment`] and the membership's [`Host`].
 struct Boundary {
     surroundings: Mutex<Surroundings>,
-    /// One or three. With one, no late request is overtaken by a copy.
+    /// The number of coordinators: one or three. With one, no late request is overtaken by a copy.
     coordinators: usize,
     outputs: mpsc::Sender<Output>,
 }
@@ -157,24 +161,24 @@ pub(super) struct ShardState {
 
 pub(super) struct Process {
     pub(super) machine: usize,
-    /// `None` once it is dead.
+    /// The process's runtime, or `None` once the process is dead.
     pub(super) runtime: Option<Runtime>,
     /// How far the runtime's clock has come.
     runtime_ms: u64,
     boundary: Arc<Boundary>,
     outputs: mpsc::Receiver<Output>,
     pub(super) store: Option<(Arc<Scylla>, Arc<Node>)>,
-    /// Dropping it is SIGTERM.
+    /// Dropping this sender stands for SIGTERM.
     pub(super) terminate: Option<oneshot::Sender<()>>,
-    /// The view that it published last.
+    /// The view that the process published last.
     pub(super) view: Arc<View>,
     pub(super) shards: Vec<ShardState>,
-    /// When its monotonic clock showed 0, as if that had never stood still.
+    /// When the process's monotonic clock showed 0, as if that clock had never stood still.
     pub(super) origin_ms: u64,
-    /// When it runs next.
+    /// When the process runs next.
     pub(super) due_ms: u64,
     pub(super) paused_until_ms: u64,
-    /// When it has no links.
+    /// The time during which the process has no links.
     pub(super) unlinked: Range<u64>,
 }
 
@@ -196,7 +200,7 @@ fn watch_panics() {
 }
 
 impl Process {
-    /// `None` until its store is open.
+    /// The node's state, or `None` until its store is open.
     pub(super) fn state(&self) -> Option<NodeState> {
         self.store.as_ref().map(|(_, node)| node.state())
     }
@@ -211,7 +215,8 @@ impl Process {
 
     pub(super) fn observe(&self, now: Now, reachable: Vec<NodeId>) {
         let mut surroundings = self.boundary.surroundings();
-        (surroundings.now, surroundings.reachable) = (now, reachable);
+        surroundings.now = now;
+        surroundings.reachable = reachable;
     }
 
     /// Moves the runtime's clock to `mono_ms`, and runs its tasks until all wait: only then does a paused clock advance
@@ -219,6 +224,7 @@ impl Process {
     pub(super) fn run_tasks(&mut self, mono_ms: u64) {
         let jump_ms = mono_ms.saturating_sub(self.runtime_ms + 1);
         self.runtime_ms += jump_ms + 1;
+
         watch_panics();
         self.runtime.as_ref().expect("a running process").block_on(async {
             if jump_ms > 0 {
@@ -245,6 +251,7 @@ async fn life(
     if let Err(error) = node.join(boundary).await {
         return error.to_string();
     }
+
     let _ = terminated.await;
     node.drain().await;
     node.leave().await;
@@ -270,11 +277,15 @@ fn first_view() -> Arc<View> {
 }
 
 impl Io {
+    /// Starts a new process on this machine.
     pub(super) fn start(&mut self, machine: usize) {
-        let (process, (sender, outputs), view) = (self.processes.len(), mpsc::channel(), first_view());
+        let process = self.processes.len();
+        let (sender, outputs) = mpsc::channel();
+        let view = first_view();
         self.note(process, || {
             format!("process {process} starts on machine {machine}")
         });
+
         let boundary = Arc::new(Boundary {
             surroundings: Mutex::new(Surroundings {
                 now: Now {
@@ -287,10 +298,11 @@ impl Io {
             coordinators: 1 + 2 * (process % 2),
             outputs: sender,
         });
+
         let mut options = simulated::options(boundary.clone());
         options.timeout = Duration::from_millis(self.faults.between(1_000, 5_000));
         options.bucket_records = self.faults.skewed(4, 1_000) as usize;
-        // With its predecessor's data folder, it need not wait for that one's lease.
+        // A node that has its predecessor's data folder need not wait for the predecessor's lease.
         options.identity = self.faults.chance(0.5).then_some(machine as i64);
         let mut node = NodeOptions::default();
         node.address = Some(([192, 0, 2, machine as u8], 7800).into());
@@ -302,11 +314,13 @@ impl Io {
             .start_paused(true)
             .build()
             .expect("a runtime");
-        let ((terminate, terminated), inside) = (oneshot::channel(), boundary.clone());
+        let (terminate, terminated) = oneshot::channel();
+        let inside = boundary.clone();
         runtime.spawn(async move {
             let reason = life(inside.clone(), options, node, terminated).await;
             inside.output(Output::Exited(reason));
         });
+
         let shard = |_| ShardState {
             mailbox: VecDeque::new(),
             routes: Vec::new(),
@@ -338,11 +352,13 @@ impl Io {
     pub(super) fn kill(&mut self, process: usize) {
         self.note(process, || format!("process {process} ends"));
         let dead = &mut self.processes[process];
-        (dead.runtime, dead.store) = (None, None);
+        dead.runtime = None;
+        dead.store = None;
         dead.shards.clear();
         // Dropping the receiver frees what waits in it, which may refer to the process itself.
         dead.outputs = mpsc::channel().1;
         let machine = dead.machine;
+
         self.fall_silent(process, u64::MAX);
         for line in self.open.clone() {
             let conn = &self.conns[line];
@@ -353,6 +369,7 @@ impl Io {
                 self.disconnect(line);
             }
         }
+
         let pause_ms = self.faults.skewed(100, 3 * self.lease_ms);
         self.after(pause_ms, Event::Start(machine));
     }
@@ -400,7 +417,7 @@ impl Io {
         shard.is_some_and(|shard| self.now_ms >= shard.hung_until_ms.max(process.paused_until_ms))
     }
 
-    /// Lost if the process is dead.
+    /// Puts an input into a shard's mailbox. The input is lost if the process is dead.
     pub(super) fn post(&mut self, at: At, input: Input) {
         if let Some(shard) = self.processes[at.0].shards.get_mut(at.1) {
             shard.mailbox.push_back(input);

@@ -13,8 +13,9 @@ const RULE: &str = "every realm is served through every ready node within two le
 
 #[derive(Default)]
 pub(super) struct Progress {
-    /// As they were at the last check.
+    /// The processes that were working at the last check.
     working: Vec<usize>,
+    /// The links between working processes that were cut at the last check.
     cuts: Vec<(usize, usize)>,
     /// When a node was last ready.
     ready_ms: u64,
@@ -44,22 +45,28 @@ impl Io {
         let working = Vec::from_iter((0..self.processes.len()).filter(|it| self.is_working(*it)));
         let pairs = working.iter().flat_map(|a| working.iter().map(|b| (*a, *b)));
         let cuts = Vec::from_iter(pairs.filter(|(a, b)| !self.is_linked(*a, *b)));
-        let (now_ms, last) = (self.now_ms, &self.progress);
+        let now_ms = self.now_ms;
+        let last = &self.progress;
         let is_new_fault = cuts != last.cuts || last.working.iter().any(|it| !working.contains(it));
         // While faults strike, any single request can fail.
         let is_excused = self.phase == Phase::Faulty
             || now_ms < self.server.no_quorum_until_ms
             || !has_connected_majority(&working, &cuts);
-        let ready = Vec::from_iter(working.iter().copied().filter(|it| self.is_ready(*it)));
-        let mut served_ms = std::mem::take(&mut self.progress.served_ms);
-        served_ms.retain(|process, _| ready.contains(process) && !is_new_fault && !is_excused);
-        let ready_ms = match ready.is_empty() && !is_new_fault && !is_excused {
-            true => self.progress.ready_ms,
-            false => now_ms,
-        };
+        let restarts_deadlines = is_new_fault || is_excused;
         let within_ms = self.progress_within_ms();
+
+        let ready = Vec::from_iter(working.iter().copied().filter(|it| self.is_ready(*it)));
+        let ready_ms = if ready.is_empty() && !restarts_deadlines {
+            self.progress.ready_ms
+        } else {
+            now_ms
+        };
         self.require(now_ms <= ready_ms + within_ms, RULE, || "no node is ready".into());
-        for process in ready.into_iter().filter(|_| !is_excused) {
+
+        let mut served_ms = std::mem::take(&mut self.progress.served_ms);
+        served_ms.retain(|process, _| ready.contains(process) && !restarts_deadlines);
+        let checked = if is_excused { Vec::new() } else { ready };
+        for process in checked {
             let served_ms = served_ms.entry(process).or_insert_with(|| vec![now_ms; SLOTS]);
             for slot in self.served_through(process, &working) {
                 served_ms[slot.index()] = now_ms;
@@ -68,6 +75,7 @@ impl Io {
                 self.fail(RULE, format!("slot {slot} through process {process}"));
             }
         }
+
         self.progress = Progress {
             working,
             cuts,
@@ -81,6 +89,7 @@ impl Io {
         let owners = working.iter().filter(|owner| self.is_linked(process, **owner));
         let owners = owners.map(|owner| &self.processes[*owner]);
         let owners = Vec::from_iter(owners.filter(|owner| owner.shards.iter().all(|shard| !shard.is_lapsed)));
+
         let map = &self.processes[process].view.map;
         Vec::from_iter(Slot::all().filter(|slot| {
             owners.iter().any(|owner| {
@@ -91,7 +100,8 @@ impl Io {
     }
 }
 
-/// Tries every subset, so it does not share a mistake with the nodes' own search.
+/// Whether a majority of the working processes all have links to each other. This tries every subset, so that it does not
+/// share a mistake with the nodes' own search.
 fn has_connected_majority(working: &[usize], cuts: &[(usize, usize)]) -> bool {
     (0..1_u32 << working.len()).any(|subset| {
         let has =

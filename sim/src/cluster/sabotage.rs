@@ -50,8 +50,11 @@ impl Saboteur {
             return Ok(Outcome::of_write(true));
         }
         if self.is("hidden-rules") && ["AddNode", "Beat"].contains(&batch.calls[0].name()) {
-            batch.calls[0].values.iter_mut().for_each(hide_rules);
+            for value in &mut batch.calls[0].values {
+                hide_rules(value);
+            }
         }
+
         let first = &batch.calls[0];
         match (self.name.as_deref(), first.name()) {
             (Some("no-confirm"), "IsFenced") => {
@@ -91,18 +94,21 @@ impl Saboteur {
             [bucket, _] => bucket.name() == "PutBucket" && bucket.values[3] != Value::Null,
             _ => false,
         };
+
         let mut calls = batch.calls.iter_mut();
         let Some(call) = calls.find(|call| ["Fence", "FenceStream", "Commit"].contains(&call.name())) else {
             return false;
         };
-        // Each sets the version first, and tests it last.
-        let (new, old) = (
-            call.values[0].clone(),
-            call.values.last_mut().expect("a condition"),
-        );
+
+        // Each of these statements sets the version with its first value, and tests it with its last.
+        let new = call.values[0].clone();
+        let old = call.values.last_mut().expect("a condition");
         *old = self.versions.get(old).unwrap_or(old).clone();
+
         let is_dropped = is_stamp && *old != Value::Null;
-        self.versions.extend(is_dropped.then(|| (new, old.clone())));
+        if is_dropped {
+            self.versions.insert(new, old.clone());
+        }
         is_dropped
     }
 }

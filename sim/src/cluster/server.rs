@@ -27,8 +27,9 @@ pub(super) struct Server {
     pub(super) no_quorum_until_ms: u64,
     /// Until when each process is cut off.
     pub(super) cut_until_ms: BTreeMap<usize, u64>,
-    /// A coordinator, and until when it is silent. It is never the first, which some processes depend on.
-    pub(super) silent: (usize, u64),
+    /// The coordinator that is silent until `silent_until_ms`. It is never the first, which some processes depend on.
+    pub(super) silent_coordinator: usize,
+    pub(super) silent_until_ms: u64,
 }
 
 impl Server {
@@ -38,35 +39,29 @@ impl Server {
             saboteur: Saboteur::new(saboteur),
             no_quorum_until_ms: 0,
             cut_until_ms: BTreeMap::new(),
-            silent: (1, 0),
+            silent_coordinator: 1,
+            silent_until_ms: 0,
         }
     }
 }
 
 fn unavailable() -> ExecutionError {
-    let (consistency, required, alive) = (Consistency::LocalQuorum, 2, 1);
-    error(
-        DbError::Unavailable {
-            consistency,
-            required,
-            alive,
-        },
-        "",
-    )
+    let unavailable = DbError::Unavailable {
+        consistency: Consistency::LocalQuorum,
+        required: 2,
+        alive: 1,
+    };
+    error(unavailable, "")
 }
 
 fn write_timeout() -> ExecutionError {
-    let (consistency, received, required, write_type) =
-        (Consistency::LocalQuorum, 1, 2, WriteType::UnloggedBatch);
-    error(
-        DbError::WriteTimeout {
-            consistency,
-            received,
-            required,
-            write_type,
-        },
-        "",
-    )
+    let timeout = DbError::WriteTimeout {
+        consistency: Consistency::LocalQuorum,
+        received: 1,
+        required: 2,
+        write_type: WriteType::UnloggedBatch,
+    };
+    error(timeout, "")
 }
 
 fn describe(batch: &Batch) -> String {
@@ -92,29 +87,31 @@ impl Io {
         self.phase == Phase::Faulty && self.faults.chance(self.plan.probability(fault) / 3.0)
     }
 
+    /// Sends a request on its way, and decides whether it arrives in time, late or never, and whether its sender gets an error.
     pub(super) fn submit(&mut self, process: usize, request: Request, reply: Reply) {
-        let (silent, until_ms) = self.server.silent;
-        let silent_until_ms = (request.coordinator == silent).then_some(&until_ms);
+        let until_ms = self.server.silent_until_ms;
+        let silent_until_ms = (request.coordinator == self.server.silent_coordinator).then_some(&until_ms);
         let batch = Batch::decode(request);
-        let (is_read, is_conditional) = (batch.is_read(), !batch.is_read() && batch.timestamp.is_none());
-        let (soon_ms, late_ms) = (
-            self.faults.skewed(1, 6),
-            self.faults.skewed(20, 3 * self.lease_ms),
-        );
+        let is_read = batch.is_read();
+        let is_conditional = !is_read && batch.timestamp.is_none();
+
+        let soon_ms = self.faults.skewed(1, 6);
+        let late_ms = self.faults.skewed(20, 3 * self.lease_ms);
         // When a request that has failed takes effect, if ever.
         let perhaps_ms = [None, Some(soon_ms), Some(late_ms)][self.faults.below(3)];
+
         let cut_ms = self
             .server
             .cut_until_ms
             .get(&process)
             .max(silent_until_ms)
             .map_or(0, |until_ms| until_ms.saturating_sub(self.now_ms));
-        let has_no_quorum = self.now_ms < self.server.no_quorum_until_ms
-            || self.strikes(if is_read {
-                Fault::FailedRead
-            } else {
-                Fault::FailedWrite
-            });
+        let quorum_fault = if is_read {
+            Fault::FailedRead
+        } else {
+            Fault::FailedWrite
+        };
+        let has_no_quorum = self.now_ms < self.server.no_quorum_until_ms || self.strikes(quorum_fault);
 
         let (what, arrival_ms, failure) = if cut_ms > 0 {
             (
@@ -126,7 +123,7 @@ impl Io {
             // Replicas can go missing between the rounds of a conditional write.
             (
                 Some("requests without a quorum"),
-                perhaps_ms.filter(|_| is_conditional),
+                if is_conditional { perhaps_ms } else { None },
                 Some(unavailable()),
             )
         } else if !is_read && self.strikes(Fault::UnknownWrite) {
@@ -145,6 +142,7 @@ impl Io {
                 )
             });
         }
+
         let reply = match failure {
             Some(failure) => {
                 self.after(soon_ms, Event::Answered(process, reply, Err(failure)));
@@ -164,25 +162,26 @@ impl Io {
         }
     }
 
-    pub(super) fn serve(
-        &mut self,
-        InFlight {
+    /// Executes a request that has reached the database, and answers it if its sender still waits.
+    pub(super) fn serve(&mut self, request: InFlight) {
+        let InFlight {
             process,
             batch,
             reply,
-        }: InFlight,
-    ) {
+        } = request;
         let Server {
             database, saboteur, ..
         } = &mut self.server;
         let outcome = match saboteur.execute(database, process, batch.clone()) {
             Ok(outcome) => outcome,
-            Err(why) => return self.fail("every statement is valid", format!("{why}: {}", describe(&batch))),
+            Err(why) => {
+                self.fail("every statement is valid", format!("{why}: {}", describe(&batch)));
+                return;
+            }
         };
-        let (is_write, is_awaited) = (
-            !batch.is_read(),
-            reply.as_ref().is_some_and(|reply| !reply.is_closed()),
-        );
+
+        let is_write = !batch.is_read();
+        let is_awaited = reply.as_ref().is_some_and(|reply| !reply.is_closed());
         self.coverage.add("statements", 1);
         self.coverage.add(
             "writes applied after their sender gave up",
@@ -193,21 +192,24 @@ impl Io {
             "Streams" => self.coverage.add("listings", 1),
             _ => {}
         }
+
         // Beats and polls would crowd out the rest.
         if !["Beat", "MapVersion", "Nodes"].contains(&batch.calls[0].name()) {
-            self.note(process, || match is_write {
-                true => format!("process {process}: {}: {}", describe(&batch), outcome.is_applied),
-                false => format!(
-                    "process {process}: {}: {} rows",
-                    describe(&batch),
-                    outcome.rows.len()
-                ),
+            self.note(process, || {
+                let result = if is_write {
+                    outcome.is_applied.to_string()
+                } else {
+                    format!("{} rows", outcome.rows.len())
+                };
+                format!("process {process}: {}: {result}", describe(&batch))
             });
         }
-        if let Some(reply) = reply.filter(|_| is_awaited) {
-            let latency_ms = match self.strikes(Fault::SlowWrite) {
-                true => self.faults.skewed(20, 3 * self.lease_ms),
-                false => 0,
+
+        if is_awaited && let Some(reply) = reply {
+            let latency_ms = if self.strikes(Fault::SlowWrite) {
+                self.faults.skewed(20, 3 * self.lease_ms)
+            } else {
+                0
             };
             self.after(
                 latency_ms,

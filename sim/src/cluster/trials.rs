@@ -35,13 +35,16 @@ impl Io {
     /// The slots that are busy although no simulated client uses them.
     pub(super) fn crowded_slots(&self) -> SlotSet {
         let mut slots = SlotSet::default();
-        slots.extend(Slot::all().filter(|_| self.trial.is_crowded));
+        if self.trial.is_crowded {
+            slots.extend(Slot::all());
+        }
         slots
     }
 
     /// What a host says when it is asked for the slots with a call.
     pub(super) fn reported_calls(&self) -> SlotSet {
-        let (saboteur, mut slots) = (&self.server.saboteur, SlotSet::default());
+        let saboteur = &self.server.saboteur;
+        let mut slots = SlotSet::default();
         let is_reported =
             |slot: &Slot| saboteur.is("endless-calls") || has_call(*slot) && !saboteur.is("hidden-calls");
         slots.extend(self.crowded_slots().iter().filter(is_reported));
@@ -56,7 +59,7 @@ impl Io {
             .expect("it has started")
     }
 
-    /// By the view of the process itself.
+    /// The number of slots that a process owns in its own view.
     fn slots_of(&self, process: usize) -> usize {
         let view = &self.processes[process].view;
         view.map
@@ -83,6 +86,7 @@ impl World {
             }
         }
         self.await_calm();
+
         self.lasting_fault();
         if self.io.plan.probability(Fault::Order) > 0.0 {
             self.other_policies();
@@ -108,8 +112,10 @@ impl World {
         // The delayed requests of the random faults can cost a node its membership.
         self.pass(3 * self.io.lease_ms);
         self.await_calm();
+
         let ids = |io: &Io| Vec::from_iter(io.running().into_iter().map(|it| io.processes[it].view.me));
-        let (before, ms) = (ids(&self.io), self.io.progress_within_ms() + 1_000);
+        let before = ids(&self.io);
+        let ms = self.io.progress_within_ms() + 1_000;
         let Some(fault) = self.io.strike_for(ms) else {
             return;
         };
@@ -118,10 +124,12 @@ impl World {
         self.io.require(is_unchanged, "nobody is fenced for a link", || {
             format!("{before:?}")
         });
+
         for process in self.io.running() {
             let now_ms = self.io.now_ms;
-            let shards = self.io.processes[process].shards.iter_mut();
-            shards.for_each(|shard| shard.hung_until_ms = shard.hung_until_ms.min(now_ms));
+            for shard in &mut self.io.processes[process].shards {
+                shard.hung_until_ms = shard.hung_until_ms.min(now_ms);
+            }
         }
         self.await_calm();
     }
@@ -129,7 +137,8 @@ impl World {
     /// Sends SIGTERM to the first machine's process, and gives its successors this oddity.
     fn replace(&mut self, oddity: Oddity) {
         let odd = self.io.odd();
-        (self.io.processes[odd].terminate, self.io.trial.oddity) = (None, oddity);
+        self.io.processes[odd].terminate = None;
+        self.io.trial.oddity = oddity;
     }
 
     fn other_policies(&mut self) {
@@ -137,10 +146,12 @@ impl World {
         let strict = self.io.odd();
         self.replace(Oddity::Lax);
         self.wait("a laxer node is decided on", |world| {
-            let (odd, io) = (world.io.odd(), &world.io);
+            let io = &world.io;
+            let odd = io.odd();
             let is_decided = odd != strict && (io.processes[odd].runtime.is_none() || io.is_ready(odd));
             (!is_decided).then(|| format!("process {odd} waits"))
         });
+
         let lax = self.io.odd();
         let is_refused = self.io.processes[lax].runtime.is_none();
         self.io.require(is_refused, "a laxer node is refused", || {
@@ -150,7 +161,7 @@ impl World {
         self.replace(Oddity::ReadOnly);
         self.await_calm();
         let read_only = self.io.odd();
-        // First beside writable nodes, then alone for a while, and then beside their successors.
+        // The read-only node runs first beside writable nodes, then alone for a while, and then beside their successors.
         for process in self.io.running().into_iter().filter(|it| *it != read_only) {
             self.require_no_slots(read_only);
             self.io.processes[process].terminate = None;
@@ -161,18 +172,13 @@ impl World {
         self.require_no_slots(read_only);
     }
 
-    /// By the views of the other ready nodes, whose clients it would refuse.
+    /// Checks that the read-only node owns no slot in the views of the other ready nodes, whose clients it would refuse.
     fn require_no_slots(&mut self, read_only: usize) {
         let io = &mut self.io;
         let id = Some(io.processes[read_only].view.me);
         for process in io.running().into_iter().filter(|it| *it != read_only) {
-            let owns = io.is_ready(process)
-                && io.processes[process]
-                    .view
-                    .map
-                    .slots
-                    .iter()
-                    .any(|it| it.node == id);
+            let slots = &io.processes[process].view.map.slots;
+            let owns = io.is_ready(process) && slots.iter().any(|tenure| tenure.node == id);
             io.require(
                 !owns,
                 "a read-only node owns no slot beside a writable one",
@@ -188,6 +194,7 @@ impl World {
         self.await_calm();
         let new = self.io.odd();
         let before = self.io.processes[new].view.map.clone();
+
         self.pass(25_000);
         let early = self.io.slots_of(new);
         self.io.require(
@@ -195,14 +202,17 @@ impl World {
             "busy slots stay for 30 s after a change of members",
             || format!("{early} have moved"),
         );
+
         self.pass(95_000);
-        let (slots, after) = (self.io.slots_of(new), self.io.processes[new].view.map.clone());
+        let slots = self.io.slots_of(new);
+        let after = self.io.processes[new].view.map.clone();
         let has_half = 2 * slots >= SLOTS / after.members.len();
         self.io.require(
             has_half,
             "a new node has half its share after two minutes",
             || format!("it has {slots} slots"),
         );
+
         let moved =
             Slot::all().find(|it| has_call(*it) && before.slots[it.index()] != after.slots[it.index()]);
         self.io.require(

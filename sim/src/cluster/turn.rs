@@ -3,7 +3,7 @@
 use super::World;
 use super::io::{At, Delivery, Io};
 use super::links::{ShardEffects, conn_id};
-use super::process::{Input, Output};
+use super::process::{Input, Output, PendingSurvey};
 use crate::harness::Line;
 use drover_backends::scylla::NodeState;
 use drover_engine::core::{CloseHow, CloseReason, Placement};
@@ -18,7 +18,8 @@ const TICK_MS: u64 = 50;
 
 impl World {
     pub(super) fn run_process(&mut self, process: usize) {
-        let (now, io) = (self.io.now(process), &mut self.io);
+        let io = &mut self.io;
+        let now = io.now(process);
         let state = &mut io.processes[process];
         // A run that was moved forward leaves its old event behind.
         if state.runtime.is_none() || state.due_ms != io.now_ms {
@@ -26,9 +27,11 @@ impl World {
         }
         state.due_ms = u64::MAX;
         if io.now_ms < state.paused_until_ms {
-            return io.wake(process, 1);
+            io.wake(process, 1);
+            return;
         }
         io.wake(process, TICK_MS);
+
         io.processes[process].observe(now, io.reachable(process));
         for (&at, shard) in self.engines.range_mut((process, 0)..(process + 1, 0)) {
             if io.is_turning(at) {
@@ -40,6 +43,7 @@ impl World {
                 .run();
             }
         }
+
         io.processes[process].run_tasks(now.mono_ms);
         while let Some(output) = self.io.processes[process].next_output() {
             self.carry_out(process, output);
@@ -52,8 +56,11 @@ impl World {
     fn carry_out(&mut self, process: usize, output: Output) {
         let io = &mut self.io;
         let post_to_all = |io: &mut Io, input: &dyn Fn() -> Input| {
-            (0..io.plan.shards).for_each(|shard| io.post((process, shard), input()));
+            for shard in 0..io.plan.shards {
+                io.post((process, shard), input());
+            }
         };
+
         match output {
             Output::Request(request, reply) => io.submit(process, request, reply),
             Output::Opened(store, node) => {
@@ -77,13 +84,11 @@ impl World {
                     .iter()
                     .filter(|line| io.conns[**line].accepted.0 == process)
                     .count() as u64;
-                let survey = Rc::new((
-                    Cell::new(Survey {
-                        connections,
-                        busy: io.crowded_slots(),
-                    }),
-                    done,
-                ));
+                let so_far = Cell::new(Survey {
+                    connections,
+                    busy: io.crowded_slots(),
+                });
+                let survey = Rc::new(PendingSurvey { so_far, done });
                 post_to_all(io, &|| Input::Survey(survey.clone()));
             }
             Output::Calls(done) => done(io.reported_calls()),
@@ -101,15 +106,17 @@ impl World {
     fn start_shards(&mut self, process: usize) {
         let io = &mut self.io;
         self.engines.retain(|at, _| io.processes[at.0].runtime.is_some());
+
         let mut shards = Vec::from_iter((0..io.plan.shards).map(|_| Shard::default()));
         for workload in &self.workloads {
-            shards
-                .iter_mut()
-                .zip(workload.rules(io))
-                .for_each(|(shard, rules)| shard.add(rules));
+            for (shard, rules) in shards.iter_mut().zip(workload.rules(io)) {
+                shard.add(rules);
+            }
         }
+
         for (index, mut shard) in shards.into_iter().enumerate() {
-            let (at, now) = ((process, index), io.now(process));
+            let at = (process, index);
+            let now = io.now(process);
             Turn {
                 shard: &mut shard,
                 now,
@@ -149,13 +156,16 @@ impl Turn<'_> {
         for input in mem::take(&mut self.fx.io.shard(at).mailbox) {
             self.handle(input);
         }
+
+        let has_input = |conn: &super::io::Conn| conn.has_left || !conn.unread.is_empty();
         for line in self
             .fx
             .io
-            .lines(|conn| conn.holder == Some(at) && (conn.has_left || !conn.unread.is_empty()))
+            .lines(|conn| conn.holder == Some(at) && has_input(conn))
         {
             self.read(line);
         }
+
         if self
             .shard
             .next_wake_ms()
@@ -167,15 +177,15 @@ impl Turn<'_> {
             self.shard.handle(self.now, Event::Answer, &mut self.fx);
         }
         self.shard.end_of_turn(self.now, &mut self.fx);
+
         let io = &mut *self.fx.io;
         io.route(at);
         if !io.shard(at).unsettled.is_empty() && self.shard.is_settled() {
-            io.shard(at)
-                .unsettled
-                .drain(..)
-                .filter_map(Rc::into_inner)
-                .for_each(|settled| settled());
+            for settled in io.shard(at).unsettled.drain(..).filter_map(Rc::into_inner) {
+                settled();
+            }
         }
+
         if self.shard.is_answering() {
             io.wake(at.0, 1);
         } else if let Some(at_ms) = self.shard.next_wake_ms() {
@@ -183,6 +193,7 @@ impl Turn<'_> {
         }
     }
 
+    /// Tells the engine the shard's view, and whether its lease has lapsed.
     fn place(&mut self) {
         let state = self.fx.io.shard(self.fx.at);
         let placement = Placement::new(state.view.clone(), state.is_lapsed);
@@ -199,13 +210,19 @@ impl Turn<'_> {
     }
 
     fn handle(&mut self, input: Input) {
-        let (shard, now, at, fx) = (&mut *self.shard, self.now, self.fx.at, &mut self.fx);
+        let shard = &mut *self.shard;
+        let now = self.now;
+        let at = self.fx.at;
+        let fx = &mut self.fx;
+
         match input {
             Input::View(view, settled) => {
-                let (state, has_clients) = (fx.io.shard(at), view.has_clients);
+                let has_clients = view.has_clients;
+                let state = fx.io.shard(at);
                 state.view = view;
                 state.unsettled.push(settled);
                 self.place();
+
                 for line in self.fx.io.lines(|conn| !has_clients && conn.accepted == at) {
                     let conn = &self.fx.io.conns[line];
                     match (conn.is_forwarded, conn.holder) {
@@ -220,10 +237,10 @@ impl Turn<'_> {
                 self.check_lease();
             }
             Input::Survey(survey) => {
-                let mut all = survey.0.get();
+                let mut all = survey.so_far.get();
                 all.busy.extend(shard.busy_slots().iter());
-                survey.0.set(all);
-                if let Some((_, done)) = Rc::into_inner(survey) {
+                survey.so_far.set(all);
+                if let Some(PendingSurvey { done, .. }) = Rc::into_inner(survey) {
                     done(all);
                 }
             }
@@ -246,7 +263,7 @@ impl Turn<'_> {
                     fx,
                 );
             }
-            // Its link has ended meanwhile.
+            // The connection's link has ended since it was forwarded.
             Input::Joined(line, ..) if fx.io.conns[line].owner != Some(at.0) => {}
             Input::Joined(line, to, _) if !fx.io.serves(at, to) => {
                 fx.io.refresh(fx.io.conns[line].accepted.0);
@@ -296,6 +313,7 @@ impl Turn<'_> {
             let conn = &mut self.fx.io.conns[line];
             conn.is_paused |= flow == Flow::Pause && conn.accepted == accepted;
         }
+
         if self.fx.io.conns[line].has_left {
             self.fx.close(conn_id(line), CloseHow::Evict, CloseReason::Client);
         }

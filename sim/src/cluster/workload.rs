@@ -18,7 +18,7 @@ const REMOVAL: &str = "an acknowledged removal is in force on every node";
 
 /// One protocol's clients. While one of them acts or receives, [`Io`] acts on its connection.
 pub(super) trait Workload {
-    /// A process starts: the rules of each of its shards.
+    /// Creates this protocol's rules for each shard of a process that starts.
     fn rules(&self, io: &mut Io) -> Vec<Box<dyn Rules>>;
 
     fn clients(&self) -> usize;
@@ -31,7 +31,7 @@ pub(super) trait Workload {
     fn missing(&self, phase: Phase) -> Option<String>;
 }
 
-/// Weald, and some of the others.
+/// Draws the workloads of a run: always Weald, and some of the other protocols.
 pub(super) fn draw(io: &mut Io) -> Vec<Box<dyn Workload>> {
     let mut workloads: Vec<Box<dyn Workload>> = vec![Box::new(weald::Workspaces::new(io))];
     if io.rng.chance(0.6) {

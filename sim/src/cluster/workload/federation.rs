@@ -15,11 +15,11 @@ const AGENT: &str = "agent";
 
 struct Edge {
     machine: Machine,
-    /// What was sent to it and is not applied yet, in order.
+    /// The envelopes that were sent to this edge and are not applied yet, in order.
     owed: VecDeque<Uuid>,
-    /// What the hub has delivered to it, by number.
+    /// The envelopes that the hub has delivered to this edge, by number.
     delivered: BTreeMap<u64, Uuid>,
-    /// The phase of its last message.
+    /// The phase in which this edge sent its last message.
     sent_in: Phase,
     epoch: Option<String>,
 }
@@ -37,10 +37,12 @@ fn id_of(envelope: &str) -> Uuid {
 impl Edges {
     pub(super) fn new(io: &mut Io) -> Self {
         let mut identity = |id| Identity::new(id, &io.rng.bytes()).expect("a valid id");
-        let (hub, identities) = (identity("main"), NAMES.map(identity));
+        let hub = identity("main");
+        let identities = NAMES.map(identity);
         let trust = Trust::of(&identities).with_hub("main", hub.public_key(), "");
         let mut config = Config::new(hub);
         config.shards = io.plan.shards;
+
         let mut state = State::default();
         state.apply(Change::Agent(AGENT.into(), Some(Visibility::Federated)));
         let edges = identities.map(|identity| Edge {
@@ -64,7 +66,8 @@ impl Edges {
                 Change::Pending(_, _, id, _) => self.edges[1 - own].owed.push_back(id),
                 Change::Entry(entry) => {
                     io.coverage.add("envelopes applied", 1);
-                    let (id, next) = (id_of(&entry.envelope), self.edges[own].owed.pop_front());
+                    let id = id_of(&entry.envelope);
+                    let next = self.edges[own].owed.pop_front();
                     io.require(
                         next == Some(id),
                         "an edge applies each envelope once, in order",
@@ -74,7 +77,10 @@ impl Edges {
                 _ => {}
             }
         }
-        output.frames.into_iter().for_each(|frame| io.send(frame));
+
+        for frame in output.frames {
+            io.send(frame);
+        }
         if output.close.is_some() {
             io.hang_up();
         }
@@ -110,6 +116,7 @@ impl Workload for Edges {
                 edge.machine.dialed(io.rng.bytes());
             }
         }
+
         // Once the faults have stopped, one message in each phase shows that the hub works.
         if edge.sent_in < io.phase || io.phase == Phase::Faulty && io.rng.chance(0.3) {
             edge.sent_in = io.phase;
@@ -126,6 +133,7 @@ impl Workload for Edges {
                 .send(draft, io.rng.bytes())
                 .expect("a valid envelope");
         }
+
         self.poll(own, io);
     }
 
@@ -143,15 +151,17 @@ impl Workload for Edges {
                 ..
             } => io.fail(REFUSAL, code.into()),
             Frame::Deliver { seq, envelope, .. } => {
-                let (id, delivered) = (id_of(envelope), &mut self.edges[own].delivered);
+                let id = id_of(envelope);
+                let delivered = &mut self.edges[own].delivered;
                 delivered.entry(seq).or_insert(id);
                 let is_unique = delivered
                     .iter()
-                    .all(|other| (*other.0 == seq) == (*other.1 == id));
+                    .all(|(other_seq, other_id)| (*other_seq == seq) == (*other_id == id));
                 io.require(is_unique, NUMBERS, || format!("{id} as {seq} of {}", NAMES[own]));
             }
             _ => {}
         }
+
         self.edges[own].machine.receive(&message);
         self.poll(own, io);
     }

@@ -18,19 +18,24 @@ const GUEST: usize = 2;
 struct Session {
     connected_ms: u64,
     is_logged_in: bool,
-    /// Its messages, each followed by a request whose answer confirms it.
+    /// The session's unconfirmed messages. Each is followed by a request whose answer confirms it.
     unconfirmed: VecDeque<usize>,
     received: BTreeSet<usize>,
+}
+
+struct SentMessage {
+    phase: Phase,
+    /// The last message that was confirmed before this one was sent.
+    after: Option<usize>,
 }
 
 /// The messages to one peer.
 #[derive(Default)]
 struct Queue {
-    /// Each message's phase, and the last one that was confirmed before it was sent.
-    sent: Vec<(Phase, Option<usize>)>,
+    sent: Vec<SentMessage>,
     confirmed: Option<usize>,
     delivered: BTreeSet<usize>,
-    /// Confirmed, and not delivered.
+    /// The messages that are confirmed but not delivered.
     owed: BTreeSet<usize>,
 }
 
@@ -74,7 +79,8 @@ impl Namespaces {
     }
 
     fn log_in(&self, own: usize, nonce: &[u8], io: &mut Io) {
-        let (identity, device) = (&self.identities[own], Device::ios("token"));
+        let identity = &self.identities[own];
+        let device = Device::ios("token");
         let role = match own {
             AGENT => Role::Agent,
             _ if own == self.pairing => Role::Pairing {
@@ -89,18 +95,23 @@ impl Namespaces {
             key: identity.public(),
             role,
         };
-        io.send(
-            login
-                .frame(identity.sign(&challenge_bytes(&nonce.try_into().expect("32 bytes"))))
-                .to_vec(),
-        );
+
+        let challenge = challenge_bytes(&nonce.try_into().expect("32 bytes"));
+        io.send(login.frame(identity.sign(&challenge)).to_vec());
     }
 
     fn send_message(&mut self, own: usize, io: &mut Io) {
-        let (peer, queue) = (self.identities[PHONE - own].public(), self.queue(PHONE - own));
+        // The agent and the phone write to each other.
+        let recipient = PHONE - own;
+        let peer = self.identities[recipient].public();
+        let queue = self.queue(recipient);
         let number = queue.sent.len();
-        queue.sent.push((io.phase, queue.confirmed));
+        queue.sent.push(SentMessage {
+            phase: io.phase,
+            after: queue.confirmed,
+        });
         self.sessions[own].unconfirmed.push_back(number);
+
         let message = Sealed {
             ciphertext: &(number as u64).to_be_bytes(),
             nonce: io.rng.bytes(),
@@ -120,9 +131,11 @@ impl Namespaces {
             "no message repeats within a connection",
             what,
         );
+
         let queue = self.queue(own);
-        let Some(&(_, after)) = queue.sent.get(number) else {
-            return io.fail(GENUINE, what());
+        let Some(&SentMessage { after, .. }) = queue.sent.get(number) else {
+            io.fail(GENUINE, what());
+            return;
         };
         queue.delivered.insert(number);
         queue.owed.remove(&number);
@@ -147,9 +160,13 @@ impl Namespaces {
 impl Workload for Namespaces {
     fn rules(&self, io: &mut Io) -> Vec<Box<dyn Rules>> {
         let mut config = Config::default();
-        (config.messages_per_minute, config.queue_max) = (u64::MAX, 10_000);
+        config.messages_per_minute = u64::MAX;
+        config.queue_max = 10_000;
         config.gc_interval_ms = io.rng.between(2_000, 10_000);
-        let (config, shards, seed) = (Arc::new(config), io.plan.shards, io.rng.bytes());
+        let config = Arc::new(config);
+
+        let shards = io.plan.shards;
+        let seed = io.rng.bytes();
         let shard = |index| {
             Skald::new(
                 config.clone(),
@@ -235,9 +252,9 @@ impl Workload for Namespaces {
                     .expect("one list for each request");
                 let queue = self.queue(PHONE - own);
                 queue.confirmed = Some(number);
-                queue
-                    .owed
-                    .extend(Some(number).filter(|number| !queue.delivered.contains(number)));
+                if !queue.delivered.contains(&number) {
+                    queue.owed.insert(number);
+                }
             }
             Frame::Message(message) => self.delivered(own, &message.ciphertext, io),
             Frame::AuthError(error) => self.refused(own, &error.code, io),
@@ -251,7 +268,11 @@ impl Workload for Namespaces {
             return Some("the agent's list of phones is not in force".into());
         }
         self.queues.iter().find_map(|(peer, queue)| match phase {
-            Phase::Healed if queue.confirmed.is_none_or(|number| queue.sent[number].0 < phase) => {
+            Phase::Healed
+                if queue
+                    .confirmed
+                    .is_none_or(|number| queue.sent[number].phase < phase) =>
+            {
                 Some(format!("no message to peer {peer} is confirmed"))
             }
             Phase::Audit => Some(format!(

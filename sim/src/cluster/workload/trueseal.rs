@@ -21,7 +21,7 @@ struct Push {
     device: usize,
     sent_in: Phase,
     is_acknowledged: bool,
-    /// It is certainly not stored.
+    /// Whether the push is certainly not stored.
     is_refused: bool,
     id: Option<BlobId>,
 }
@@ -29,7 +29,7 @@ struct Push {
 #[derive(Default)]
 pub(super) struct Inboxes {
     keys: [[u8; 32]; DEVICES],
-    /// A payload is an index of this.
+    /// All pushes. The payload of each is its index here.
     pushes: Vec<Push>,
     unanswered: [VecDeque<usize>; PUSHERS],
     ids: BTreeMap<(usize, BlobId), usize>,
@@ -59,6 +59,7 @@ impl Inboxes {
         push.is_acknowledged = refusal.is_none();
         push.is_refused = refusal.is_some_and(|reason| reason != Reason::INTERNAL);
         self.is_served[push.device] |= push.is_acknowledged && push.sent_in == Phase::Healed;
+
         io.require(refusal.is_none_or(Reason::is_temporary), REFUSAL, || {
             format!("push {number}: {refusal:?}")
         });
@@ -70,10 +71,10 @@ impl Inboxes {
     fn delivered(&mut self, device: usize, id: BlobId, payload: &[u8], io: &mut Io) {
         io.coverage.add("blobs delivered", 1);
         let number = u64::from_be_bytes(payload.try_into().expect("a payload of a pusher's")) as usize;
-        let (push, what) = (&mut self.pushes[number], || {
-            format!("push {number} as {id:?} of device {device}")
-        });
+        let push = &mut self.pushes[number];
+        let what = || format!("push {number} as {id:?} of device {device}");
         io.require(push.device == device && !push.is_refused, GENUINE, what);
+
         let is_unique =
             *push.id.get_or_insert(id) == id && *self.ids.entry((device, id)).or_insert(number) == number;
         io.require(is_unique, NUMBERS, what);
@@ -112,22 +113,25 @@ impl Workload for Inboxes {
     }
 
     fn act(&mut self, client: usize, io: &mut Io) {
-        let (pusher, is_audit) = (client.checked_sub(DEVICES), io.phase == Phase::Audit);
-        if client == ABSENT && !is_audit
-            || pusher.is_some() && (is_audit || self.is_served == [true; DEVICES])
-        {
+        let pusher = client.checked_sub(DEVICES);
+        let is_audit = io.phase == Phase::Audit;
+        let is_away = client == ABSENT && !is_audit;
+        let has_finished_pushing = pusher.is_some() && (is_audit || self.is_served == [true; DEVICES]);
+        if is_away || has_finished_pushing {
             return;
         }
+
         if !io.is_connected() {
             let mut opening = opening(client);
-            (opening.target, opening.identity) =
-                (target(Variant::Tsp).into(), self.keys.get(client).copied());
+            opening.target = target(Variant::Tsp).into();
+            opening.identity = self.keys.get(client).copied();
             io.connect(PROTOCOL, opening);
-            pusher
-                .into_iter()
-                .for_each(|pusher| self.unanswered[pusher].clear());
+            if let Some(pusher) = pusher {
+                self.unanswered[pusher].clear();
+            }
         } else if let Some(pusher) = pusher {
-            let (number, device) = (self.pushes.len(), io.rng.below(DEVICES));
+            let number = self.pushes.len();
+            let device = io.rng.below(DEVICES);
             self.pushes.push(Push {
                 device,
                 sent_in: io.phase,

@@ -16,12 +16,12 @@ use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::envelope::Envelope;
 use drover_wire::weald::error::{Class, Code};
 use drover_wire::weald::frame::{Frame, List32Buf, Wake};
-use log::Log;
+use log::{Log, Numbering};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-/// The devices of a workspace. The others are writers that stay.
+/// The number of a workspace's devices. All but the admin, the reader and the guests are writers that are never removed.
 const DEVICES: usize = 6;
 const ADMIN: usize = 0;
 const READER: usize = 1;
@@ -30,7 +30,7 @@ const GUESTS: [usize; 2] = [4, 5];
 #[derive(Clone)]
 struct Write {
     frame: Bytes,
-    /// When it was first sent.
+    /// When the frame was first sent.
     sent_ms: u64,
     sent_in: Phase,
 }
@@ -43,7 +43,7 @@ struct Device {
     is_waiting: bool,
     /// The last phase in which a request of that phase succeeded.
     served_in: Phase,
-    /// When its removal was acknowledged.
+    /// When the device's removal was acknowledged.
     removed_ms: Option<u64>,
     unacknowledged: BTreeMap<Hash, Write>,
     acknowledged: Vec<(Hash, Write)>,
@@ -55,7 +55,7 @@ struct Space {
     devices: [Device; DEVICES],
     is_minted: Arc<AtomicBool>,
     is_seated: bool,
-    /// With the last set that is known to be in force.
+    /// The workspace, with the last access set that is known to be in force.
     workspace: Option<Workspace>,
     proposal: Option<Proposal>,
     envelopes: Log,
@@ -106,8 +106,11 @@ impl Space {
     fn connect(&mut self, own: usize, io: &mut Io) {
         if io.connect(PROTOCOL, opening(self.number * DEVICES + own)) {
             let device = &mut self.devices[own];
-            (device.connected_ms, device.connected_in) = (io.now_ms, io.phase);
-            (device.is_admitted, device.is_waiting) = (false, false);
+            device.connected_ms = io.now_ms;
+            device.connected_in = io.phase;
+            device.is_admitted = false;
+            device.is_waiting = false;
+
             let groups = List32Buf::from_iter([self.group]);
             send(
                 &Frame::Connect {
@@ -129,6 +132,7 @@ impl Space {
         io.require(!was_removed || io.may_be_stale(), REMOVAL, || {
             format!("device {own} was admitted")
         });
+
         match own {
             ADMIN => {
                 device.is_waiting = true;
@@ -146,28 +150,29 @@ impl Space {
                     },
                     io,
                 );
-                // Its answer follows the replay.
+                // The answer to this query marks the end of the replay.
                 send(&Frame::Wake(Wake::Query), io);
             }
             _ => {
-                // It gives some up, so that a record which lands late is not always followed by its copy.
+                // A writer gives some writes up, so that a record which lands late is not always followed by its copy.
                 device
                     .unacknowledged
                     .retain(|_, _| io.phase < Phase::Audit && io.rng.chance(0.6));
-                device
-                    .unacknowledged
-                    .values()
-                    .for_each(|write| io.send(write.frame.clone()));
+                for write in device.unacknowledged.values() {
+                    io.send(write.frame.clone());
+                }
             }
         }
     }
 
+    /// Sends a new envelope or handshake, or repeats one that was acknowledged.
     fn write(&mut self, own: usize, io: &mut Io) {
-        let (group, device) = (self.group, &mut self.devices[own]);
+        let group = self.group;
+        let device = &mut self.devices[own];
         let repeats = io.rng.chance(io.plan.probability(Fault::Resend));
-        let (id, write) = match io.rng.pick(&device.acknowledged).filter(|_| repeats) {
-            Some(old) => old.clone(),
-            None => {
+        let (id, write) = match io.rng.pick(&device.acknowledged) {
+            Some(old) if repeats => old.clone(),
+            _ => {
                 let message = &io.rng.bytes::<16>();
                 let (log, id, frame) = if io.rng.chance(0.15) {
                     let frame = encode(&Frame::Handshake {
@@ -197,6 +202,7 @@ impl Space {
                 )
             }
         };
+
         io.send(write.frame.clone());
         device.unacknowledged.insert(id, write);
     }
@@ -216,12 +222,14 @@ impl Space {
     }
 
     fn refused(&mut self, own: usize, code: Code, io: &mut Io) {
-        let (device, proposal) = (&mut self.devices[own], self.proposal.as_ref());
+        let device = &mut self.devices[own];
+        let proposal = self.proposal.as_ref();
         let is_justified = match own {
-            // An earlier copy of its set may have come first.
+            // An earlier copy of the admin's set may have come first.
             ADMIN => device.is_admitted && proposal.is_some_and(|it| it.attempts > 1) || io.may_be_stale(),
             _ => device.removed_ms.is_some() || proposal.is_some_and(|it| it.removes == Some(own)),
         };
+
         if code == Code::WriterNotInAccessSet && is_justified {
             if device.removed_ms.is_some() {
                 device.served_in = device.connected_in;
@@ -236,11 +244,13 @@ impl Space {
                 format!("device {own} of workspace {}: {code:?}", self.number)
             });
         }
+
         if own <= READER || !device.is_admitted || io.rng.chance(0.3) {
             io.hang_up();
         }
     }
 
+    /// Checks a replay that has ended. In the audit, the reader reconnects for each page until it has the whole log.
     fn replayed(&mut self, io: &mut Io) {
         let reader = &mut self.devices[READER];
         self.handshakes.replayed(io);
@@ -248,10 +258,11 @@ impl Space {
             self.envelopes.replayed(io);
         } else if self.envelopes.add_page() {
             self.handshakes.add_page();
-            self.envelopes.audit(false, io);
-            self.handshakes.audit(true, io);
+            self.envelopes.audit(Numbering::Ascending, io);
+            self.handshakes.audit(Numbering::Dense, io);
         } else {
-            return io.hang_up();
+            io.hang_up();
+            return;
         }
         reader.served_in = reader.connected_in;
     }
@@ -264,10 +275,9 @@ impl Workload for Workspaces {
             index_bytes_max: io.plan.index_bytes,
             ..Config::default()
         });
-        let (directory, challenges) = (
-            Arc::new(Directory::shared()),
-            Arc::new(Challenges::with_secret(io.rng.bytes())),
-        );
+        let directory = Arc::new(Directory::shared());
+        let challenges = Arc::new(Challenges::with_secret(io.rng.bytes()));
+
         let shard = |index| {
             Weald::new(
                 index,
@@ -287,9 +297,11 @@ impl Workload for Workspaces {
     }
 
     fn act(&mut self, client: usize, io: &mut Io) {
-        let (space, own) = (&mut self.0[client / DEVICES], client % DEVICES);
+        let space = &mut self.0[client / DEVICES];
+        let own = client % DEVICES;
         let device = &space.devices[own];
         let is_done = io.phase > Phase::Faulty && device.served_in == io.phase;
+
         match own {
             ADMIN if !space.is_seated => space.found(io),
             _ if is_done || own != ADMIN && space.workspace.is_none() => {}
@@ -298,12 +310,18 @@ impl Workload for Workspaces {
             _ if !device.is_admitted || device.is_waiting => {}
             ADMIN => space.administer(io),
             _ if io.phase == Phase::Audit => {}
-            _ => (0..io.rng.skewed(1, 3)).for_each(|_| space.write(own, io)),
+            _ => {
+                for _ in 0..io.rng.skewed(1, 3) {
+                    space.write(own, io);
+                }
+            }
         }
     }
 
     fn received(&mut self, client: usize, message: Bytes, io: &mut Io) {
-        let (space, own) = (&mut self.0[client / DEVICES], client % DEVICES);
+        let space = &mut self.0[client / DEVICES];
+        let own = client % DEVICES;
+
         match Frame::decode(&message).expect("the relay writes valid frames") {
             Frame::Join { .. } => {
                 space.is_seated = true;
@@ -336,7 +354,7 @@ impl Workload for Workspaces {
                 let envelope = Envelope::decode(envelope).expect("the relay pushes valid envelopes");
                 space.envelopes.pushed(envelope.seq, envelope.content_hash(), io);
             }
-            // A second one says that the subscription has a gap.
+            // A second SUB_ACK says that the subscription has a gap.
             Frame::SubAck { .. } if space.envelopes.has_head() => io.hang_up(),
             Frame::SubAck { head_seq, .. } => space.envelopes.head_is(head_seq, io),
             Frame::Wake(_) => space.replayed(io),

@@ -21,7 +21,7 @@ pub(super) struct Proposal {
     salt: Salt,
     set: AccessSet,
     pub(super) removes: Option<usize>,
-    /// How often it was sent.
+    /// How often the set was sent.
     pub(super) attempts: u32,
 }
 
@@ -57,7 +57,8 @@ impl Space {
         }
     }
 
-    /// The admin is connected, knows the state, and waits for nothing.
+    /// Sometimes proposes a new set, and sends the open proposal. The admin must be connected, know the state, and wait for
+    /// nothing.
     pub(super) fn administer(&mut self, io: &mut Io) {
         if let Some(workspace) = &self.workspace
             && self.proposal.is_none()
@@ -65,15 +66,20 @@ impl Space {
             && io.rng.chance(0.3)
         {
             let mut draft = workspace.draft();
-            let removes = GUESTS
+            let next_guest = GUESTS
                 .into_iter()
                 .find(|guest| self.devices[*guest].removed_ms.is_none());
-            let removes = removes.filter(|_| io.rng.chance(0.2));
+            let removes = if next_guest.is_some() && io.rng.chance(0.2) {
+                next_guest
+            } else {
+                None
+            };
             if let Some(guest) = removes {
                 draft.remove(&self.devices[guest].identity.public());
             }
             self.propose(*workspace.salt(), &draft, removes);
         }
+
         if let Some(proposal) = &mut self.proposal {
             proposal.attempts += 1;
             self.devices[ADMIN].is_waiting = true;
@@ -89,7 +95,7 @@ impl Space {
     fn propose(&mut self, salt: Salt, draft: &SetDraft, removes: Option<usize>) {
         let admin = &self.devices[ADMIN].identity;
         let mut set = draft.sign(admin).expect("a valid set");
-        // The draft has the real time.
+        // The draft is stamped with the real time, which would differ between runs of a seed.
         set.issued_at_ms = set.version;
         let set = set.signed(&SigningKey::from_bytes(&admin.seed()));
         self.proposal = Some(Proposal {
@@ -100,13 +106,14 @@ impl Space {
         });
     }
 
-    /// The answer to a publication is the set's digest, and that to a query the state.
+    /// Handles the answer to an ACCESS frame: the set's digest after a publication, or the state after a query.
     pub(super) fn access_answered(&mut self, body: &[u8], io: &mut Io) {
         self.devices[ADMIN].is_waiting = false;
         let state = AccessState::decode(body).ok();
         let head = state.as_ref().and_then(|state| state.head);
         let is_accepted =
             |it: &mut Proposal| body == it.set.digest().0 || head == Some((it.set.version, it.set.digest()));
+
         if let Some(Proposal {
             salt, set, removes, ..
         }) = self.proposal.take_if(is_accepted)
@@ -124,12 +131,15 @@ impl Space {
             io.require(head == Some(known) || io.may_be_stale(), DURABLE, || {
                 format!("access set {head:?} in place of {known:?}")
             });
-        } else if let Some(state) = state.filter(|_| self.proposal.is_none()) {
+        } else if let Some(state) = state
+            && self.proposal.is_none()
+        {
             let [admin, others @ ..] = self.devices.each_ref().map(|device| device.identity.public());
             let recovery = Identity::from_seed(&io.rng.bytes()).public();
             let genesis = SetDraft::founding(state.salt, self.group, &admin, &recovery, others);
             self.propose(state.salt, &genesis, None);
         }
+
         if self.proposal.is_none() {
             self.devices[ADMIN].served_in = self.devices[ADMIN].connected_in;
         }

@@ -7,11 +7,19 @@ use std::collections::BTreeMap;
 
 const STRETCH: &str = "a subscription is a stretch of the final log";
 
+/// How a stream's records must be numbered.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Numbering {
+    Ascending,
+    /// The numbers ascend from 0 without gaps.
+    Dense,
+}
+
 /// The numbers that one subscription has delivered.
 struct Stretch {
     from: u64,
     seqs: Vec<u64>,
-    /// The highest number that was acknowledged when it began.
+    /// The highest number that was acknowledged when the subscription began.
     floor: Option<u64>,
     head: Option<u64>,
 }
@@ -23,7 +31,7 @@ pub(super) struct Log {
     ids: BTreeMap<u64, Hash>,
     seqs: BTreeMap<Hash, u64>,
     acknowledged: Option<u64>,
-    /// The last is the current one.
+    /// What each subscription has delivered. The last entry is the current subscription.
     stretches: Vec<Stretch>,
     /// The final log, as far as it has been read.
     audited: Vec<u64>,
@@ -35,7 +43,8 @@ impl Log {
     }
 
     fn saw(&mut self, seq: u64, id: Hash, io: &mut Io) {
-        let (what, floor) = (|| format!("{id:?} as number {seq}"), self.sent.get(&id));
+        let what = || format!("{id:?} as number {seq}");
+        let floor = self.sent.get(&id);
         io.require(floor.is_some(), GENUINE, what);
         let is_unique =
             *self.ids.entry(seq).or_insert(id) == id && *self.seqs.entry(id).or_insert(seq) == seq;
@@ -50,11 +59,10 @@ impl Log {
     }
 
     pub(super) fn subscribe(&mut self, from: u64) {
-        let (seqs, floor) = (Vec::new(), self.acknowledged);
         self.stretches.push(Stretch {
             from,
-            seqs,
-            floor,
+            seqs: Vec::new(),
+            floor: self.acknowledged,
             head: None,
         });
     }
@@ -92,7 +100,7 @@ impl Log {
         self.stretches.last_mut().expect("a subscription").seqs.push(seq);
     }
 
-    /// The current subscription has replayed what was stored.
+    /// Checks that the current subscription's replay has reached what was acknowledged before it began.
     pub(super) fn replayed(&self, io: &mut Io) {
         let stretch = self.stretches.last().expect("a subscription");
         let holds = stretch.seqs.last().copied() >= stretch.floor || io.may_be_stale();
@@ -109,13 +117,16 @@ impl Log {
     }
 
     /// Compares everything that was seen with the final log.
-    pub(super) fn audit(&self, is_dense: bool, io: &mut Io) {
+    pub(super) fn audit(&self, numbering: Numbering, io: &mut Io) {
         let all = &self.audited;
         io.require(all.is_sorted_by(|a, b| a < b), STRETCH, || format!("{all:?}"));
+
         let missing = self.ids.iter().find(|(seq, _)| all.binary_search(seq).is_err());
         io.require(missing.is_none(), DURABLE, || format!("{missing:?} is gone"));
-        let has_gap = is_dense && !all.iter().copied().eq(0..all.len() as u64);
+
+        let has_gap = numbering == Numbering::Dense && !all.iter().copied().eq(0..all.len() as u64);
         io.require(!has_gap, "handshakes are dense", || format!("{all:?}"));
+
         for Stretch { from, seqs, .. } in &self.stretches {
             let rest = &all[all.partition_point(|seq| seq < from)..];
             io.require(rest.starts_with(seqs), STRETCH, || {
