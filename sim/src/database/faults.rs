@@ -10,7 +10,7 @@ use crate::harness::{Summary, report};
 use crate::plan::Seed;
 use drover_backends::scylla::{ConnectError, NodeState, simulated};
 
-/// Its name on the command line.
+/// This simulation's name on the command line.
 pub const NAME: &str = "database";
 /// The names that `--saboteur` takes. Each undoes one safeguard, from the database's side.
 pub const SABOTEURS: &[&str] = &[
@@ -67,7 +67,7 @@ impl Run {
             .require(holds, rule, || format!("the nodes are {states:?}"));
     }
 
-    /// Waits for between these numbers of quarters of a lease.
+    /// Waits for a random time between `min` and `max` quarters of a lease.
     async fn quarters(&self, min: u64, max: u64) {
         let quarter_ms = self.relays.lease_ms / 4;
         self.site.pause(min * quarter_ms, max * quarter_ms).await;
@@ -97,8 +97,10 @@ impl Run {
     /// the older schema does not keep usage exact in a failover.
     async fn serve_three(&mut self) {
         if self.chance(0.7) {
-            return self.serve(&[EAST; 3]).await;
+            self.serve(&[EAST; 3]).await;
+            return;
         }
+
         let older = "UPDATE $.meta SET version = ? WHERE id = 0 IF map_version = null";
         let version = Value::Int(simulated::VERSION.into());
         self.site.lock().database.run(older, &[version], None);
@@ -130,21 +132,24 @@ impl Run {
         }
     }
 
+    /// Restores an older snapshot of the database. Every node must end, and none may start until the floors are raised.
     async fn time_goes_back(&mut self) {
         let raise_floors = async |run: &Self| simulated::raise_floors(run.relays.options(EAST).0).await;
         self.serve(&[EAST; 2]).await;
         self.quarters(0, 4).await;
         let taken_ms = self.relays.now_ms();
         let snapshot = self.site.lock().database.clone();
-        // Without this the map stays as it is, and only the beats tell.
+        // Unless a node joins now, the map stays as it is, and only the beats reveal the restore.
         if self.chance(0.5) {
             self.serve(&[EAST]).await;
         }
+
         let refused = raise_floors(self).await;
         self.require(
             matches!(refused, Err(ConnectError::InUse)),
             "the floors rise only without nodes",
         );
+
         self.quarters(1, 4).await;
         if self.chance(0.3) {
             self.stop().await;
@@ -153,17 +158,21 @@ impl Run {
         self.site.lock().restore(snapshot);
         let restored_ms = self.relays.now_ms();
         self.relays.ledger().lost_ms = Some((taken_ms, restored_ms));
+
         self.quarters(4, 4).await;
         let have_ended = self.running.iter().all(|it| it.node.state() == NodeState::Left);
         let is_refused = self.running.is_empty() || self.relays.start(EAST).await.is_err();
+
         self.stop().await;
         self.require(raise_floors(self).await.is_ok(), "the floors can be raised");
         self.serve(&[EAST; 2]).await;
         self.audit().await;
+
         self.require(have_ended, "every node ends when time goes back");
         self.require(is_refused, "no node starts before the floors are raised");
     }
 
+    /// Runs nodes in places whose quorums need not overlap, and cuts the datacenters apart. Only one place may decide.
     async fn two_quorums(&mut self) {
         if self.chance(0.5) {
             self.site.lock().cut();
@@ -171,13 +180,14 @@ impl Run {
             self.quarters(1, 2).await;
             self.site.lock().heal();
         }
+
         self.serve(&[PLACES, PLACES].concat()).await;
         let home = self.running.first().map_or(EAST, |relay| relay.way.place);
 
         self.site.lock().cut();
         self.start(&PLACES).await;
         self.quarters(6, 10).await;
-        if !home.1 {
+        if !home.uses_global_quorum() {
             self.relays.await_service().await;
         }
         self.site.lock().heal();
@@ -191,6 +201,7 @@ impl Run {
             matches!(refused, Err(ConnectError::InUse)),
             "the home moves only without nodes",
         );
+
         self.stop().await;
         self.require(move_home(self).await.is_ok(), "the home can be moved");
         self.site.lock().happens("moved homes");
@@ -205,6 +216,7 @@ impl Run {
         self.serve_three().await;
         self.quarters(4, 4).await;
         self.relays.ledger().closures = 0;
+
         for _ in 0..2 {
             let silent = self.site.lock().rng.below(COORDINATORS);
             self.site.lock().happens("silent replicas");
@@ -214,6 +226,7 @@ impl Run {
             self.site.lock().silent = None;
             self.site.pause(5_000, 8_000).await;
         }
+
         let (closures, slowest_ms) = {
             let ledger = self.relays.ledger();
             (ledger.closures, ledger.slowest_ms)
@@ -233,6 +246,7 @@ impl Run {
         if self.chance(0.7) {
             self.running.clear();
         }
+
         for id in ids {
             let mut site = self.site.lock();
             site.happens("damaged rows");
@@ -250,6 +264,7 @@ impl Run {
                     .run(&damage, &[value, Value::Int(id.0 as i64)], None);
             }
         }
+
         self.start(&[EAST]).await;
         // A row without a lease gets the default one.
         self.site.pause(8_000, 8_000).await;

@@ -9,33 +9,42 @@ use std::collections::BTreeMap;
 /// The pseudo-column that `INSERT` writes. It keeps a row alive whose other cells are null.
 const MARKER: usize = usize::MAX;
 
-/// Timestamps and values, by column.
+/// A value, with the timestamp of its write.
+#[derive(Clone)]
+struct Cell {
+    timestamp: i64,
+    value: Value,
+}
+
+/// A row's cells, by column.
 #[derive(Clone, Default)]
-struct Row(BTreeMap<usize, (i64, Value)>);
+struct Row(BTreeMap<usize, Cell>);
 
 impl Row {
     fn is_live(&self) -> bool {
-        self.0.values().any(|cell| cell.1 != Value::Null)
+        self.0.values().any(|cell| cell.value != Value::Null)
     }
 
     fn set(&mut self, column: usize, timestamp: i64, value: &Value) {
-        let is_newer = |(at, old): &(i64, Value)| {
-            (timestamp, *value == Value::Null, value) > (*at, *old == Value::Null, old)
+        // The higher timestamp wins, then a deletion, then the greater value.
+        let wins_over = |old: &Cell| {
+            (timestamp, *value == Value::Null, value) > (old.timestamp, old.value == Value::Null, &old.value)
         };
-        if self.0.get(&column).is_none_or(is_newer) {
-            self.0.insert(column, (timestamp, value.clone()));
+        if self.0.get(&column).is_none_or(wins_over) {
+            let value = value.clone();
+            self.0.insert(column, Cell { timestamp, value });
         }
     }
 
     fn delete(&mut self, timestamp: i64) {
-        self.0.retain(|_, cell| cell.0 > timestamp);
+        self.0.retain(|_, cell| cell.timestamp > timestamp);
     }
 }
 
 #[derive(Clone, Default)]
 pub(super) struct Partition {
     statics: Row,
-    /// By clustering key.
+    /// The rows, by clustering key.
     rows: BTreeMap<Vec<Value>, Row>,
     /// The timestamp and the rows of each deletion. One without restrictions also covers the static columns.
     tombstones: Vec<(i64, Vec<Restriction>)>,
@@ -49,7 +58,11 @@ fn covers(restrictions: &[Restriction], key: &[Value]) -> bool {
 
 /// The row that a write names.
 fn clustering_key(write: Bound<'_>) -> Vec<Value> {
-    write.restrictions().into_iter().map(|it| it.2).collect()
+    write
+        .restrictions()
+        .into_iter()
+        .map(|(_, _, value)| value)
+        .collect()
 }
 
 fn column(relation: &Relation) -> usize {
@@ -67,7 +80,7 @@ impl Partition {
             row
         };
         row.and_then(|row| row.0.get(&column))
-            .map_or(&Value::Null, |cell| &cell.1)
+            .map_or(&Value::Null, |cell| &cell.value)
     }
 
     /// Whether the statement's conditions hold.
@@ -82,8 +95,10 @@ impl Partition {
 
     pub(super) fn write(&mut self, write: Bound<'_>, timestamp: i64) {
         if write.0.verb == Verb::Delete {
-            return self.delete(write.restrictions(), timestamp);
+            self.delete(write.restrictions(), timestamp);
+            return;
         }
+
         let key = clustering_key(write);
         let cells = write
             .0
@@ -91,25 +106,27 @@ impl Partition {
             .iter()
             .map(|it| (column(it), write.value(&it.term)));
         let marker = (write.0.verb == Verb::Insert).then_some((MARKER, &Value::Int(0)));
+
         for (column, value) in cells.chain(marker) {
             let is_static = write.table().columns.get(column).is_some_and(|it| it.is_static);
-            let is_deleted = self.tombstones.iter().any(|(at, rows)| {
-                *at >= timestamp
+            let is_deleted = self.tombstones.iter().any(|(deleted_at, rows)| {
+                *deleted_at >= timestamp
                     && if is_static {
                         rows.is_empty()
                     } else {
                         covers(rows, &key)
                     }
             });
-            match (is_deleted, is_static) {
-                (true, _) => {}
-                (false, true) => self.statics.set(column, timestamp, value),
-                (false, false) => self
-                    .rows
-                    .entry(key.clone())
-                    .or_default()
-                    .set(column, timestamp, value),
+            if is_deleted {
+                continue;
             }
+
+            let row = if is_static {
+                &mut self.statics
+            } else {
+                self.rows.entry(key.clone()).or_default()
+            };
+            row.set(column, timestamp, value);
         }
     }
 
@@ -128,18 +145,20 @@ impl Partition {
 
     /// The query's results from this partition, which has this token and key.
     pub(super) fn read(&self, query: Bound<'_>, token: i64, key: &[Value]) -> Vec<Vec<Value>> {
-        let (table, restrictions) = (query.table(), query.restrictions());
+        let table = query.table();
+        let restrictions = query.restrictions();
         let result = |row: Option<(&Vec<Value>, &Row)>| {
             let value = |operand: &Operand| match *operand {
                 Operand::Column(at) if at < table.partition_len => key[at].clone(),
-                Operand::Column(at) if at < table.key_len => {
-                    row.map_or(Value::Null, |row| row.0[at - table.partition_len].clone())
-                }
-                Operand::Column(at) => self.cell(query, row.map(|row| row.1), at).clone(),
+                Operand::Column(at) if at < table.key_len => row.map_or(Value::Null, |(clustering, _)| {
+                    clustering[at - table.partition_len].clone()
+                }),
+                Operand::Column(at) => self.cell(query, row.map(|(_, cells)| cells), at).clone(),
                 Operand::Token | Operand::Limit => Value::Int(token),
             };
             query.0.results.iter().map(value).collect()
         };
+
         let rows = self
             .rows
             .iter()
@@ -150,10 +169,13 @@ impl Partition {
         } else {
             query.partition_limit()
         };
-        let mut results: Vec<_> = match query.0.is_descending {
-            true => rows.rev().take(limit).map(result).collect(),
-            false => rows.take(limit).map(result).collect(),
+        let mut results: Vec<_> = if query.0.is_descending {
+            rows.rev().take(limit).map(result).collect()
+        } else {
+            rows.take(limit).map(result).collect()
         };
+
+        // A partition that has only static cells still gives one row.
         if results.is_empty() && restrictions.is_empty() && self.statics.is_live() {
             results.push(result(None));
         }

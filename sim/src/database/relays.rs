@@ -63,7 +63,7 @@ impl Host for Shards {
     }
 }
 
-/// A running node. Dropping it is kill -9.
+/// A running node. Dropping it stands for `kill -9`.
 pub(super) struct Relay {
     pub(super) way: Arc<Way>,
     pub(super) node: Arc<Node>,
@@ -118,15 +118,18 @@ impl Relays {
             is_dead: false.into(),
         });
         let mut options = simulated::options(way.clone());
-        (options.datacenter, options.global_quorum) = (Some(DATACENTERS[place.0].into()), place.1);
+        options.datacenter = Some(DATACENTERS[place.datacenter()].into());
+        options.global_quorum = place.uses_global_quorum();
         options.bucket_records = 8;
         (options, way)
     }
 
     pub(super) async fn start(&self, place: Place) -> Result<Relay, ConnectError> {
-        let ((options, way), mut node) = (self.options(place), NodeOptions::default());
+        let (options, way) = self.options(place);
+        let mut node = NodeOptions::default();
         node.address = Some((self.site.lock().rng.bytes::<4>(), 7800).into());
         node.lease = Duration::from_millis(self.lease_ms);
+
         let opened = simulated::open_node(options, node).await;
         let outcome = opened
             .as_ref()
@@ -134,9 +137,14 @@ impl Relays {
         self.site
             .lock()
             .note(&format!("a node starts in {place:?}: {outcome}"));
-        let ((store, node), shards) = (opened?, Shards::default());
-        let (store, writes, mut writers) = (Arc::new(store), shards.0.clone(), JoinSet::new());
+
+        let (store, node) = opened?;
+        let store = Arc::new(store);
+        let shards = Shards::default();
+        let writes = shards.0.clone();
         node.join(Arc::new(shards)).await?;
+
+        let mut writers = JoinSet::new();
         for number in 0..REALMS {
             writers.spawn(
                 self.clone()
@@ -153,13 +161,18 @@ impl Relays {
 
     /// Writes to one realm whenever this node serves it, as the engine would.
     async fn write(self, number: u8, store: Arc<Scylla>, node: Arc<Node>, writes: Arc<RwLock<()>>) {
-        let (name, stream, mut loaded) = (realm(&number.to_string()), stream(number), None);
+        let name = realm(&number.to_string());
+        let stream = stream(number);
+        // The realm's next number and its usage, with the generation for which they were loaded.
+        let mut loaded = None;
+
         loop {
             self.site.pause(50, 400).await;
             let _writing = writes.read().await;
             let Some(Owner::Here(generation)) = node.view().map(|view| view.owner(Slot::of(&name))) else {
                 continue;
             };
+
             let began_ms = self.now_ms();
             let (seq, usage) = match loaded.take().filter(|(of, _)| *of == generation) {
                 Some((_, state)) => state,
@@ -168,12 +181,15 @@ impl Relays {
                     Err(_) => continue,
                 },
             };
+
             let mut part = Part::new(name.clone(), generation);
             part.appends.push(sample(stream, seq, 8));
-            let after = (seq + 1, usage + u64::from(part.appends[0].budget_bytes));
-            part.usage = Some(after.1);
+            let usage_after = usage + u64::from(part.appends[0].budget_bytes);
+            part.usage = Some(usage_after);
             let outcome = ask(|done| append_part(&*store, part, done)).await;
-            let (mut site, mut ledger) = (self.site.lock(), self.ledger());
+
+            let mut site = self.site.lock();
+            let mut ledger = self.ledger();
             ledger.slowest_ms = ledger.slowest_ms.max(site.now_ms() - began_ms);
             if outcome.is_ok() {
                 let earlier = ledger
@@ -185,11 +201,20 @@ impl Relays {
                     format!("number {seq} of realm {number}")
                 });
             }
-            // The node's state reads the site's clock.
+
+            // The locks must be released here, because `node.state()` reads the site's clock.
             drop((site, ledger));
             let closes = outcome == Err(StoreError::Unknown) || node.state() == NodeState::Lapsed;
-            self.ledger().closures += usize::from(closes);
-            loaded = (!closes).then_some((generation, outcome.map_or((seq, usage), |()| after)));
+            if closes {
+                self.ledger().closures += 1;
+            } else {
+                let state = if outcome.is_ok() {
+                    (seq + 1, usage_after)
+                } else {
+                    (seq, usage)
+                };
+                loaded = Some((generation, state));
+            }
         }
     }
 
@@ -200,11 +225,13 @@ impl Relays {
         store: &Scylla,
         generation: Generation,
     ) -> Result<(u64, u64), StoreError> {
-        let (name, stream) = (realm(&number.to_string()), stream(number));
+        let name = realm(&number.to_string());
+        let stream = stream(number);
         let usage = ask(|done| store.usage(name.clone(), done)).await?;
         let index = ask(|done| store.index(stream, 0, usize::MAX, done)).await?;
         // This also confirms that no other node has written meanwhile.
         let head = ask(|done| store.take(name, stream, generation, done)).await?;
+
         let held: u64 = index.iter().map(|entry| u64::from(entry.budget_bytes)).sum();
         let is_exact = usage == held || self.ledger().lost_ms.is_some();
         self.site
@@ -225,9 +252,11 @@ impl Relays {
                 writes.all(|(_, (began_ms, _))| *began_ms < since_ms)
             })
         };
+
         while unserved().is_some() && self.now_ms() < since_ms + 2 * self.lease_ms + 3_000 {
             self.site.pause(100, 100).await;
         }
+
         let unserved = unserved();
         self.site
             .lock()

@@ -11,9 +11,9 @@ use std::sync::LazyLock;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Value {
     Null,
-    /// Also a boolean.
+    /// An integer or a boolean.
     Int(i64),
-    /// Also text.
+    /// A blob or a text.
     Bytes(Bytes),
     List(Vec<Value>),
 }
@@ -48,6 +48,7 @@ impl Table {
             .split_once(')')
             .map_or(1, |(partition, _)| partition.split(',').count());
         let key = Vec::from_iter(key.split(',').map(|name| name.trim_matches([' ', '(', ')'])));
+
         let column = |text: &'static str| {
             let words = Vec::from_iter(text.split_whitespace());
             let kind = match words[1] {
@@ -59,13 +60,13 @@ impl Table {
                 "blob" => NativeType::Blob,
                 other => panic!("the model has no type {other}"),
             };
-            let (name, is_static) = (words[0], words.get(2) == Some(&"static"));
             Column {
-                name,
+                name: words[0],
                 kind,
-                is_static,
+                is_static: words.get(2) == Some(&"static"),
             }
         };
+
         let mut columns = Vec::from_iter(columns.split(',').map(column));
         columns.sort_by_key(|column| {
             key.iter()
@@ -86,12 +87,13 @@ impl Table {
             Operand::Token => ("token", NativeType::BigInt),
             Operand::Limit => ("[limit]", NativeType::Int),
         };
-        let kind = match is_list {
-            true => ColumnType::Collection {
+        let kind = if is_list {
+            ColumnType::Collection {
                 frozen: false,
                 typ: CollectionType::List(Box::new(ColumnType::Native(kind))),
-            },
-            false => ColumnType::Native(kind),
+            }
+        } else {
+            ColumnType::Native(kind)
         };
         ColumnSpec::borrowed(name, kind, TableSpec::borrowed("simulated", self.name))
     }
@@ -105,12 +107,13 @@ pub(super) struct Prepared {
 
 pub(super) struct Schema {
     pub(super) tables: Vec<Table>,
-    /// By the statement's number.
+    /// The store's statements, by their numbers.
     pub(super) prepared: Vec<Prepared>,
 }
 
 pub(super) static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     let tables = Vec::from_iter(simulated::TABLES.iter().map(Table::parse));
+
     let prepare = |(name, text)| {
         let statement = Statement::parse(text, &tables);
         let table = &tables[statement.table];
@@ -147,7 +150,7 @@ pub fn token(statement: usize, values: Bytes) -> i64 {
     token_of(&Bound(&SCHEMA.prepared[statement].statement, &values).partition_keys()[0])
 }
 
-/// Any uniform hash will do. No key has the lowest token.
+/// The token of a partition key. Any uniform hash will do, as long as no key has the lowest token.
 pub(super) fn token_of(key: &[Value]) -> i64 {
     let hash = key.iter().fold(0, |hash, value| match value {
         Value::Bytes(bytes) => xxhash_rust::xxh3::xxh3_64_with_seed(bytes, hash),
@@ -166,7 +169,7 @@ fn width(kind: &ColumnType<'_>) -> Option<usize> {
     }
 }
 
-/// Each value is a 32-bit length, negative for null, and that many bytes. A list holds a count and its items.
+/// Decodes a row. Each value is a 32-bit length, negative for null, and that many bytes. A list holds a count and its items.
 pub(super) fn decode(columns: &[ColumnSpec<'_>], mut bytes: Bytes) -> Vec<Value> {
     fn value(kind: &ColumnType<'_>, bytes: &mut Bytes) -> Value {
         let Ok(length) = usize::try_from(bytes.get_i32()) else {
@@ -185,6 +188,7 @@ pub(super) fn decode(columns: &[ColumnSpec<'_>], mut bytes: Bytes) -> Vec<Value>
             _ => Value::Bytes(cell),
         }
     }
+
     columns
         .iter()
         .map(|column| value(column.typ(), &mut bytes))

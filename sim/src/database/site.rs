@@ -20,9 +20,20 @@ use tokio::time::{Instant, sleep};
 pub(super) const DATACENTERS: [&str; 2] = ["east", "west"];
 pub(super) const COORDINATORS: usize = 3;
 
-/// A process's settings: its datacenter, and whether it uses `quorum`.
+/// A process's settings: its datacenter, and whether it uses `quorum`. The `Debug` form is part of the trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place(pub(super) usize, pub(super) bool);
+
+impl Place {
+    /// The datacenter's index in [`DATACENTERS`].
+    pub(super) fn datacenter(self) -> usize {
+        self.0
+    }
+
+    pub(super) fn uses_global_quorum(self) -> bool {
+        self.1
+    }
+}
 
 pub(super) struct Site {
     pub(super) database: Database,
@@ -127,7 +138,12 @@ impl Site {
 
     pub(super) fn heal(&mut self) {
         self.note("the datacenters are joined");
-        let changed = self.halves.take().into_iter().flatten().filter(|half| half.1);
+        let changed = self
+            .halves
+            .take()
+            .into_iter()
+            .flatten()
+            .filter(|(_, has_changed)| *has_changed);
         let mut changed = Vec::from_iter(changed);
         self.require(changed.len() < 2, "one place decides", || {
             "both datacenters have taken writes".into()
@@ -151,13 +167,13 @@ impl Site {
     fn answer(&mut self, place: Place, request: Request) -> Result<Response, ExecutionError> {
         let is_global = request.is_global && !self.has("local-claim");
         let mut batch = Batch::decode(request);
+
         let outcome = match (self.saboteur.as_deref(), batch.calls[0].name()) {
             _ if is_global && self.halves.is_some() => {
-                let (consistency, required, alive) = (Consistency::Quorum, 4, 3);
                 let unavailable = DbError::Unavailable {
-                    consistency,
-                    required,
-                    alive,
+                    consistency: Consistency::Quorum,
+                    required: 4,
+                    alive: 3,
                 };
                 return Err(error(unavailable, ""));
             }
@@ -179,6 +195,7 @@ impl Site {
             }),
             _ => self.execute(place, &batch),
         };
+
         Ok(batch.encode(&outcome.map_err(|why| error(DbError::Invalid, why))?))
     }
 
@@ -187,7 +204,7 @@ impl Site {
         let Some(halves) = &mut self.halves else {
             return self.database.execute(batch);
         };
-        let (database, has_changed) = &mut halves[place.0];
+        let (database, has_changed) = &mut halves[place.datacenter()];
         let outcome = database.execute(batch)?;
         *has_changed |= outcome.is_applied && !batch.is_read();
         Ok(outcome)
@@ -198,7 +215,7 @@ impl Site {
 pub(super) struct Way {
     pub(super) site: Shared,
     pub(super) place: Place,
-    /// The process was killed, and sends nothing more.
+    /// Set once the process has been killed. It then sends nothing more.
     pub(super) is_dead: AtomicBool,
 }
 
@@ -238,13 +255,17 @@ impl Environment for Way {
         if self.is_dead.load(Relaxed) {
             return Box::pin(std::future::pending());
         }
-        let (site, place) = (self.site.clone(), self.place);
+
+        let site = self.site.clone();
+        let place = self.place;
         let is_random = site.lock().has("any-coordinator");
-        let coordinator = match is_random {
-            true => site.lock().rng.below(COORDINATORS),
-            false => request.coordinator,
+        let coordinator = if is_random {
+            site.lock().rng.below(COORDINATORS)
+        } else {
+            request.coordinator
         };
-        // A task of its own, since a request arrives even if its sender has given up.
+
+        // The request gets a task of its own, since it arrives even if its sender has given up.
         let served = tokio::spawn(async move {
             site.cross(coordinator).await;
             let response = site.lock().answer(place, request);

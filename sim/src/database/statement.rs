@@ -14,9 +14,9 @@ pub(super) enum Verb {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Operand {
-    /// By its index in [`Table::columns`].
+    /// A column, by its index in [`Table::columns`].
     Column(usize),
-    /// Of the partition key.
+    /// The token of the partition key.
     Token,
     Limit,
 }
@@ -32,7 +32,7 @@ pub(super) enum Operator {
 }
 
 impl Operator {
-    /// Null equals null, and has no order.
+    /// Whether `left` stands in this relation to `right`. Null equals null, and has no order.
     pub(super) fn holds(self, left: &Value, right: &Value) -> bool {
         match (self, right) {
             (Self::Equal, _) => left == right,
@@ -86,6 +86,7 @@ impl Statement {
             .iter()
             .position(|table| Some(table.name) == name)
             .expect("a known table");
+
         let mut parser = Parser {
             words: &words,
             table: &tables[table],
@@ -117,10 +118,12 @@ impl<'a> Parser<'a> {
 
     /// Skips these words if they come next.
     fn accept(&mut self, phrase: &str) -> bool {
-        let rest = self.words.strip_prefix(&Vec::from_iter(phrase.split(' '))[..]);
-        let rest = rest.map(|rest| self.words.len() - rest.len());
-        self.words = &self.words[rest.unwrap_or(0)..];
-        rest.is_some()
+        let phrase = Vec::from_iter(phrase.split(' '));
+        let is_next = self.words.starts_with(&phrase);
+        if is_next {
+            self.words = &self.words[phrase.len()..];
+        }
+        is_next
     }
 
     fn require(&mut self, phrase: &str) {
@@ -191,8 +194,10 @@ impl<'a> Parser<'a> {
             self.statement.verb = Verb::Delete;
         } else {
             self.require(&format!("INSERT INTO {table} ("));
-            return self.parse_insert();
+            self.parse_insert();
+            return;
         }
+
         self.require("WHERE");
         self.statement.filters = self.list("AND", Self::relation);
         if self.accept("IF") {
@@ -215,19 +220,21 @@ impl<'a> Parser<'a> {
         self.statement.verb = Verb::Insert;
         let operands = self.list(",", Self::operand);
         self.require(") VALUES (");
+
         for operand in operands {
-            let (operator, term) = (Operator::Equal, self.term(operand, false));
+            let term = self.term(operand, false);
             let relations = match operand {
                 Operand::Column(at) if at < self.table.key_len => &mut self.statement.filters,
                 _ => &mut self.statement.assignments,
             };
             relations.push(Relation {
                 operand,
-                operator,
+                operator: Operator::Equal,
                 term,
             });
             self.accept(",");
         }
+
         self.require(")");
         self.statement.if_not_exists = self.accept("IF NOT EXISTS");
     }
@@ -284,7 +291,7 @@ impl<'a> Bound<'a> {
         self.count(self.0.partition_limit.as_ref()).min(self.limit())
     }
 
-    /// The partitions that it names; none if it scans the table.
+    /// The keys of the partitions that the statement names. There are none if it scans the table.
     pub(super) fn partition_keys(self) -> Vec<Vec<Value>> {
         (0..self.table().partition_len).fold(vec![Vec::new()], |keys, at| {
             let filter = self
@@ -319,7 +326,7 @@ impl<'a> Bound<'a> {
         })
     }
 
-    /// Its restrictions of rows, in the order of the clustering columns.
+    /// The statement's restrictions of rows, in the order of the clustering columns.
     pub(super) fn restrictions(self) -> Vec<Restriction> {
         let restriction = |filter: &'a Relation| match filter.operand {
             Operand::Column(at) => Some((
@@ -330,7 +337,7 @@ impl<'a> Bound<'a> {
             Operand::Token | Operand::Limit => None,
         };
         let mut restrictions = Vec::from_iter(self.0.filters.iter().filter_map(restriction));
-        restrictions.sort_by_key(|restriction| restriction.0);
+        restrictions.sort_by_key(|(column, ..)| *column);
         restrictions
     }
 }
