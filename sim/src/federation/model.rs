@@ -43,7 +43,9 @@ impl Model {
         match change {
             Change::Pending(_, target, id, _) => {
                 self.sent.insert(*id, (client, self.sent.len()));
-                self.owed.extend((target != "hub").then_some(id));
+                if target != "hub" {
+                    self.owed.insert(*id);
+                }
             }
             Change::Entry(entry) => {
                 let id = Envelope::parse(&entry.envelope)
@@ -101,13 +103,15 @@ impl Model {
     }
 
     pub(super) fn crashed(&self, store: &dyn Store, host: &mut Host) {
-        let (mut logged, mut after) = (Vec::new(), 0);
+        let mut logged = Vec::new();
+        let mut after = 0;
         while let Ok(rows) = routing_log(store, after)
             && let Some(last) = rows.last()
         {
             after = last.0;
             logged.extend(rows.iter().map(|(_, route)| Uuid(route.event_id)));
         }
+
         for id in &self.acknowledged {
             let count = logged.iter().filter(|logged| *logged == id).count();
             if count != 1 {
@@ -120,7 +124,7 @@ impl Model {
         self.in_backup.clone_from(&self.acknowledged);
     }
 
-    /// What was acknowledged after the backup may be lost.
+    /// Follows a restore of the hub, which may lose what was acknowledged after the backup.
     pub(super) fn restored(&mut self) {
         self.owed
             .retain(|id| self.in_backup.contains(id) || !self.acknowledged.contains(id));

@@ -7,17 +7,24 @@ use drover_storage::blob::{Access, Job, ObjectName, Output, URL_LIFETIME_S, Uplo
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, channel};
 
+/// A URL that was signed for an upload.
+struct UploadUrl {
+    name: ObjectName,
+    bytes: u64,
+    expires_s: u64,
+}
+
 #[derive(Default)]
 pub(super) struct Bucket {
     lengths: BTreeMap<ObjectName, u64>,
-    /// The upload URLs that are valid: the object, its length, and the last second.
-    urls: Vec<(ObjectName, u64, u64)>,
-    /// Those of the running process.
+    /// The upload URLs that are still valid.
+    urls: Vec<UploadUrl>,
+    /// The jobs that the running process has submitted.
     jobs: Option<Receiver<(Job, Completion)>>,
 }
 
 impl Bucket {
-    /// Connects it to a process that starts.
+    /// Connects the bucket to a process that starts.
     pub(super) fn attach(&mut self) -> Blobs {
         let (sender, jobs) = channel();
         self.jobs = Some(jobs);
@@ -32,7 +39,7 @@ impl Bucket {
 
     /// The tenant uses some of its URLs, whatever has become of their reservations.
     pub(super) fn upload(&mut self, host: &mut Host) {
-        for (name, bytes, _) in &self.urls {
+        for UploadUrl { name, bytes, .. } in &self.urls {
             if host.rng.chance(0.3) {
                 self.lengths.entry(name.clone()).or_insert(*bytes);
             }
@@ -41,7 +48,7 @@ impl Bucket {
 
     pub(super) fn run_jobs(&mut self, host: &mut Host) {
         let now_s = host.now().wall_ms / 1000;
-        self.urls.retain(|(.., until_s)| now_s < *until_s);
+        self.urls.retain(|url| now_s < url.expires_s);
         while let Some((job, completion)) = self.jobs.as_ref().and_then(|jobs| jobs.try_recv().ok()) {
             let (shard, mail) = completion.mail(self.run(job));
             host.post(shard, mail);
@@ -61,8 +68,14 @@ impl Bucket {
             Job::Sign(name, access, from_s) => {
                 if let Access::Put(bytes) = access {
                     // Parts arrive at once, so that some uploads can be completed.
-                    self.lengths.extend(name.as_part().map(|_| (name.clone(), bytes)));
-                    self.urls.push((name, bytes, from_s + URL_LIFETIME_S));
+                    if name.as_part().is_some() {
+                        self.lengths.insert(name.clone(), bytes);
+                    }
+                    self.urls.push(UploadUrl {
+                        name,
+                        bytes,
+                        expires_s: from_s + URL_LIFETIME_S,
+                    });
                 }
                 return Output::Url("https://bucket.example/".into());
             }
@@ -72,7 +85,9 @@ impl Bucket {
                 return Output::Deleted(vec![true; names.len()]);
             }
             Job::DeleteIdleParts(ids) => {
-                ids.iter().for_each(|id| self.delete_parts(*id));
+                for id in &ids {
+                    self.delete_parts(*id);
+                }
                 return Output::Deleted(vec![true; ids.len()]);
             }
             Job::Assemble(_, parts, name) => _ = self.lengths.insert(name, parts.iter().map(|it| it.1).sum()),

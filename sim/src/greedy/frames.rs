@@ -20,7 +20,7 @@ use ed25519_dalek::SigningKey;
 
 const GROUP: GroupId = GroupId([7; 32]);
 const UNSIGNED: Signature = Signature([0; 64]);
-/// The objects that it names. They are few, so that it reserves each again at another size.
+/// The number of objects that the founder names. They are few, so that it reserves each again at another size.
 const OBJECTS: usize = 12;
 
 /// What the founder does about a frame from the relay.
@@ -31,7 +31,7 @@ pub(super) enum Next {
 }
 
 pub(super) struct Founder {
-    /// Its own, and that of the second authorizer.
+    /// The founder's own key, and that of the second authorizer.
     keys: [SigningKey; 2],
     identity: Identity,
     is_admitted: bool,
@@ -39,7 +39,7 @@ pub(super) struct Founder {
     planned: Vec<Bytes>,
     /// The epoch of the group's retention chain, as last heard.
     epoch: u64,
-    /// Rises with each wrap and bundle.
+    /// The epoch for wraps and bundles. It rises with each action.
     counter: u64,
 }
 
@@ -69,10 +69,13 @@ fn join(request: &join::Request<'_>) -> Bytes {
 
 /// Bytes that no other call returns, at most `bytes_max` of them.
 fn filler(bytes_max: u64, host: &mut Host) -> Vec<u8> {
-    let length = host
-        .rng
-        .skewed(8, bytes_max)
-        .max(host.rng.between(8, bytes_max) * u64::from(host.rng.chance(0.5)));
+    let skewed = host.rng.skewed(8, bytes_max);
+    let uniform = host.rng.between(8, bytes_max);
+    let length = if host.rng.chance(0.5) {
+        skewed.max(uniform)
+    } else {
+        skewed
+    };
     host.rng.bytes::<8>().repeat(length as usize / 8)
 }
 
@@ -134,10 +137,14 @@ impl Founder {
             groups: groups.as_list(),
             sent_at_ms: 0,
         });
-        (self.is_admitted, self.planned) = (false, Vec::new());
-        if stored_access(host).1.is_some() {
+        self.is_admitted = false;
+        self.planned = Vec::new();
+
+        let (_, set) = stored_access(host);
+        if set.is_some() {
             return connect;
         }
+
         self.planned.push(connect);
         let banner = codes::minted(0).expect("a workspace").banner;
         join(&join::Request::Reserve {
@@ -152,7 +159,8 @@ impl Founder {
         match Frame::decode(message) {
             Ok(Frame::ConnectAck { .. }) => return Next::Wait,
             Ok(Frame::AuthChallenge { challenge }) => {
-                let (device_key, signature) = (self.identity.public(), sign(&self.keys[0], challenge));
+                let device_key = self.identity.public();
+                let signature = sign(&self.keys[0], challenge);
                 return Next::Send(encoded(&Frame::Auth {
                     device_key,
                     signature,
@@ -177,6 +185,7 @@ impl Founder {
             }
             _ => {}
         }
+
         match self.planned.pop() {
             Some(next) => Next::Send(next),
             None if self.is_admitted => Next::Done,
@@ -190,10 +199,13 @@ impl Founder {
                 host.coverage.add("multipart uploads", 1);
                 let session = &session[..];
                 let parts = vec![(1, &b"tag"[..]), (2, &b"tag"[..])];
-                self.planned.push(blob(&match host.rng.chance(0.7) {
-                    true => blob::Request::MultipartAbort { session },
-                    false => blob::Request::MultipartComplete { session, parts },
-                }));
+                // Planned frames are sent last first, so the two parts go before this one.
+                let ending = if host.rng.chance(0.7) {
+                    blob::Request::MultipartAbort { session }
+                } else {
+                    blob::Request::MultipartComplete { session, parts }
+                };
+                self.planned.push(blob(&ending));
                 for (part_number, part_bytes) in [(1, PART_BYTES), (2, 1)] {
                     self.planned.push(blob(&blob::Request::MultipartPart {
                         session,
@@ -205,7 +217,9 @@ impl Founder {
             Ok(blob::Response::Position(position)) => {
                 self.epoch = position.control_epoch;
                 let request = if position.control_digest.is_none() || host.rng.chance(0.2) {
-                    self.epoch += u64::from(position.control_digest.is_some());
+                    if position.control_digest.is_some() {
+                        self.epoch += 1;
+                    }
                     let control = Control {
                         group: GROUP,
                         epoch: self.epoch,
@@ -239,16 +253,20 @@ impl Founder {
     pub(super) fn next(&mut self, host: &mut Host) -> Bytes {
         let (salt, set) = stored_access(host);
         let Some(set) = set else {
-            let (founder, recovery) = (self.identity.public(), Identity::from_seed(&[3; 32]).public());
+            let founder = self.identity.public();
+            let recovery = Identity::from_seed(&[3; 32]).public();
             return self.publish(&SetDraft::founding(salt, GROUP, &founder, &recovery, []));
         };
+
         // With two authorizers, a policy can be due at once.
         if set.authorizers.len() == 1 {
             let second = Identity::from_seed(&[2; 32]).public();
             return self.publish(Workspace::new(salt, set).draft().add_authorizer(&second));
         }
+
         self.counter += 1;
-        let (epoch, wall_ms) = (self.counter, host.now().wall_ms);
+        let epoch = self.counter;
+        let wall_ms = host.now().wall_ms;
         let known = codes::token(0, host.rng.below(codes::TOKENS));
         match host.rng.below(20) {
             0..4 => send(host).0,
@@ -268,71 +286,15 @@ impl Founder {
                 .encode();
                 encoded(&Frame::Wrap { body: &body })
             }
-            7 => {
-                let packages: BytesListBuf = (0..3).map(|_| filler(30_000, host)).collect();
-                let fetch = Keys::Fetch {
-                    device: self.identity.public(),
-                    count: 1,
-                };
-                self.planned.push(encoded(&Frame::Keys(fetch)));
-                encoded(&Frame::Keys(Keys::Publish {
-                    packages: packages.as_list(),
-                }))
-            }
-            8 => {
-                let token = if host.rng.chance(0.3) {
-                    known
-                } else {
-                    Token(host.rng.bytes())
-                };
-                let (group, ct) = (&GROUP.0, &filler(30_000, host));
-                self.planned.extend(
-                    host.rng
-                        .chance(0.3)
-                        .then(|| invite(&invite_admin::Request::Revoke { token: &token.0 })),
-                );
-                self.planned.push(invite(&invite_admin::Request::Refresh {
-                    token: &token.0,
-                    group,
-                    epoch,
-                    ct,
-                }));
-                self.create_invite(token, token == known, host)
-            }
-            9 => {
-                let (token, nonce, device) = (&known.0, &host.rng.bytes::<16>(), &host.rng.bytes::<32>());
-                self.planned.push(join(&join::Request::Commit {
-                    token,
-                    nonce,
-                    device,
-                    group: &GROUP.0,
-                }));
-                self.planned
-                    .push(join(&join::Request::Park { token, nonce, device }));
-                join(&join::Request::Reserve {
-                    token,
-                    code: codes::CODE,
-                    nonce,
-                    device,
-                })
-            }
+            7 => self.publish_key_packages(host),
+            8 => self.manage_invite(known, epoch, host),
+            9 => self.redeem_invite(known, host),
             10 => encoded(&Frame::Wake(Wake::Register {
                 handle: host.rng.bytes(),
                 categories: 1,
                 expires_at_ms: wall_ms + 600_000,
             })),
-            11 | 12 => {
-                let mut draft = Workspace::new(salt, set.clone()).draft();
-                let keys = set.authorizers.iter().chain(&set.recovery);
-                let kept = Vec::from_iter(keys.map(|key| EntryHash::of(key, &salt)));
-                match set.entries.iter().find(|entry| !kept.contains(entry)) {
-                    Some(entry) if set.entries.len() > 500 || host.rng.chance(0.5) => {
-                        _ = draft.remove_entry(entry)
-                    }
-                    _ => (0..200).for_each(|_| _ = draft.add_entry(EntryHash(host.rng.bytes()))),
-                }
-                self.publish(&draft)
-            }
+            11 | 12 => self.change_access(salt, &set, host),
             13..16 => blob(&blob::Request::Put {
                 workspace: b"",
                 group: GROUP,
@@ -341,38 +303,115 @@ impl Founder {
             }),
             16 | 17 => blob(&blob::Request::Position { group: GROUP }),
             18 => self.authorize_deletion(&set, host),
+            _ => self.drop_history(host),
+        }
+    }
+
+    /// Publishes key packages, and plans to fetch one.
+    fn publish_key_packages(&mut self, host: &mut Host) -> Bytes {
+        let packages: BytesListBuf = (0..3).map(|_| filler(30_000, host)).collect();
+        let fetch = Keys::Fetch {
+            device: self.identity.public(),
+            count: 1,
+        };
+        self.planned.push(encoded(&Frame::Keys(fetch)));
+        encoded(&Frame::Keys(Keys::Publish {
+            packages: packages.as_list(),
+        }))
+    }
+
+    /// Creates an invite, and plans to refresh it and sometimes to revoke it. `known` is a token whose code is known.
+    fn manage_invite(&mut self, known: Token, epoch: u64, host: &mut Host) -> Bytes {
+        let token = if host.rng.chance(0.3) {
+            known
+        } else {
+            Token(host.rng.bytes())
+        };
+        let group = &GROUP.0;
+        let ct = &filler(30_000, host);
+        if host.rng.chance(0.3) {
+            self.planned
+                .push(invite(&invite_admin::Request::Revoke { token: &token.0 }));
+        }
+        self.planned.push(invite(&invite_admin::Request::Refresh {
+            token: &token.0,
+            group,
+            epoch,
+            ct,
+        }));
+        self.create_invite(token, token == known, host)
+    }
+
+    /// Reserves a seat for a new device, and plans to park and to commit it.
+    fn redeem_invite(&mut self, known: Token, host: &mut Host) -> Bytes {
+        let token = &known.0;
+        let nonce = &host.rng.bytes::<16>();
+        let device = &host.rng.bytes::<32>();
+        self.planned.push(join(&join::Request::Commit {
+            token,
+            nonce,
+            device,
+            group: &GROUP.0,
+        }));
+        self.planned
+            .push(join(&join::Request::Park { token, nonce, device }));
+        join(&join::Request::Reserve {
+            token,
+            code: codes::CODE,
+            nonce,
+            device,
+        })
+    }
+
+    /// Publishes an access set that has one entry less or 200 more. Authorizers and recovery keys stay.
+    fn change_access(&self, salt: Salt, set: &AccessSet, host: &mut Host) -> Bytes {
+        let mut draft = Workspace::new(salt, set.clone()).draft();
+        let keys = set.authorizers.iter().chain(&set.recovery);
+        let kept = Vec::from_iter(keys.map(|key| EntryHash::of(key, &salt)));
+        match set.entries.iter().find(|entry| !kept.contains(entry)) {
+            Some(entry) if set.entries.len() > 500 || host.rng.chance(0.5) => _ = draft.remove_entry(entry),
             _ => {
-                // Most of its checkpoints are followed by no DROP that frees anything.
-                let (send, checkpoint) = send(host);
-                let request = drop::Request {
-                    group: GROUP,
-                    checkpoint,
-                    snapshots: Vec::new(),
-                    epoch: self.epoch,
-                    policy_version: Some(1),
-                    destruction_digest: None,
-                    sig: UNSIGNED,
-                };
-                let drop = encoded(&Frame::Drop {
-                    payload: &request.signed(&self.keys[0]).encode(),
-                });
-                self.planned.extend(host.rng.chance(0.15).then(|| drop.clone()));
-                self.planned.push(send);
-                drop
+                for _ in 0..200 {
+                    _ = draft.add_entry(EntryHash(host.rng.bytes()));
+                }
             }
         }
+        self.publish(&draft)
+    }
+
+    /// Sends a DROP before its checkpoint, and plans the checkpoint and sometimes the same DROP after it.
+    fn drop_history(&mut self, host: &mut Host) -> Bytes {
+        // Most of the founder's checkpoints are followed by no DROP that frees anything.
+        let (send, checkpoint) = send(host);
+        let request = drop::Request {
+            group: GROUP,
+            checkpoint,
+            snapshots: Vec::new(),
+            epoch: self.epoch,
+            policy_version: Some(1),
+            destruction_digest: None,
+            sig: UNSIGNED,
+        };
+        let drop = encoded(&Frame::Drop {
+            payload: &request.signed(&self.keys[0]).encode(),
+        });
+        if host.rng.chance(0.15) {
+            self.planned.push(drop.clone());
+        }
+        self.planned.push(send);
+        drop
     }
 
     fn publish(&self, draft: &SetDraft) -> Bytes {
         let mut set = draft.sign(&self.identity).expect("a valid set");
-        // The draft has the real time.
+        // The draft is stamped with the real time, which would differ between runs of a seed.
         set.issued_at_ms = set.version;
         encoded(&Frame::Access {
             body: &set.signed(&self.keys[0]).encode(),
         })
     }
 
-    /// Hashing a code is slow, so only the invites that it joins have a real one.
+    /// A frame that creates an invite. Hashing a code is slow, so only the invites that the founder redeems have a real one.
     fn create_invite(&self, token: Token, has_code: bool, host: &mut Host) -> Bytes {
         let wall_ms = host.now().wall_ms;
         let code_hash = has_code.then(|| codes::hash(&token)).flatten();
@@ -394,7 +433,7 @@ impl Founder {
         invite(&invite_admin::Request::Create { record })
     }
 
-    /// A policy that is due at once, and then a destruction.
+    /// Returns a frame with a policy that is due at once, and plans a destruction to follow it.
     fn authorize_deletion(&mut self, set: &AccessSet, host: &mut Host) -> Bytes {
         let destruction = Destruction {
             group: GROUP,
@@ -407,6 +446,7 @@ impl Founder {
         };
         let destruction = self.keys.iter().fold(destruction, Destruction::signed);
         self.planned.push(blob(&blob::Request::Destruction(destruction)));
+
         let policy = Policy {
             group: GROUP,
             version: 1,

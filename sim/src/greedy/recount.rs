@@ -33,42 +33,75 @@ pub(super) struct Recount {
     /// The log's records as they are stored, less what each may have beyond its ciphertext.
     log_held: u64,
     control_bytes: u64,
-    /// The keys and values of its control records, and its names in the directory.
+    /// The size of the keys and values of the tenant's control records, and of its names in the directory.
     control_held: u64,
     media_bytes: u64,
     media_held: u64,
 }
 
-/// The items of a CBOR value, in order: each one's number or length, and the content of a byte string.
-fn items(mut rest: &[u8]) -> Vec<(u64, &[u8])> {
+/// One item of a CBOR value.
+struct Item<'a> {
+    /// The item's value or length.
+    number: u64,
+    /// The content of a byte string. It is empty for other items.
+    content: &'a [u8],
+}
+
+/// The items of a CBOR value, in order and without their nesting.
+fn items(mut rest: &[u8]) -> Vec<Item<'_>> {
+    const BYTE_STRING: u8 = 2;
+
     let mut items = Vec::new();
     while let Some((head, tail)) = rest.split_first() {
+        // The head's low five bits are the number itself, or from 24 on say how many bytes hold it.
         let (extra, tail) = tail.split_at((head & 31).checked_sub(24).map_or(0, |power| 1 << power));
         let small = if extra.is_empty() { head & 31 } else { 0 };
         let number = (extra.iter()).fold(u64::from(small), |sum, byte| sum << 8 | u64::from(*byte));
-        let content;
-        (content, rest) = tail.split_at(if head >> 5 == 2 { number as usize } else { 0 });
-        items.push((number, content));
+
+        let content_bytes = if head >> 5 == BYTE_STRING {
+            number as usize
+        } else {
+            0
+        };
+        let (content, tail) = tail.split_at(content_bytes);
+        items.push(Item { number, content });
+        rest = tail;
     }
     items
 }
 
-/// The recorded objects, and the parts of the uploads that were aborted or have lost their object.
+/// The size of the recorded objects, and of the parts of the uploads that were aborted or have lost their object.
 fn media_bytes(main: &Records) -> u64 {
+    // Positions among a record's items. An upload's parts are pairs of a number and a length.
+    const OBJECT_LENGTH: usize = 1;
+    const UPLOAD_STATE: usize = 4;
+    const UPLOAD_PARTS: usize = 6;
     const ABORTED: u64 = 2;
+
     let of_kind = |prefix: &'static [u8]| {
         (main.iter()).filter_map(move |(key, value)| Some((key.strip_prefix(prefix)?, items(value))))
     };
     let objects = Vec::from_iter(of_kind(b"object/").map(|(_, object)| object));
-    let has_object = |id| objects.iter().flatten().any(|(_, content)| *content == id);
-    let loose = of_kind(b"upload/").filter(|(id, upload)| upload[4].0 == ABORTED || !has_object(*id));
-    let parts = loose.map(|(_, upload)| upload[6..].chunks(2).map(|part| part[1].0).sum::<u64>());
-    objects.iter().map(|object| object[1].0).chain(parts).sum()
+    let has_object = |id| objects.iter().flatten().any(|item| item.content == id);
+    let loose =
+        of_kind(b"upload/").filter(|(id, upload)| upload[UPLOAD_STATE].number == ABORTED || !has_object(*id));
+    let parts = loose.map(|(_, upload)| {
+        upload[UPLOAD_PARTS..]
+            .chunks(2)
+            .map(|part| part[1].number)
+            .sum::<u64>()
+    });
+    objects
+        .iter()
+        .map(|object| object[OBJECT_LENGTH].number)
+        .chain(parts)
+        .sum()
 }
 
 impl Recount {
     pub(super) fn of(partitions: &BTreeSet<Partition>, bucket: &Bucket, host: &Host) -> Self {
-        let (mut count, realm) = (Self::default(), codes::realm(0));
+        let mut count = Self::default();
+        let realm = codes::realm(0);
         host.store.on_disk(|disk| {
             for partition in partitions {
                 let records = disk.scan(partition, Vec::new(), usize::MAX);
@@ -88,6 +121,7 @@ impl Recount {
                 }
             }
         });
+
         let names = DirectoryKind::ALL.map(|kind| host.store.caller(0).directory(kind).unwrap_or_default());
         count.control_held += (names.iter().flatten())
             .map(|it| it.key.name.len() as u64)
@@ -123,6 +157,7 @@ impl Recount {
                 host.fail(BOUNDED, format!("{what}: {held} bytes under a limit of {limit}"));
             }
         }
+
         host.coverage.add(
             "looks at a log beyond its limit",
             (self.log_bytes > limits.log_bytes).into(),

@@ -17,12 +17,12 @@ struct Connection {
     peer: usize,
     pairing_token: Option<Vec<u8>>,
     logged_in: bool,
-    /// Its messages since its last presence list, by order of arrival.
+    /// The connection's messages since its last presence list, in order of arrival.
     unconfirmed: Vec<usize>,
-    /// Its last `Authorize` left the guest out.
+    /// Whether the connection's last `Authorize` left the guest out.
     revokes: bool,
     has_authorized: bool,
-    /// If its last `Authorize` also rejects a pending guest: the guest's `pairings` at that time.
+    /// If the connection's last `Authorize` also rejects a pending guest: the guest's `pairings` at that time.
     rejects: Option<usize>,
     last_delivered: Option<usize>,
     offline: BTreeSet<usize>,
@@ -31,21 +31,21 @@ struct Connection {
 #[derive(Default)]
 struct Peer {
     has_logged_in: bool,
-    /// Its queue may be purged at any time, so nothing is owed to it.
+    /// Whether the peer's queue may be purged at any time, so that nothing is owed to it.
     may_be_purged: bool,
     is_revoked: bool,
-    /// It has no record, and has not tried to pair since.
+    /// Whether the relay has no record of the peer, which has not tried to pair since its rejection.
     is_rejected: bool,
-    /// Pairing connections that it has opened.
+    /// The number of pairing connections that the peer has opened.
     pairings: usize,
-    /// Messages that arrived earlier must not be delivered.
+    /// Messages with a lower number must not be delivered to the peer.
     purged_before: usize,
     last_delivered: Option<usize>,
 }
 
 struct Message {
     to: usize,
-    /// As the recipient must get it.
+    /// The message as the recipient must get it.
     frame: proto::Message,
     refused: bool,
     delivered: bool,
@@ -56,7 +56,7 @@ pub(super) struct Model {
     keys: Vec<PublicKey>,
     peers: Vec<Peer>,
     connections: BTreeMap<Line, Connection>,
-    /// In order of arrival.
+    /// All messages, in order of arrival.
     messages: Vec<Message>,
     by_nonce: BTreeMap<Vec<u8>, usize>,
     /// Confirmed store-and-forward messages that have not been delivered.
@@ -117,7 +117,8 @@ impl Model {
         };
         match frame {
             Frame::Message(message) => {
-                let (from, to) = (connection.peer, peer_of(&self.keys, &message.peer));
+                let from = connection.peer;
+                let to = peer_of(&self.keys, &message.peer);
                 connection.unconfirmed.push(self.messages.len());
                 self.by_nonce.insert(message.nonce.clone(), self.messages.len());
                 self.messages.push(Message {
@@ -134,6 +135,7 @@ impl Model {
                 let guest = connection.peer + GUEST;
                 connection.revokes = !list.clients.contains(&self.keys[guest].0.into());
                 self.peers[guest].is_revoked &= connection.revokes;
+
                 let is_later = std::mem::replace(&mut connection.has_authorized, true);
                 let rejects = connection.revokes && is_later && !self.is_pairing(guest);
                 if let Some(connection) = self.connections.get_mut(&line) {
@@ -148,27 +150,32 @@ impl Model {
     pub(super) fn outbound(&mut self, line: Line, frame: Frame, host: &mut Host) -> Result<(), &'static str> {
         let require = |holds: bool, rule| holds.then_some(()).ok_or(rule);
         let connection = self.connections.get_mut(&line).ok_or("nothing follows a close")?;
-        let (own, peer) = (connection.peer, &mut self.peers[connection.peer]);
+        let own = connection.peer;
+        let peer = &mut self.peers[own];
+
         let is_handshake = matches!(
             frame,
             Frame::Challenge(_) | Frame::AuthOk(_) | Frame::AuthError(_)
         );
         require(connection.logged_in != is_handshake, "nothing precedes AuthOk")?;
+
         match frame {
             Frame::AuthOk(_) => {
                 if let Some(token) = connection.pairing_token.take() {
                     host.coverage.add("pairings", 1);
                     return require(self.used_tokens.insert(token), "a pairing window has one winner");
                 }
-                (connection.logged_in, peer.has_logged_in) = (true, true);
-                // A pairing that is still on its way would empty its queue.
+                connection.logged_in = true;
+                peer.has_logged_in = true;
+                // A pairing that is still on its way would empty the peer's queue.
                 self.peers[own].may_be_purged |= self.is_pairing(own);
                 require(!self.peers[own].is_revoked, "a revoked device stays out")?;
             }
             Frame::AuthorizeOk(_) if connection.revokes => {
                 host.coverage.add("revocations", 1);
                 let guest = &mut self.peers[own + GUEST];
-                (guest.is_revoked, guest.purged_before) = (true, self.messages.len());
+                guest.is_revoked = true;
+                guest.purged_before = self.messages.len();
                 guest.is_rejected |= connection.rejects == Some(guest.pairings);
             }
             Frame::ClientPaired(paired) => require(
@@ -178,8 +185,8 @@ impl Model {
             // The relay reads no further frame before it has answered one.
             Frame::Error(_) | Frame::PeerOffline(_) => {
                 host.coverage.add("refused messages", 1);
-                let message =
-                    &mut self.messages[connection.unconfirmed.pop().ok_or("only messages are refused")?];
+                let number = connection.unconfirmed.pop().ok_or("only messages are refused")?;
+                let message = &mut self.messages[number];
                 message.refused = true;
                 require(!message.delivered, "a refused message is not delivered")?;
             }
@@ -220,15 +227,15 @@ impl Model {
                     !peer.is_revoked && number >= peer.purged_before,
                     "revocation purges the queue",
                 )?;
+
                 let is_repeat = std::mem::replace(&mut message.delivered, true) && !frame.live;
-                host.coverage.add(
-                    if is_repeat {
-                        "repeated deliveries"
-                    } else {
-                        "deliveries"
-                    },
-                    1,
-                );
+                let situation = if is_repeat {
+                    "repeated deliveries"
+                } else {
+                    "deliveries"
+                };
+                host.coverage.add(situation, 1);
+
                 let is_next = |last: &mut Option<usize>| last.replace(number) < Some(number);
                 require(
                     is_next(&mut connection.last_delivered)

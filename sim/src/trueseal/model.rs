@@ -15,7 +15,7 @@ pub(super) const ABSENT: usize = 0;
 pub(super) const DURABLE: &str = "an acknowledged push is on disk until it is handled or expires";
 pub(super) const QUOTA: &str = "quotas are exact";
 
-/// Blobs and bytes.
+/// An inbox's usage: its number of blobs, and their bytes.
 type Usage = [i64; 2];
 
 fn add([blobs, total]: Usage, bytes: usize) -> Usage {
@@ -25,10 +25,10 @@ fn add([blobs, total]: Usage, bytes: usize) -> Usage {
 #[derive(Default)]
 struct Push {
     device: usize,
-    /// Of the whole envelope.
+    /// The size of the whole envelope.
     bytes: usize,
     payload_bytes: usize,
-    /// Its envelope names another key.
+    /// Whether the push's envelope names another key than its recipient's.
     is_misaddressed: bool,
     seq: u64,
     expires_ms: u64,
@@ -71,7 +71,7 @@ fn leading_number(bytes: &[u8]) -> usize {
     u64::from_be_bytes(bytes.as_chunks().0[0]) as usize
 }
 
-/// Whether its device leaves it unacknowledged for good.
+/// Whether the device leaves this push unacknowledged for good.
 fn is_deferred(push: usize) -> bool {
     push.is_multiple_of(7)
 }
@@ -111,7 +111,8 @@ impl Model {
 
     /// Draws a push: its number, recipient and envelope.
     pub(super) fn push(&mut self, variant: Variant, host: &mut Host) -> (usize, Key, Vec<u8>) {
-        let (push, device) = (self.pushes.len(), host.rng.below(self.inboxes.len()));
+        let push = self.pushes.len();
+        let device = host.rng.below(self.inboxes.len());
         let payload_bytes = host.rng.between(8, host.plan.ct_bytes as u64) as usize;
         let is_misaddressed = variant == Variant::Tsp && host.rng.chance(0.02);
         let named = if is_misaddressed {
@@ -121,12 +122,14 @@ impl Model {
         };
         let envelope = envelope(named, push, payload_bytes);
         let bytes = envelope.len();
+
         let unanswered = self.inboxes[device].answered.map(|amount| -amount);
         let base = host.store.on_disk(|disk| {
             disk.stream(self.stream(device))
                 .map(|(_, record)| record.bytes.len())
                 .fold(unanswered, add)
         });
+
         self.inboxes[device].sent = add(self.inboxes[device].sent, bytes);
         self.pushes.push(Push {
             device,
@@ -141,7 +144,8 @@ impl Model {
 
     pub(super) fn written(&mut self, append: &Append) {
         let push = &mut self.pushes[push_of(&append.bytes)];
-        (push.seq, push.expires_ms) = (append.seq, leading_number(&append.id.0) as u64);
+        push.seq = append.seq;
+        push.expires_ms = leading_number(&append.id.0) as u64;
     }
 
     fn answered(&mut self, push: usize) {
@@ -169,10 +173,11 @@ impl Model {
             payload_bytes,
             ..
         } = self.pushes[push];
-        if !host.store.on_disk(|disk| {
+        let is_on_disk = host.store.on_disk(|disk| {
             disk.record(self.stream(device), seq)
                 .is_some_and(|record| record.bytes == envelope(self.key(device), push, payload_bytes))
-        }) {
+        });
+        if !is_on_disk {
             host.fail(DURABLE, format!("push {push} is missing from inbox {device}"));
         }
     }
@@ -187,17 +192,20 @@ impl Model {
             is_handled,
             ..
         } = self.pushes[push];
+
         if self.pushes[push].is_misaddressed {
             host.fail(
                 "an envelope names its recipient",
                 format!("push {push} was stored"),
             );
         }
+
         let was_written = seq != 0;
         if !was_written || (!is_handled && expires_ms > self.wall_max_ms) {
             self.inboxes[device].owed.insert(push);
             self.check_on_disk(push, host);
         }
+
         let least = self
             .owed(device)
             .map(|push| self.pushes[push].bytes)
@@ -215,6 +223,7 @@ impl Model {
             .add("inbox full", (reason == Reason::INBOX_FULL).into());
         host.coverage
             .add("rate limited", (reason == Reason::RATE_LIMITED).into());
+
         self.answered(push);
         self.pushes[push].is_refused = reason != Reason::INTERNAL;
         let Push {
@@ -224,6 +233,7 @@ impl Model {
             is_misaddressed,
             ..
         } = self.pushes[push];
+
         let most = [0, 1].map(|at| base[at] + self.inboxes[device].sent[at]);
         if reason == Reason::INBOX_FULL && self.fits(most) {
             host.fail(
@@ -231,10 +241,12 @@ impl Model {
                 format!("inbox {device} refused push {push} and would hold at most {most:?}"),
             );
         }
+
         host.coverage.add("misaddressed", is_misaddressed.into());
-        let permanent = match bytes > self.config.envelope_bytes_max {
-            true => Some(Reason::TOO_LARGE),
-            false => is_misaddressed.then_some(Reason::MALFORMED),
+        let permanent = if bytes > self.config.envelope_bytes_max {
+            Some(Reason::TOO_LARGE)
+        } else {
+            is_misaddressed.then_some(Reason::MALFORMED)
         };
         if Some(reason).filter(|reason| !reason.is_temporary()) != permanent {
             host.fail(
@@ -244,7 +256,7 @@ impl Model {
         }
     }
 
-    /// The relay queues a Deliver.
+    /// Checks a Deliver that the relay queues: its blob must be on disk and not expired.
     pub(super) fn leaves(&self, envelope: &[u8], host: &mut Host) {
         let push = push_of(envelope);
         if self.pushes[push].expires_ms <= host.now().wall_ms {
@@ -257,7 +269,9 @@ impl Model {
     pub(super) fn delivered(&mut self, device: usize, id: BlobId, bytes: &[u8], host: &mut Host) -> bool {
         host.coverage.add("delivered", 1);
         let number = push_of(bytes);
-        let (push, inbox) = (&mut self.pushes[number], &mut self.inboxes[device]);
+        let push = &mut self.pushes[number];
+        let inbox = &mut self.inboxes[device];
+
         if push.device != device
             || push.is_refused
             || bytes != envelope(Key(inbox.key), number, push.payload_bytes)
@@ -270,6 +284,7 @@ impl Model {
         if *inbox.ids.entry(id).or_insert(number) != number {
             host.fail("a blob id is never reused", format!("{id:?} of inbox {device}"));
         }
+
         push.is_handled = !is_deferred(number);
         if push.is_handled {
             inbox.owed.remove(&number);
@@ -277,14 +292,18 @@ impl Model {
         push.is_handled
     }
 
-    /// Nothing owed is lost, nothing handled or expired is left, and the session has delivered all the rest.
+    /// Checks an inbox at the end: nothing owed is lost, nothing handled or expired is left, and the session has delivered
+    /// all the rest.
     pub(super) fn settled(
         &self,
         device: usize,
         session: Option<&BTreeSet<BlobId>>,
         host: &mut Host,
     ) -> Result<(), Violation> {
-        self.owed(device).for_each(|push| self.check_on_disk(push, host));
+        for push in self.owed(device) {
+            self.check_on_disk(push, host);
+        }
+
         let wall_ms = host.now().wall_ms;
         host.store.on_disk(|disk| {
             disk.stream(self.stream(device)).try_for_each(|(seq, record)| {
