@@ -91,10 +91,11 @@ impl Figure {
 
 /// The rows that the command asks about.
 fn results(document: &Document) -> Vec<&RowDocument> {
-    let results = document.rows.iter().filter(|row| !document.is_yardstick(row));
-    match Vec::from_iter(results) {
-        none if none.is_empty() => document.rows.iter().collect(),
-        results => results,
+    let results = Vec::from_iter(document.rows.iter().filter(|row| !document.is_yardstick(row)));
+    if results.is_empty() {
+        document.rows.iter().collect()
+    } else {
+        results
     }
 }
 
@@ -105,10 +106,12 @@ pub(super) fn lead(document: &Document) -> Option<&'static Figure> {
     if let Some(figures) = question(first) {
         return figures.first();
     }
+
     let has_suffered = |row: &&RowDocument| row.valid && row.median("mos").is_some_and(|mos| mos < CLEAN_MOS);
     let is_voice = first.setting("traffic").is_some_and(|traffic| traffic == "voice");
     // A paced load has the rate that was asked for.
     let is_paced = first.median("late_p99_ms").is_some();
+
     let candidates = [
         ("mos", is_voice && results.iter().any(has_suffered)),
         ("p99_ms", is_paced),
@@ -131,6 +134,7 @@ pub(super) fn sentence(document: &Document) -> String {
     let Some(first) = results.first() else {
         return "Nothing was measured.".to_owned();
     };
+
     let alike: Vec<&RowDocument> = results
         .iter()
         .copied()
@@ -138,6 +142,7 @@ pub(super) fn sentence(document: &Document) -> String {
         .collect();
     let labelled = alike.iter().copied().zip(labels::apart(&alike, ""));
     let valid: Vec<(&RowDocument, String)> = labelled.filter(|(row, _)| row.valid).collect();
+
     let mut answer = match (&valid[..], lead(document)) {
         ([], _) => {
             let why = first.invalid_reason.as_deref().unwrap_or_default();
@@ -166,13 +171,15 @@ pub(super) fn sentence(document: &Document) -> String {
             let swept = Sweep::of(document).and_then(|sweep| swept(&sweep, figure));
             let said = swept.or_else(|| extremes(&valid, figure));
             let said = said.unwrap_or_else(|| single(valid[0].0));
-            match alike.len() < results.len() {
-                true => format!("{}: {said}", first.name),
-                false => said,
+            if alike.len() < results.len() {
+                format!("{}: {said}", first.name)
+            } else {
+                said
             }
         }
         ([(row, _), ..], _) => single(row),
     };
+
     answer.extend(shares(document, &valid));
     answer.extend(drops(document, &valid));
     if alike.len() < results.len() && !document.must_reach.is_empty() {
@@ -185,7 +192,7 @@ pub(super) fn sentence(document: &Document) -> String {
     answer
 }
 
-/// What a search found, and what ended it.
+/// Says what a search for the highest load found, and what ended it.
 fn capacity(row: &RowDocument, saturation: &Saturation) -> Option<String> {
     let calls = row.median("calls")?;
     let limit = saturation.limit(calls as usize);
@@ -194,6 +201,8 @@ fn capacity(row: &RowDocument, saturation: &Saturation) -> Option<String> {
     let busiest = limit.and_then(|step| step.busiest_thread_cores).or(cores);
     let is_busy = busiest.is_some_and(|cores| cores >= Saturation::BUSY_CORES);
     let by = saturation.stopped_by.split([',', ':']).next().unwrap_or_default();
+
+    // "At least" marks a search that ended before the relay's limit was found.
     let (at_least, end) = match cores {
         _ if by == Saturation::CUT_SHORT => ("At least ", format!("{by} ended the search")),
         _ if by.starts_with("the most") => ("At least ", "the bench tries no more".to_owned()),
@@ -219,13 +228,16 @@ fn capacity(row: &RowDocument, saturation: &Saturation) -> Option<String> {
         ),
         None => ("", format!("{by} ended the search")),
     };
+
     let traffic = row
         .setting("traffic")
         .map_or_else(String::new, |traffic| traffic + " ");
     let size = row
         .setting("participants")
         .map_or_else(String::new, |count| format!(" of {count}"));
-    let (calls, bound) = (number(calls, 0), saturation.until_p99_ms);
+
+    let calls = number(calls, 0);
+    let bound = saturation.until_p99_ms;
     let mut found = format!("{at_least}{calls} {traffic}calls{size} at a p99 of {bound} ms; {end}.");
     if let Some(per_core) = row.median("calls_per_core") {
         found += &format!(
@@ -236,34 +248,42 @@ fn capacity(row: &RowDocument, saturation: &Saturation) -> Option<String> {
     Some(found)
 }
 
-/// How a figure changes along each line of a sweep, if there are few.
+/// Says how a figure changes along each line of a sweep, if there are few lines and all cover the same span.
 fn swept(sweep: &Sweep<'_>, figure: &Figure) -> Option<String> {
-    let name = &sweep.lines[0].1[0].1.name;
+    let name = &sweep.lines[0].first_row().name;
     let lines: Vec<_> = sweep
         .lines
         .iter()
-        .filter(|(_, rows)| rows[0].1.name == *name)
+        .filter(|line| line.first_row().name == *name)
         .collect();
-    let (mut span, mut parts) = (None, Vec::new());
-    for (label, rows) in &lines {
-        let valid = rows.iter().filter(|(_, row)| row.valid);
+
+    let mut span = None;
+    let mut parts = Vec::new();
+    for line in &lines {
+        let valid = line.points.iter().filter(|(_, row)| row.valid);
         let mut points = valid.filter_map(|(x, row)| Some((*x, figure.text(row.median(figure.name)?), *row)));
-        let ((from_x, from, first), (to_x, to, last)) = (points.next()?, points.next_back()?);
-        if *span.get_or_insert((from_x, to_x)) != (from_x, to_x) || lines.len() > 3 {
+        let (from_x, from, first) = points.next()?;
+        let (to_x, to, last) = points.next_back()?;
+        if *span.get_or_insert((from_x, to_x)) != (from_x, to_x) || lines.len() > LISTED_MAX {
             return None;
         }
+
         let with = if lines.len() > 1 {
-            format!(" with {label}")
+            format!(" with {}", line.label)
         } else {
             String::new()
         };
-        let doubt = match first.differs(last, figure.name) {
-            true => String::new(),
-            false => format!(" ({})", doubt([first, last])),
+        let doubt = if first.differs(last, figure.name) {
+            String::new()
+        } else {
+            format!(" ({})", doubt([first, last]))
         };
         parts.push(format!("from {from} to {to}{with}{doubt}"));
     }
-    let ((from, to), noun, title) = (span?, figure.noun, &sweep.title);
+
+    let (from, to) = span?;
+    let noun = figure.noun;
+    let title = &sweep.title;
     Some(format!(
         "{noun} goes {} as {title} goes from {from} to {to}.",
         parts.join(", and ")
@@ -272,9 +292,10 @@ fn swept(sweep: &Sweep<'_>, figure: &Figure) -> Option<String> {
 
 /// Why a difference between these rows is not a result.
 fn doubt(rows: [&RowDocument; 2]) -> &'static str {
-    match rows.iter().all(|row| row.runs.len() > 1) {
-        true => "within the spread of the runs",
-        false => "from a single run, so the spread is unknown",
+    if rows.iter().all(|row| row.runs.len() > 1) {
+        "within the spread of the runs"
+    } else {
+        "from a single run, so the spread is unknown"
     }
 }
 
@@ -285,19 +306,25 @@ fn extremes(rows: &[(&RowDocument, String)], figure: &Figure) -> Option<String> 
         rows.iter()
             .filter_map(|(row, _)| Some((row.median(figure.name)?, *row)))
     };
-    let least = values().min_by(|a, b| a.0.total_cmp(&b.0))?;
-    let most = values().max_by(|a, b| a.0.total_cmp(&b.0))?;
-    let (noun, [low, high]) = (figure.noun, [least.0, most.0].map(|value| figure.text(value)));
+    let (least, least_row) = values().min_by(|(a, _), (b, _)| a.total_cmp(b))?;
+    let (most, most_row) = values().max_by(|(a, _), (b, _)| a.total_cmp(b))?;
+
+    let noun = figure.noun;
+    let low = figure.text(least);
+    let high = figure.text(most);
     if low == high {
         return Some(format!("{noun} is {low} in every variant."));
     }
-    if !least.1.differs(most.1, figure.name) {
-        let doubt = doubt([least.1, most.1]);
+
+    if !least_row.differs(most_row, figure.name) {
+        let doubt = doubt([least_row, most_row]);
         return Some(format!(
             "{noun} ranges from {low} to {high}, {doubt}, which ranks no variant."
         ));
     }
-    let [lowest, highest] = [least.1, most.1].map(|end| ties(rows, end, figure));
+
+    let lowest = ties(rows, least_row, figure);
+    let highest = ties(rows, most_row, figure);
     Some(format!(
         "{noun} ranges from {low} with {lowest} to {high} with {highest}."
     ))
@@ -327,7 +354,8 @@ fn shares(document: &Document, rows: &[(&RowDocument, String)]) -> Option<String
         };
         Some(format!("{:.0}%{with}", row.median(way.share.name)?))
     });
-    let (each, way) = (Vec::from_iter(each).join("; "), way.title.to_lowercase());
+    let each = Vec::from_iter(each).join("; ");
+    let way = way.title.to_lowercase();
     Some(format!(
         " Beside the competing traffic, the share of the {way} was {each}."
     ))
@@ -340,12 +368,16 @@ fn drops(document: &Document, rows: &[(&RowDocument, String)]) -> Option<String>
             .filter_map(move |(row, _)| Some((row.median(way.dropped.name)?, *row, way)))
     });
     let (percent, worst, way) = all
-        .max_by(|a, b| a.0.total_cmp(&b.0))
-        .filter(|worst| worst.0 >= DROPS_PERCENT)?;
-    let with = match rows.iter().any(|(row, _)| row.differs(worst, way.dropped.name)) {
-        true => format!(", with {}", ties(rows, worst, &way.dropped)),
-        false => String::new(),
+        .max_by(|(a, ..), (b, ..)| a.total_cmp(b))
+        .filter(|(percent, ..)| *percent >= DROPS_PERCENT)?;
+
+    let rows_differ = rows.iter().any(|(row, _)| row.differs(worst, way.dropped.name));
+    let with = if rows_differ {
+        format!(", with {}", ties(rows, worst, &way.dropped))
+    } else {
+        String::new()
     };
+
     let way = way.title.to_lowercase();
     Some(format!(
         " The {way}'s queue dropped up to {percent:.0}% of the packets{with}."
@@ -361,6 +393,7 @@ fn single(row: &RowDocument) -> String {
         });
         return format!("{}: {}.", row.what, Vec::from_iter(parts).join(", "));
     }
+
     let parts = [
         ("rate_per_s", "", 0, " a second"),
         ("p99_ms", "a p99 of ", 2, " ms"),
@@ -386,7 +419,8 @@ mod tests {
             let mut document = document();
             document.rows.retain(|row| row.saturation.is_some());
             let saturation = document.rows[0].saturation.as_mut().expect("a search");
-            (saturation.steps[1].server_cores, saturation.stopped_by) = (cores, by.to_owned());
+            saturation.steps[1].server_cores = cores;
+            saturation.stopped_by = by.to_owned();
             sentence(&document)
         };
         assert_eq!(

@@ -251,6 +251,7 @@ pub(super) fn judged(rows: &[RowDocument]) -> Vec<Judged> {
             "p99 of a SEND beside an attack, times idle",
         )
     });
+
     let mut judged = Vec::new();
     for target in TARGETS.into_iter().chain([GENERATOR]).chain(hostile) {
         for row in rows.iter().filter(|row| target.is_for(row)) {
@@ -272,7 +273,7 @@ pub(super) fn judged(rows: &[RowDocument]) -> Vec<Judged> {
 }
 
 impl Target {
-    /// Each bound is stated for one transport, and two differ by driver.
+    /// Whether the target applies to a row. Each target is stated for one transport, and two differ by driver.
     fn is_for(&self, row: &RowDocument) -> bool {
         let stated_for = if self.row == "idle-tls" { "wss" } else { "ws" };
         let is_of_transport = row
@@ -312,19 +313,22 @@ pub(super) fn multiples(rows: &[RowDocument], compared: &[(&str, &str)]) -> Vec<
 /// Each row as a multiple of the first row that differs from it in exactly one of the variant axes.
 pub(super) fn variants(rows: &[RowDocument]) -> Vec<Multiple> {
     let mut multiples = Vec::new();
-    for (axis, (at, row)) in AXES
-        .iter()
-        .flat_map(|axis| std::iter::repeat(*axis).zip(rows.iter().enumerate()))
-    {
-        let rest = |row: &RowDocument| {
+    for axis in AXES {
+        let other_settings = |row: &RowDocument| {
             let mut settings = row.settings.clone();
             settings.remove(axis);
             settings
         };
-        let first = rows[..at]
-            .iter()
-            .find(|first| first.name == row.name && rest(first) == rest(row));
-        multiples.extend(first.and_then(|first| Some(Multiple::of(row, first, first.setting(axis)?))));
+        for (at, row) in rows.iter().enumerate() {
+            let first = rows[..at]
+                .iter()
+                .find(|first| first.name == row.name && other_settings(first) == other_settings(row));
+            if let Some(first) = first
+                && let Some(baseline) = first.setting(axis)
+            {
+                multiples.push(Multiple::of(row, first, baseline));
+            }
+        }
     }
     multiples
 }

@@ -21,7 +21,7 @@ const COLOURS: [&str; 12] = [
 const GRID: (&str, &str) = ("#8885", "none");
 const BASELINE_COLOUR: &str = "#8c8c8c";
 const BAD_COLOUR: &str = "#d43d2a";
-/// For lines that share a colour.
+/// The dash patterns that tell apart lines of the same colour.
 const DASHES: [&str; 4] = ["none", "7 4", "2 3", "9 3 2 3"];
 
 /// What a bar or line stands for, which gives its colour.
@@ -87,7 +87,7 @@ pub(super) enum Axis {
     Linear,
     /// Logarithmic.
     Log,
-    /// For quantiles: 0.9, 0.99, 0.999 and so on are evenly spaced, and the maximum is half a step after the last.
+    /// An axis for quantiles: 0.9, 0.99, 0.999 and so on are evenly spaced, and the maximum is half a step after the last.
     Nines {
         /// The highest quantile below 1.
         last: f64,
@@ -109,6 +109,7 @@ impl Axis {
         let (least, most) = values.fold((f64::INFINITY, 0.0), |(least, most): (f64, f64), value| {
             (least.min(value), most.max(value))
         });
+
         // Division gives 0.3 where multiplication by 0.1 would not.
         let round_values =
             (0..19).flat_map(|exponent| [1.0, 2.0, 5.0].map(|digit| digit * 10f64.powi(exponent) / 1e4));
@@ -121,6 +122,7 @@ impl Axis {
                     .to_owned(),
             )
         };
+
         match self {
             Axis::Linear => {
                 let most = if most > 0.0 { most } else { 1.0 };
@@ -152,6 +154,7 @@ impl Axis {
                 let last = all
                     .partition_point(|value| *value < most)
                     .clamp(first + 1, all.len() - 1);
+
                 let stride = if last - first < count {
                     1
                 } else {
@@ -183,6 +186,7 @@ pub(crate) fn bars(xml: &mut Xml, title: &str, digits: usize, bars: &[Bar]) {
         let ends = bars.iter().map(|bar| bar.spread.1.max(bar.value).max(0.0));
         let ticks = Axis::Linear.ticks(ends, if width > 500.0 { 9 } else { 3 });
         let place = |value| scaled(Axis::Linear, &ticks, value, 1.0, 1.0 + room);
+
         let mut top = paragraph(xml, (1.0, 0.0), width, title) + 8.0;
         for bar in bars {
             top = paragraph(xml, (1.0, top), width, &bar.label) + 3.0;
@@ -198,7 +202,9 @@ pub(crate) fn bars(xml: &mut Xml, title: &str, digits: usize, bars: &[Bar]) {
                     1.0,
                 );
             }
-            let (length, middle) = (round(place(bar.value) - 1.0).max(0.5), top + BAR_HEIGHT / 2.0);
+
+            let length = round(place(bar.value) - 1.0).max(0.5);
+            let middle = top + BAR_HEIGHT / 2.0;
             xml.leaf(
                 "rect",
                 &[
@@ -209,7 +215,10 @@ pub(crate) fn bars(xml: &mut Xml, title: &str, digits: usize, bars: &[Bar]) {
                     ("fill", &bar.tone.colour()),
                 ],
             );
-            let (from, to) = (place(bar.spread.0), place(bar.spread.1));
+
+            let (low, high) = bar.spread;
+            let from = place(low);
+            let to = place(high);
             error_bar(xml, [(from, middle), (to, middle)], "currentColor");
             let end = place(bar.value).max(to) + 6.0;
             label(xml, end, middle + 4.0, "start", &text(bar));
@@ -220,13 +229,8 @@ pub(crate) fn bars(xml: &mut Xml, title: &str, digits: usize, bars: &[Bar]) {
         stroke(xml, &[(1.0, top), (1.0 + room, top)], pen, 1.0);
         for (at, (value, text)) in ticks.iter().enumerate() {
             stroke(xml, &[(place(*value), top), (place(*value), top + 5.0)], pen, 1.0);
-            label(
-                xml,
-                place(*value),
-                top + 18.0,
-                if at == 0 { "start" } else { "middle" },
-                text,
-            );
+            let anchor = if at == 0 { "start" } else { "middle" };
+            label(xml, place(*value), top + 18.0, anchor, text);
         }
         top + 24.0
     });
@@ -244,36 +248,37 @@ fn error_bar(xml: &mut Xml, [from, to]: [(f64, f64); 2], colour: &str) {
     }
 }
 
-/// Plots lines, with a horizontal line at `bound`. `titles` holds the titles of the x and y axes.
+/// Plots lines, with a horizontal line at `bound`.
 pub(super) fn lines(
     xml: &mut Xml,
-    titles: [&str; 2],
-    axes: [Axis; 2],
+    [x_title, y_title]: [&str; 2],
+    [x_axis, y_axis]: [Axis; 2],
     series: &[Series],
     bound: Option<f64>,
 ) {
     let all = || series.iter().flat_map(|one| one.points.iter().chain(&one.failed));
-    plot(xml, titles[1], |xml, width| {
+    plot(xml, y_title, |xml, width| {
         let x_ends = series
             .iter()
             .flat_map(|one| &one.x_spreads)
             .flat_map(|(_, (low, high))| [*low, *high]);
-        let xs = axes[0].ticks(
-            all().map(|point| point.0).chain(x_ends),
-            if width > 500.0 { 9 } else { 5 },
-        );
+        let x_tick_count = if width > 500.0 { 9 } else { 5 };
+        let xs = x_axis.ticks(all().map(|(x, _)| *x).chain(x_ends), x_tick_count);
         let ends = series
             .iter()
             .flat_map(|one| &one.spreads)
             .flat_map(|(_, (low, high))| [*low, *high]);
-        let ys = axes[1].ticks(all().map(|point| point.1).chain(ends).chain(bound), 8);
+        let ys = y_axis.ticks(all().map(|(_, y)| *y).chain(ends).chain(bound), 8);
+
         let widest =
             |ticks: &[(f64, String)]| ticks.iter().map(|(_, text)| text_width(text)).fold(0.0, f64::max);
-        let (left, right) = (widest(&ys) + 10.0, width - widest(&xs) / 2.0 - 4.0);
-        let top = paragraph(xml, (1.0, 0.0), width, titles[1]) + 14.0;
+        let left = widest(&ys) + 10.0;
+        let right = width - widest(&xs) / 2.0 - 4.0;
+        let top = paragraph(xml, (1.0, 0.0), width, y_title) + 14.0;
         let bottom = top + PLOT_HEIGHT;
-        let x = |value| scaled(axes[0], &xs, value, left, right);
-        let y = |value| scaled(axes[1], &ys, value, bottom, top);
+        let x = |value| scaled(x_axis, &xs, value, left, right);
+        let y = |value| scaled(y_axis, &ys, value, bottom, top);
+
         for (value, text) in &xs {
             stroke(xml, &[(x(*value), top), (x(*value), bottom)], GRID, 1.0);
             label(xml, x(*value), bottom + 18.0, "middle", text);
@@ -290,12 +295,14 @@ pub(super) fn lines(
                 1.2,
             );
         }
+
         let mut below = bottom + 22.0;
-        for line in wrap(titles[0], ((right - left) / CHAR_WIDTH) as usize) {
+        for line in wrap(x_title, ((right - left) / CHAR_WIDTH) as usize) {
             below += LINE_HEIGHT;
             label(xml, (left + right) / 2.0, below, "middle", line);
         }
         below += 8.0;
+
         for (at, one) in series.iter().enumerate() {
             let colour = one.tone.colour();
             let alike = series[..at]
@@ -303,35 +310,13 @@ pub(super) fn lines(
                 .filter(|other| other.tone.colour() == colour)
                 .count();
             let pen = (colour, DASHES[alike % DASHES.len()]);
-            let points: Vec<_> = one.points.iter().map(|point| (x(point.0), y(point.1))).collect();
-            stroke(xml, &points, pen, 1.8);
-            for (at, (low, high)) in &one.spreads {
-                error_bar(xml, [(x(*at), y(*low)), (x(*at), y(*high))], colour);
-            }
-            for (at, (low, high)) in &one.x_spreads {
-                error_bar(xml, [(x(*low), y(*at)), (x(*high), y(*at))], colour);
-            }
-            // More dots than this would hide the line.
-            let radius = if points.len() == 1 { 5.0 } else { 2.5 };
-            for (cx, cy) in points.iter().filter(|_| points.len() <= 40) {
-                xml.leaf(
-                    "circle",
-                    &[("cx", cx), ("cy", cy), ("r", &radius), ("fill", &pen.0)],
-                );
-            }
-            for (cx, cy) in one.failed.iter().map(|point| (x(point.0), y(point.1))) {
-                for dy in [-4.0, 4.0] {
-                    stroke(
-                        xml,
-                        &[(cx - 4.0, cy + dy), (cx + 4.0, cy - dy)],
-                        (pen.0, "none"),
-                        2.0,
-                    );
-                }
-            }
+            draw_series(xml, one, pen, x, y);
+
+            // The line's entry in the legend stands below the plot.
             stroke(xml, &[(1.0, below + 12.0), (27.0, below + 12.0)], pen, 2.5);
             below = paragraph(xml, (34.0, below), width, &one.label) + 2.0;
         }
+
         if series.iter().any(|one| !one.failed.is_empty()) {
             let crosses = match bound {
                 Some(_) => "Crosses mark runs that exceeded the dashed bound, lost frames or were invalid.",
@@ -343,8 +328,53 @@ pub(super) fn lines(
     });
 }
 
+/// Draws a line with its error bars, dots and crosses. `x` and `y` convert values to pixels.
+fn draw_series(
+    xml: &mut Xml,
+    series: &Series,
+    pen: (&str, &str),
+    x: impl Fn(f64) -> f64,
+    y: impl Fn(f64) -> f64,
+) {
+    let (colour, _) = pen;
+    let pixel = |&(value_x, value_y): &(f64, f64)| (x(value_x), y(value_y));
+    let points: Vec<_> = series.points.iter().map(pixel).collect();
+    stroke(xml, &points, pen, 1.8);
+
+    for (at, (low, high)) in &series.spreads {
+        error_bar(xml, [(x(*at), y(*low)), (x(*at), y(*high))], colour);
+    }
+    for (at, (low, high)) in &series.x_spreads {
+        error_bar(xml, [(x(*low), y(*at)), (x(*high), y(*at))], colour);
+    }
+
+    // More dots than this would hide the line.
+    if points.len() <= 40 {
+        let radius = if points.len() == 1 { 5.0 } else { 2.5 };
+        for (cx, cy) in &points {
+            xml.leaf(
+                "circle",
+                &[("cx", cx), ("cy", cy), ("r", &radius), ("fill", &colour)],
+            );
+        }
+    }
+
+    for (cx, cy) in series.failed.iter().map(pixel) {
+        for dy in [-4.0, 4.0] {
+            stroke(
+                xml,
+                &[(cx - 4.0, cy + dy), (cx + 4.0, cy - dy)],
+                (colour, "none"),
+                2.0,
+            );
+        }
+    }
+}
+
+/// The pixel at which a value lies, on an axis whose first tick is at `from` and whose last is at `to`.
 fn scaled(axis: Axis, ticks: &[(f64, String)], value: f64, from: f64, to: f64) -> f64 {
-    let (least, most) = (axis.place(ticks[0].0), axis.place(ticks[ticks.len() - 1].0));
+    let least = axis.place(ticks[0].0);
+    let most = axis.place(ticks[ticks.len() - 1].0);
     let share = (axis.place(value) - least) / (most - least);
     round(from + share.clamp(0.0, 1.0) * (to - from))
 }
@@ -357,7 +387,7 @@ fn text_width(text: &str) -> f64 {
     text.chars().count() as f64 * CHAR_WIDTH
 }
 
-/// Both drawings. `draw` gets the width and returns the height.
+/// Appends the wide and the narrow drawing of a plot. `draw` gets the width and returns the height.
 fn plot(xml: &mut Xml, title: &str, draw: impl Fn(&mut Xml, f64) -> f64) {
     for (class, width) in SIZES {
         let mut shapes = Xml::default();
@@ -388,6 +418,7 @@ fn plot(xml: &mut Xml, title: &str, draw: impl Fn(&mut Xml, f64) -> f64) {
                 file.finish().replace("stroke=\"#8885\"", "stroke=\"#ddd\""),
             ));
         }
+
         let attributes: [super::xml::Attribute<'_>; 4] = [
             ("viewBox", &view),
             ("class", &class),
@@ -408,7 +439,8 @@ fn paragraph(xml: &mut Xml, (x, mut y): (f64, f64), width: f64, text: &str) -> f
 }
 
 fn label(xml: &mut Xml, x: f64, y: f64, anchor: &str, text: &str) {
-    let (x, y) = (round(x), round(y));
+    let x = round(x);
+    let y = round(y);
     xml.words("text", &[("x", &x), ("y", &y), ("text-anchor", &anchor)], text);
 }
 
@@ -479,7 +511,8 @@ mod tests {
         let axes = [Axis::Nines { last: 0.99 }, Axis::Log];
         lines(&mut xml, ["x", "y"], axes, &[series], Some(5.0));
         let text = xml.finish();
-        let (xs, ys) = (values(&text, "circle", "cx"), values(&text, "circle", "cy"));
+        let xs = values(&text, "circle", "cx");
+        let ys = values(&text, "circle", "cy");
         assert!(xs.windows(2).all(|pair| pair[0] < pair[1]), "{xs:?}");
         assert!(ys.windows(2).all(|pair| pair[0] > pair[1]), "{ys:?}");
         assert!(xs.iter().all(|x| (20.0..860.0).contains(x)));

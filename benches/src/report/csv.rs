@@ -19,6 +19,7 @@ pub(super) fn table(document: &Document) -> String {
             .map(field),
     );
     let mut out = head.join(",") + ",valid,run,at_s,figure,value\n";
+
     for row in &document.rows {
         let traits = traits(row);
         let value = |name: &String| {
@@ -34,6 +35,7 @@ pub(super) fn table(document: &Document) -> String {
                 .map(field),
         )
         .join(",");
+
         let mut add = |run: &str, figures: &Figures| {
             let at_s = figures
                 .get("at_s")
@@ -42,20 +44,18 @@ pub(super) fn table(document: &Document) -> String {
                 out += &format!("{key},{},{run},{at_s},{},{value}\n", row.valid, field(name));
             }
         };
+
         for (at, figures) in row.runs.iter().enumerate() {
             let run = (at + 1).to_string();
             add(&run, figures);
-            row.series
-                .get(at)
-                .into_iter()
-                .flatten()
-                .for_each(|sample| add(&run, &sample.figures()));
-            row.link_series
-                .get(at)
-                .into_iter()
-                .flatten()
-                .for_each(|sample| add(&run, sample));
+            for sample in row.series.get(at).into_iter().flatten() {
+                add(&run, &sample.figures());
+            }
+            for sample in row.link_series.get(at).into_iter().flatten() {
+                add(&run, sample);
+            }
         }
+
         let curve = row.latency_curve_ms.iter();
         add(
             "",
@@ -69,9 +69,10 @@ pub(super) fn table(document: &Document) -> String {
 
 /// Quotes a field as RFC 4180 requires.
 fn field(text: &str) -> String {
-    match text.contains([',', '"', '\n', '\r']) {
-        true => format!("\"{}\"", text.replace('"', "\"\"")),
-        false => text.to_owned(),
+    if text.contains([',', '"', '\n', '\r']) {
+        format!("\"{}\"", text.replace('"', "\"\""))
+    } else {
+        text.to_owned()
     }
 }
 

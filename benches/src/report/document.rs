@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Changes when a field is removed or changes its meaning, but not when one is added.
+/// The name of the JSON format. It changes when a field is removed or changes its meaning, but not when one is added.
 pub(crate) const SCHEMA: &str = "drover-bench/1";
 
 /// Figures by name. Each name ends in its unit.
@@ -45,7 +45,7 @@ pub(crate) struct Document {
     pub(crate) answer: String,
     /// The command, without invites and codes.
     pub(crate) command: String,
-    /// When it ended, ms since 1970.
+    /// When the measurement ended, in ms since 1970.
     pub(crate) measured_at_ms: u64,
     /// The generator's machine, which is also the relay's if that was spawned.
     pub(crate) machine: Machine,
@@ -139,15 +139,14 @@ impl Multiple {
         let mut within_spread = Vec::new();
         let mut ratio = |name: &str, figures: &[&str]| {
             let figure = figures.iter().find(|figure| row.median(figure).is_some())?;
-            let (value, divisor) = (
-                row.median(figure)?,
-                base.median(figure).filter(|median| *median > 0.0)?,
-            );
+            let value = row.median(figure)?;
+            let divisor = base.median(figure).filter(|median| *median > 0.0)?;
             if !row.differs(base, figure) {
                 within_spread.push(name.to_owned());
             }
             Some(value / divisor)
         };
+
         Self {
             row: row.label(),
             baseline,
@@ -183,7 +182,7 @@ pub(crate) struct Judged {
     pub(crate) what: String,
     pub(crate) value: f64,
     pub(crate) bound: String,
-    /// Always false for an invalid row.
+    /// Whether the value is within the bound. This is always false for an invalid row.
     pub(crate) met: bool,
     #[serde(default = "yes")]
     pub(crate) valid: bool,
@@ -252,6 +251,7 @@ impl RowDocument {
                 .map(|(name, value)| (name.to_owned(), value))
                 .collect()
         };
+
         let all = row.runs.iter().fold(latencies(), |all, run| all + &run.latencies);
         let mut invalid = (1..)
             .zip(&row.runs)
@@ -263,6 +263,7 @@ impl RowDocument {
                 1 + invalid.count()
             ),
         });
+
         let sampled = row.runs.iter().filter(|run| !run.series.is_empty());
         Self {
             valid: invalid_reason.is_none(),
@@ -284,7 +285,7 @@ impl RowDocument {
         }
     }
 
-    /// Whether it was measured without a relay.
+    /// Whether the row was measured without a relay.
     pub(crate) fn is_baseline(&self) -> bool {
         is_baseline(&self.name)
     }
@@ -305,7 +306,10 @@ impl RowDocument {
 
     /// The largest minus the smallest value of a figure, if there are several runs.
     fn range(&self, figure: &str) -> Option<f64> {
-        let (least, most) = self.spread(figure).filter(|_| self.runs.len() > 1)?;
+        if self.runs.len() <= 1 {
+            return None;
+        }
+        let (least, most) = self.spread(figure)?;
         Some(most - least)
     }
 
@@ -340,10 +344,8 @@ impl RowDocument {
             .filter(|name| !SHOWN.contains(name));
         let names = SHOWN.into_iter().chain(rest);
         names.filter_map(|name| {
-            Some((
-                self.settings.get_key_value(name)?.0.as_str(),
-                &self.settings[name],
-            ))
+            let (name, setting) = self.settings.get_key_value(name)?;
+            Some((name.as_str(), setting))
         })
     }
 
@@ -385,10 +387,12 @@ pub(crate) fn curve(all: &Latencies) -> Vec<(f64, f64)> {
     if all.is_empty() {
         return Vec::new();
     }
-    let told_apart = 1.0 - 1.0 / all.len() as f64;
+
+    // The samples are too few to tell any higher quantile from the maximum.
+    let highest_distinct = 1.0 - 1.0 / all.len() as f64;
     QUANTILES
         .into_iter()
-        .filter(|&quantile| quantile <= told_apart || quantile == 1.0)
+        .filter(|&quantile| quantile <= highest_distinct || quantile == 1.0)
         .map(|quantile| (quantile, all.value_at_quantile(quantile) as f64 / 1e6))
         .collect()
 }

@@ -5,10 +5,11 @@ use super::document::RowDocument;
 /// A figure with the words that show it.
 pub(super) struct Figure {
     pub(super) name: &'static str,
-    /// For a column or an axis, with the unit.
+    /// The title of a column or an axis, with the unit.
     pub(super) title: &'static str,
-    /// The words used in a sentence: the figure's name, and the text after a value.
+    /// What a sentence calls the figure.
     pub(super) noun: &'static str,
+    /// The text that follows a value in a sentence.
     pub(super) unit: &'static str,
     pub(super) digits: usize,
 }
@@ -69,7 +70,7 @@ pub(super) static LOAD: [Figure; 13] = [
     key!("generator_cores", "client", 2),
 ];
 
-/// The rows that ask something else, by name. The first figure is the answer.
+/// The figures of the rows that do not measure a load, by the rows' names. The first figure is the answer.
 static QUESTIONS: &[(&[&str], &[Figure])] = &[
     (&["cluster-failover"], &[RECOVERY, AFTER_LEASE]),
     (
@@ -258,7 +259,7 @@ static QUESTIONS: &[(&[&str], &[Figure])] = &[
     ),
 ];
 
-/// The same for kinds of rows that are known by their first figure.
+/// The figures of the kinds of rows that are recognised by having the first figure, whatever their name.
 static KINDS: &[&[Figure]] = &[
     &[key!("kib_per_connection", "memory per connection", "KiB", 2)],
     &[
@@ -295,7 +296,7 @@ pub(super) fn question(row: &RowDocument) -> Option<&'static [Figure]> {
 /// The figures of one direction of the emulated link.
 pub(super) struct Direction {
     pub(super) title: &'static str,
-    /// What the names of its figures begin with.
+    /// What the names of this direction's figures begin with.
     pub(super) prefix: &'static str,
     pub(super) throughput: Figure,
     pub(super) capacity: Figure,

@@ -35,29 +35,33 @@ pub(super) struct Shown<'a> {
     sweep: Option<Sweep<'a>>,
 }
 
-/// The page.
+/// The whole HTML page of a measurement.
 pub(super) fn page(document: &Document) -> String {
     page::frame(&document.answer, |xml| body(xml, document))
 }
 
 /// The page's plots as SVG files, each with a name made of its title.
 pub(super) fn plots(document: &Document) -> Vec<(String, String)> {
-    let (mut xml, mut counts) = (Xml::default(), std::collections::HashMap::new());
+    let mut xml = Xml::default();
     body(&mut xml, document);
-    let named = xml.plots.into_iter().map(|(title, drawing)| {
+
+    let mut counts = std::collections::HashMap::new();
+    let mut files = Vec::new();
+    for (title, drawing) in xml.plots {
         let title = title.to_lowercase().replace('µ', "u");
         let words = title.split(|c: char| !c.is_ascii_alphanumeric());
         let name = Vec::from_iter(words.filter(|word| !word.is_empty())).join("-");
-        match *counts
-            .entry(name.clone())
-            .and_modify(|count| *count += 1)
-            .or_insert(1)
-        {
-            1 => (format!("{name}.svg"), drawing),
-            count => (format!("{name}-{count}.svg"), drawing),
-        }
-    });
-    named.collect()
+
+        let count = counts.entry(name.clone()).or_insert(0_usize);
+        *count += 1;
+        let file = if *count == 1 {
+            format!("{name}.svg")
+        } else {
+            format!("{name}-{count}.svg")
+        };
+        files.push((file, drawing));
+    }
+    files
 }
 
 fn body(xml: &mut Xml, document: &Document) {
@@ -66,12 +70,15 @@ fn body(xml: &mut Xml, document: &Document) {
         labels: labels::short(&document.rows),
         sweep: Sweep::of(document),
     };
-    let lead = lead(document).filter(|_| document.rows.iter().all(|row| row.saturation.is_none()));
+    let has_search = document.rows.iter().any(|row| row.saturation.is_some());
+    let lead = if has_search { None } else { lead(document) };
+
     shown.warnings(xml);
     shown.searches(xml);
     if let Some(figure) = lead {
         shown.plot(xml, figure, figure.title);
     }
+
     let mut all: Vec<_> = columns(&document.rows).collect();
     let asked = Vec::from_iter(
         document
@@ -93,6 +100,7 @@ fn body(xml: &mut Xml, document: &Document) {
             .unwrap_or(FIRST.len())
     });
     shown.tables(xml, "Results", all);
+
     let felt: Vec<_> = LISTENER
         .iter()
         .filter(|column| column.is_in(&document.rows))
@@ -101,6 +109,7 @@ fn body(xml: &mut Xml, document: &Document) {
         shown.tables(xml, "What listeners feel", felt);
         xml.words("p", &[("class", &"note")], LISTENER_LEGEND);
     }
+
     for figure in PLOTTED
         .iter()
         .filter(|figure| lead.is_none_or(|lead| lead.name != figure.name))
@@ -109,9 +118,13 @@ fn body(xml: &mut Xml, document: &Document) {
             shown.plot(xml, figure, figure.title);
         }
     }
-    Direction::busy(&document.rows).for_each(|way| shown.link(xml, way));
+
+    for way in Direction::busy(&document.rows) {
+        shown.link(xml, way);
+    }
     shown.latencies(xml);
     shown.time_series(xml);
+
     multiples(xml, document);
     must_reach(xml, document);
     method(xml, document);
@@ -122,7 +135,7 @@ impl Shown<'_> {
         self.document.rows.iter().zip(&self.labels)
     }
 
-    /// A row has the same colour in every plot.
+    /// The tone of a row, which is the same in every plot.
     fn tone(&self, row: &RowDocument) -> Tone {
         let mut results = self
             .document
@@ -164,15 +177,16 @@ impl Shown<'_> {
         values().fold(0.0, f64::max) > 1.01 * values().fold(f64::INFINITY, f64::min)
     }
 
-    /// One figure: as lines over the swept setting, or as bars.
+    /// Plots one figure: as lines over the swept setting, or as bars.
     pub(super) fn plot(&self, xml: &mut Xml, figure: &Figure, title: &str) {
         let swept = self
             .sweep
             .iter()
             .flat_map(|sweep| &sweep.lines)
             .enumerate()
-            .filter_map(|(number, (label, rows))| {
-                let tone = if self.document.is_yardstick(rows[0].1) {
+            .filter_map(|(number, line)| {
+                let rows = &line.points;
+                let tone = if self.document.is_yardstick(line.first_row()) {
                     Tone::Baseline
                 } else {
                     Tone::Result(number)
@@ -187,12 +201,15 @@ impl Shown<'_> {
                         .iter()
                         .filter_map(|(x, row)| Some((*x, row.spread(figure.name)?)))
                         .collect(),
-                    ..Series::new(label.clone(), tone, points(true))
+                    ..Series::new(line.label.clone(), tone, points(true))
                 };
                 (series.points.len() + series.failed.len() > 1).then_some(series)
             });
         let series: Vec<Series> = swept.collect();
-        if let Some(sweep) = self.sweep.as_ref().filter(|_| !series.is_empty()) {
+
+        if let Some(sweep) = &self.sweep
+            && !series.is_empty()
+        {
             xml.words("h2", &[], format!("{}, by {}", figure.noun, sweep.title));
             let points = || series.iter().flat_map(|one| one.points.iter().chain(&one.failed));
             let axes = [
@@ -204,6 +221,7 @@ impl Shown<'_> {
             }
             return;
         }
+
         xml.words("h2", &[], title);
         let bars = self.rows().filter_map(|(row, label)| {
             Some(Bar {
@@ -216,9 +234,10 @@ impl Shown<'_> {
         chart::bars(xml, title, figure.digits, &Vec::from_iter(bars));
     }
 
-    /// The columns in which the rows differ. The others follow in a sentence.
+    /// Writes tables of the columns in which the rows differ. The other columns follow in a sentence.
     pub(super) fn tables(&self, xml: &mut Xml, title: &str, columns: Vec<&Column>) {
         xml.words("h2", &[], title);
+
         let cells = |column: &Column| {
             let all = self.document.rows.iter().map(|row| column.cell(row));
             Vec::from_iter(all.filter(|cell| !cell.is_empty()))
@@ -227,13 +246,17 @@ impl Shown<'_> {
             let cells = cells(column);
             !FIRST.contains(&column.figure) && cells.len() > 1 && cells.iter().all(|cell| *cell == cells[0])
         });
+
         for (part, columns) in differing.chunks(COLUMNS_MAX).enumerate() {
             let is_main = part == 0 && columns.iter().any(|column| FIRST.contains(&column.figure));
             let lines = self.rows().map(|(row, label)| Line {
                 label: label.clone(),
-                warning: row.invalid_reason.as_ref().map(|why| match is_main {
-                    true => format!("Invalid: {why}"),
-                    false => "Invalid".to_owned(),
+                warning: row.invalid_reason.as_ref().map(|why| {
+                    if is_main {
+                        format!("Invalid: {why}")
+                    } else {
+                        "Invalid".to_owned()
+                    }
                 }),
                 cells: columns.iter().map(|column| column.cell(row)).collect(),
             });
@@ -244,6 +267,7 @@ impl Shown<'_> {
                 lines,
             );
         }
+
         if !same.is_empty() {
             let each = same
                 .iter()
@@ -276,14 +300,15 @@ impl Shown<'_> {
         }
     }
 
-    /// The runs of each row, one after the other.
+    /// Plots the p99 and the rate over time, with the runs of each row one after the other.
     fn time_series(&self, xml: &mut Xml) {
         let mut draw = |title, unit, axis, value: fn(&Sample) -> Option<f64>| {
             let long = self
                 .rows()
                 .filter(|(row, _)| row.series.iter().any(|run| run.len() > 2));
             let series = long.filter_map(|(row, label)| {
-                let (mut points, mut from_s) = (Vec::new(), 0.0);
+                let mut points = Vec::new();
+                let mut from_s = 0.0;
                 for run in &row.series {
                     points.extend(
                         run.iter()
@@ -296,6 +321,7 @@ impl Shown<'_> {
             let titles = ["time, s, run after run", unit];
             section(xml, title, titles, [Axis::Linear, axis], &Vec::from_iter(series));
         };
+
         draw(
             "p99 over time",
             "p99 latency over time, ms",
@@ -310,28 +336,32 @@ impl Shown<'_> {
         );
     }
 
-    /// The searches for the highest load.
+    /// Plots the searches for the highest load.
     fn searches(&self, xml: &mut Xml) {
         let mut bound = None;
-        let series = self.rows().filter_map(|(row, label)| {
-            let saturation = row.saturation.as_ref()?;
+        let mut series = Vec::new();
+        for (row, label) in self.rows() {
+            let Some(saturation) = &row.saturation else {
+                continue;
+            };
             bound = Some(saturation.until_p99_ms);
-            let points = |held| {
+
+            let points = |held: bool| {
                 let steps = saturation
                     .steps
                     .iter()
                     .filter(|step| step.failed_by.is_none() == held);
                 let mut points =
                     Vec::from_iter(steps.filter_map(|step: &Step| Some((step.calls as f64, step.p99_ms?))));
-                points.sort_by(|a, b| a.0.total_cmp(&b.0));
+                points.sort_by(|(a, _), (b, _)| a.total_cmp(b));
                 points
             };
-            Some(Series {
+            series.push(Series {
                 failed: points(false),
                 ..self.series(row, label, points(true))
-            })
-        });
-        let series: Vec<Series> = series.collect();
+            });
+        }
+
         if !series.is_empty() {
             chart::lines(
                 xml,
@@ -350,9 +380,10 @@ pub(super) fn axis(values: impl Iterator<Item = f64>) -> Axis {
     let (least, most) = values.fold((f64::INFINITY, 0.0), |(least, most): (f64, f64), value| {
         (least.min(value), most.max(value))
     });
-    match least > 0.0 && most > 50.0 * least {
-        true => Axis::Log,
-        false => Axis::Linear,
+    if least > 0.0 && most > 50.0 * least {
+        Axis::Log
+    } else {
+        Axis::Linear
     }
 }
 
@@ -488,7 +519,8 @@ mod tests {
             ];
             assert!(!forbidden.contains(&name), "{name}");
             for attribute in node.attributes() {
-                let (name, value) = (attribute.name(), attribute.value());
+                let name = attribute.name();
+                let value = attribute.value();
                 assert!(
                     !name.starts_with("on") && !["src", "href", "style"].contains(&name),
                     "{name}"

@@ -6,7 +6,7 @@ use super::document::{Document, RowDocument, phrase};
 pub(super) struct Trait {
     pub(super) name: String,
     pub(super) value: String,
-    /// As part of a label.
+    /// The setting as part of a label.
     phrase: String,
 }
 
@@ -20,18 +20,22 @@ pub(super) fn traits(row: &RowDocument) -> Vec<Trait> {
             phrase: phrase.to_owned(),
         });
     };
+
     for (name, setting) in row.shown_settings() {
         let value = setting.to_string();
         let pairs: Option<Vec<_>> = value.split(' ').map(|pair| pair.split_once('=')).collect();
-        match (pairs.filter(|_| name == "setting"), phrase(name, setting)) {
-            (Some(pairs), _) => pairs
-                .iter()
-                .for_each(|(name, value)| add(name, value, &format!("{name}={value}"))),
-            (None, Some(phrase)) if phrase.parse::<f64>().is_ok() => {
-                add(name, &value, &format!("{name}={value}"))
+        if name == "setting"
+            && let Some(pairs) = pairs
+        {
+            for (name, value) in pairs {
+                add(name, value, &format!("{name}={value}"));
             }
-            (None, Some(phrase)) => add(name, &value, &phrase),
-            (None, None) => (),
+        } else if let Some(phrase) = phrase(name, setting) {
+            if phrase.parse::<f64>().is_ok() {
+                add(name, &value, &format!("{name}={value}"));
+            } else {
+                add(name, &value, &phrase);
+            }
         }
     }
     traits
@@ -67,8 +71,22 @@ pub(super) fn apart(rows: &[&RowDocument], except: &str) -> Vec<String> {
 pub(super) struct Sweep<'a> {
     /// The setting's name, with the unit of its values.
     pub(super) title: String,
-    /// For each combination of the other settings, a label and the rows by the setting's rising value.
-    pub(super) lines: Vec<(String, Vec<(f64, &'a RowDocument)>)>,
+    /// One line for each combination of the other settings.
+    pub(super) lines: Vec<SweepLine<'a>>,
+}
+
+/// The rows of a sweep that agree on all other settings.
+pub(super) struct SweepLine<'a> {
+    pub(super) label: String,
+    /// The swept setting's values in ascending order, each with its row. There is at least one.
+    pub(super) points: Vec<(f64, &'a RowDocument)>,
+}
+
+impl<'a> SweepLine<'a> {
+    pub(super) fn first_row(&self) -> &'a RowDocument {
+        let (_, row) = self.points[0];
+        row
+    }
 }
 
 impl<'a> Sweep<'a> {
@@ -78,12 +96,15 @@ impl<'a> Sweep<'a> {
         let sweeps = traits(first)
             .into_iter()
             .filter_map(|one| Self::over(document, &one.name));
-        let length = |sweep: &Self| sweep.lines[0].1.len();
+        let length = |sweep: &Self| sweep.lines[0].points.len();
         sweeps.filter(|sweep| length(sweep) > 1).max_by_key(length)
     }
 
+    /// The sweep over the setting `name`, unless one of its values is no number or has another unit.
     fn over(document: &'a Document, name: &str) -> Option<Self> {
-        let (mut xs, mut rows, mut common_unit) = (Vec::new(), Vec::new(), None);
+        let mut xs = Vec::new();
+        let mut rows = Vec::new();
+        let mut common_unit = None;
         for row in &document.rows {
             let Some(Trait { value, .. }) = traits(row).into_iter().find(|one| one.name == name) else {
                 continue;
@@ -97,17 +118,22 @@ impl<'a> Sweep<'a> {
             xs.push(x);
             rows.push(row);
         }
-        let mut lines: Vec<(String, Vec<_>)> = Vec::new();
+
+        let mut lines: Vec<SweepLine<'a>> = Vec::new();
         for (label, point) in apart(&rows, name).into_iter().zip(xs.into_iter().zip(rows)) {
-            match lines.iter_mut().find(|(known, _)| *known == label) {
-                Some((_, points)) => points.push(point),
-                None => lines.push((label, vec![point])),
+            match lines.iter_mut().find(|line| line.label == label) {
+                Some(line) => line.points.push(point),
+                None => lines.push(SweepLine {
+                    label,
+                    points: vec![point],
+                }),
             }
         }
-        for (_, points) in &mut lines {
-            points.sort_by(|a, b| a.0.total_cmp(&b.0));
-            points.dedup_by(|a, b| a.0 == b.0);
+        for line in &mut lines {
+            line.points.sort_by(|(a, _), (b, _)| a.total_cmp(b));
+            line.points.dedup_by(|(a, _), (b, _)| a == b);
         }
+
         let unit = common_unit.filter(|unit| !unit.is_empty());
         let title = match unit.as_deref().or(crate::network::shape::unit(name)) {
             Some(unit) => format!("{name} ({unit})"),
@@ -147,7 +173,7 @@ mod tests {
         let lines = sweep
             .lines
             .iter()
-            .map(|(label, points)| (&**label, points[0].0, points[1].0));
+            .map(|line| (&*line.label, line.points[0].0, line.points[1].0));
         assert_eq!(
             Vec::from_iter(lines),
             [("cc=bbr", 0.0, 2.0), ("cc=cubic", 0.0, 2.0)]

@@ -50,7 +50,8 @@ impl Shown<'_> {
     fn throughput_over_time(&self, xml: &mut Xml, way: &Direction) {
         let title = format!("{} over time: {}", way.title, way.throughput.title);
         if let [row] = &self.document.rows[..] {
-            return plot_over_time(xml, &title, &flows(row, way));
+            plot_over_time(xml, &title, &flows(row, way));
+            return;
         }
 
         let mut capacities = self.lines_over_time(&way.capacity);
@@ -67,6 +68,7 @@ impl Shown<'_> {
             capacities.truncate(1);
             capacities[0].label = "capacity".to_owned();
         }
+
         let mut lines = self.lines_over_time(&way.throughput);
         lines.extend(capacities);
         plot_over_time(xml, &title, &lines);

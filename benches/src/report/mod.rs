@@ -65,12 +65,12 @@ impl Report {
 
     /// Adds rows. A run that was cut short is kept only if its row has no complete one.
     pub(crate) fn add(&mut self, rows: impl IntoIterator<Item = Row>) {
-        self.rows.extend(rows.into_iter().map(|mut row| {
+        for mut row in rows {
             if row.runs.iter().any(|run| run.cut_short.is_none()) {
                 row.runs.retain(|run| run.cut_short.is_none());
             }
-            RowDocument::new(&row)
-        }));
+            self.rows.push(RowDocument::new(&row));
+        }
     }
 
     /// Notes that the measurement of `what` ended early.
@@ -91,7 +91,7 @@ impl Report {
         self.rows.is_empty()
     }
 
-    /// See [`publish`].
+    /// Prints the report to `out` and writes the requested files, as [`publish`] does.
     pub(crate) fn show(self, args: &Options, out: &mut dyn Write) -> Result<(), Error> {
         publish(self.into_document(args), &args.outputs, out)
     }
@@ -110,9 +110,10 @@ impl Report {
             multiples: bounds::multiples(&self.rows, &self.compared),
             variants: bounds::variants(&self.rows),
             conditions,
-            must_reach: match self.reference {
-                true => bounds::judged(&self.rows),
-                false => Vec::new(),
+            must_reach: if self.reference {
+                bounds::judged(&self.rows)
+            } else {
+                Vec::new()
             },
             rows: self.rows,
             skipped: self.skipped,
@@ -136,6 +137,7 @@ fn stretches(rows: &[RowDocument]) -> impl Iterator<Item = (String, String)> {
                 ));
             }
         }
+
         let all = Vec::from_iter(all.into_iter().map(|(_, text)| text)).join(", ");
         (!all.is_empty()).then(|| (format!("{} trace", way.title), format!("the runs replay {all}")))
     })
@@ -147,12 +149,16 @@ pub(crate) fn publish(mut document: Document, outputs: &Outputs, out: &mut dyn W
     if !document.failures.is_empty() {
         document.answer += &format!(" Ended early: {}.", document.failures.join("; "));
     }
-    let tables = match outputs.markdown {
-        _ if document.rows.is_empty() => String::new(),
-        true => text::markdown(&document),
-        false => text::plain(&document),
+
+    let tables = if document.rows.is_empty() {
+        String::new()
+    } else if outputs.markdown {
+        text::markdown(&document)
+    } else {
+        text::plain(&document)
     };
     let printed = out.write_all(tables.as_bytes()).and_then(|()| out.flush());
+
     if let Some(path) = &outputs.json {
         write(path, &document.to_json())?;
     }
@@ -181,17 +187,21 @@ pub(crate) fn write(path: &Path, text: &str) -> Result<(), Error> {
 /// The command line without its secrets.
 pub(crate) fn without_secrets(words: impl Iterator<Item = String>) -> String {
     let mut shown = Vec::new();
+    // A secret option without `=` makes every word up to the next option secret.
     let mut is_secret = false;
     for word in words {
-        let option = word.split_once('=').map_or(&*word, |(option, _)| option);
-        let hides = SECRET_OPTIONS.contains(&option);
-        is_secret &= !word.starts_with("--");
-        shown.push(match (is_secret, hides && word != option) {
-            (true, _) => "…".to_owned(),
-            (false, true) => format!("{option}=…"),
-            (false, false) => word.clone(),
-        });
-        is_secret |= hides && word == option;
+        if word.starts_with("--") {
+            is_secret = false;
+        }
+
+        match word.split_once('=') {
+            _ if is_secret => shown.push("…".to_owned()),
+            Some((option, _)) if SECRET_OPTIONS.contains(&option) => shown.push(format!("{option}=…")),
+            _ => {
+                is_secret = SECRET_OPTIONS.contains(&&*word);
+                shown.push(word.clone());
+            }
+        }
     }
     shown.join(" ")
 }

@@ -2,8 +2,8 @@
 
 use super::xml::Xml;
 
-/// Without `<`, `>`, `&` and double quotes, so that HTML and XML read it alike. In a narrow window each row of a table
-/// becomes a block, so that nothing has to be scrolled sideways.
+/// The style sheet. It has no `<`, `>`, `&` or double quotes, so that HTML and XML read it alike. In a narrow window each
+/// row of a table becomes a block, so that nothing has to be scrolled sideways.
 const STYLE: &str = "
 :root { color-scheme: light dark; }
 body { font: 15px/1.45 system-ui, sans-serif; max-width: 1180px; margin: 1.5em auto; padding: 0 1em; overflow-wrap: anywhere; }
@@ -39,7 +39,7 @@ svg.narrow { display: none; max-width: 440px; }
 /// A row of a table.
 pub(crate) struct Line {
     pub(crate) label: String,
-    /// Shown in red below the label.
+    /// A warning, which is shown in red below the label.
     pub(crate) warning: Option<String>,
     pub(crate) cells: Vec<String>,
 }
@@ -77,7 +77,11 @@ pub(crate) fn table(xml: &mut Xml, titles: &[&str], lines: impl Iterator<Item = 
                 }
             });
         });
-        xml.element("tbody", &[], |xml| lines.for_each(|line| row(xml, titles, &line)));
+        xml.element("tbody", &[], |xml| {
+            for line in lines {
+                row(xml, titles, &line);
+            }
+        });
     });
 }
 

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 
 /// The longest line on a terminal.
 const WIDTH: usize = 120;
-/// The most of it that figures may take. Further columns continue in another table.
+/// The most of a terminal's line that figures may take. Further columns continue in another table.
 const FIGURES_WIDTH: usize = 100;
 
 /// A figure that has a column of its own in Markdown and on the page.
@@ -82,7 +82,7 @@ pub(super) const LISTENER: &[Column] = &[
     column("worst_unplayed_percent", "worst unplayed %", 2),
     column("worst_mos", "worst MOS", 2),
 ];
-/// The legend of those figures.
+/// The legend of the figures of call quality.
 pub(super) const LISTENER_LEGEND: &str = "Unplayed frames were lost or too late for the playout buffer, and a burst is \
     such frames in a row. \"Worst\" is the participant who fared worst. The MOS, from 1 to 4.4, is the E-model's estimate.";
 
@@ -119,6 +119,7 @@ pub(crate) fn number(value: f64, digits: usize) -> String {
         Some((whole, rest)) => (whole, Some(rest)),
         None => (&*text, None),
     };
+
     let mut out = if value < 0.0 {
         "-".to_owned()
     } else {
@@ -138,7 +139,10 @@ pub(crate) fn number(value: f64, digits: usize) -> String {
 
 /// The report as text for a terminal.
 pub(super) fn plain(document: &Document) -> String {
-    let (mut out, rows) = (String::new(), &document.rows[..]);
+    let mut out = String::new();
+    let rows = &document.rows[..];
+
+    // Each kind of row is described once, and the rows that answer the same question share a table.
     let mut questions: Vec<&[Figure]> = Vec::new();
     let question = |row: &RowDocument| figures::question(row).unwrap_or(&figures::LOAD);
     for (at, row) in rows.iter().enumerate() {
@@ -152,6 +156,7 @@ pub(super) fn plain(document: &Document) -> String {
             questions.push(question(row));
         }
     }
+
     let mut table = |title: &str, is_shown: &dyn Fn(&RowDocument) -> bool, columns: Vec<&Column>| {
         aligned(&mut out, &cells(title, rows, is_shown, &columns));
     };
@@ -163,6 +168,7 @@ pub(super) fn plain(document: &Document) -> String {
             columns.iter().collect(),
         );
     }
+
     let has = |figure: &'static str| move |row: &RowDocument| row.median(figure).is_some();
     table(
         "by kind of traffic",
@@ -172,6 +178,7 @@ pub(super) fn plain(document: &Document) -> String {
     let (all, worst) = LISTENER.split_at(5);
     table("what listeners feel", &has("jitter_ms"), all.iter().collect());
     table("the worst participant", &has("jitter_ms"), worst.iter().collect());
+
     let generator = column("generator_cpu_ms_per_1000", "generator, received", 2);
     let server = column("cpu_ms_per_1000", "server, forwarded", 2);
     table(
@@ -179,6 +186,7 @@ pub(super) fn plain(document: &Document) -> String {
         &has(generator.figure),
         vec![&generator, &server],
     );
+
     for way in Direction::busy(rows) {
         table(
             way.title,
@@ -186,44 +194,57 @@ pub(super) fn plain(document: &Document) -> String {
             way.figures().map(Column::of).iter().collect(),
         );
     }
+
     for (row, label) in rows.iter().zip(labels::short(rows)) {
         if let Some(why) = &row.invalid_reason {
             let _ = writeln!(out, "\nINVALID: {label}: {why}");
         }
     }
-    if document.ratios().next().is_some() {
-        let head = ["multiples of baselines", "rate", "CPU", "p99"].map(str::to_owned);
-        let lines = document.ratios().map(|multiple| {
-            let label = format!("{} / {}", multiple.row, multiple.divisor());
-            Vec::from_iter([label].into_iter().chain(multiple.cells()))
-        });
-        aligned(
-            &mut out,
-            &Vec::from_iter([head.to_vec()].into_iter().chain(lines)),
-        );
-        let _ = writeln!(out, "  {}", Multiple::LEGEND);
-    }
+
+    plain_multiples(&mut out, document);
     conditions(&mut out, document);
-    if !document.must_reach.is_empty() {
-        out.push_str("\nmust reach\n");
-        for judged in &document.must_reach {
-            let _ = writeln!(
-                out,
-                "  {} {:<44} {:>12} {:>14}  {}",
-                match (judged.valid, judged.met) {
-                    (false, _) => "INVALID",
-                    (true, true) => "pass",
-                    (true, false) => "FAIL",
-                },
-                judged.what,
-                cell(Some(judged.value), 3),
-                judged.bound,
-                judged.row
-            );
-        }
-    }
+    plain_targets(&mut out, document);
     let _ = writeln!(out, "\n{}", document.answer);
     fit(&out)
+}
+
+/// Appends the table of ratios between rows, if there are any.
+fn plain_multiples(out: &mut String, document: &Document) {
+    if document.ratios().next().is_none() {
+        return;
+    }
+
+    let head = ["multiples of baselines", "rate", "CPU", "p99"].map(str::to_owned);
+    let lines = document.ratios().map(|multiple| {
+        let label = format!("{} / {}", multiple.row, multiple.divisor());
+        Vec::from_iter([label].into_iter().chain(multiple.cells()))
+    });
+    aligned(out, &Vec::from_iter([head.to_vec()].into_iter().chain(lines)));
+    let _ = writeln!(out, "  {}", Multiple::LEGEND);
+}
+
+/// Appends the performance targets with their verdicts, if there are any.
+fn plain_targets(out: &mut String, document: &Document) {
+    if document.must_reach.is_empty() {
+        return;
+    }
+
+    out.push_str("\nmust reach\n");
+    for judged in &document.must_reach {
+        let verdict = match (judged.valid, judged.met) {
+            (false, _) => "INVALID",
+            (true, true) => "pass",
+            (true, false) => "FAIL",
+        };
+        let _ = writeln!(
+            out,
+            "  {verdict} {:<44} {:>12} {:>14}  {}",
+            judged.what,
+            cell(Some(judged.value), 3),
+            judged.bound,
+            judged.row
+        );
+    }
 }
 
 /// The head and the lines of a table, without the columns that none of its rows has.
@@ -240,12 +261,16 @@ fn cells(
     );
     let is_used = |column: &&&Column| shown.iter().any(|(row, _)| row.median(column.figure).is_some());
     let columns = || columns.iter().filter(is_used);
+
     let head = [title].into_iter().chain(columns().map(|column| column.title));
     let lines = shown.iter().map(|(row, label)| {
-        let cells = columns().map(|column| match column.figure.ends_with("_cores") {
-            // These only say whether the run was disturbed.
-            true => cell(row.median(column.figure), column.digits),
-            false => column.cell(row),
+        let cells = columns().map(|column| {
+            // Figures in cores only say whether the run was disturbed, so they are shown without their spread.
+            if column.figure.ends_with("_cores") {
+                cell(row.median(column.figure), column.digits)
+            } else {
+                column.cell(row)
+            }
         });
         Vec::from_iter([labels::marked(row, label)].into_iter().chain(cells))
     });
@@ -260,6 +285,7 @@ fn aligned(out: &mut String, lines: &[Vec<String>]) {
     if lines[0].len() < 2 {
         return;
     }
+
     let widest = |at: usize| {
         lines
             .iter()
@@ -274,6 +300,7 @@ fn aligned(out: &mut String, lines: &[Vec<String>]) {
         widths.pop();
     }
     let room = widest(0).min(WIDTH.saturating_sub(widths.iter().sum()));
+
     out.push('\n');
     for (at, line) in lines.iter().enumerate() {
         let mut label = format!("{}{}", if at == 0 { "" } else { "  " }, line[0]);
@@ -286,6 +313,8 @@ fn aligned(out: &mut String, lines: &[Vec<String>]) {
             .map(|(cell, &width)| format!("{cell:>width$}"));
         let _ = writeln!(out, "{label:<room$}{}", cells.collect::<String>());
     }
+
+    // The columns that did not fit continue in another table, with the same labels.
     let rest = lines
         .iter()
         .map(|line| [&line[..1], &line[1 + widths.len()..]].concat());
@@ -348,7 +377,7 @@ fn settings(rows: &[RowDocument]) -> Vec<String> {
     names
 }
 
-/// For a page of documentation: the machine, all rows in one table, multiples, what was skipped.
+/// The report as Markdown for a page of documentation: the machine, all rows in one table, multiples, and what was skipped.
 pub(super) fn markdown(document: &Document) -> String {
     let mut out = format!(
         "Machine: {}.\nCommand: `{}`; medians of {} run(s) of {} s.\n\n",
@@ -357,6 +386,7 @@ pub(super) fn markdown(document: &Document) -> String {
         document.rows.iter().map(|row| row.runs.len()).max().unwrap_or(0),
         document.seconds
     );
+
     let settings = settings(&document.rows);
     let felt = LISTENER.iter().filter(|column| column.is_in(&document.rows));
     let columns: Vec<_> = columns(&document.rows).chain(felt).collect();
@@ -368,6 +398,7 @@ pub(super) fn markdown(document: &Document) -> String {
         .map(|_| "---")
         .chain(columns.iter().map(|_| "--:"));
     line(&mut out, std::iter::once("---").chain(rules).map(str::to_owned));
+
     for row in &document.rows {
         let settings = settings.iter().map(|name| row.setting(name).unwrap_or_default());
         let figures = columns.iter().map(|column| column.cell(row));
@@ -376,16 +407,18 @@ pub(super) fn markdown(document: &Document) -> String {
             std::iter::once(row.name.clone()).chain(settings).chain(figures),
         );
     }
+
     for way in Direction::busy(&document.rows) {
         let columns = way.figures().map(Column::of);
         let mut lines = cells(way.title, &document.rows, |_| true, &Vec::from_iter(&columns));
         let rules = ["---"].into_iter().chain(lines[0][1..].iter().map(|_| "--:"));
         lines.insert(1, rules.map(str::to_owned).collect());
         out.push('\n');
-        lines
-            .into_iter()
-            .for_each(|cells| line(&mut out, cells.into_iter()));
+        for cells in lines {
+            line(&mut out, cells.into_iter());
+        }
     }
+
     if document.ratios().next().is_some() {
         out.push('\n');
         let head = ["", "compared with", "rate", "CPU", "p99"];
@@ -403,6 +436,7 @@ pub(super) fn markdown(document: &Document) -> String {
         }
         let _ = writeln!(out, "\n{}", Multiple::LEGEND);
     }
+
     conditions(&mut out, document);
     for skipped in &document.skipped {
         let _ = writeln!(out, "\nSkipped: {}: {}", skipped.what, skipped.why);

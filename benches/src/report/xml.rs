@@ -4,7 +4,7 @@
 
 use std::fmt::{Display, Write as _};
 
-/// Name and value.
+/// An attribute's name and value.
 pub(crate) type Attribute<'a> = (&'static str, &'a dyn Display);
 
 /// A document under construction.
@@ -73,7 +73,7 @@ impl Xml {
     }
 }
 
-/// XML 1.0 forbids most control characters, even escaped.
+/// Appends text with its markup escaped. XML 1.0 forbids most control characters even when escaped, so they are replaced.
 fn escape(text: &str, out: &mut String) {
     for character in text.chars() {
         match character {
