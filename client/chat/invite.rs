@@ -155,7 +155,8 @@ impl Invite {
         Some(Welcome { message, hosts })
     }
 
-    /// Anybody can seal to the invite's public key, so the proof inside the bundle is what vouches for the group.
+    /// Checks the invite's bundle. Anybody can seal to the invite's public key, so the proof inside the bundle is what
+    /// vouches for the group.
     fn check_bundle(&self, bundle: &[u8], provider: &Provider) -> Result<()> {
         let (key, ciphertext) = bundle
             .split_at_checked(ENCAPSULATED_KEY_BYTES)

@@ -114,11 +114,14 @@ impl Room {
 
     /// Takes events that came in any order. Each epoch's messages are read before the commit that ends it.
     pub(crate) fn catch_up(&mut self, mut events: Vec<Event>) -> Result<()> {
+        const MESSAGE_RANK: u8 = 0;
+        const COMMIT_RANK: u8 = 1;
+
         events.sort_by_cached_key(|event| match event {
-            Event::Envelope(envelope) => Some((envelope.epoch(), 0, envelope.seq())),
+            Event::Envelope(envelope) => Some((envelope.epoch(), MESSAGE_RANK, envelope.seq())),
             Event::Handshake { seq, message } => {
                 let commit = private_message(message, ContentType::Commit).ok()?;
-                Some((commit.epoch().as_u64(), 1, *seq))
+                Some((commit.epoch().as_u64(), COMMIT_RANK, *seq))
             }
             _ => None,
         });
@@ -246,7 +249,7 @@ impl Room {
     }
 }
 
-/// Rooms use only encrypted messages from members, which rules out joining by an external commit.
+/// Parses an MLS message. Rooms use only encrypted messages from members, which rules out joining by an external commit.
 fn private_message(bytes: &[u8], expected: ContentType) -> Result<ProtocolMessage> {
     let MlsMessageBodyIn::PrivateMessage(message) = MlsMessageIn::tls_deserialize_exact(bytes)?.extract()
     else {
@@ -277,7 +280,7 @@ fn text_of(body: &[u8]) -> Result<&str> {
     Ok(reader.text()?)
 }
 
-/// What a member wrote must neither control the terminal nor imitate another member's line.
+/// Escapes what a member wrote, so that it can neither control the terminal nor imitate another member's line.
 fn one_line(text: &str) -> String {
     terminal::escape(text).replace('\n', "\\n")
 }
