@@ -57,10 +57,13 @@ const CIRCLES: &[(&str, &str)] = &[
         "engine/src/trueseal",
         "a loading inbox holds the pushes that wait for it, and pushes and commits change the inbox",
     ),
-    ("sim/src/cluster", "processes and their I/O drive each other"),
+    (
+        "sim/src/cluster",
+        "`Io` holds the state of the processes, the links and the database, whose modules each add their methods to it",
+    ),
     (
         "sim/src/database",
-        "statements are parsed against the schema, which statements define",
+        "statements are parsed against the schema's tables, and the schema keeps the parsed statements",
     ),
     (
         "src/base/config",
