@@ -35,9 +35,9 @@ pub type Call = (usize, Ticket);
 /// One protocol's simulation.
 #[derive(Clone, Copy)]
 pub struct Simulation {
-    /// Its name on the command line.
+    /// The simulation's name on the command line.
     pub name: &'static str,
-    /// The names that its scenario passes to [`Host::sabotaged`].
+    /// The saboteurs' names, which the scenario passes to [`Host::sabotaged`].
     pub saboteurs: &'static [&'static str],
     /// Draws the scenario, and schedules each client's first action.
     pub new: fn(&mut Host) -> Box<dyn Scenario>,
@@ -48,7 +48,8 @@ impl Simulation {
     pub fn run(&self, seed: &Seed, saboteur: Option<&str>, with_text: bool) -> Summary {
         report::guarded(|| {
             let mut host = Host::new(Plan::draw(seed), saboteur, with_text);
-            world::run((self.new)(&mut host), host)
+            let scenario = (self.new)(&mut host);
+            world::run(scenario, host)
         })
     }
 
@@ -65,10 +66,10 @@ impl Simulation {
 /// and a saboteur interferes.
 #[allow(unused_variables)]
 pub trait Scenario {
-    /// The process starts: the rules of each shard.
+    /// Called when the process starts. Returns the rules of each shard.
     fn start(&mut self, host: &mut Host) -> Vec<Box<dyn Rules>>;
 
-    /// The time that [`Host::act_in`] set has come.
+    /// Lets a client act, at the time that [`Host::act_in`] set.
     fn act(&mut self, client: usize, host: &mut Host);
 
     /// A client reads a message.
@@ -83,7 +84,7 @@ pub trait Scenario {
     /// Polled once faults have stopped; the run ends with the first `Ok`.
     ///
     /// # Errors
-    /// What is still missing. It becomes the run's failure after [`Scenario::timeout_us`].
+    /// Says what is still missing, which becomes the run's failure after [`Scenario::timeout_us`].
     fn settled(&mut self, host: &mut Host) -> Result<(), Violation>;
 
     /// The simulated time within which the scenario must settle.
@@ -128,7 +129,7 @@ pub trait Scenario {
     /// The relay has forgotten a connection that ended.
     fn forgotten(&mut self, line: Line, host: &mut Host) {}
 
-    /// A message on its way into the engine.
+    /// Intercepts a message on its way into the engine. Returns what the engine gets, or `None` to drop it.
     fn inbound(&mut self, line: Line, message: Bytes, host: &mut Host) -> Option<Bytes> {
         Some(message)
     }
@@ -136,7 +137,7 @@ pub trait Scenario {
     /// The engine has handled the last inbound message.
     fn handled(&mut self, shard: usize, host: &mut Host) {}
 
-    /// A message that the engine queues.
+    /// Intercepts a message that the engine queues. Returns the messages to queue in its place.
     fn outbound(&mut self, line: Line, message: Bytes, host: &mut Host) -> Vec<Bytes> {
         vec![message]
     }
@@ -147,6 +148,7 @@ pub trait Scenario {
         if out.messages as usize > room.messages || out.cost as usize > room.cost {
             return false;
         }
+
         let mut bytes = Vec::with_capacity(out.bytes.len());
         for message in messages(&out.bytes) {
             for message in self.outbound(line, out.bytes.slice_ref(message), host) {
@@ -154,6 +156,7 @@ pub trait Scenario {
                 bytes.extend_from_slice(&message);
             }
         }
+
         out.bytes = bytes.into();
         out.bytes.is_empty() || host.net.push(line, out)
     }
@@ -169,7 +172,7 @@ pub trait Scenario {
     /// The socket takes the first or the last byte of a message.
     fn progress(&mut self, line: Line, mono_ms: u64, progress: Progress<'_>) {}
 
-    /// The engine has absent devices woken.
+    /// The engine asks for absent devices to be woken.
     fn wakes(&mut self, shard: usize, wakes: Vec<Wake>, host: &mut Host) {}
 
     /// Whether an invite code matches its hash.

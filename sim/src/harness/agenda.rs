@@ -9,7 +9,7 @@ use std::collections::BinaryHeap;
 /// A connection's number, in the order of opening.
 pub type Line = usize;
 
-/// A scheduled event. Those with a `process` are void once that process has crashed.
+/// A scheduled event. An event with a `process` is ignored once that process has crashed.
 #[derive(Debug)]
 pub(super) enum Scheduled {
     /// A shard has its turn.
@@ -45,9 +45,11 @@ pub(super) enum Scheduled {
 #[derive(Default)]
 pub(super) struct EventQueue {
     now_us: u64,
-    next: u64,
+    /// The number that the next added event gets. It orders simultaneous events.
+    next_number: u64,
+    /// Each event's time and number, earliest first.
     heap: BinaryHeap<Reverse<(u64, u64)>>,
-    /// Found by number, so that ordering never looks at what it is.
+    /// The events by number. They are kept out of the heap, so that their order never depends on their contents.
     items: BTreeMap<u64, Scheduled>,
 }
 
@@ -59,9 +61,10 @@ impl EventQueue {
 
     /// Schedules an event.
     pub(super) fn add(&mut self, at_us: u64, what: Scheduled) {
-        self.heap.push(Reverse((at_us.max(self.now_us), self.next)));
-        self.items.insert(self.next, what);
-        self.next += 1;
+        self.heap
+            .push(Reverse((at_us.max(self.now_us), self.next_number)));
+        self.items.insert(self.next_number, what);
+        self.next_number += 1;
     }
 
     /// Advances time to the next event, and returns it.

@@ -38,7 +38,7 @@ impl Clock {
         }
     }
 
-    /// What the relay reads.
+    /// The times that the relay reads from its clocks.
     pub(crate) fn now(&mut self) -> Now {
         let mut now = match self.frozen {
             Some((until, now)) if self.now_us < until => now,
@@ -47,12 +47,13 @@ impl Clock {
                 self.running()
             }
         };
+
         self.mono_min_ms = self.mono_min_ms.max(now.mono_ms);
         now.mono_ms = self.mono_min_ms;
         now
     }
 
-    /// When the relay's monotonic clock shows this, in the world's time.
+    /// The world's time at which the relay's monotonic clock will show `mono_ms`.
     pub(crate) fn when_mono(&self, mono_ms: u64) -> u64 {
         let at_us = mono_ms.saturating_sub(self.mono_offset_ms) * 1_000;
         let thaw_us = self.frozen.map_or(0, |(until, _)| until);
@@ -87,14 +88,14 @@ impl Clock {
         }
     }
 
-    /// A process that starts begins its own monotonic clock.
+    /// Resets the monotonic clock, since a new process has its own.
     pub(crate) fn restart(&mut self) {
         self.frozen = None;
         self.mono_min_ms = 0;
         self.mono_offset_ms = 1_000;
     }
 
-    /// The clocks run again.
+    /// Lets clocks that stand still run again.
     pub(crate) fn heal(&mut self) {
         self.frozen = None;
     }

@@ -10,34 +10,39 @@ use drover_storage::StoreError;
 impl Host {
     /// Submits a shard's request. Without a ticket, the store's answer is dropped.
     pub(super) fn ask_store(&mut self, shard: usize, ticket: Option<Ticket>, request: Request) {
-        let mailbox = self.mailboxes[shard].0.clone();
+        let mailbox = self.mailboxes[shard].sender.clone();
         self.note("store request of shard", shard, &[]);
         request.submit(&self.store.caller(shard), move |answer| {
             if let Some(ticket) = ticket {
                 let _ = mailbox.send(Queued::Stored(ticket, answer));
             }
         });
+
         for read in self.store.fresh_reads() {
             let failure = self.strikes(Fault::FailedRead).then_some(StoreError::Unknown);
             self.after(20, 20_000, Scheduled::ReadDone { read, failure });
         }
+
         self.schedule_writes(shard);
     }
 
+    /// Schedules the shard's next sync, if it has writes waiting and no sync is scheduled.
     fn schedule_writes(&mut self, shard: usize) {
         if self.store.waiting(shard) > 0 && self.syncing.insert(shard) {
-            let (min_us, max_us) = match self.strikes(Fault::SlowWrite) {
-                true => (10_000, 30_000_000),
-                false => (50, 3_000),
+            let (min_us, max_us) = if self.strikes(Fault::SlowWrite) {
+                (10_000, 30_000_000)
+            } else {
+                (50, 3_000)
             };
             let process = self.process;
             self.after(min_us, max_us, Scheduled::Writes { shard, process });
         }
     }
 
-    /// One sync: some of the shard's writes complete, in order.
+    /// Completes one sync: some of the shard's writes end, in order.
     pub(super) fn end_writes(&mut self, shard: usize) {
         self.syncing.remove(&shard);
+
         for _ in 0..=self.faults.below(self.store.waiting(shard)) {
             let verdict = if self.strikes(Fault::FailedWrite) {
                 Verdict::NotCommitted
@@ -46,13 +51,16 @@ impl Host {
             } else {
                 Verdict::Done
             };
+
             self.note(&format!("{verdict:?}: write of shard"), shard, &[]);
             self.store.write(shard, verdict);
+
             // Empty queues and inboxes are removed often, but so that some outlive a restart.
             if self.faults.chance(0.3) {
                 self.store.tamper(|disk| disk.remove_empty_streams());
             }
         }
+
         self.schedule_writes(shard);
         self.wake(shard);
     }

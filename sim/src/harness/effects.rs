@@ -26,15 +26,18 @@ impl ShardEffects<'_> {
     pub(super) fn flush(&mut self, line: Line) {
         let Self { host, scenario, .. } = self;
         scenario.flushes(line, host);
-        let (latency_us, mono_ms) = (host.latency_us(), host.now().mono_ms);
+        let latency_us = host.latency_us();
+        let mono_ms = host.now().mono_ms;
         host.net.flush(line, latency_us, &mut host.agenda, |progress| {
             scenario.progress(line, mono_ms, progress)
         });
+
         if !host.net.is_backed_up(line) && host.watched.remove(&line) {
             host.written.push_back(line);
         }
     }
 
+    /// The line of a connection of this shard, if the connection is open.
     fn open(&self, conn: ConnId) -> Option<Line> {
         self.host.net.find(self.shard, conn)
     }
@@ -49,6 +52,7 @@ impl ShardEffects<'_> {
         self.host.net.mark_dirty(line);
     }
 
+    /// Closes a connection for the engine, unless the scenario prevents it.
     fn end(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, code: Option<u16>) {
         let Some(line) = self.open(conn) else { return };
         if !self.scenario.closes(line, how, code, self.host) {
@@ -57,6 +61,7 @@ impl ShardEffects<'_> {
         self.host
             .note(&format!("closed ({how:?}, {reason:?}): connection"), line, &[]);
         self.host.coverage.add(closed_for(reason), 1);
+
         let conn = &mut self.host.net.conns[line];
         if how == CloseHow::Evict {
             conn.outbox.clear(true);
@@ -66,10 +71,12 @@ impl ShardEffects<'_> {
         conn.inbox.clear();
         self.control(line, CLOSE_FRAME);
         self.host.net.closed.push_back(line);
+
         self.host
             .after(FLUSH_US, FLUSH_US, Scheduled::RelaySeesReset(line));
         self.host
             .after(FLUSH_US, FLUSH_US, Scheduled::ClientSeesReset(line));
+
         if how == CloseHow::Evict {
             self.flush(line);
         }
@@ -88,8 +95,10 @@ impl Effects for ShardEffects<'_> {
     }
 
     fn send(&mut self, conn: ConnId, out: Outbound) -> bool {
-        self.open(conn)
-            .is_some_and(|line| self.scenario.queue(line, out, self.host))
+        let Some(line) = self.open(conn) else {
+            return false;
+        };
+        self.scenario.queue(line, out, self.host)
     }
 
     fn media(&mut self, conn: ConnId, message: &Bytes) {
@@ -154,12 +163,14 @@ impl Effects for ShardEffects<'_> {
     }
 
     fn request(&mut self, ticket: Ticket, mut request: Request) {
-        let early = self
+        let early_answer = self
             .scenario
             .request((self.shard, ticket), &mut request, self.host);
-        self.host
-            .ask_store(self.shard, early.is_none().then_some(ticket), request);
-        if let Some(answer) = early {
+
+        // The store gets the request in any case, but the engine must be answered only once.
+        let store_ticket = early_answer.is_none().then_some(ticket);
+        self.host.ask_store(self.shard, store_ticket, request);
+        if let Some(answer) = early_answer {
             self.host.queue(self.shard, Queued::Stored(ticket, answer));
         }
     }
@@ -169,10 +180,11 @@ impl Effects for ShardEffects<'_> {
     }
 
     fn offload(&mut self, ticket: Ticket, check: CodeCheck) -> bool {
-        // Sometimes too many are in progress.
+        // Sometimes refuse, as if too many checks were in progress.
         if self.host.faults.chance(0.05) {
             return false;
         }
+
         let hashed = Scheduled::Hashed {
             shard: self.shard,
             ticket,
@@ -184,6 +196,7 @@ impl Effects for ShardEffects<'_> {
     }
 }
 
+/// The name under which the coverage counts a close for this reason.
 const fn closed_for(reason: CloseReason) -> &'static str {
     match reason {
         CloseReason::Client => "closed after the peer left",

@@ -24,6 +24,19 @@ pub(super) enum Queued {
     Offloaded(Ticket, bool),
 }
 
+/// The channel in which events wait for a shard's next turn.
+pub(super) struct Mailbox {
+    pub(super) sender: mpsc::Sender<Queued>,
+    pub(super) receiver: mpsc::Receiver<Queued>,
+}
+
+impl Mailbox {
+    pub(super) fn new() -> Self {
+        let (sender, receiver) = mpsc::channel();
+        Self { sender, receiver }
+    }
+}
+
 /// The simulated machine and network.
 pub struct Host {
     /// The size of this world, and its fault rates.
@@ -45,18 +58,21 @@ pub struct Host {
     pub(super) trace: Trace,
     pub(super) violation: Option<Violation>,
     pub(super) is_healed: bool,
-    /// Counts crashes, to tell the events of a dead process.
+    /// The number of the current process. Each crash raises it, so that a dead process's events can be recognised.
     pub(super) process: u64,
-    /// One per shard; none while the process is down.
-    pub(super) mailboxes: Vec<(mpsc::Sender<Queued>, mpsc::Receiver<Queued>)>,
-    /// When each shard has its next turn, and each client its next action.
+    /// Each shard's mailbox. The list is empty while the process is down.
+    pub(super) mailboxes: Vec<Mailbox>,
+    /// The time of each shard's next turn.
     pub(super) turns: BTreeMap<usize, u64>,
+    /// The time of each client's next action.
     pub(super) actions: BTreeMap<usize, u64>,
-    /// Connections whose engine waits for their outbox to empty, and those where it has.
+    /// Connections whose engine waits for their outbox to empty.
     pub(super) watched: BTreeSet<Line>,
+    /// Watched connections whose outbox has emptied, which the engine has yet to be told.
     pub(super) written: VecDeque<Line>,
     /// The shards for which a [`Scheduled::Writes`] is scheduled.
     pub(super) syncing: BTreeSet<usize>,
+    /// Texts that no log line may contain.
     pub(super) secrets: BTreeSet<String>,
     saboteur: Option<String>,
 }
@@ -102,7 +118,9 @@ impl Host {
     /// Whether the fault strikes on this occasion.
     pub fn strikes(&mut self, fault: Fault) -> bool {
         let strikes = !self.is_healed && self.faults.chance(self.plan.probability(fault));
-        self.coverage.add(fault.name(), strikes.into());
+        if strikes {
+            self.coverage.add(fault.name(), 1);
+        }
         strikes
     }
 
@@ -139,10 +157,13 @@ impl Host {
 
     /// Opens a connection on any shard; `None` while the process is down.
     pub fn connect(&mut self, client: usize, opening: Opening) -> Option<Line> {
-        self.mailboxes.first()?;
+        if self.mailboxes.is_empty() {
+            return None;
+        }
+
         let shard = self.faults.below(self.plan.shards);
         let (line, _) = self.net.open(client, shard);
-        // It is read once the engine has been told of it.
+        // The connection is not read until the engine has been told of it.
         self.net.conns[line].paused = true;
         self.note("opened: connection", line, &[]);
         self.queue(shard, Queued::Opened(line, opening));
@@ -155,15 +176,16 @@ impl Host {
         self.write(line, Input::Message(message));
     }
 
-    /// A client closes its connection. What it has sent still arrives.
+    /// A client closes its connection. What the client has sent still arrives.
     pub fn hang_up(&mut self, line: Line) {
         self.note("hung up: connection", line, &[]);
         self.write(line, Input::End);
         self.net.conns[line].held = false;
+        // This is later than the longest latency, so the relay gets the client's input first.
         self.after(50_001, 100_000, Scheduled::RelaySeesReset(line));
     }
 
-    /// Mails a shard. Lost while the process is down.
+    /// Mails a shard. The mail is lost if the process is down.
     pub fn post(&mut self, shard: usize, mail: Mail) {
         self.queue(shard, Queued::Posted(mail));
     }
@@ -181,21 +203,23 @@ impl Host {
         });
     }
 
+    /// Schedules an event after a random delay within these bounds.
     pub(super) fn after(&mut self, min_us: u64, max_us: u64, what: Scheduled) {
         self.agenda
             .add(self.agenda.now_us() + self.faults.skewed(min_us, max_us), what);
     }
 
+    /// Puts an event into a shard's mailbox and wakes the shard. The event is lost if the process is down.
     pub(super) fn queue(&mut self, shard: usize, event: Queued) {
-        if self
-            .mailboxes
-            .get(shard)
-            .is_some_and(|(mailbox, _)| mailbox.send(event).is_ok())
-        {
+        let Some(mailbox) = self.mailboxes.get(shard) else {
+            return;
+        };
+        if mailbox.sender.send(event).is_ok() {
             self.wake(shard);
         }
     }
 
+    /// Schedules a turn of the shard soon, or up to two seconds later if [`Fault::Order`] strikes.
     pub(super) fn wake(&mut self, shard: usize) {
         let max_us = if self.strikes(Fault::Order) { 2_000_000 } else { 40 };
         let pause_us = self.faults.skewed(1, max_us);
@@ -231,16 +255,21 @@ impl Host {
             .collect()
     }
 
-    /// The socket dies at any byte, and the client learns of it later.
+    /// Kills a socket at a random byte. The client learns of it later.
     pub(super) fn sever(&mut self, line: Line) {
         self.note("cut: connection", line, &[]);
-        self.net.cut(line, self.faults.below(self.net.unread(line) + 1));
+        let bytes_kept = self.faults.below(self.net.unread(line) + 1);
+        self.net.cut(line, bytes_kept);
         self.after(10, 10_000_000, Scheduled::ClientSeesReset(line));
     }
 }
 
-/// Moves a due time forward to `at_us`; whether that is earlier than it was.
+/// Brings the due time of a shard or client forward to `at_us`. Returns `false` if it was due by then anyway.
 fn advance(due: &mut BTreeMap<usize, u64>, of: usize, at_us: u64) -> bool {
     let due_us = due.entry(of).or_insert(u64::MAX);
-    at_us < std::mem::replace(due_us, at_us.min(*due_us))
+    let is_earlier = at_us < *due_us;
+    if is_earlier {
+        *due_us = at_us;
+    }
+    is_earlier
 }

@@ -9,11 +9,16 @@ use drover_engine::core::Migration;
 use drover_engine::core::outbox::{Outbound, Outbox};
 use std::collections::{BTreeMap, VecDeque};
 
+/// The first byte of an unfragmented WebSocket close frame.
+const CLOSE_FIRST_BYTE: u8 = 0x88;
+/// The first byte of an unfragmented WebSocket ping.
+const PING_FIRST_BYTE: u8 = 0x89;
+
 /// How far a message has been written to the socket.
 pub enum Progress<'a> {
-    /// The first byte of this framed message.
+    /// The first byte of this framed message has been written.
     Started(&'a [u8]),
-    /// The last byte of the message that was started.
+    /// The last byte of the started message has been written.
     Finished,
 }
 
@@ -39,13 +44,13 @@ pub(crate) enum Output {
 
 /// A connection's state at the relay.
 pub(crate) enum Phase {
-    /// Its messages are read.
+    /// The relay reads the connection's messages.
     Open,
-    /// It is about to migrate to this shard.
+    /// The connection is about to migrate to this shard.
     Migrating(usize, Box<Migration>),
-    /// It is in the mailbox of its new shard.
+    /// The connection is in the mailbox of its new shard.
     InTransit,
-    /// The engine has closed it. Its outbox is still written.
+    /// The engine has closed the connection, but its outbox is still written.
     Closing,
     /// The relay has closed the socket.
     Gone,
@@ -55,58 +60,62 @@ pub(crate) enum Phase {
 pub(crate) struct Conn {
     /// The client at the other end.
     pub(crate) client: usize,
-    /// The shard that owns it.
+    /// The shard that owns the connection.
     pub(crate) shard: usize,
-    /// Its id there.
+    /// The connection's id on its shard.
     pub(crate) id: ConnId,
-    /// Seen from the relay.
+    /// The connection's state as the relay sees it.
     pub(crate) phase: Phase,
-    /// Whether the client believes it to be open.
+    /// Whether the client believes the connection to be open.
     pub(crate) held: bool,
-    /// What the engine has queued.
+    /// The output that the engine has queued.
     pub(crate) outbox: Outbox,
-    /// Sent by the client and not yet arrived.
+    /// Input that the client has sent, and that has not reached the relay yet.
     up: VecDeque<Input>,
+    /// When the newest input arrives. Later input must not overtake it.
     up_until_us: u64,
-    /// Arrived at the relay and not read by it.
+    /// Input that has reached the relay, and that the relay has not read yet.
     pub(crate) inbox: VecDeque<Input>,
-    /// The relay does not read it now.
+    /// Whether the relay has stopped reading the connection for now.
     pub(crate) paused: bool,
-    /// The engine waits for room in its outbox.
+    /// Whether the engine waits for room in the outbox.
     pub(crate) watched: bool,
-    /// There is something to write.
+    /// Whether the outbox is to be written at the end of the turn.
     pub(crate) dirty: bool,
-    /// Written by the relay, not read by the client.
+    /// Bytes that the relay has written and the client has not read.
     socket: BytesMut,
+    /// The capacity of `socket` in bytes, or 0 once the socket is dead.
     socket_max: usize,
     /// The start of a message that the client has partly read.
     partial: BytesMut,
-    /// Whether the client reads.
+    /// Whether the client reads its socket.
     pub(crate) reading: bool,
-    /// The client's next read is scheduled.
+    /// Whether the client's next read is scheduled.
     read_due: bool,
-    /// Bytes not yet written of the message that the relay writes.
+    /// The number of unwritten bytes of the message that the relay is writing.
     left: usize,
 }
 
 /// All connections, and the events about them that the engine has yet to get.
 pub(crate) struct Net {
-    /// By number.
+    /// Every connection of the run, indexed by its [`Line`].
     pub(crate) conns: Vec<Conn>,
     by_id: BTreeMap<(usize, ConnId), Line>,
+    /// For each shard, the ids that can be used again.
     free: Vec<Vec<ConnId>>,
+    /// For each shard, the number of id slots that it has used so far.
     opened: Vec<u32>,
     /// Connections to report to the engine as closed.
     pub(crate) closed: VecDeque<Line>,
-    /// They are to be sent to another shard.
+    /// Connections to send to another shard.
     pub(crate) migrating: VecDeque<Line>,
-    /// They may be read again.
+    /// Paused connections that may be read again.
     pub(crate) resumed: VecDeque<Line>,
     /// Connections to report to the engine as having room in their outbox.
     pub(crate) has_room: VecDeque<Line>,
-    /// By shard: to be written at the end of the turn.
+    /// For each shard, the connections to write at the end of its turn.
     pub(crate) dirty: Vec<Vec<Line>>,
-    /// By shard: with something to read.
+    /// For each shard, the connections that have something to read.
     pub(crate) readable: Vec<Vec<Line>>,
     socket_max: usize,
 }
@@ -139,9 +148,10 @@ impl Net {
         }
     }
 
-    /// A connection of this client, accepted on this shard.
+    /// Opens a connection of this client on this shard.
     pub(crate) fn open(&mut self, client: usize, shard: usize) -> (Line, ConnId) {
-        let (line, id) = (self.conns.len(), self.next_id(shard));
+        let line = self.conns.len();
+        let id = self.next_id(shard);
         self.conns.push(Conn {
             client,
             shard,
@@ -178,18 +188,18 @@ impl Net {
     }
 
     fn next_id(&mut self, shard: usize) -> ConnId {
-        self.free[shard].pop().unwrap_or_else(|| {
-            self.opened[shard] += 1;
-            ConnId {
-                slot: self.opened[shard] - 1,
-                generation: 0,
-            }
-        })
+        if let Some(id) = self.free[shard].pop() {
+            return id;
+        }
+
+        let slot = self.opened[shard];
+        self.opened[shard] += 1;
+        ConnId { slot, generation: 0 }
     }
 
     /// Frees the connection's id on its shard.
     pub(crate) fn forget(&mut self, line: Line) {
-        let (shard, id) = (self.conns[line].shard, self.conns[line].id);
+        let Conn { shard, id, .. } = self.conns[line];
         if self.by_id.remove(&(shard, id)).is_some() {
             self.free[shard].push(ConnId {
                 slot: id.slot,
@@ -202,8 +212,13 @@ impl Net {
     pub(crate) fn migrate_in(&mut self, line: Line, shard: usize) -> ConnId {
         let id = self.next_id(shard);
         let conn = &mut self.conns[line];
-        (conn.shard, conn.id, conn.phase, conn.paused) = (shard, id, Phase::Open, false);
-        (conn.watched, conn.dirty) = (false, false);
+        conn.shard = shard;
+        conn.id = id;
+        conn.phase = Phase::Open;
+        conn.paused = false;
+        conn.watched = false;
+        conn.dirty = false;
+
         self.by_id.insert((shard, id), line);
         self.mark_dirty(line);
         id
@@ -229,7 +244,7 @@ impl Net {
         }
     }
 
-    /// The client writes; it arrives after `latency_us`, behind what it wrote before.
+    /// Sends a client's input. It arrives after `latency_us`, and never before the client's earlier input.
     pub(super) fn write(&mut self, line: Line, input: Input, latency_us: u64, agenda: &mut EventQueue) {
         let conn = &mut self.conns[line];
         let at = agenda.now_us().saturating_add(latency_us).max(conn.up_until_us);
@@ -250,7 +265,7 @@ impl Net {
         Some(self.conns[line].shard)
     }
 
-    /// Moves bytes from the outbox to the socket as far as it takes them; a read of them comes onto the agenda. `observe`
+    /// Moves bytes from the outbox to the socket as far as it takes them, and schedules the client's read. `observe`
     /// is told which messages are started and finished.
     pub(super) fn flush(
         &mut self,
@@ -263,6 +278,7 @@ impl Net {
         if matches!(conn.phase, Phase::Gone) {
             return;
         }
+
         let mut moved = false;
         loop {
             let mut taken = 0;
@@ -282,7 +298,8 @@ impl Net {
                         observe(Progress::Started(&slice[at..at + conn.left]));
                     }
                     let step = conn.left.min(part - at);
-                    (at, conn.left) = (at + step, conn.left - step);
+                    at += step;
+                    conn.left -= step;
                     if conn.left == 0 {
                         observe(Progress::Finished);
                     }
@@ -297,10 +314,12 @@ impl Net {
             conn.outbox.advance(taken);
             moved = true;
         }
+
         if conn.watched && (moved || conn.outbox.is_empty()) && conn.outbox.room().is_quarter() {
             conn.watched = false;
             self.has_room.push_back(line);
         }
+
         if matches!(conn.phase, Phase::Closing) && conn.outbox.is_empty() {
             conn.phase = Phase::Gone;
             conn.inbox.clear();
@@ -309,6 +328,7 @@ impl Net {
                 Scheduled::ClientSeesReset(line),
             );
         }
+
         if moved {
             self.schedule_read(line, latency_us, agenda);
         }
@@ -329,6 +349,7 @@ impl Net {
         let taken = conn.socket.len().min(bytes_max);
         let part = conn.socket.split_to(taken);
         conn.partial.extend_from_slice(&part);
+
         let mut outputs = Vec::new();
         while let Some(output) = conn.next_message() {
             outputs.push(output);
@@ -346,14 +367,11 @@ impl Net {
 
     /// Whether both ends of every connection agree on whether it is open.
     pub(crate) fn is_settled(&self) -> bool {
-        let agree = |conn: &Conn| match conn.held {
-            true => conn.is_open(),
-            false => matches!(conn.phase, Phase::Gone),
-        };
+        let agree = |conn: &Conn| if conn.held { conn.is_open() } else { conn.is_gone() };
         self.closed.is_empty() && self.conns.iter().all(agree)
     }
 
-    /// Bytes that wait in the socket.
+    /// The number of bytes that wait in the socket for the client to read them.
     pub(crate) fn unread(&self, line: Line) -> usize {
         self.conns[line].socket.len()
     }
@@ -379,7 +397,7 @@ impl Net {
 }
 
 impl Conn {
-    /// Whether frames are taken.
+    /// Whether the relay accepts frames on this connection.
     pub(crate) fn is_open(&self) -> bool {
         matches!(self.phase, Phase::Open)
     }
@@ -389,18 +407,20 @@ impl Conn {
         matches!(self.phase, Phase::Gone)
     }
 
+    /// Takes the next message from what the client has read, if it is complete.
     fn next_message(&mut self) -> Option<Output> {
         let bytes = &mut self.partial;
         let (head, len) = message_len(bytes)?;
         if bytes.len() < head + len {
             return None;
         }
+
         let opcode = bytes[0];
         bytes.advance(head);
         let payload = bytes.split_to(len).freeze();
         Some(match opcode {
-            0x89 => Output::Ping,
-            0x88 => Output::Close,
+            PING_FIRST_BYTE => Output::Ping,
+            CLOSE_FIRST_BYTE => Output::Close,
             _ => Output::Message(payload),
         })
     }
@@ -408,6 +428,7 @@ impl Conn {
 
 /// Lengths of the head and of the payload of the WebSocket message that begins here.
 pub(crate) fn message_len(bytes: &[u8]) -> Option<(usize, usize)> {
+    // The second byte is the length itself, or announces a length of 16 or 64 bits.
     match *bytes.get(1)? {
         126 => Some((4, u16::from_be_bytes(bytes.get(2..4)?.try_into().ok()?).into())),
         127 => Some((

@@ -29,7 +29,7 @@ pub struct Summary {
     pub hash: u64,
     /// The first broken rule.
     pub violation: Option<Violation>,
-    /// The trace, if its text was asked for.
+    /// The lines of the trace, if the caller asked for text.
     pub lines: Vec<String>,
 }
 
@@ -63,9 +63,9 @@ fn panic_text(panic: &(dyn Any + Send)) -> String {
 /// The combined result of many runs.
 #[derive(Debug, Default)]
 pub struct Totals {
-    /// Seeds that ran.
+    /// The number of seeds that ran.
     pub seeds: u64,
-    /// The situations that occurred in them.
+    /// The situations that occurred in all runs together.
     pub coverage: Coverage,
     /// The lowest seed that failed, with what it broke.
     pub failed: Option<(u64, Violation)>,
@@ -76,6 +76,7 @@ pub fn run_all(seeds: Range<u64>, threads: usize, like: &Seed, run: Runner<'_>) 
     let next = AtomicU64::new(seeds.start);
     let over = AtomicBool::new(false);
     let totals = Mutex::new(Totals::default());
+
     let work = || {
         while !over.load(Ordering::Relaxed) {
             let number = next.fetch_add(1, Ordering::Relaxed);
@@ -87,6 +88,7 @@ pub fn run_all(seeds: Range<u64>, threads: usize, like: &Seed, run: Runner<'_>) 
                 ..like.clone()
             };
             let summary = run(&seed, false);
+
             let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
             totals.seeds += 1;
             totals.coverage.merge(&summary.coverage);
@@ -98,6 +100,7 @@ pub fn run_all(seeds: Range<u64>, threads: usize, like: &Seed, run: Runner<'_>) 
             }
         }
     };
+
     std::thread::scope(|scope| {
         for _ in 0..threads.max(1) {
             scope.spawn(work);
@@ -106,18 +109,17 @@ pub fn run_all(seeds: Range<u64>, threads: usize, like: &Seed, run: Runner<'_>) 
     totals.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The smallest world found that breaks the same rule: fewer clients, fewer actions, fewer faults. What is drawn
-/// changes with every step, so each is tried with a few seeds.
+/// Looks for the smallest world that breaks the same rule, with fewer clients, actions and faults. Every restriction
+/// changes what is drawn, so each is tried with a few seeds.
 pub fn shrink(seed: &Seed, rule: &str, run: Runner<'_>) -> Seed {
     let fails = |candidate: &Seed| {
-        let tries = (0..TRIES).map(|n| Seed {
+        let mut tries = (0..TRIES).map(|n| Seed {
             seed: if n == 0 { candidate.seed } else { n },
             ..candidate.clone()
         });
-        tries
-            .into_iter()
-            .find(|seed| run(seed, false).violation.is_some_and(|v| v.rule == rule))
+        tries.find(|seed| run(seed, false).violation.is_some_and(|v| v.rule == rule))
     };
+
     let mut smallest = seed.clone();
     loop {
         let before = smallest.clone();
@@ -131,6 +133,7 @@ pub fn shrink(seed: &Seed, rule: &str, run: Runner<'_>) -> Seed {
                 }
             }
         }
+
         for feature in Feature::ALL {
             if Plan::draw(&smallest).has(feature) {
                 let mut candidate = smallest.clone();
@@ -140,6 +143,7 @@ pub fn shrink(seed: &Seed, rule: &str, run: Runner<'_>) -> Seed {
                 }
             }
         }
+
         let plan = Plan::draw(&smallest);
         let halves: [fn(&mut Seed, &Plan); 4] = [
             |seed, _| seed.workspaces = Some(1),
@@ -156,6 +160,7 @@ pub fn shrink(seed: &Seed, rule: &str, run: Runner<'_>) -> Seed {
                 smallest = found;
             }
         }
+
         if smallest == before {
             return smallest;
         }

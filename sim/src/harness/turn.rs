@@ -16,15 +16,9 @@ impl World {
         self.scenario.turn_began(&mut self.host);
         self.read_mail(shard);
         self.notify();
-        let mut readable = mem::take(&mut self.host.net.readable[shard]);
-        for at in (1..readable.len()).rev() {
-            readable.swap(at, self.host.faults.below(at + 1));
-        }
-        for line in readable {
-            if self.host.net.conns[line].shard == shard {
-                self.read(line);
-            }
-        }
+
+        self.read_sockets(shard);
+
         let now_ms = self.host.now().mono_ms;
         if self.shards[shard]
             .next_wake_ms()
@@ -35,15 +29,18 @@ impl World {
         if self.shards[shard].is_answering() {
             self.handle(shard, Event::Answer);
         }
+
         self.on_shard(shard, |shard, now, fx| shard.end_of_turn(now, fx));
         self.scenario.turn_ended(shard, &mut self.host);
         self.notify();
+
         for line in mem::take(&mut self.host.net.dirty[shard]) {
             let conn = &mut self.host.net.conns[line];
             if conn.shard == shard && mem::take(&mut conn.dirty) {
                 self.on_shard(shard, |_, _, fx| fx.flush(line));
             }
         }
+
         if self.notify() || self.shards[shard].is_answering() {
             self.host.wake(shard);
         }
@@ -52,14 +49,30 @@ impl World {
         }
     }
 
+    /// Reads the shard's readable connections, in a random order.
+    fn read_sockets(&mut self, shard: usize) {
+        let mut readable = mem::take(&mut self.host.net.readable[shard]);
+        for at in (1..readable.len()).rev() {
+            readable.swap(at, self.host.faults.below(at + 1));
+        }
+
+        for line in readable {
+            // A connection may have migrated since it became readable.
+            if self.host.net.conns[line].shard == shard {
+                self.read(line);
+            }
+        }
+    }
+
     /// Hands over the mail that was there when the turn began, or only its first part.
     fn read_mail(&mut self, shard: usize) {
-        let mut mail: Vec<Queued> = self.host.mailboxes[shard].1.try_iter().collect();
+        let mut mail: Vec<Queued> = self.host.mailboxes[shard].receiver.try_iter().collect();
         if mail.len() > 1 && self.host.strikes(Fault::Order) {
             for later in mail.split_off(1 + self.host.faults.below(mail.len())) {
                 self.host.queue(shard, later);
             }
         }
+
         for event in mail {
             match event {
                 Queued::Opened(line, _) if !self.host.net.conns[line].is_open() => {}
@@ -120,6 +133,7 @@ impl World {
             }
             self.notify();
         }
+
         if !self.host.net.conns[line].inbox.is_empty() {
             self.host.net.mark_readable(line);
             self.host.wake(self.host.net.conns[line].shard);
@@ -134,6 +148,7 @@ impl World {
             let net = &mut self.host.net;
             self.host.written.retain(|line| net.conns[*line].is_open());
             net.has_room.retain(|line| net.conns[*line].is_open());
+
             if let Some(line) = self.host.written.pop_front() {
                 self.on_line(line, |shard, now, conn, fx| shard.written(now, conn, fx));
             } else if let Some(line) = net.closed.pop_front() {
@@ -188,7 +203,8 @@ impl World {
         line: Line,
         call: impl FnOnce(&mut Shard, Now, ConnId, &mut ShardEffects<'_>) -> R,
     ) -> R {
-        let (shard, conn) = (self.host.net.conns[line].shard, self.host.net.conns[line].id);
+        let shard = self.host.net.conns[line].shard;
+        let conn = self.host.net.conns[line].id;
         self.on_shard(shard, |shard, now, fx| call(shard, now, conn, fx))
     }
 

@@ -1,7 +1,7 @@
 //! The event loop of a run: faults, crashes, and what clients read.
 
 use super::agenda::Scheduled;
-use super::host::{Host, Queued};
+use super::host::{Host, Mailbox, Queued};
 use super::net::{Input, Output, Phase};
 use super::{Line, Scenario, Summary};
 use crate::plan::Fault;
@@ -11,18 +11,20 @@ use std::mem;
 
 /// Faults stop after this many events, even if they have kept the workload from finishing.
 const FAULTY_EVENTS_MAX: u64 = 100_000;
-/// The number of events within which a scenario must then settle.
+/// The number of events of the whole run within which a scenario must settle.
 const EVENTS_MAX: u64 = 3_000_000;
+/// How often the scenario is asked whether it has settled.
 const POLL_US: u64 = 1_000_000;
 
 pub(super) struct World {
     pub(super) scenario: Box<dyn Scenario>,
     pub(super) host: Host,
-    /// Empty while the process is down.
+    /// The engine's shards. The list is empty while the process is down.
     pub(super) shards: Vec<Shard>,
     pub(super) protocol: Protocol,
 }
 
+/// Runs a scenario under faults, and then without them until it has settled.
 pub(super) fn run(scenario: Box<dyn Scenario>, host: Host) -> Summary {
     let mut world = World {
         scenario,
@@ -31,6 +33,7 @@ pub(super) fn run(scenario: Box<dyn Scenario>, host: Host) -> Summary {
         protocol: Protocol::default(),
     };
     world.start();
+
     while world.host.events < FAULTY_EVENTS_MAX
         && world.step()
         && !world.scenario.workload_done(&mut world.host)
@@ -40,6 +43,7 @@ pub(super) fn run(scenario: Box<dyn Scenario>, host: Host) -> Summary {
     if world.host.violation.is_none() {
         world.heal();
     }
+
     let Host {
         events,
         coverage,
@@ -57,39 +61,49 @@ pub(super) fn run(scenario: Box<dyn Scenario>, host: Host) -> Summary {
 }
 
 impl World {
+    /// Stops the faults, restarts the process, and runs until the scenario settles or its time is up.
     fn heal(&mut self) {
         self.host.is_healed = true;
         self.host.clock.heal();
         self.host
             .note("faults stop after event", self.host.events as usize, &[]);
-        self.host
-            .net
-            .conns
-            .iter_mut()
-            .for_each(|conn| conn.reading = true);
+        for conn in &mut self.host.net.conns {
+            conn.reading = true;
+        }
+
         self.crash();
         self.start();
+
         let deadline_us = self.host.agenda.now_us() + self.scenario.timeout_us();
         loop {
-            let (poll_us, mut is_running) = (self.host.agenda.now_us() + POLL_US, true);
+            let poll_us = self.host.agenda.now_us() + POLL_US;
+            let mut is_running = true;
             while is_running && self.host.agenda.now_us() < poll_us {
                 is_running = self.step() && self.host.events < EVENTS_MAX;
             }
+
             match self.scenario.settled(&mut self.host) {
                 Ok(()) => return,
                 Err(_) if is_running && poll_us < deadline_us => {}
-                Err(missing) => return self.host.fail(missing.rule, missing.what),
+                Err(missing) => {
+                    self.host.fail(missing.rule, missing.what);
+                    return;
+                }
             }
         }
     }
 
+    /// Gives the faults of clocks, sockets and the process their chance to strike between two events.
     fn inject_faults(&mut self) {
         let host = &mut self.host;
         if host.strikes(Fault::Clock) {
             let what = host.clock.fault(&mut host.faults);
             host.note(&what, 0, &[]);
-            (0..self.shards.len()).for_each(|shard| host.wake(shard));
+            for shard in 0..self.shards.len() {
+                host.wake(shard);
+            }
         }
+
         for fault in [Fault::Cut, Fault::Deaf] {
             let held = if host.strikes(fault) {
                 host.held()
@@ -107,6 +121,7 @@ impl World {
                 host.after(1_000, 60_000_000, Scheduled::ClientResumes(line));
             }
         }
+
         if !self.shards.is_empty() && host.strikes(Fault::Crash) {
             host.after(1_000, 5_000_000, Scheduled::Starts);
             self.crash();
@@ -117,7 +132,8 @@ impl World {
         self.host.clock.restart();
         self.host
             .mailboxes
-            .resize_with(self.host.plan.shards, std::sync::mpsc::channel);
+            .resize_with(self.host.plan.shards, Mailbox::new);
+
         for (index, rules) in self.scenario.start(&mut self.host).into_iter().enumerate() {
             self.protocol = rules.protocol();
             self.shards.push(Shard::default());
@@ -130,17 +146,21 @@ impl World {
         let host = &mut self.host;
         host.note("crash of process", host.process as usize, &[]);
         host.process += 1;
+
         self.shards.clear();
         host.mailboxes.clear();
         host.turns.clear();
         host.syncing.clear();
+
         host.store.crash(|waiting| host.faults.below(waiting + 1));
-        host.held().into_iter().for_each(|line| host.sever(line));
+        for line in host.held() {
+            host.sever(line);
+        }
         host.net.restart();
         self.scenario.crashed(host);
     }
 
-    /// Runs the next event; whether there was one and it broke no rule.
+    /// Runs the next event. Returns whether there was one and it broke no rule.
     fn step(&mut self) -> bool {
         let Some(event) = self.host.agenda.next() else {
             return false;
@@ -149,6 +169,7 @@ impl World {
         self.host.clock.now_us = self.host.agenda.now_us();
         self.dispatch(event);
         self.scenario.event_ended(&mut self.host);
+
         for line in crate::log::lines() {
             self.host.coverage.add("log lines", 1);
             if self.host.secrets.iter().any(|secret| line.contains(secret)) {
@@ -181,18 +202,21 @@ impl World {
             }
             Scheduled::ReadDone { read, failure } => {
                 host.store.read(read, failure);
-                (0..self.shards.len()).for_each(|shard| host.wake(shard));
+                for shard in 0..self.shards.len() {
+                    host.wake(shard);
+                }
             }
-            Scheduled::Arrives(line) => host
-                .net
-                .arrive(line)
-                .into_iter()
-                .for_each(|shard| host.wake(shard)),
+            Scheduled::Arrives(line) => {
+                if let Some(shard) = host.net.arrive(line) {
+                    host.wake(shard);
+                }
+            }
             Scheduled::Reads(line) => {
                 let unread = host.net.unread(line);
-                let bytes_max = match host.faults.chance(0.2) {
-                    true => host.faults.skewed(1, unread as u64) as usize,
-                    false => unread,
+                let bytes_max = if host.faults.chance(0.2) {
+                    host.faults.skewed(1, unread as u64) as usize
+                } else {
+                    unread
                 };
                 self.client_reads(line, bytes_max);
             }
@@ -207,14 +231,13 @@ impl World {
                     self.scenario.disconnected(conn.client, line, &mut self.host);
                 }
             }
+            // A connection in transit belongs to no shard, so the reset is put off until it has arrived.
             Scheduled::RelaySeesReset(line) if matches!(host.net.conns[line].phase, Phase::InTransit) => {
                 host.after(1_000, 100_000, event)
             }
             Scheduled::RelaySeesReset(line) => {
-                if matches!(
-                    mem::replace(&mut host.net.conns[line].phase, Phase::Gone),
-                    Phase::Open
-                ) {
+                let phase = mem::replace(&mut host.net.conns[line].phase, Phase::Gone);
+                if matches!(phase, Phase::Open) {
                     host.net.closed.push_back(line);
                     host.wake(host.net.conns[line].shard);
                 }
@@ -224,6 +247,7 @@ impl World {
         }
     }
 
+    /// Lets a client read up to `bytes_max` bytes, and hands it the messages that are then complete.
     fn client_reads(&mut self, line: Line, bytes_max: usize) {
         let host = &mut self.host;
         for output in host.net.read(line, bytes_max) {
@@ -238,7 +262,9 @@ impl World {
                 Output::Close => {}
             }
         }
+
         host.schedule_read(line);
+        // The read has made room in the socket for what waits in the outbox.
         if host.net.is_backed_up(line) && !host.net.conns[line].is_gone() {
             host.net.mark_dirty(line);
             host.wake(host.net.conns[line].shard);
