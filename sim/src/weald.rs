@@ -9,7 +9,7 @@
 //! | `environment` | what clients and observers work with |
 //! | `stages` | how a run ends |
 //! | [`sabotage`] | deliberate faults that the model must detect |
-//! | [`codes`], `describe` | workspaces and their invite codes; frames as text |
+//! | [`codes`], `describe`, `tag` | workspaces and their invite codes; frames as text; the frames' tags |
 
 pub mod client;
 pub mod codes;
@@ -21,6 +21,7 @@ mod output;
 mod population;
 pub mod sabotage;
 mod stages;
+mod tag;
 
 pub(crate) use describe::is_media;
 pub use describe::tag_of;
@@ -54,7 +55,7 @@ const IDLE_US: u64 = 5_000_000;
 
 struct Weald {
     config: Arc<Config>,
-    /// The actors after these are the operators, one for each workspace.
+    /// The clients, by actor number. The actors with higher numbers are the operators, one for each workspace.
     clients: Vec<Client>,
     model: Model,
     state: State,
@@ -78,6 +79,7 @@ impl Weald {
             }),
             ..Config::default()
         });
+
         let saboteur = sabotage::ALL.iter().find(|(name, _)| host.sabotaged(name));
         let mut weald = Self {
             config,
@@ -87,20 +89,22 @@ impl Weald {
             stage: Stage::Faulty,
             is_in_call: false,
         };
+
         host.describe = describe::describe;
         host.secret(codes::CODE);
         host.secret(client::SOURCES);
+
         weald.clients = population::draw(&mut weald.outside(host));
         for workspace in 0..host.plan.workspaces {
             host.act_in(weald.clients.len() + workspace, 0);
         }
-        weald
-            .clients
-            .iter_mut()
-            .for_each(|client| client.schedule(0, host));
+        for client in &mut weald.clients {
+            client.schedule(0, host);
+        }
         weald
     }
 
+    /// Borrows the clients and their environment at the same time.
     fn split<'a>(&'a mut self, host: &'a mut Host) -> (&'a mut [Client], Environment<'a>) {
         let Self {
             clients,
@@ -111,8 +115,10 @@ impl Weald {
         (clients, Environment { host, model, state })
     }
 
+    /// Borrows everything outside the shards, except the clients.
     fn outside<'a>(&'a mut self, host: &'a mut Host) -> Environment<'a> {
-        self.split(host).1
+        let (_, environment) = self.split(host);
+        environment
     }
 
     /// Ends the run if the model has found a broken rule.
@@ -132,11 +138,14 @@ impl Scenario for Weald {
         if host.is_healed() && self.stage == Stage::Faulty {
             self.next_stage(host);
         }
+
         let directory = Arc::new(Directory::load(&host.store.caller(0)).expect("the directory is readable"));
         let challenges = Arc::new(Challenges::with_secret(host.rng.bytes()));
         self.state.directory = Some(directory.clone());
+
         let shard = |index| {
-            let (config, metrics) = (self.config.clone(), Arc::<Metrics>::default());
+            let config = self.config.clone();
+            let metrics = Arc::<Metrics>::default();
             self.state.metrics.push(metrics.clone());
             let rules = engine::Weald::new(index, config, directory.clone(), metrics, challenges.clone());
             Box::new(rules) as Box<dyn Rules>
@@ -147,19 +156,22 @@ impl Scenario for Weald {
     fn act(&mut self, actor: usize, host: &mut Host) {
         let (clients, mut out) = self.split(host);
         let Some(client) = clients.get_mut(actor) else {
+            // The actor is an operator, who asks until its workspace exists.
             if !out.mint(actor - clients.len()) {
                 host.act_in(actor, 2_000_000);
             }
             return;
         };
+
         client.acts_due = false;
         if out.host.is_healed() && !out.model.access[client.session.workspace].lists(&client.device()) {
-            // It was removed, so its writes can never succeed.
+            // The client was removed, so its writes can never succeed.
             client.session.give_up_writes();
             client.was_idle = true;
         } else {
             client.was_idle = client.act(&mut out);
         }
+
         let pause_us = match client.session.state {
             _ if client.was_idle => IDLE_US,
             client::State::Down => client
@@ -208,12 +220,13 @@ impl Scenario for Weald {
     }
 
     fn turn_began(&mut self, host: &mut Host) {
-        self.model.wakes.is_late(host.now().wall_ms);
+        self.model.wakes.observe_wall_clock(host.now().wall_ms);
     }
 
     fn turn_ended(&mut self, shard: usize, host: &mut Host) {
         let judged = self.model.wakes.turn_ends(shard);
         self.model.judge(judged);
+
         for client in self.state.woken.drain(..) {
             let session = &mut self.clients[client].session;
             if session.state == client::State::Down {
@@ -244,7 +257,9 @@ impl Scenario for Weald {
 
     fn authenticated(&mut self, line: Line, host: &mut Host) {
         let out = self.outside(host);
-        let ((workspace, device), sessions) = (out.device_on(line), out.sessions());
+        let (workspace, device) = out.device_on(line);
+        let sessions = out.sessions();
+
         self.model.calls.admitted(line, sessions);
         let shard = host.net.conns[line].shard;
         self.model
@@ -256,6 +271,7 @@ impl Scenario for Weald {
         let mut out = self.outside(host);
         out.ended(line);
         out.count_sessions();
+
         let closes = self
             .state
             .saboteur
@@ -279,7 +295,8 @@ impl Scenario for Weald {
     }
 
     fn inbound(&mut self, line: Line, message: Bytes, host: &mut Host) -> Option<Bytes> {
-        let (shard, now) = (host.net.conns[line].shard, host.now());
+        let shard = host.net.conns[line].shard;
+        let now = host.now();
         let mut out = self.outside(host);
         out.taken(line, &message);
         self.is_in_call = out.call_begins(shard, line, now, &message);

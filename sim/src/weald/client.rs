@@ -73,7 +73,7 @@ pub enum Ask {
 /// An event that a session reports to its behaviours.
 #[derive(Clone, Debug)]
 pub enum Notice {
-    /// AUTH_ACK.
+    /// The relay has admitted the session with AUTH_ACK.
     Admitted,
     /// The frame that answers a request.
     Answered(Ask, Bytes),
@@ -91,43 +91,44 @@ pub trait Kind {
     /// Handles a notice of the session.
     fn on_notice(&mut self, _notice: &Notice, _me: &mut Session, _out: &mut Environment) {}
 
-    /// Whether it acts without an admitted session, and before anything else.
+    /// Whether the behaviour acts without an admitted session, and before any other.
     fn acts_before_admission(&self) -> bool {
         false
     }
 
-    /// Whether it has an unfinished operation.
+    /// Whether the behaviour has an unfinished operation.
     fn is_busy(&self) -> bool {
         false
     }
 
-    /// Faults have stopped. It should resolve the outcomes that it does not know.
+    /// Called when faults have stopped. The behaviour should resolve the outcomes that it does not know.
     fn heal(&mut self) {}
 
-    /// Every client has reconciled. It may now leave its calls.
+    /// Called when every client has reconciled. The behaviour may now leave its calls.
     fn part(&mut self) {}
 
-    /// Calls no longer change. It should send media to every possible call, so that the model can check who is in each.
+    /// Called when calls no longer change. The behaviour should send media to every possible call, so that the model can
+    /// check who is in each.
     fn probe_calls(&mut self) {}
 }
 
 /// A simulated device: its session and its behaviours.
 pub struct Client {
-    /// Its connection and what it keeps.
+    /// The client's connection and lasting state.
     pub session: Session,
     kinds: Vec<Box<dyn Kind>>,
-    /// Actions left.
+    /// The number of new actions that the client may still start.
     pub actions: u32,
-    /// Its next action is scheduled.
+    /// Whether the client's next action is scheduled.
     pub(crate) acts_due: bool,
-    /// At its last action it had nothing to do and awaited nothing.
+    /// Whether the client had nothing to do and awaited nothing at its last action.
     pub(crate) was_idle: bool,
-    /// It must reconcile every group once more.
+    /// Whether the client must reconcile every group once more.
     pub(crate) needs_reconciliation: bool,
 }
 
 impl Client {
-    /// Schedules its next action, unless there is one.
+    /// Schedules the client's next action, unless one is scheduled already.
     pub(super) fn schedule(&mut self, pause_us: u64, host: &mut crate::harness::Host) {
         if !std::mem::replace(&mut self.acts_due, true) {
             host.act_in(self.session.client, pause_us);
@@ -145,12 +146,12 @@ impl Client {
         }
     }
 
-    /// Its key.
+    /// The public key of the client's device.
     pub fn device(&self) -> PublicKey {
         self.session.identity.public()
     }
 
-    /// Does what is pending, then one new action. Returns whether it is idle.
+    /// Does what is pending, then one new action. Returns whether the client is idle.
     pub(crate) fn act(&mut self, out: &mut Environment) -> bool {
         let first = self.kinds.iter().position(|kind| kind.acts_before_admission());
         if let Some(at) = first {
@@ -162,6 +163,7 @@ impl Client {
             self.tell(out);
             return false;
         }
+
         let mut was_idle = self.session.catch_up(out);
         if self.needs_reconciliation {
             for group in self.session.groups.clone() {
@@ -172,10 +174,12 @@ impl Client {
             }
         }
         self.tell(out);
+
         if self.session.can_send() {
             if out.host.strikes(Fault::Resend) {
                 self.session.repeat_one(out);
             }
+
             let busy = self.kinds.iter().position(|kind| kind.is_busy());
             let at = busy.unwrap_or_else(|| out.host.rng.below(self.kinds.len()));
             if self.actions > 0 || busy.is_some() {
@@ -187,28 +191,30 @@ impl Client {
                 return false;
             }
         }
+
         was_idle && self.actions == 0 && !self.is_busy()
     }
 
-    /// Whether one of its behaviours has an unfinished operation.
+    /// Whether one of the client's behaviours has an unfinished operation.
     pub fn is_busy(&self) -> bool {
         self.kinds
             .iter()
             .any(|kind| kind.is_busy() || kind.acts_before_admission())
     }
 
-    /// A message arrives.
+    /// Handles a message from the relay.
     pub(crate) fn receive(&mut self, message: &Bytes, out: &mut Environment) {
         self.session.receive(message, out);
         self.tell(out);
     }
 
-    /// Its connection is gone.
+    /// Handles the end of the client's connection.
     pub(crate) fn lost(&mut self, out: &mut Environment) {
         self.session.lost(out);
         self.tell(out);
     }
 
+    /// Passes the session's new notices to every behaviour.
     fn tell(&mut self, out: &mut Environment) {
         for notice in std::mem::take(&mut self.session.notices) {
             for kind in &mut self.kinds {
@@ -225,19 +231,25 @@ impl Client {
         }
     }
 
-    /// Faults have stopped, so it starts no new actions.
+    /// Tells the client that faults have stopped. It then starts no new actions.
     pub(crate) fn heal(&mut self) {
         self.actions = 0;
-        self.kinds.iter_mut().for_each(|kind| kind.heal());
+        for kind in &mut self.kinds {
+            kind.heal();
+        }
     }
 
-    /// See [`Kind::part`].
+    /// Lets the client leave its calls; see [`Kind::part`].
     pub(crate) fn part(&mut self) {
-        self.kinds.iter_mut().for_each(|kind| kind.part());
+        for kind in &mut self.kinds {
+            kind.part();
+        }
     }
 
-    /// See [`Kind::probe_calls`].
+    /// Has the client send media to every possible call; see [`Kind::probe_calls`].
     pub(crate) fn probe_calls(&mut self) {
-        self.kinds.iter_mut().for_each(|kind| kind.probe_calls());
+        for kind in &mut self.kinds {
+            kind.probe_calls();
+        }
     }
 }

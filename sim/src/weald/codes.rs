@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 
 /// The code of every invite that an admin issues.
 pub const CODE: &str = "28T5-CY4T-QKFF";
-/// One that never matches.
+/// An invite code that never matches.
 pub const WRONG: &str = "0000-0000-0000";
 /// The number of invite tokens in each workspace.
 pub const TOKENS: usize = 2;
@@ -22,6 +22,7 @@ pub fn token(workspace: usize, number: usize) -> Token {
     Token([(workspace * TOKENS + number + 1) as u8; 16])
 }
 
+/// What a cached hash was made from: an invite's code and its token.
 type Key = ([u8; 12], [u8; 16]);
 
 static HASHES: Mutex<BTreeMap<Key, Option<[u8; 32]>>> = Mutex::new(BTreeMap::new());

@@ -1,5 +1,6 @@
 //! Identifies Weald frames by their tag, and describes them in a few words for traces.
 
+use super::tag;
 use crate::harness::messages;
 use drover_wire::id::Hash;
 use drover_wire::weald::envelope::Envelope;
@@ -12,16 +13,18 @@ use drover_wire::weald::map::{self, MapFrame};
 pub fn tag_of(message: &[u8]) -> u8 {
     if map::is_map(message) {
         return match message.get(2) {
-            Some(1) => 2,
-            Some(2) => 3,
-            Some(3) => 7,
-            Some(4) => 9,
-            Some(5) => 10,
-            Some(8) => 15,
+            Some(&tag::map::CONNECT) => tag::CONNECT_ACK,
+            Some(&tag::map::AUTH) => tag::AUTH_CHALLENGE,
+            Some(&tag::map::SUB) => tag::SUB,
+            Some(&tag::map::RECON) => tag::RECON,
+            Some(&tag::map::PUSH) => tag::PUSH,
+            Some(&tag::map::ERROR) => tag::ERROR,
             _ => 0,
         };
     }
+
     match message.get(1) {
+        // In CBOR, 0x18 says that the integer is in the next byte.
         Some(0x18) => message.get(2).copied().unwrap_or_default(),
         Some(tag) => *tag,
         None => 0,
@@ -32,7 +35,7 @@ pub fn tag_of(message: &[u8]) -> u8 {
 pub(crate) fn is_media(message: &[u8]) -> bool {
     messages(message)
         .next()
-        .is_some_and(|payload| tag_of(payload) == 24)
+        .is_some_and(|payload| tag_of(payload) == tag::MEDIA)
 }
 
 /// A frame in a few words.
@@ -46,6 +49,7 @@ pub(super) fn describe(message: &[u8]) -> String {
             Err(_) => format!("{} bytes that don't decode", message.len()),
         };
     }
+
     match Frame::decode(message) {
         Ok(Frame::Send { envelope }) => match Envelope::decode(envelope) {
             Ok(e) => format!("SEND {:?} {:?}, {} bytes", e.group, e.hash, e.ct.len()),

@@ -29,24 +29,24 @@ pub struct Environment<'a> {
 
 /// What clients know of each other, and what observers remember between events.
 pub struct State {
-    /// By workspace: its first invite, once it has been minted.
+    /// Each workspace's first invite, once the workspace has been minted.
     pub banners: Vec<Option<Banner>>,
-    /// By workspace: its open invites.
+    /// Each workspace's open invites.
     pub invites: Vec<Vec<Token>>,
     /// Every group, with its workspace.
     pub groups: BTreeMap<GroupId, usize>,
-    /// By client: its workspace and its device.
+    /// Each client's workspace and device.
     pub(super) who: Vec<(usize, PublicKey)>,
-    /// By client: its signing key. Authorizers sign together when one of them asks.
+    /// Each client's signing key. Authorizers sign together when one of them asks.
     pub(super) keys: Vec<SigningKey>,
     pub(super) saboteur: Option<Box<dyn Saboteur>>,
     /// The saboteur's randomness.
     pub(super) sabotage: Rng,
     /// Clients that were sent a wake in this turn.
     pub(super) woken: Vec<usize>,
-    /// Of the running process, by shard.
+    /// The counters of each shard of the running process.
     pub(super) metrics: Vec<Arc<Metrics>>,
-    /// Of the running process.
+    /// The directory of the running process.
     pub(super) directory: Option<Arc<Directory>>,
     /// By shard and ticket: the workspaces that an append writes to, each with the category of wake that it causes.
     pub(super) appends: BTreeMap<(usize, u64), BTreeSet<(usize, Category)>>,
@@ -102,12 +102,14 @@ impl Environment<'_> {
         let Some(minted) = codes::minted(workspace) else {
             return false;
         };
+
         let realm = codes::realm(workspace);
         if self.model.on_disk(|disk| disk.is_minted(&realm)) {
             self.hide(&minted.banner.token.0, 6);
             self.state.banners[workspace] = Some(minted.banner);
             return true;
         }
+
         let operator = Operator::Mint {
             minted: Box::new(minted),
             reply: Box::new(|_| {}),

@@ -31,6 +31,7 @@ pub use wraps::Wraps;
 use crate::harness::{Line, Violation};
 use crate::store::{Image, SimStore};
 use crate::weald::codes::{CODE, realm};
+use crate::weald::tag;
 use drover_storage::stream::{Kind, Stream};
 use drover_wire::id::{GroupId, Hash, PublicKey};
 use drover_wire::weald::drop::Request as DropRequest;
@@ -84,9 +85,9 @@ pub struct Model {
     /// The first broken rule.
     pub violation: Option<Violation>,
     streams: BTreeMap<Stream, StreamState>,
-    /// By connection: the DROP that has no answer yet.
+    /// Each connection's DROP that has no answer yet.
     dropping: BTreeMap<Line, DropRequest>,
-    /// By workspace.
+    /// The access rights in each workspace.
     pub access: Vec<Access>,
     /// The payloads of the LIVE frames that clients have sent. No other may be delivered.
     pub beats: BTreeSet<(GroupId, Vec<u8>)>,
@@ -152,8 +153,10 @@ impl Model {
                 format!("{stream:?} {seq} was sent as {id:?}, on disk is {durable:?}")
             });
         }
+
         let known = self.streams.entry(stream).or_default();
-        let (other, before) = (known.by_seq.insert(seq, id), known.by_id.insert(id, seq));
+        let other = known.by_seq.insert(seq, id);
+        let before = known.by_id.insert(id, seq);
         let authorized = known.authorized.contains(&id);
         if other.is_some_and(|other| other != id) {
             self.fail("one number, one record", || {
@@ -207,11 +210,15 @@ impl Model {
 
     /// A frame with this tag is queued for a device. Checks that a removed device gets only what needs no access.
     pub fn leaves(&mut self, workspace: usize, device: &PublicKey, tag: u8) {
-        if matches!(tag, 15 | 18) {
+        if matches!(tag, tag::ERROR | tag::JOIN) {
             self.access[workspace].seat_answered(device);
         }
-        // CONNECT_ACK, AUTH_CHALLENGE, BYE, ERROR and JOIN need no access.
-        if !matches!(tag, 2 | 3 | 14 | 15 | 18) && self.access[workspace].is_cut(device) {
+
+        let needs_access = !matches!(
+            tag,
+            tag::CONNECT_ACK | tag::AUTH_CHALLENGE | tag::BYE | tag::ERROR | tag::JOIN
+        );
+        if needs_access && self.access[workspace].is_cut(device) {
             self.fail("nothing to a removed device", || {
                 format!("a frame of tag {tag} left for {device:?} after its removal was acknowledged")
             });
@@ -289,12 +296,14 @@ impl Model {
         known
             .anchors
             .extend(request.snapshots.iter().chain([&request.checkpoint]));
+
         let left = self.store.on_disk(|disk| {
             let barrier = disk.stream(stream).find(|(_, r)| r.id == request.checkpoint);
             let (barrier, _) = barrier?;
             disk.records_between(stream, 0, barrier)
                 .find(|(_, id)| known.droppable.contains(id) && !known.named.contains(id))
         });
+
         if let Some((seq, id)) = left {
             self.fail("a DROP deletes the envelopes below its checkpoint", || {
                 format!("{who}: {stream:?} still holds {seq}, {id:?}")
@@ -316,6 +325,7 @@ impl Model {
                     }
                 }
             }
+
             for stream in streams(disk) {
                 let mut last = None;
                 for (seq, record) in disk.stream(stream) {
@@ -331,6 +341,22 @@ impl Model {
                 }
             }
         });
+
+        self.check_usage();
+        if let Some((stream, id)) = lost {
+            self.fail("an acknowledged SEND survives", || {
+                format!("{stream:?}: {id:?} is not on disk")
+            });
+        }
+        if let Some((stream, seq, id)) = strange {
+            self.fail("nothing from a removed device", || {
+                format!("{stream:?} holds {seq}, {id:?}, unauthorized or out of order")
+            });
+        }
+    }
+
+    /// Checks that each workspace's usage equals the bytes that its groups hold.
+    fn check_usage(&mut self) {
         for workspace in 0..self.access.len() {
             let realm = realm(workspace);
             let (counted, held) = self.on_disk(|disk| {
@@ -345,19 +371,9 @@ impl Model {
                 });
             }
         }
-        if let Some((stream, id)) = lost {
-            self.fail("an acknowledged SEND survives", || {
-                format!("{stream:?}: {id:?} is not on disk")
-            });
-        }
-        if let Some((stream, seq, id)) = strange {
-            self.fail("nothing from a removed device", || {
-                format!("{stream:?} holds {seq}, {id:?}, unauthorized or out of order")
-            });
-        }
     }
 
-    /// The final check of a reader: it holds what the disk holds.
+    /// The final check of a reader: it must hold exactly the group's envelopes that the disk holds.
     pub fn compare(&mut self, who: &str, group: GroupId, held: &BTreeMap<Hash, u64>) {
         let stored: BTreeMap<Hash, u64> = self.on_disk(|disk| {
             disk.stream(envelopes(group))
@@ -366,6 +382,7 @@ impl Model {
         });
         let lacks: Vec<_> = stored.iter().filter(|(id, _)| !held.contains_key(*id)).collect();
         let more: Vec<_> = held.iter().filter(|(id, _)| !stored.contains_key(*id)).collect();
+
         // An envelope that was dropped and sent again has a new number. RECON does not tell a client that still holds it.
         let droppable = self.streams.get(&envelopes(group)).map(|known| &known.droppable);
         let renumbered = |id: &Hash| droppable.is_some_and(|droppable| droppable.contains(id));
@@ -373,6 +390,7 @@ impl Model {
             let known = held.get(*id);
             known.is_some_and(|known| known != *seq) && !renumbered(id)
         });
+
         if !lacks.is_empty() || !more.is_empty() || other.is_some() {
             let what = format!(
                 "{who}, {group:?}: missing {lacks:?}, extra {more:?}, numbered differently {other:?}"

@@ -4,6 +4,7 @@
 
 use super::describe::tag_of;
 use super::environment::Environment;
+use super::tag;
 use crate::harness::{Call, Line};
 use crate::plan::Feature;
 use crate::weald::codes;
@@ -27,10 +28,13 @@ impl Environment<'_> {
         if let Some(saboteur) = &mut self.state.saboteur {
             saboteur.reads(line, message);
         }
+
         let (workspace, device) = self.device_on(line);
         if map::is_map(message) {
-            return self.taken_map(workspace, &device, line, message);
+            self.taken_map(workspace, &device, line, message);
+            return;
         }
+
         match Frame::decode(message) {
             Ok(Frame::Send { envelope }) => {
                 if let Ok(envelope) = Envelope::decode(envelope) {
@@ -144,6 +148,7 @@ impl Environment<'_> {
             Request::Usage(realm) => vec![realm.clone()],
             _ => Vec::new(),
         };
+
         let concerned = realms.iter().filter_map(codes::workspace_of).collect();
         self.state.concerned.insert((shard, ticket.0), concerned);
     }
@@ -156,6 +161,7 @@ impl Environment<'_> {
             .concerned
             .remove(&(shard, ticket.0))
             .unwrap_or_default();
+
         let wakes = &mut self.model.wakes;
         let is_uncertain = match answer {
             Answer::Append(outcomes) => outcomes.contains(&Err(StoreError::Unknown)),
@@ -169,14 +175,16 @@ impl Environment<'_> {
         for workspace in concerned {
             match answer {
                 Answer::Load(Err(_)) | Answer::Usage(Err(_)) => wakes.reload_failed(workspace),
-                _ if is_uncertain => wakes.is_uncertain(workspace),
+                _ if is_uncertain => wakes.mark_uncertain(workspace),
                 _ => {}
             }
         }
+
         if !matches!(answer, Answer::Append(outcomes) if outcomes.iter().all(Result::is_ok)) {
             return;
         }
         self.model.mark_droppable();
+
         if !self.host.plan.has(Feature::Wakes) {
             return;
         }
@@ -195,7 +203,7 @@ impl Environment<'_> {
         self.model.wakes.goes(workspace, &device, line);
     }
 
-    /// Sessions the relay counts.
+    /// The number of sessions that the relay counts.
     pub(super) fn sessions(&self) -> u64 {
         self.state.metrics.iter().map(|metrics| metrics.ready.get()).sum()
     }
@@ -206,11 +214,12 @@ impl Environment<'_> {
         self.model.calls.counts(sessions);
     }
 
-    /// What the relay counts of calls.
+    /// Reads a shard's counters for calls.
     fn counts(&self, shard: usize) -> Counts {
         let metrics = &self.state.metrics[shard];
+        let frames_in = |tag: u8| metrics.frames_in[usize::from(tag)].get();
         Counts {
-            frames: metrics.frames_in[23].get() + metrics.frames_in[24].get(),
+            frames: frames_in(tag::CALL) + frames_in(tag::MEDIA),
             errors: metrics.errors_sent.each_ref().map(|counter| counter.get()),
             denied: metrics.media_denied.get(),
             shed: metrics.live_shed.get(),
@@ -220,10 +229,10 @@ impl Environment<'_> {
 
     /// A shard is about to handle this message. Returns whether it is a CALL or MEDIA.
     pub(super) fn call_begins(&mut self, shard: usize, line: Line, now: Now, message: &[u8]) -> bool {
-        let is_call = matches!(tag_of(message), 23 | 24);
+        let is_call = matches!(tag_of(message), tag::CALL | tag::MEDIA);
         if is_call {
-            let (sessions, counts) = (self.sessions(), self.counts(shard));
-            self.model.calls.counts(sessions);
+            let counts = self.counts(shard);
+            self.count_sessions();
             self.model
                 .calls
                 .begins(line, now.mono_ms, now.wall_ms, message, counts);
@@ -231,12 +240,15 @@ impl Environment<'_> {
         is_call
     }
 
-    /// The shard has handled that CALL or MEDIA.
+    /// A shard has handled the CALL or MEDIA for which [`Self::call_begins`] was called.
     pub(super) fn call_ends(&mut self, shard: usize) {
-        let (sessions, counts) = (self.sessions(), self.counts(shard));
-        self.model.calls.counts(sessions);
+        let counts = self.counts(shard);
+        self.count_sessions();
         let offered = self.model.calls.ends(counts, &self.state.groups);
-        if let Some((workspace, wall_ms)) = offered.filter(|_| self.host.plan.has(Feature::Wakes)) {
+
+        if let Some((workspace, wall_ms)) = offered
+            && self.host.plan.has(Feature::Wakes)
+        {
             let access = &self.model.access[workspace];
             self.model.wakes.rings(shard, workspace, wall_ms, access);
         }
@@ -244,8 +256,8 @@ impl Environment<'_> {
 
     /// The final check of the relay's counts of sessions and calls.
     pub(super) fn check_call_counts(&mut self) {
-        let (sessions, open) = (self.sessions(), self.open_calls());
-        self.model.calls.counts(sessions);
+        let open = self.open_calls();
+        self.count_sessions();
         self.model.calls.settle(open);
         if let Some(broken) = self.model.calls.broken() {
             self.model.judge(Err(broken));
@@ -262,13 +274,18 @@ impl Environment<'_> {
         let Ok(Frame::Access { body }) = Frame::decode(message) else {
             return;
         };
+
+        // The body is either the digest of the accepted set, or the state with the head's version and digest.
         let sent = match Hash::from_slice(body) {
             Some(digest) => Some(digest),
             None => AccessState::decode(body)
                 .ok()
-                .and_then(|state| Some(state.head?.1)),
+                .and_then(|state| state.head)
+                .map(|(_, digest)| digest),
         };
-        if let Some(Err(what)) = sent.map(|digest| self.model.access[workspace].accepted(line, digest)) {
+        if let Some(digest) = sent
+            && let Err(what) = self.model.access[workspace].accepted(line, digest)
+        {
             self.model.fail("one chain of access sets", || what);
         }
     }

@@ -6,6 +6,7 @@ use super::codes;
 use super::describe::tag_of;
 use super::environment::Environment;
 use super::sabotage::MediaRoute;
+use super::tag;
 use crate::harness::{Line, messages};
 use bytes::Bytes;
 use drover_engine::core::Mail;
@@ -19,9 +20,14 @@ impl Environment<'_> {
         let Some(saboteur) = &mut self.state.saboteur else {
             return self.queue(line, run);
         };
+
+        // The engine learns only whether the messages for its own connection fit.
         let mut taken = true;
         for (to, run) in saboteur.sends(line, run, &mut self.state.sabotage) {
-            taken &= self.queue(to, run) || to != line;
+            let fits = self.queue(to, run);
+            if to == line && !fits {
+                taken = false;
+            }
         }
         taken
     }
@@ -29,27 +35,33 @@ impl Environment<'_> {
     /// The engine queues a MEDIA message.
     pub(super) fn send_media(&mut self, line: Line, message: &Bytes) {
         let Some(saboteur) = &mut self.state.saboteur else {
-            return self.queue_media(line, message);
+            self.queue_media(line, message);
+            return;
         };
         for (to, way) in saboteur.routes_media(line, message) {
             match way {
                 MediaRoute::Lane => self.queue_media(to, message),
-                MediaRoute::Behind(run) => drop(self.queue(to, run)),
+                MediaRoute::Behind(run) => {
+                    self.queue(to, run);
+                }
             }
         }
     }
 
+    /// Puts messages into a connection's outbox, and reports each to the model. Returns whether they fit.
     fn queue(&mut self, line: Line, run: Outbound) -> bool {
         let bytes = run.bytes.clone();
         if !self.host.net.push(line, run) {
             return false;
         }
+
         for message in messages(&bytes) {
             let tag = tag_of(message);
             let (workspace, device) = self.device_on(line);
             self.model.leaves(workspace, &device, tag);
+
             match tag {
-                5 => {
+                tag::AUTH_ACK => {
                     if let Ok(Frame::AuthAck {
                         key_packages_remaining,
                         ..
@@ -62,15 +74,15 @@ impl Environment<'_> {
                         self.model.judge(judged);
                     }
                 }
-                6 => self.check_access_sent(workspace, line, message),
-                8 => {
+                tag::ACCESS => self.check_access_sent(workspace, line, message),
+                tag::SUB_ACK => {
                     if let Ok(Frame::SubAck { group, .. }) = Frame::decode(message) {
                         self.model.calls.subscribed(line, group);
                     }
                 }
-                16 | 19 | 22 | 25 => self.service_answers(line, message),
-                23 => self.model.calls.reaches(line, message),
-                24 => {
+                tag::WRAP | tag::DROP | tag::KEYS | tag::WAKE => self.service_answers(line, message),
+                tag::CALL => self.model.calls.reaches(line, message),
+                tag::MEDIA => {
                     // Only a saboteur puts MEDIA in the durable lane.
                     let mono_ms = self.host.now().mono_ms;
                     self.model.calls.reaches(line, message);
@@ -87,7 +99,8 @@ impl Environment<'_> {
         let (workspace, device) = self.device_on(line);
         let payload = messages(message).next().unwrap_or_default();
         self.model.calls.reaches(line, payload);
-        self.model.leaves(workspace, &device, 24);
+        self.model.leaves(workspace, &device, tag::MEDIA);
+
         // The engine may not know yet that the connection has ended.
         if self.host.net.conns[line].is_open() {
             let (mono_ms, lane_ms) = self.lane_clock();
@@ -114,10 +127,8 @@ impl Environment<'_> {
     fn lane_clock(&mut self) -> (u64, u64) {
         let mono_ms = self.host.now().mono_ms;
         let saboteur = self.state.saboteur.as_mut();
-        (
-            mono_ms,
-            saboteur.map_or(mono_ms, |saboteur| saboteur.lane_time(mono_ms)),
-        )
+        let lane_ms = saboteur.map_or(mono_ms, |saboteur| saboteur.lane_time(mono_ms));
+        (mono_ms, lane_ms)
     }
 
     /// The engine sends wakes to the push gateway.
@@ -126,15 +137,19 @@ impl Environment<'_> {
             Some(saboteur) => saboteur.wakes(wakes),
             None => wakes,
         };
+
         let times = (self.host.now_us(), self.host.now());
         self.count_sessions();
         let is_sure = self.model.calls.is_sure();
+
         for wake in wakes {
-            let (handle, category) = (wake.handle.0, wake.category);
+            let handle = wake.handle.0;
+            let category = wake.category;
             let workspace = codes::workspace_of(&wake.realm).unwrap_or(usize::MAX);
             self.host.coverage.add("wakes", 1);
             self.host
                 .note(&format!("wake ({category:?}) in workspace"), workspace, &[]);
+
             match self
                 .model
                 .wakes
@@ -146,6 +161,7 @@ impl Environment<'_> {
                 }
                 Err(violation) => self.model.judge(Err(violation)),
             }
+
             // Sometimes the gateway does not know the handle.
             if self.host.rng.chance(0.03) {
                 self.model.wakes.forgets(&handle);

@@ -49,6 +49,7 @@ impl Population<'_, '_> {
         for number in 0..codes::TOKENS {
             self.out.hide(&codes::token(self.workspace, number).0, 6);
         }
+
         let founder = self.identity(0);
         let recovery = self.identity(100);
         let replacement = self.identity(101);
@@ -66,6 +67,7 @@ impl Population<'_, '_> {
         }
         kinds.extend(self.ordinary());
         self.add("founder", founder, kinds, plan.actions);
+
         for (n, member) in members.into_iter().enumerate() {
             let mut kinds = self.ordinary();
             if self.out.host.rng.chance(0.5) {
@@ -73,6 +75,7 @@ impl Population<'_, '_> {
             }
             self.add(&format!("member {n}"), member, kinds, plan.actions);
         }
+
         for n in 0..plan.joiners {
             let identity = self.identity(50 + n as u8);
             let nonce = self.out.host.rng.bytes();
@@ -80,15 +83,19 @@ impl Population<'_, '_> {
             kinds.extend(self.ordinary());
             self.add(&format!("joiner {n}"), identity, kinds, plan.actions);
         }
+
         let spent = recovery::Recovery::new(replacement.public(), successor.public());
         self.add("recovery", recovery, vec![Box::new(spent)], plan.actions);
+
         let mut kinds = self.ordinary();
         kinds.push(Box::<admin::Admin>::default());
         self.add("replacement", replacement, kinds, plan.actions);
+
         let devices = self.out.state.who.iter().filter(|(w, _)| *w == self.workspace);
         self.out.model.access[self.workspace].devices = devices.map(|(_, device)| *device).collect();
     }
 
+    /// The key pair of the workspace's device with this number. It is the same in every run.
     fn identity(&self, number: u8) -> Identity {
         Identity::from_seed(&Hash::of(&[b"device", &[self.workspace as u8, number]]).0)
     }
@@ -110,6 +117,7 @@ impl Population<'_, '_> {
         if self.out.host.plan.has(Feature::Wakes) && rng.chance(0.5) {
             kinds.push(Box::<wake::Sleeper>::default());
         }
+
         for _ in 0..rng.between(1, 3) {
             kinds.push(match rng.below(10) {
                 0..4 => Box::<sender::Sender>::default(),
@@ -127,6 +135,7 @@ impl Population<'_, '_> {
         self.out.state.who.push((self.workspace, identity.public()));
         self.out.hide(&identity.public().0, 6);
         self.out.state.keys.push(SigningKey::from_bytes(&identity.seed()));
+
         let name = format!("{name} of {}", self.workspace);
         let mut session = Session::new(
             number,
@@ -136,6 +145,7 @@ impl Population<'_, '_> {
             self.groups.clone(),
             self.out.host.plan.burst.max(16),
         );
+
         session.map = self.out.host.plan.has(Feature::Maps) && self.out.host.rng.chance(0.4);
         if self.out.host.rng.chance(0.05) {
             session.version = 2;

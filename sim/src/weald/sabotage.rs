@@ -25,6 +25,7 @@ mod skipped_item;
 use crate::harness::{Line, messages};
 use crate::rng::Rng;
 use crate::store::Image;
+use crate::weald::{tag, tag_of};
 use bytes::Bytes;
 use drover_engine::core::outbox::{Outbound, cost};
 use drover_engine::core::{Answer, CloseHow, Request};
@@ -96,7 +97,7 @@ pub type NewSaboteur = fn() -> Box<dyn Saboteur>;
 pub const ALL: &[(&str, NewSaboteur)] = &[
     // A store that acknowledges appends before they are durable.
     ("early-append", || Box::<store::EarlyAppend>::default()),
-    // The same for control records: a removal that a crash undoes.
+    // A store that acknowledges control records before they are durable, so that a crash undoes a removal.
     ("early-commit", || Box::<store::EarlyCommit>::default()),
     // A store that lacks one record when it is opened again.
     ("forgotten-record", || Box::<store::Forgotten>::default()),
@@ -104,67 +105,69 @@ pub const ALL: &[(&str, NewSaboteur)] = &[
     ("half-batch", || Box::<store::HalfBatch>::default()),
     // An engine that lets one PUSH overtake another.
     ("overtaking", || Box::<overtaking::Overtaking>::default()),
-    // One that goes on delivering to a removed device.
+    // An engine that goes on delivering to a removed device.
     ("revoked-delivery", || {
         Box::<push_after_eviction::PushAfterEviction>::default()
     }),
-    // One that answers a duplicate with another number.
+    // An engine that answers a duplicate with another number.
     ("new-number", || {
         Box::<renumbered_duplicate::RenumberedDuplicate>::default()
     }),
-    // One that leaves a PUSH out without a notice.
+    // An engine that leaves a PUSH out without a notice.
     ("dropped-push", || Box::<dropped_push::DroppedPush>::default()),
-    // One that leaves the notice out.
+    // An engine that leaves out the notice of a gap.
     ("lost-notice", || Box::<lost_notice::LostNotice>::default()),
-    // One that skips an item of a RECON answer.
+    // An engine that skips an item of a RECON answer.
     ("skipped-item", || Box::<skipped_item::SkippedItem>::default()),
-    // One that leaves a range out of a RECON list.
+    // An engine that leaves a range out of a RECON list.
     ("list-with-a-hole", || {
         Box::<list_with_a_hole::ListWithAHole>::default()
     }),
-    // One that lets a removed device listen to its calls.
+    // An engine that lets a removed device listen to its calls.
     ("revoked-ear", || {
         Box::<media_after_eviction::MediaAfterEviction>::default()
     }),
-    // One that forwards no media to one participant.
+    // An engine that forwards no media to one participant.
     ("deaf-ear", || Box::<dropped_media::DroppedMedia>::default()),
-    // One that keeps a call open after its last participant's bye.
+    // An engine that keeps a call open after its last participant's bye.
     ("lingering-call", || {
         Box::<lingering_call::LingeringCall>::default()
     }),
-    // One that keeps closed connections in their calls.
+    // An engine that keeps closed connections in their calls.
     ("seat-kept", || Box::<hidden_close::HiddenClose>::default()),
-    // One that queues audio with everything else.
+    // An engine that queues audio in the durable lane.
     ("audio-in-line", || {
         Box::<media_in_durable_lane::MediaInDurableLane>::default()
     }),
-    // One that never drops media for its age.
+    // An engine that never drops media for its age.
     ("nothing-shed", || Box::<nothing_shed::NothingShed>::default()),
-    // One that hands key packages out twice.
+    // An engine that hands key packages out twice.
     ("second-hand", || {
         Box::<reused_key_package::ReusedKeyPackage>::default()
     }),
-    // One that hands out the newest first.
+    // An engine that hands out the newest key packages first.
     ("newest-first", || Box::<newest_first::NewestFirst>::default()),
-    // One that counts one key package too few.
+    // An engine that counts one key package too few.
     ("miscounted", || Box::<miscounted::Miscounted>::default()),
-    // One whose calls wake nobody.
+    // An engine whose calls wake nobody.
     ("sound-sleep", || {
         Box::new(dropped_wake::DroppedWake(Category::Call))
     }),
-    // One whose messages wake nobody.
+    // An engine whose messages wake nobody.
     ("drowsy", || {
         Box::new(dropped_wake::DroppedWake(Category::Message))
     }),
-    // One that logs an invite token.
+    // An engine that logs an invite token.
     ("talkative", || Box::<logged_token::LoggedToken>::default()),
 ];
 
 /// The names in [`ALL`].
 pub(super) const NAMES: [&str; ALL.len()] = {
-    let (mut names, mut at) = ([""; ALL.len()], 0);
+    let mut names = [""; ALL.len()];
+    let mut at = 0;
     while at < ALL.len() {
-        names[at] = ALL[at].0;
+        let (name, _) = ALL[at];
+        names[at] = name;
         at += 1;
     }
     names
@@ -172,7 +175,9 @@ pub(super) const NAMES: [&str; ALL.len()] = {
 
 /// Frames these payloads as WebSocket messages.
 fn run_of<'a>(payloads: impl Iterator<Item = &'a [u8]>) -> Outbound {
-    let (mut bytes, mut count, mut total) = (Vec::new(), 0, 0);
+    let mut bytes = Vec::new();
+    let mut count = 0;
+    let mut total = 0;
     for payload in payloads {
         ws::binary_head(payload.len(), &mut bytes);
         bytes.extend_from_slice(payload);
@@ -195,5 +200,5 @@ fn without(run: &Outbound, at: usize) -> Option<Outbound> {
 
 /// Whether a run consists of PUSHes.
 fn is_pushes(run: &Outbound) -> bool {
-    messages(&run.bytes).all(|message| crate::weald::tag_of(message) == 10)
+    messages(&run.bytes).all(|message| tag_of(message) == tag::PUSH)
 }

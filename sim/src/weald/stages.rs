@@ -6,8 +6,9 @@ use super::Weald;
 use super::client::Client;
 use crate::harness::{Host, Violation};
 
-/// Faults stop at the latest after this many events, or after two simulated hours.
+/// Faults stop at the latest after this many events.
 const FAULTY_EVENTS_MAX: u64 = 12_000;
+/// Faults stop at the latest after this simulated time, which is two hours.
 const FAULTY_US: u64 = 7_200_000_000;
 
 /// How far a run has come.
@@ -30,29 +31,34 @@ pub(super) enum Stage {
 impl Weald {
     /// Whether every workspace is founded and every member is idle, or faults have lasted long enough.
     pub(super) fn is_workload_done(&self, host: &Host) -> bool {
-        host.events > FAULTY_EVENTS_MAX
-            || host.now_us() > FAULTY_US
-            || self.model.access.iter().all(|access| access.head().is_some())
-                && self
-                    .clients
-                    .iter()
-                    .all(|client| client.was_idle || !self.may_read(client))
+        if host.events > FAULTY_EVENTS_MAX || host.now_us() > FAULTY_US {
+            return true;
+        }
+
+        let are_founded = self.model.access.iter().all(|access| access.head().is_some());
+        are_founded
+            && self
+                .clients
+                .iter()
+                .all(|client| client.was_idle || !self.may_read(client))
     }
 
     /// Moves to the next stage if this one is over.
     ///
     /// # Errors
-    /// What the run waits for, until the last stage is over.
+    /// Says what the run waits for, until the last stage is over.
     pub(super) fn advance(&mut self, host: &mut Host) -> Result<(), Violation> {
         let stage = self.stage;
         let busy = self.clients.iter().filter(|client| !self.is_idle(client, host));
         let busy: Vec<_> = busy.map(|client| client.session.describe()).collect();
+
         if busy.is_empty() && host.net.is_read() && (stage < Stage::LeavingCalls || host.net.is_settled()) {
             if stage == Stage::ProbingCalls {
                 return self.compare(host);
             }
             self.next_stage(host);
         }
+
         Err(Violation {
             rule: "the world becomes idle",
             what: format!("{stage:?}: {}", busy.join("; ")),
@@ -65,7 +71,7 @@ impl Weald {
             .line
             .is_some_and(|line| host.net.conns[line].is_open());
         let is_whole = self.stage < Stage::Reconciling || client.session.held.values().all(|held| held.whole);
-        client.was_idle && (!self.may_read(client) || is_connected && is_whole)
+        client.was_idle && (!self.may_read(client) || (is_connected && is_whole))
     }
 
     /// Whether the newest access set lists the client.
@@ -73,28 +79,35 @@ impl Weald {
         self.model.access[client.session.workspace].lists(&client.device())
     }
 
+    /// Begins the next stage, and gives every client something to do in it.
     pub(super) fn next_stage(&mut self, host: &mut Host) {
         let readers: Vec<usize> = (0..self.clients.len())
             .filter(|at| self.may_read(&self.clients[*at]))
             .collect();
+
         let stage = self.stage;
         let (clients, mut out) = self.split(host);
         for client in clients.iter_mut() {
             client.was_idle = false;
             client.schedule(0, out.host);
         }
+
         self.stage = match stage {
             Stage::Faulty => {
-                clients.iter_mut().for_each(Client::heal);
+                for client in clients {
+                    client.heal();
+                }
                 Stage::Healed
             }
             Stage::Healed => {
-                readers.iter().for_each(|at| clients[*at].final_send(&mut out));
+                for &at in &readers {
+                    clients[at].final_send(&mut out);
+                }
                 Stage::FinalSend
             }
             Stage::FinalSend => {
                 for &at in &readers {
-                    // Only another member's envelope can have brought the notices that it was owed.
+                    // Only another member's envelope can have brought the notices that this client was owed.
                     let workspace = clients[at].session.workspace;
                     if readers
                         .iter()
@@ -103,22 +116,25 @@ impl Weald {
                         clients[at].session.settled(&mut out);
                     }
                 }
+
                 for client in clients {
                     client.needs_reconciliation = true;
-                    client
-                        .session
-                        .held
-                        .values_mut()
-                        .for_each(|held| held.whole = false);
+                    for held in client.session.held.values_mut() {
+                        held.whole = false;
+                    }
                 }
                 Stage::Reconciling
             }
             Stage::Reconciling => {
-                clients.iter_mut().for_each(Client::part);
+                for client in clients {
+                    client.part();
+                }
                 Stage::LeavingCalls
             }
             Stage::LeavingCalls | Stage::ProbingCalls => {
-                clients.iter_mut().for_each(Client::probe_calls);
+                for client in clients {
+                    client.probe_calls();
+                }
                 Stage::ProbingCalls
             }
         };
@@ -136,6 +152,7 @@ impl Weald {
                 }
             }
         }
+
         out.collect_metrics();
         let totals = [
             ("key packages handed out", self.model.shelves.handed),

@@ -19,9 +19,10 @@ const INVITE_MS: u64 = 7 * 86_400_000;
 /// Publishes access sets and manages invites.
 #[derive(Default)]
 pub struct Admin {
-    /// It waits for an answer.
+    /// Whether a request awaits its answer.
     asked: bool,
-    /// It asks for the state first: its last publication was refused or not answered, or faults have just stopped.
+    /// Whether the admin must query the access state first: its last publication was refused or not answered, or faults
+    /// have just stopped.
     unsure: bool,
 }
 
@@ -33,7 +34,7 @@ impl Admin {
         me.ask(&Frame::Access { body: &body }, Ask::Publish(set.digest()), out);
     }
 
-    /// A successor of the head, changed in one way.
+    /// Draws a successor of the current access set, with one change. Returns `None` if that change is not possible.
     fn next_set(&self, me: &Session, out: &mut Environment) -> Option<AccessSet> {
         let access = &out.model.access[me.workspace];
         let workspace = Workspace::new(access.salt?, access.head()?.clone());
@@ -42,12 +43,14 @@ impl Admin {
         let me_key = me.identity.public();
         let founder = all.first().copied();
         let recovery = &workspace.head().recovery;
+
         let (inside, outside): (Vec<PublicKey>, Vec<PublicKey>) =
             all.iter().copied().partition(|device| workspace.admits(device));
         let may_go: Vec<PublicKey> = inside
             .into_iter()
             .filter(|d| Some(*d) != founder && !recovery.contains(d))
             .collect();
+
         let mut draft = workspace.draft();
         // Records that authorizers sign together need at least two of them.
         let alone = admins.len() < 2 && out.host.rng.chance(0.5);
@@ -63,6 +66,7 @@ impl Admin {
                 draft.remove_authorizer(out.host.rng.pick(&others)?)
             }
         };
+
         Some(with_simulated_time(
             draft.sign(&me.identity).ok()?,
             &me.identity,
@@ -75,6 +79,7 @@ impl Admin {
         let Some(code_hash) = codes::hash(&token) else {
             return;
         };
+
         let mut scopes = me.groups.clone();
         scopes.sort_unstable();
         let wall_ms = out.host.now().wall_ms;
@@ -96,6 +101,7 @@ impl Admin {
             sig: Signature([0; 64]),
         }
         .signed(&SigningKey::from_bytes(&me.identity.seed()));
+
         let body = Request::Create {
             record: &record.encode(),
         }
@@ -118,12 +124,15 @@ impl Kind for Admin {
         }
         if self.unsure {
             self.asked = true;
-            return me.ask(&Frame::Access { body: b"" }, Ask::State, out);
+            me.ask(&Frame::Access { body: b"" }, Ask::State, out);
+            return;
         }
+
         let head = out.model.access[me.workspace].head();
         if !head.is_some_and(|set| set.authorizers.contains(&me.identity.public())) {
             return;
         }
+
         let open = out.state.invites[me.workspace].clone();
         match out.host.rng.below(4) {
             0 if open.is_empty() => self.create(me, out),
@@ -144,7 +153,8 @@ impl Kind for Admin {
     fn on_notice(&mut self, notice: &Notice, me: &mut Session, out: &mut Environment) {
         match notice {
             Notice::Answered(Ask::State, frame) => {
-                (self.asked, self.unsure) = (false, state_of(frame).is_none());
+                self.asked = false;
+                self.unsure = state_of(frame).is_none();
             }
             Notice::Answered(Ask::Publish(_), _) => self.asked = false,
             Notice::Answered(Ask::Create(token), _) => {
@@ -158,7 +168,8 @@ impl Kind for Admin {
                 out.state.invites[me.workspace].retain(|t| t != token);
             }
             Notice::Refused(Ask::Publish(_), _) | Notice::Lost(Ask::Publish(_)) => {
-                (self.asked, self.unsure) = (false, true);
+                self.asked = false;
+                self.unsure = true;
             }
             Notice::Refused(..) | Notice::Lost(_) => self.asked = false,
             Notice::Answered(..) | Notice::Admitted => {}

@@ -7,24 +7,28 @@ use super::{Ask, Kind, Notice, Session, State};
 use crate::weald::Environment;
 use bytes::Bytes;
 use drover_client::{Identity, SetDraft};
-use drover_wire::id::PublicKey;
+use drover_wire::id::{PublicKey, Salt};
 use drover_wire::weald::access::{AccessSet, AccessState};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
 use drover_wire::weald::join;
 use ed25519_dalek::SigningKey;
 
+/// The founder gives up after more refused reservations than this, since the invite may have expired.
+const REFUSALS_MAX: u32 = 20;
+
 /// Redeems the bootstrap invite.
 pub struct Founder {
     members: Vec<PublicKey>,
     recovery: PublicKey,
     nonce: [u8; 16],
-    /// It holds the seat.
+    /// Whether the founder holds the bootstrap invite's seat.
     seated: bool,
+    /// Whether a request awaits its answer.
     asked: bool,
     genesis: Option<AccessSet>,
     done: bool,
-    /// Refused reservations so far. It gives up after more than 20, since the invite may have expired.
+    /// The number of refused reservations so far.
     tries: u32,
 }
 
@@ -48,11 +52,13 @@ impl Founder {
         me.hang_up(out);
     }
 
+    /// Connects and asks for the bootstrap invite's seat, once the operator has created the workspace.
     fn reserve(&mut self, me: &mut Session, out: &mut Environment) {
         let Some(banner) = out.state.banners[me.workspace].clone() else {
             me.retry_at_us = out.host.now_us() + 1_000_000;
             return;
         };
+
         me.open(out);
         if me.state == State::Fresh {
             self.asked = true;
@@ -66,6 +72,25 @@ impl Founder {
             me.ask(&Frame::Join { body: &body }, Ask::Reserve(banner.token), out);
         }
     }
+
+    /// Signs the genesis set, which the next action publishes.
+    fn draft_genesis(&mut self, salt: Salt, me: &Session, out: &mut Environment) {
+        let mut draft = SetDraft::genesis(salt, me.groups[0]);
+        draft
+            .add_authorizer(&me.identity.public())
+            .add_recovery(&self.recovery);
+        for member in &self.members {
+            draft.add(member);
+        }
+
+        self.genesis = draft
+            .sign(&me.identity)
+            .ok()
+            .map(|set| with_simulated_time(set, &me.identity, out));
+        if let Some(set) = &self.genesis {
+            out.model.access[me.workspace].proposed(set);
+        }
+    }
 }
 
 impl Kind for Founder {
@@ -77,11 +102,14 @@ impl Kind for Founder {
         if self.done {
             return;
         }
+
         let refused = matches!(me.refused, Some(Code::WriterNotInAccessSet | Code::GroupUnknown));
         if me.state == State::Down && self.seated && refused {
-            self.seated = false; // the seat expired
+            // The seat has expired.
+            self.seated = false;
             me.refused = None;
         }
+
         me.dials = self.seated;
         match me.state {
             State::Down if !self.seated && out.host.now_us() >= me.retry_at_us => self.reserve(me, out),
@@ -103,9 +131,11 @@ impl Kind for Founder {
         if self.done {
             return;
         }
+
         match notice {
             Notice::Answered(Ask::Reserve(_), _) => {
-                (self.seated, self.asked) = (true, false);
+                self.seated = true;
+                self.asked = false;
                 me.hang_up(out);
                 me.retry_at_us = out.host.now_us();
             }
@@ -116,7 +146,7 @@ impl Kind for Founder {
                 self.nonce[0] = self.nonce[0].wrapping_add(1);
                 me.hang_up(out);
                 me.retry_at_us = out.host.now_us() + 300_000_000;
-                if self.tries > 20 {
+                if self.tries > REFUSALS_MAX {
                     out.host.note("given up: workspace", me.workspace, &[]);
                     self.done = true;
                 }
@@ -125,27 +155,12 @@ impl Kind for Founder {
             Notice::Lost(_) => self.asked = false,
             Notice::Answered(Ask::State, frame) => {
                 self.asked = false;
-                let state = state_of(frame);
-                let Some(state) = state else { return };
+                let Some(state) = state_of(frame) else { return };
                 out.model.access[me.workspace].salt = Some(state.salt);
                 match state.head {
-                    Some(_) => self.finish(me, out), // an answer was lost
-                    None => {
-                        let mut draft = SetDraft::genesis(state.salt, me.groups[0]);
-                        draft
-                            .add_authorizer(&me.identity.public())
-                            .add_recovery(&self.recovery);
-                        for member in &self.members {
-                            draft.add(member);
-                        }
-                        self.genesis = draft
-                            .sign(&me.identity)
-                            .ok()
-                            .map(|set| with_simulated_time(set, &me.identity, out));
-                        if let Some(set) = &self.genesis {
-                            out.model.access[me.workspace].proposed(set);
-                        }
-                    }
+                    // The genesis set was accepted, but the answer was lost.
+                    Some(_) => self.finish(me, out),
+                    None => self.draft_genesis(state.salt, me, out),
                 }
             }
             Notice::Answered(Ask::Publish(_), _) => self.finish(me, out),
@@ -160,6 +175,7 @@ impl Kind for Founder {
             Notice::Refused(..) => self.asked = false,
             _ => {}
         }
+
         me.dials = self.seated || self.done;
     }
 }

@@ -14,7 +14,7 @@ pub struct Joiner {
     nonce: [u8; 16],
     seat: Option<Token>,
     asked: bool,
-    /// It has stopped trying to join.
+    /// Whether the joiner has stopped trying to join.
     over: bool,
 }
 
@@ -28,20 +28,18 @@ impl Joiner {
         }
     }
 
+    /// Connects and asks for a seat of a random open invite, if there is one.
     fn reserve(&mut self, me: &mut Session, out: &mut Environment) {
         me.retry_at_us = out.host.now_us() + out.host.rng.skewed(500_000, 20_000_000);
-        let Some(token) = out
-            .host
-            .rng
-            .pick(&out.state.invites[me.workspace].clone())
-            .copied()
-        else {
+        let Some(token) = out.host.rng.pick(&out.state.invites[me.workspace]).copied() else {
             return;
         };
+
         me.open(out);
         if me.state != State::Fresh {
             return;
         }
+
         self.asked = true;
         let code = if out.host.rng.chance(0.2) {
             codes::WRONG
@@ -66,13 +64,14 @@ impl Kind for Joiner {
 
     fn act(&mut self, me: &mut Session, out: &mut Environment) {
         if out.model.access[me.workspace].lists(&me.identity.public()) {
-            // An authorizer added it to the access set, so it needs no seat.
-            (self.over, me.dials) = (true, true);
+            // An authorizer added the device to the access set, so it needs no seat.
+            self.over = true;
         }
         if out.host.is_healed() && !self.asked {
             self.over = true;
         }
         me.dials = self.seat.is_some() || self.over;
+
         match (self.seat, me.state) {
             (None, State::Down) if !self.over && !self.asked && out.host.now_us() >= me.retry_at_us => {
                 self.reserve(me, out);
@@ -96,7 +95,8 @@ impl Kind for Joiner {
     fn on_notice(&mut self, notice: &Notice, me: &mut Session, out: &mut Environment) {
         match notice {
             Notice::Answered(Ask::Reserve(token), _) => {
-                (self.seat, self.asked) = (Some(*token), false);
+                self.seat = Some(*token);
+                self.asked = false;
                 me.hang_up(out);
                 me.retry_at_us = out.host.now_us();
                 me.dials = true;

@@ -5,7 +5,7 @@ use super::{Ask, Kind, Notice, Session};
 use crate::weald::Environment;
 use drover_wire::weald::frame::{BytesListBuf, Frame, Keys};
 
-/// The limit on its final fetches, which show that no package was lost.
+/// The limit on a client's final fetches, which show that no package was lost.
 const LAST_FETCHES: u32 = 25;
 
 /// Publishes and fetches key packages.
@@ -13,8 +13,47 @@ const LAST_FETCHES: u32 = 25;
 pub struct KeyPackageUser {
     made: u64,
     waits: bool,
-    /// The final fetches that are left.
+    /// The number of final fetches that are left.
     last: u32,
+}
+
+impl KeyPackageUser {
+    /// Fetches the packages of a random device, or in a final fetch the client's own.
+    fn fetch(&mut self, me: &mut Session, out: &mut Environment) {
+        let all = &out.model.access[me.workspace].devices;
+        let device = match self.last {
+            0 => out.host.rng.pick(all).copied(),
+            _ => Some(me.identity.public()),
+        };
+        let device = device.unwrap_or(me.identity.public());
+        self.last = self.last.saturating_sub(1);
+
+        // Nine packages are one more than a fetch may ask for.
+        let count = if self.last == 0 && out.host.rng.chance(0.05) {
+            9
+        } else {
+            out.host.rng.between(1, 8) as u8
+        };
+        me.ask(&Frame::Keys(Keys::Fetch { device, count }), Ask::Keys, out);
+    }
+
+    /// Publishes some new packages, each of them unique.
+    fn publish(&mut self, me: &mut Session, out: &mut Environment) {
+        let count = if out.host.rng.chance(0.1) {
+            60
+        } else {
+            out.host.rng.skewed(1, 6)
+        };
+        let mut packages: Vec<Vec<u8>> = Vec::new();
+        for _ in 0..count {
+            self.made += 1;
+            packages.push(super::sender::ciphertext(me.client, self.made, out));
+        }
+
+        let list: BytesListBuf = packages.iter().collect();
+        let packages = list.as_list();
+        me.ask(&Frame::Keys(Keys::Publish { packages }), Ask::Keys, out);
+    }
 }
 
 impl Kind for KeyPackageUser {
@@ -22,36 +61,13 @@ impl Kind for KeyPackageUser {
         if self.waits {
             return;
         }
+
         self.waits = true;
         if self.last > 0 || out.host.rng.chance(0.5) {
-            let all = &out.model.access[me.workspace].devices;
-            let device = match self.last {
-                0 => out.host.rng.pick(all).copied(),
-                _ => Some(me.identity.public()),
-            };
-            self.last = self.last.saturating_sub(1);
-            let count = if self.last == 0 && out.host.rng.chance(0.05) {
-                9
-            } else {
-                out.host.rng.between(1, 8) as u8
-            };
-            let device = device.unwrap_or(me.identity.public());
-            return me.ask(&Frame::Keys(Keys::Fetch { device, count }), Ask::Keys, out);
-        }
-        let count = if out.host.rng.chance(0.1) {
-            60
+            self.fetch(me, out);
         } else {
-            out.host.rng.skewed(1, 6)
-        };
-        let packages: Vec<Vec<u8>> = (0..count)
-            .map(|_| {
-                self.made += 1;
-                super::sender::ciphertext(me.client, self.made, out)
-            })
-            .collect();
-        let list: BytesListBuf = packages.iter().collect();
-        let packages = list.as_list();
-        me.ask(&Frame::Keys(Keys::Publish { packages }), Ask::Keys, out);
+            self.publish(me, out);
+        }
     }
 
     fn on_notice(&mut self, notice: &Notice, _me: &mut Session, _out: &mut Environment) {

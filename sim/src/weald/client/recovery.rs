@@ -35,11 +35,14 @@ impl Kind for Recovery {
         }
         if self.unsure {
             self.asked = true;
-            return me.ask(&Frame::Access { body: b"" }, Ask::State, out);
+            me.ask(&Frame::Access { body: b"" }, Ask::State, out);
+            return;
         }
+        // A recovery is seldom needed.
         if !out.host.rng.chance(0.1) {
-            return; // it is seldom needed
+            return;
         }
+
         let access = &out.model.access[me.workspace];
         let Some((salt, head)) = access.salt.zip(access.head().cloned()) else {
             return;
@@ -58,11 +61,13 @@ impl Kind for Recovery {
     fn on_notice(&mut self, notice: &Notice, _me: &mut Session, _out: &mut Environment) {
         match notice {
             Notice::Answered(Ask::State, frame) => {
-                (self.asked, self.unsure) = (false, state_of(frame).is_none());
+                self.asked = false;
+                self.unsure = state_of(frame).is_none();
             }
             Notice::Answered(Ask::Publish(_), _) => self.asked = false,
             Notice::Refused(Ask::Publish(_), _) | Notice::Lost(Ask::Publish(_)) => {
-                (self.asked, self.unsure) = (false, true);
+                self.asked = false;
+                self.unsure = true;
             }
             Notice::Refused(Ask::State, _) | Notice::Lost(Ask::State) => self.asked = false,
             _ => {}

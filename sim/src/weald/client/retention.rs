@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const UNSIGNED: Signature = Signature([0; 64]);
 
-/// What it knows of one group.
+/// What the client knows of one group's retention chain.
 #[derive(Default)]
 struct Chain {
     begun: bool,
@@ -32,6 +32,7 @@ pub struct RetentionAdmin {
 }
 
 impl RetentionAdmin {
+    /// Publishes the group's first retention control.
     fn begin(me: &mut Session, group: GroupId, key: &SigningKey, out: &mut Environment) {
         let control = Control {
             group,
@@ -51,6 +52,7 @@ impl RetentionAdmin {
         if authorizers.len() < 2 {
             return false;
         }
+
         let mut policy = Policy {
             group,
             version: 1,
@@ -63,12 +65,13 @@ impl RetentionAdmin {
         for key in authorizers.iter().filter_map(|device| out.key_of(device)) {
             policy = policy.signed(&key);
         }
+
         let payload = blob::Request::Policy(policy).encode();
         me.ask(&Frame::Blob { payload: &payload }, Ask::Policy(group), out);
         true
     }
 
-    /// Sends a DROP for everything below one of the envelopes that it holds, except a few.
+    /// Sends a DROP for everything below one of the envelopes that the client holds, except a few snapshots.
     fn drop_envelopes(
         me: &mut Session,
         group: GroupId,
@@ -83,6 +86,7 @@ impl RetentionAdmin {
             .map(|(id, seq)| (*seq, *id))
             .collect();
         let (barrier, checkpoint) = *out.host.rng.pick(&held)?;
+
         let below: Vec<Hash> = held
             .iter()
             .filter(|(seq, _)| *seq < barrier)
@@ -92,6 +96,7 @@ impl RetentionAdmin {
         for _ in 0..out.host.rng.below(3) {
             snapshots.extend(out.host.rng.pick(&below));
         }
+
         let request = Request {
             group,
             checkpoint,
@@ -110,9 +115,13 @@ impl RetentionAdmin {
 
 impl Kind for RetentionAdmin {
     fn act(&mut self, me: &mut Session, out: &mut Environment) {
-        let Some(group) = out.host.rng.pick(&me.groups).copied().filter(|_| !self.waits) else {
+        let Some(group) = out.host.rng.pick(&me.groups).copied() else {
             return;
         };
+        if self.waits {
+            return;
+        }
+
         let key = SigningKey::from_bytes(&me.identity.seed());
         let chain = self.chains.entry(group).or_default();
         self.waits = true;
@@ -134,11 +143,13 @@ impl Kind for RetentionAdmin {
         let (Ask::Begin(group) | Ask::Policy(group) | Ask::Drop(group)) = ask else {
             return;
         };
+
         self.waits = false;
         let chain = self.chains.entry(group).or_default();
         let Notice::Answered(_, frame) = notice else {
             return;
         };
+
         match ask {
             Ask::Begin(_) => chain.begun = true,
             Ask::Policy(_) => chain.has_policy = true,

@@ -20,6 +20,7 @@ impl Kind for Sender {
             if !me.can_send() {
                 return;
             }
+
             let old = me.held.get(&group).map(|h| h.own.as_slice()).unwrap_or_default();
             if out.host.strikes(Fault::Resend)
                 && let Some(ct) = out.host.rng.pick(old).cloned()
@@ -27,6 +28,7 @@ impl Kind for Sender {
                 me.send(group, &ct, out);
                 continue;
             }
+
             self.sent += 1;
             let ct = ciphertext(me.client, self.sent, out);
             me.send(group, &ct, out);

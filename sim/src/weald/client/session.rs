@@ -36,15 +36,15 @@ const LISTS_MAX: u32 = 8;
 /// The state of the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// There is none.
+    /// There is no connection.
     Down,
-    /// Open, with nothing sent yet. JOIN is sent in this state.
+    /// The connection is open, with nothing sent yet. JOIN is sent in this state.
     Fresh,
-    /// CONNECT is sent.
+    /// CONNECT has been sent.
     Connecting,
-    /// AUTH is sent.
+    /// AUTH has been sent.
     Authenticating,
-    /// AUTH_ACK has come.
+    /// AUTH_ACK has arrived.
     Ready,
 }
 
@@ -59,6 +59,7 @@ enum Due {
         group: GroupId,
         from: u64,
     },
+    /// The WAKE query after a SUB, whose answer marks the end of the replay.
     Replayed(GroupId),
     Recon(GroupId),
     Ask(Ask),
@@ -70,10 +71,11 @@ enum Due {
 struct Unacked {
     frame: Bytes,
     group: GroupId,
-    /// It was sent on an earlier connection.
+    /// Whether the write was sent on an earlier connection.
     earlier: bool,
-    /// Its unanswered copies on this connection.
+    /// The number of the write's unanswered copies on this connection.
     in_flight: usize,
+    /// The time before which a refused write is not sent again.
     not_before_us: u64,
 }
 
@@ -81,23 +83,23 @@ struct Unacked {
 pub struct Session {
     /// The client's number.
     pub client: usize,
-    /// Its name in traces.
+    /// The client's name in traces.
     pub name: String,
-    /// Its workspace.
+    /// The number of the client's workspace.
     pub workspace: usize,
-    /// Its key.
+    /// The device's key pair.
     pub identity: Identity,
     /// The groups that CONNECT names.
     pub groups: Vec<GroupId>,
-    /// The state of its connection.
+    /// The state of the connection.
     pub state: State,
-    /// Its connection.
+    /// The current connection.
     pub line: Option<Line>,
-    /// It does not connect before this time.
+    /// The time before which the client does not connect.
     pub retry_at_us: u64,
-    /// Whether it reconnects by itself.
+    /// Whether the session reconnects by itself.
     pub dials: bool,
-    /// By group.
+    /// What the client has of each group.
     pub held: BTreeMap<GroupId, Held>,
     due: VecDeque<Due>,
     waits_since_us: u64,
@@ -106,11 +108,11 @@ pub struct Session {
     sent_here: BTreeSet<Hash>,
     /// The limit on unanswered frames.
     window: usize,
-    /// Notices that its behaviours have not seen yet.
+    /// Notices that the client's behaviours have not seen yet.
     pub notices: Vec<Notice>,
-    /// It speaks the map form.
+    /// Whether the session speaks the map form.
     pub map: bool,
-    /// The version it offers.
+    /// The protocol version that CONNECT offers.
     pub version: u16,
     /// The groups in which a SEND or SUB was acknowledged on this connection.
     pub proved: BTreeSet<GroupId>,
@@ -193,7 +195,7 @@ impl Session {
         }
     }
 
-    /// The connection is gone.
+    /// Forgets what belonged to the connection, which has ended, and sets the time to reconnect.
     pub fn lost(&mut self, out: &mut Environment) {
         self.line = None;
         self.state = State::Down;
@@ -202,6 +204,7 @@ impl Session {
                 self.notices.push(Notice::Lost(ask));
             }
         }
+
         self.sent_here.clear();
         self.proved.clear();
         for write in self.unacked.values_mut() {
@@ -212,9 +215,11 @@ impl Session {
             held.recon = None;
             held.behind |= held.subscription.take().is_some();
         }
+
         self.back_off(out);
     }
 
+    /// Sets the time of the next attempt to connect. The pause is longer after a refusal.
     fn back_off(&mut self, out: &mut Environment) {
         let pause = if self.refused.is_some() {
             out.host.rng.skewed(1_000_000, 30_000_000)
@@ -246,6 +251,7 @@ impl Session {
             Frame::Recon { group, payload } => Some(MapFrame::Recon { group, payload }),
             _ => None,
         };
+
         match map {
             Some(map) => map.encode(&mut bytes),
             None => frame.encode(&mut bytes),
@@ -271,7 +277,7 @@ impl Session {
         self.state == State::Ready && self.due.len() < window && !self.talks()
     }
 
-    /// Whether refusals of its CALL and MEDIA frames may still arrive.
+    /// Whether refusals of the session's CALL and MEDIA frames may still arrive.
     pub fn talks(&self) -> bool {
         matches!(self.due.back(), Some(Due::Said))
     }
@@ -287,7 +293,8 @@ impl Session {
     /// Sends an envelope, and repeats it until it is acknowledged. Returns its content address.
     pub fn send(&mut self, group: GroupId, ct: &[u8], out: &mut Environment) -> Hash {
         let envelope = SealedEnvelope::new(group, 0, ct.to_vec()).expect("a ciphertext of some bytes");
-        let (hash, encoded) = (envelope.hash(), envelope.encode());
+        let hash = envelope.hash();
+        let encoded = envelope.encode();
         let frame = self.encode(&Frame::Send { envelope: &encoded });
         self.write(group, hash, frame, Due::Send(group, hash), out);
         hash
@@ -306,6 +313,7 @@ impl Session {
         self.write(group, id, frame.into(), Due::Handshake(group, id), out);
     }
 
+    /// Remembers a durable write until it is acknowledged, and sends it if the session is admitted.
     fn write(&mut self, group: GroupId, id: Hash, frame: Bytes, due: Due, out: &mut Environment) {
         let write = self.unacked.entry(id).or_insert(Unacked {
             frame: frame.clone(),
@@ -314,6 +322,7 @@ impl Session {
             in_flight: 0,
             not_before_us: 0,
         });
+
         if self.state == State::Ready {
             write.in_flight += 1;
             self.sent_here.insert(id);
@@ -332,9 +341,12 @@ impl Session {
         if asked || self.state != State::Ready {
             return;
         }
+
         if self.map {
-            return self.subscribe_map(group, from, out);
+            self.subscribe_map(group, from, out);
+            return;
         }
+
         // With a cursor of at least 1 the SUB_ACK's head is never 0, so it cannot be mistaken for a gap notice of the old
         // subscription.
         let from = if active { from.max(1) } else { from };
@@ -357,6 +369,7 @@ impl Session {
         else {
             return;
         };
+
         held.subscription = Some(Subscription::headless(group, from, out.model));
         let groups: List32Buf = [group].into_iter().collect();
         let mut bytes = Vec::new();
@@ -378,13 +391,15 @@ impl Session {
         if held.recon.is_some() || self.state != State::Ready {
             return;
         }
+
         let owed = out
             .model
             .on_disk(|disk| disk.stream(envelopes(group)).map(|(_, r)| r.id).collect());
         if self.map && out.host.rng.chance(0.5) {
             let whole = held.spans([(0, OPEN_END)].into_iter());
             held.recon = Some((Reconciling::Lists(1), owed));
-            return self.ask_by_list(group, whole, out);
+            self.ask_by_list(group, whole, out);
+            return;
         }
         self.ask_by_payload(group, owed, out);
     }
@@ -425,6 +440,7 @@ impl Session {
         if self.line.is_some() && !self.due.is_empty() && now > self.waits_since_us + TIMEOUT_US {
             self.hang_up(out);
         }
+
         match self.state {
             State::Down if self.dials && now >= self.retry_at_us => {
                 self.open(out);
@@ -433,23 +449,24 @@ impl Session {
                 }
                 return false;
             }
-            State::Ready if !(self.talks() || self.map && !self.due.is_empty()) => {}
+            State::Ready if !(self.talks() || (self.map && !self.due.is_empty())) => {}
             _ => return false,
         }
-        let mut done = true;
+
+        let mut done = self.unacked.is_empty();
         let waiting: Vec<Hash> = self
             .unacked
             .iter()
-            .filter(|(_, w)| w.in_flight == 0 && w.not_before_us <= now)
+            .filter(|(_, write)| write.in_flight == 0 && write.not_before_us <= now)
             .map(|(id, _)| *id)
             .collect();
-        done &= self.unacked.is_empty();
         for id in waiting {
             if !self.can_send() {
                 break;
             }
             self.resend(id, out);
         }
+
         for group in self.groups.clone() {
             let Some(held) = self.held.get_mut(&group) else {
                 continue;
@@ -468,6 +485,7 @@ impl Session {
                 self.reconcile(group, out);
             }
         }
+
         done && self.due.is_empty()
     }
 
@@ -477,7 +495,8 @@ impl Session {
             return;
         };
         write.in_flight += 1;
-        let (frame, group) = (write.frame.clone(), write.group);
+        let frame = write.frame.clone();
+        let group = write.group;
         self.sent_here.insert(id);
         let due = match Frame::decode(&frame) {
             Ok(Frame::Handshake { .. }) => Due::Handshake(group, id),
@@ -496,17 +515,17 @@ impl Session {
         }
     }
 
-    /// Forgets its unacknowledged writes, which the relay would refuse.
+    /// Forgets the unacknowledged writes, which the relay would refuse.
     pub fn give_up_writes(&mut self) {
         self.unacked.clear();
     }
 
-    /// Whether it waits for nothing.
+    /// Whether the session waits for no answer and no acknowledgement.
     pub fn is_idle(&self) -> bool {
         self.due.is_empty() && self.unacked.is_empty()
     }
 
-    /// What it waits for, for a trace.
+    /// Describes what the session waits for, for a trace.
     pub fn describe(&self) -> String {
         format!(
             "{} {:?}, due {:?}, {} unacknowledged, refused {:?}",
@@ -518,7 +537,7 @@ impl Session {
         )
     }
 
-    /// The final check of its subscriptions.
+    /// Runs the final check of each of the session's subscriptions.
     pub fn settled(&self, out: &mut Environment) {
         for held in self.held.values() {
             if let Some(subscription) = &held.subscription {

@@ -19,6 +19,7 @@ impl Kind for Sleeper {
         if self.waits {
             return;
         }
+
         if self.is_registered && out.host.rng.chance(0.7) {
             if me.is_idle() {
                 out.host.coverage.add("sleeps", 1);
@@ -27,15 +28,19 @@ impl Kind for Sleeper {
             }
             return;
         }
+
         self.waits = true;
         if self.is_registered && out.host.rng.chance(0.3) {
-            return me.ask(&Frame::Wake(Wake::Clear), Ask::Wake, out);
+            me.ask(&Frame::Wake(Wake::Clear), Ask::Wake, out);
+            return;
         }
+
         self.registered += 1;
         let name = Hash::of(&[b"handle", &me.identity.public().0, &[self.registered / 2]]);
         let mut handle = [0; 16];
         handle.copy_from_slice(&name.0[..16]);
         out.hide(&handle, 6);
+
         let wake = Wake::Register {
             handle,
             categories: out.host.rng.between(1, 7) as u8,

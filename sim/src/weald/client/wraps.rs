@@ -18,8 +18,9 @@ const TAGS: u8 = 2;
 #[derive(Default)]
 pub struct WrapPublisher {
     waits: bool,
-    /// The wraps left to repeat at the end; `None` before that.
+    /// The acknowledged wraps that are left to repeat after faults have stopped; `None` until then.
     last: Option<Vec<(WrapTag, GroupId, u64)>>,
+    /// Whether faults have stopped and the acknowledged wraps are still to be repeated.
     ends: bool,
 }
 
@@ -47,6 +48,7 @@ impl Kind for WrapPublisher {
         if self.waits {
             return;
         }
+
         if self.ends {
             let all = || me.groups.iter().flat_map(|g| (0..TAGS).map(move |n| tag(g, n)));
             let last = self.last.get_or_insert_with(|| {
@@ -59,15 +61,18 @@ impl Kind for WrapPublisher {
             }
             return;
         }
+
         let Some(group) = out.host.rng.pick(&me.groups).copied() else {
             return;
         };
-        let of = if out.host.rng.chance(0.1) {
-            out.host.rng.pick(&me.groups).copied()
+        let tag_group = if out.host.rng.chance(0.1) {
+            out.host.rng.pick(&me.groups).copied().unwrap_or(group)
         } else {
-            None
+            group
         };
-        let tag = tag(&of.unwrap_or(group), out.host.rng.below(TAGS.into()) as u8);
+        let tag = tag(&tag_group, out.host.rng.below(TAGS.into()) as u8);
+
+        // The epoch that is sent lies between one below the newest and two above it.
         let epoch = out.model.wraps.newest(&tag) + out.host.rng.between(0, 3);
         self.store(tag, group, epoch.saturating_sub(1), me, out);
     }

@@ -85,6 +85,7 @@ impl Access {
         let Some(set) = self.sets.get(&digest).cloned() else {
             return Err(format!("{digest:?} is the head and nobody published it"));
         };
+
         let before = self.head().cloned();
         if let Some(newer) = since.filter(|since| *since > set.version) {
             return Err(format!("version {} is the head after {newer} was", set.version));
@@ -97,16 +98,18 @@ impl Access {
                 set.version
             ));
         }
+
         let Some(salt) = self.salt else { return Ok(()) };
         if let Some(before) = before.filter(|b| b.version < set.version) {
             // Unacknowledged sets between the two may have added and removed devices. A device that the older set lists
             // and the newer does not is removed in any case.
             let listed =
                 |set: &AccessSet, d: &PublicKey| set.entries.binary_search(&EntryHash::of(d, &salt)).is_ok();
-            let out = self.devices.iter().copied();
-            let out = out.filter(|d| !self.seating.contains(d));
-            self.cut
-                .extend(out.filter(|d| listed(&before, d) && !listed(&set, d)));
+            for device in &self.devices {
+                if !self.seating.contains(device) && listed(&before, device) && !listed(&set, device) {
+                    self.cut.insert(*device);
+                }
+            }
         }
         Ok(())
     }

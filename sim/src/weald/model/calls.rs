@@ -12,6 +12,7 @@ mod ring;
 
 use super::Violation;
 use crate::harness::Line;
+use crate::weald::tag::call_kind;
 use budget::{MediaBudget, Minute};
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::error::Code;
@@ -36,7 +37,7 @@ pub struct Counts {
     pub denied: u64,
     /// CALL frames dropped by a full outbox, once per recipient.
     pub shed: u64,
-    /// Calls that are open.
+    /// The number of open calls.
     pub open: usize,
 }
 
@@ -60,7 +61,7 @@ struct Call {
 struct CallState {
     workspace: usize,
     version: u16,
-    /// Groups for which it has sent SUB.
+    /// The groups for which the connection has sent SUB.
     asked: BTreeSet<GroupId>,
     /// Groups whose SUB was acknowledged.
     listens: BTreeSet<GroupId>,
@@ -75,8 +76,11 @@ struct Handling {
     mono_ms: u64,
     wall_ms: u64,
     message: Vec<u8>,
+    /// The relay's counters before the frame.
     before: Counts,
+    /// The value of [`Calls::is_sure`] before the frame.
     is_sure: bool,
+    /// The connections for which the relay has queued the frame so far.
     reached: Vec<Line>,
 }
 
@@ -141,7 +145,8 @@ impl Calls {
     /// A connection offered this version.
     pub(crate) fn greeted(&mut self, line: Line, workspace: usize, version: u16) {
         let talker = self.call_states.entry(line).or_default();
-        (talker.workspace, talker.version) = (workspace, version);
+        talker.workspace = workspace;
+        talker.version = version;
     }
 
     /// A connection was admitted. `counted` is the relay's number of sessions.
@@ -192,12 +197,14 @@ impl Calls {
     /// The final check, when no connection is closing: the relay's number of open calls is the model's. The clients' last
     /// MEDIA to every call has already checked the participants.
     pub(crate) fn settle(&mut self, open: usize) {
-        let (present, counted) = (self.present.len(), self.counted);
+        let present = self.present.len();
+        let counted = self.counted;
         if !self.is_sure() {
             self.fail("a closed connection has no session", || {
                 format!("{counted} sessions are counted, {present} connections are there")
             });
         }
+
         let known = self.calls.len();
         if open != known {
             self.fail("a call is open while it has participants", || {
@@ -247,6 +254,7 @@ impl Calls {
             self.gone(handling.line);
             return None;
         }
+
         let mut offered = None;
         match Frame::decode(&handling.message.clone()) {
             Ok(Frame::Media {
@@ -266,11 +274,13 @@ impl Calls {
                     body_bytes: body.len(),
                 };
                 self.call(&handling, &after, &frame, groups);
-                let is_taken = kind == 1 && after.refusal(&handling.before).is_none();
-                offered = is_taken.then(|| (self.call_states[&handling.line].workspace, handling.wall_ms));
+                if kind == call_kind::OFFER && after.refusal(&handling.before).is_none() {
+                    offered = Some((self.call_states[&handling.line].workspace, handling.wall_ms));
+                }
             }
             _ => {}
         }
+
         if handling.is_sure && self.is_sure() && after.open != self.calls.len() {
             let open = after.open;
             let known = self.calls.len();
@@ -281,6 +291,7 @@ impl Calls {
         offered
     }
 
+    /// Checks the outcome of a MEDIA frame: its refusal, or its recipients.
     fn media(&mut self, h: &Handling, after: &Counts, call_id: CallId, stream: [u8; 4], ct_bytes: usize) {
         let refusal = after.refusal(&h.before);
         let denied = after.denied > h.before.denied;
@@ -289,20 +300,25 @@ impl Calls {
             .calls
             .get(&call_id)
             .is_some_and(|c| c.members.contains(&h.line));
+
         // The checks of docs/protocol/calls.md, in their order.
-        let (mut expected, mut is_denied) = (None, false);
+        let mut expected = None;
+        let mut is_denied = false;
         if ct_bytes > CT_MAX {
             expected = Some(Code::EnvelopeTooLarge);
         } else {
             if !talker.media_budget.takes(h.wall_ms, call_id, stream, ct_bytes) {
                 expected = Some(Code::GroupIngressLimited);
             } else if !is_member {
-                (expected, is_denied) = (Some(Code::WriterNotInAccessSet), true);
+                expected = Some(Code::WriterNotInAccessSet);
+                is_denied = true;
             }
             if expected.is_some() && !talker.media_budget.may_refuse(h.wall_ms) {
-                return self.silent(h, refusal, denied, is_denied);
+                self.silent(h, refusal, denied, is_denied);
+                return;
             }
         }
+
         if refusal != expected || denied != is_denied {
             let line = h.line;
             self.fail("MEDIA is accepted according to its budgets and its call", || {
@@ -313,8 +329,15 @@ impl Calls {
         }
         if let Some(code) = expected {
             self.count(refused_as(code), 1);
-            return self.reached_nobody(h);
+            self.reached_nobody(h);
+            return;
         }
+
+        self.check_media_recipients(h, call_id);
+    }
+
+    /// Checks that an accepted MEDIA frame reached each other participant once, and nobody else.
+    fn check_media_recipients(&mut self, h: &Handling, call_id: CallId) {
         let Some(call) = self.calls.get_mut(&call_id) else {
             return;
         };
@@ -327,16 +350,20 @@ impl Calls {
             .copied()
             .collect();
         self.count("MEDIA heard", others.len());
+
         if let Some(stranger) = h.reached.iter().find(|line| !others.contains(line)) {
-            let (line, stranger) = (h.line, *stranger);
-            return self.fail("MEDIA reaches the other participants and nobody else", || {
+            let line = h.line;
+            self.fail("MEDIA reaches the other participants and nobody else", || {
                 format!("line {stranger} gets media of line {line} in {call_id:?}, whose participants are {others:?}")
             });
+            return;
         }
+
         for line in &others {
             match h.reached.iter().filter(|reached| *reached == line).count() {
                 1 => {}
-                0 if !h.is_sure => self.leave_all(*line), // its end has yet to be seen
+                // The participant's connection has ended, which the model has not observed yet.
+                0 if !h.is_sure => self.leave_all(*line),
                 times => self.fail("MEDIA reaches the other participants and nobody else", || {
                     format!("line {line} gets a frame of {call_id:?} {times} times")
                 }),
@@ -356,9 +383,10 @@ impl Calls {
         self.reached_nobody(h);
     }
 
+    /// Checks that a refused frame was queued for no connection.
     fn reached_nobody(&mut self, h: &Handling) {
         if let Some(reached) = h.reached.first() {
-            let (line, reached) = (h.line, *reached);
+            let line = h.line;
             self.fail("what is refused reaches nobody", || {
                 format!("line {reached} gets a refused frame of line {line}")
             });
@@ -391,7 +419,7 @@ impl Calls {
         }
     }
 
-    /// What waits for an evicted connection is dropped.
+    /// Drops the media that waits for an evicted connection.
     pub(crate) fn clears(&mut self, line: Line) {
         if let Some(talker) = self.call_states.get_mut(&line) {
             talker.lane.clear();
@@ -400,6 +428,7 @@ impl Calls {
 
     /// The first byte of a message is written to a connection.
     pub(crate) fn starts(&mut self, line: Line, mono_ms: u64, message: &[u8]) {
+        // 0x82 begins a binary WebSocket message, as opposed to a ping or a close frame.
         let is_media = message.first() == Some(&0x82) && crate::weald::is_media(message);
         let Some(talker) = self.call_states.get_mut(&line) else {
             return;
@@ -412,7 +441,7 @@ impl Calls {
         }
     }
 
-    /// The last byte of that message is written.
+    /// The last byte of the message that was started on this connection is written.
     pub(crate) fn finishes(&mut self, line: Line) {
         if let Some(talker) = self.call_states.get_mut(&line) {
             talker.lane.finish();
@@ -432,16 +461,17 @@ impl Calls {
         else {
             return;
         };
+
         let whole = ct.iter().all(|byte| *byte == seq as u8);
         if version < VERSION || !whole || line == speaker(stream) {
             self.fail("MEDIA reaches only other participants, unchanged", || {
                 format!("line {line} of version {version} hears {call_id:?} {stream:?} {seq}")
             });
         }
-        if let Some(before) = self
-            .heard
-            .insert((line, call_id, stream), seq)
-            .filter(|b| *b >= seq)
+
+        let last_seq = self.heard.insert((line, call_id, stream), seq);
+        if let Some(before) = last_seq
+            && before >= seq
         {
             self.fail("a stream keeps its order", || {
                 format!("line {line} hears {call_id:?} {stream:?} {seq} after {before}")
@@ -470,10 +500,12 @@ pub fn stream(line: Line, number: u8) -> [u8; 4] {
     [a, b, c, number]
 }
 
+/// The connection whose [`stream`] has this id.
 fn speaker([a, b, c, _]: [u8; 4]) -> Line {
     u32::from_be_bytes([0, a, b, c]) as Line
 }
 
+/// The name under which the coverage counts a refusal with this code.
 fn refused_as(code: Code) -> &'static str {
     match code {
         Code::GroupIngressLimited => "MEDIA over budget",

@@ -7,12 +7,17 @@ use crate::harness::Line;
 use drover_wire::id::PublicKey;
 use std::collections::BTreeMap;
 
+/// The number of key packages that a device may store.
+const SHELF_MAX: u32 = 100;
+/// The number of key packages that one fetch may take.
+const FETCH_MAX: u32 = 8;
+
 /// Identifies a shelf, the key packages of one device: its workspace and key.
 type Shelf = (usize, PublicKey);
 
 struct Package {
     shelf: Shelf,
-    /// Its position in the order of acknowledgements.
+    /// The package's position in the order of acknowledgements.
     acknowledged: Option<u64>,
     handed: bool,
 }
@@ -20,8 +25,12 @@ struct Package {
 /// A pending request. A connection has at most one.
 enum Asked {
     Publish(Vec<Vec<u8>>),
-    /// The shelf, the count, and the packages that the shelf certainly held at the request.
-    Fetch(Shelf, u64, Vec<Vec<u8>>),
+    Fetch {
+        shelf: Shelf,
+        count: u64,
+        /// The packages that the shelf certainly held when the request arrived.
+        there: Vec<Vec<u8>>,
+    },
 }
 
 /// The expected key packages of each device.
@@ -29,11 +38,11 @@ enum Asked {
 pub struct Shelves {
     packages: BTreeMap<Vec<u8>, Package>,
     asked: BTreeMap<Line, Asked>,
-    /// Packages that fetches without an answer may have taken.
+    /// For each shelf, the number of packages that fetches without an answer may have taken.
     lost: BTreeMap<Shelf, u64>,
-    /// Packages handed out.
+    /// The number of packages that were handed out.
     pub handed: u64,
-    /// Packages acknowledged.
+    /// The number of packages that were acknowledged.
     acknowledged: u64,
 }
 
@@ -61,13 +70,16 @@ impl Shelves {
         let there = self.packages.iter();
         let there = there.filter(|(_, p)| p.shelf == shelf && p.acknowledged.is_some() && !p.handed);
         let there = there.map(|(bytes, _)| bytes.clone()).collect();
-        self.asked.insert(line, Asked::Fetch(shelf, count.into(), there));
+        let count = count.into();
+        self.asked.insert(line, Asked::Fetch { shelf, count, there });
     }
 
     /// The number of packages that pending or unanswered fetches may have taken from a shelf.
     fn gone(&self, shelf: &Shelf) -> u64 {
         let others = self.asked.values().filter_map(|asked| match asked {
-            Asked::Fetch(other, count, _) if other == shelf => Some(*count),
+            Asked::Fetch {
+                shelf: other, count, ..
+            } if other == shelf => Some(*count),
             _ => None,
         });
         others.sum::<u64>() + self.lost.get(shelf).copied().unwrap_or_default()
@@ -79,17 +91,18 @@ impl Shelves {
         let most = there.clone().count() as u64;
         let acknowledged = there.filter(|p| p.acknowledged.is_some()).count() as u64;
         let least = acknowledged.saturating_sub(self.gone(&shelf));
-        match (least..=most).contains(&u64::from(reported)) {
-            true => Ok(()),
-            false => broken(
-                "AUTH_ACK counts the shelf",
-                &format!("{reported} packages reported, {least} to {most} expected"),
-            ),
+        if (least..=most).contains(&u64::from(reported)) {
+            return Ok(());
         }
+        broken(
+            "AUTH_ACK counts the shelf",
+            &format!("{reported} packages reported, {least} to {most} expected"),
+        )
     }
 
+    /// Forgets the connection's pending request. A fetch may still have taken its packages.
     fn unanswered(&mut self, line: Line) {
-        if let Some(Asked::Fetch(shelf, count, _)) = self.asked.remove(&line) {
+        if let Some(Asked::Fetch { shelf, count, .. }) = self.asked.remove(&line) {
             *self.lost.entry(shelf).or_default() += count;
         }
     }
@@ -103,14 +116,16 @@ impl Shelves {
                 "a publication nobody made",
             );
         };
+
         for package in packages {
             if let Some(package) = self.packages.get_mut(&package) {
                 self.acknowledged += 1;
                 package.acknowledged = Some(self.acknowledged);
             }
         }
+
         // Packages that could not be delivered are put back, even onto a full shelf.
-        if remaining > 100 + 8 * self.asked.len() as u32 + 8 {
+        if remaining > SHELF_MAX + FETCH_MAX * self.asked.len() as u32 + FETCH_MAX {
             return broken("a shelf holds a hundred key packages", &remaining.to_string());
         }
         Ok(())
@@ -122,13 +137,15 @@ impl Shelves {
         line: Line,
         packages: impl Iterator<Item = &'a [u8]>,
     ) -> Result<(), Violation> {
-        let Some(Asked::Fetch(shelf, count, there)) = self.asked.remove(&line) else {
+        let Some(Asked::Fetch { shelf, count, there }) = self.asked.remove(&line) else {
             return broken(
                 "answers come in the order of the frames",
                 "packages nobody asked for",
             );
         };
-        let (mut handed, mut places) = (0, Vec::new());
+
+        let mut handed = 0;
+        let mut places = Vec::new();
         for bytes in packages {
             handed += 1;
             let Some(package) = self.packages.get_mut(bytes) else {
@@ -145,6 +162,7 @@ impl Shelves {
             }
             places.extend(package.acknowledged);
         }
+
         self.handed += handed;
         if handed > count {
             return broken(
@@ -152,15 +170,15 @@ impl Shelves {
                 &format!("{handed} packages for {count}"),
             );
         }
+
         let gone = self.gone(&shelf);
         let left = there
             .iter()
             .map(|bytes| &self.packages[bytes])
             .filter(|p| !p.handed);
-        let (left, oldest_left) = (
-            left.clone().count() as u64,
-            left.filter_map(|p| p.acknowledged).min(),
-        );
+        let oldest_left = left.clone().filter_map(|p| p.acknowledged).min();
+        let left = left.count() as u64;
+
         // Packages that another fetch took and could not deliver were put back at the end.
         let is_in_order = places.iter().copied().chain(oldest_left).is_sorted();
         if gone == 0 && !is_in_order {
@@ -169,6 +187,7 @@ impl Shelves {
                 &format!("{places:?}, and {oldest_left:?} stays"),
             );
         }
+
         if handed == 0 && left > gone {
             let what =
                 format!("{left} packages were acknowledged and are nowhere, {gone} may be on their way");

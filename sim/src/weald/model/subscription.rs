@@ -18,20 +18,20 @@ pub struct Subscription {
     last: u64,
     /// The numbers pushed since the SUB_ACK, by replay, fan-out or RECON.
     got: BTreeSet<u64>,
-    /// The relay has announced a gap, and has pushed nothing since.
+    /// Whether the relay has announced a gap, and has pushed nothing since.
     excused: bool,
     /// The number of the next expected handshake.
     next_handshake: u64,
     /// `Some` in the map form, whose SUB is not answered with a head: `true` until the replay is over.
     headless: Option<bool>,
-    /// The relay could not read the handshakes: they have to be asked for again.
+    /// Whether the relay failed to read the handshakes, so that the client has to ask for them again.
     pub handshakes_cut: bool,
-    /// The client has to reconcile before it knows everything.
+    /// Whether the client has to reconcile before it knows everything.
     pub behind: bool,
 }
 
 impl Subscription {
-    /// SUB(group, from) was answered with this head.
+    /// Starts a subscription whose SUB from the cursor `from` was answered with this head.
     pub fn new(group: GroupId, from: u64, head: u64, model: &mut Model) -> Self {
         if head < from {
             model.fail("SUB_ACK covers the cursor", || {
@@ -61,16 +61,20 @@ impl Subscription {
 
     /// The relay announced a gap, with a SUB_ACK of head 0 or an ERROR during the replay.
     pub fn notice(&mut self) {
-        (self.excused, self.behind) = (true, true);
+        self.excused = true;
+        self.behind = true;
     }
 
     /// The replay is over. Notes whether the client is now behind.
     pub fn replayed(&mut self, model: &Model) {
         if self.headless.is_some() {
             let head = model.on_disk(|disk| disk.head(envelopes(self.group)));
-            (self.head, self.headless, self.behind) = (head.unwrap_or(0), Some(false), true);
+            self.head = head.unwrap_or(0);
+            self.headless = Some(false);
+            self.behind = true;
             return;
         }
+
         let wanted = model.on_disk(|disk| {
             disk.records_between(envelopes(self.group), self.last, self.head.saturating_add(1))
                 .count()
@@ -86,6 +90,7 @@ impl Subscription {
                 format!("{:?}: {seq} after {last}", self.group)
             });
         }
+
         if !std::mem::take(&mut self.excused) && self.headless != Some(true) {
             // A replay may stop anywhere, but nothing committed after the head may be skipped.
             let lower = if seq <= self.head && self.headless.is_none() {
@@ -106,6 +111,7 @@ impl Subscription {
                 });
             }
         }
+
         self.got.insert(seq);
         self.last = seq;
     }
@@ -126,13 +132,16 @@ impl Subscription {
             }
             return;
         }
+
         let left_out = model.on_disk(|disk| {
             (self.next_handshake..seq).find(|&n| {
                 let record = disk.record(handshakes(self.group), n);
                 record.is_none_or(|r| !own.contains(&r.id))
             })
         });
-        if let Some(left_out) = left_out.filter(|_| !self.handshakes_cut) {
+        if let Some(left_out) = left_out
+            && !self.handshakes_cut
+        {
             model.fail("handshakes are dense", || {
                 format!("{:?}: handshake {seq} came, {left_out} did not", self.group)
             });
@@ -146,6 +155,7 @@ impl Subscription {
         if self.behind {
             return;
         }
+
         let lower = self.last.max(self.head);
         let left_out = model.on_disk(|disk| {
             disk.records_between(envelopes(self.group), lower, u64::MAX)
@@ -159,6 +169,7 @@ impl Subscription {
                 )
             });
         }
+
         let count = model.on_disk(|disk| disk.head(handshakes(self.group)).map_or(0, |last| last + 1));
         let missing = model.on_disk(|disk| {
             (self.next_handshake..count).find(|&n| {
@@ -166,7 +177,9 @@ impl Subscription {
                 record.is_none_or(|r| !own.contains(&r.id))
             })
         });
-        if let Some(missing) = missing.filter(|_| !self.handshakes_cut) {
+        if let Some(missing) = missing
+            && !self.handshakes_cut
+        {
             model.fail("handshakes are dense", || {
                 format!("{who}, {:?}: handshake {missing} never came", self.group)
             });

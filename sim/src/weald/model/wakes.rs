@@ -1,9 +1,10 @@
 //! The model of push notifications: exactly the registered, absent devices are woken, in the turn of the call or
 //! commit, unless the wake is coalesced (docs/protocol/wake.md). A connected device may be woken only while its pong is
-//! overdue. Crashes and concurrent changes leave a device's
-//! registration uncertain, so the model keeps every registration that the device has sent, and the one that is
-//! certainly in force. Every wake must match one of the former. Only the latter makes a wake due, and only if every
-//! proposed access set lists the device.
+//! overdue.
+//!
+//! Crashes and concurrent changes leave a device's registration uncertain, so the model keeps every registration that
+//! the device has sent, and the one that is certainly in force. Every wake must match one of the former. Only the latter
+//! makes a wake due, and only if every proposed access set lists the device.
 
 use super::{Access, Violation};
 use crate::harness::Line;
@@ -17,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Row {
     /// The device's handle at the push gateway.
     pub handle: [u8; 16],
-    /// The categories that wake it, as a bit mask.
+    /// The categories that wake the device, as a bit mask.
     pub categories: u8,
     /// The expiry, in Unix milliseconds.
     pub expires_ms: u64,
@@ -26,15 +27,15 @@ pub struct Row {
 /// One device of one workspace.
 #[derive(Default)]
 struct Sleeper {
-    /// Every registration that it has sent, even if it was replaced or cleared since.
+    /// Every registration that the device has sent, even if it was replaced or cleared since.
     may: Vec<Row>,
     /// The registration that is certainly in force.
     sure: Option<Row>,
-    /// Its admitted connections, with the time of admission.
+    /// The device's admitted connections, with the time of admission.
     awake: BTreeMap<Line, u64>,
-    /// The monotonic time of its oldest unanswered ping.
+    /// The monotonic time of the oldest ping that the device has not answered.
     pinged_ms: Option<u64>,
-    /// When it last answered a ping that was overdue. A wake of the same turn may have been decided before that.
+    /// When the device last answered a ping that was overdue. A wake of the same turn may have been decided before that.
     late_pong_ms: Option<u64>,
     /// Pending changes, by connection.
     asked: BTreeMap<Line, Asked>,
@@ -49,10 +50,11 @@ impl Sleeper {
     }
 }
 
+/// A change of a registration that is not acknowledged yet.
 struct Asked {
     /// The new registration, or `None` to clear it.
     row: Option<Row>,
-    /// Its connection has ended. The change takes effect before any later one, or never.
+    /// Whether the request's connection has ended. The change then takes effect before any later one, or never.
     is_gone: bool,
 }
 
@@ -104,7 +106,7 @@ impl Wakes {
     pub fn done(&mut self, workspace: usize, device: &PublicKey, line: Line) {
         let sleeper = self.of(workspace, device);
         if let Some(asked) = sleeper.asked.remove(&line) {
-            sleeper.sure = asked.row.filter(|_| sleeper.asked.is_empty());
+            sleeper.sure = if sleeper.asked.is_empty() { asked.row } else { None };
         }
     }
 
@@ -116,9 +118,9 @@ impl Wakes {
         }
     }
 
-    /// A write of this workspace has an unknown outcome. Wakes are then sent after the reload, at the latest when a
-    /// device is admitted.
-    pub fn is_uncertain(&mut self, workspace: usize) {
+    /// Notes that a write of this workspace has an unknown outcome. Wakes are then sent after the reload, at the latest
+    /// when a device is admitted.
+    pub fn mark_uncertain(&mut self, workspace: usize) {
         self.unread.entry(workspace).or_default();
     }
 
@@ -134,6 +136,7 @@ impl Wakes {
         let waiting = self.unread.remove(&workspace).unwrap_or_default();
         let sleeper = self.of(workspace, device);
         sleeper.awake.insert(line, now_us);
+
         // The reload may have come before or after this admission.
         let own: Vec<_> = sleeper.may.iter().map(|row| row.handle).collect();
         let in_force = self.sleepers.values().filter_map(|sleeper| sleeper.sure);
@@ -217,14 +220,11 @@ impl Wakes {
                     .get(&row.handle)
                     .is_none_or(|at_ms| at_ms + WINDOW_MS <= now.mono_ms)
             {
-                match &mut unread {
-                    Some(waiting) => drop(waiting.insert(row.handle)),
-                    None => drop(
-                        self.owed
-                            .entry(shard)
-                            .or_default()
-                            .insert((row.handle, Cause::Stored)),
-                    ),
+                if let Some(waiting) = &mut unread {
+                    waiting.insert(row.handle);
+                } else {
+                    let owed = self.owed.entry(shard).or_default();
+                    owed.insert((row.handle, Cause::Stored));
                 }
             }
         }
@@ -241,16 +241,19 @@ impl Wakes {
         (now_us, now): (u64, Now),
         is_sure: bool,
     ) -> Result<PublicKey, Violation> {
-        let (is_call, wall_ms) = (category == Category::Call, now.wall_ms);
+        let is_call = category == Category::Call;
+        let wall_ms = now.wall_ms;
         if let Some(owed) = self.owed.get_mut(&shard) {
             owed.retain(|(owed, cause)| owed != handle || is_call != (*cause == Cause::Call));
         }
+
         if !is_call {
             self.queued_ms.insert(*handle, now.mono_ms);
             if let Some(waiting) = self.unread.get_mut(&workspace) {
                 waiting.remove(handle);
             }
         }
+
         let has = |sleeper: &Sleeper| sleeper.may.iter().any(|row| row.handle == *handle);
         let mut sleepers = self.sleepers.iter();
         let meant = sleepers.find(|((of, _), sleeper)| *of == workspace && has(sleeper));
@@ -263,12 +266,14 @@ impl Wakes {
         let Some(((_, device), sleeper)) = meant else {
             return fail("nobody has this handle");
         };
+
         let asked = |row: &Row| {
             row.handle == *handle && row.categories & category.bit() != 0 && wall_ms < row.expires_ms
         };
         if !sleeper.may.iter().any(asked) {
             return fail("it did not ask for that, or no longer");
         }
+
         // A connection admitted in this turn may have come after the decision to wake.
         if is_sure
             && !sleeper.is_pong_overdue(now.mono_ms)
@@ -280,7 +285,7 @@ impl Wakes {
     }
 
     /// Notes the wall clock. An expired registration may be swept, and stays gone if the clock is set back.
-    pub fn is_late(&mut self, wall_ms: u64) {
+    pub fn observe_wall_clock(&mut self, wall_ms: u64) {
         for sleeper in self.sleepers.values_mut() {
             sleeper.sure = sleeper.sure.filter(|row| wall_ms < row.expires_ms);
         }
@@ -288,22 +293,24 @@ impl Wakes {
 
     /// Checks at the end of a shard's turn that every due wake was sent.
     pub fn turn_ends(&mut self, shard: usize) -> Result<(), Violation> {
-        match self.owed.remove(&shard).filter(|owed| !owed.is_empty()) {
-            None => Ok(()),
-            Some(owed) => {
-                let rule = match owed.iter().any(|(_, cause)| *cause == Cause::Call) {
-                    true => "a call wakes offline devices",
-                    false => "a commit wakes offline devices",
-                };
-                let is_owed = |row: &Row| owed.iter().any(|(handle, _)| *handle == row.handle);
-                let of = self
-                    .sleepers
-                    .iter()
-                    .filter(|(_, s)| s.sure.as_ref().is_some_and(is_owed));
-                let of: Vec<_> = of.map(|(name, sleeper)| (name, sleeper.sure)).collect();
-                let what = format!("not woken: {of:?} of {owed:?}");
-                Err(Violation { rule, what })
-            }
+        let owed = self.owed.remove(&shard).unwrap_or_default();
+        if owed.is_empty() {
+            return Ok(());
         }
+
+        let rule = if owed.iter().any(|(_, cause)| *cause == Cause::Call) {
+            "a call wakes offline devices"
+        } else {
+            "a commit wakes offline devices"
+        };
+        let is_owed = |row: &Row| owed.iter().any(|(handle, _)| *handle == row.handle);
+        let not_woken: Vec<_> = self
+            .sleepers
+            .iter()
+            .filter(|(_, sleeper)| sleeper.sure.as_ref().is_some_and(is_owed))
+            .map(|(name, sleeper)| (name, sleeper.sure))
+            .collect();
+        let what = format!("not woken: {not_woken:?} of {owed:?}");
+        Err(Violation { rule, what })
     }
 }

@@ -70,12 +70,14 @@ impl Wraps {
                 "a wrap nobody stored".to_owned(),
             );
         };
+
         if let Some((epoch, group)) = asked.before
             && (epoch >= asked.epoch || group != asked.group)
         {
             let what = format!("epoch {} was taken after {epoch}", asked.epoch);
             return broken("a recovery wrap never goes back", what);
         }
+
         let entry = self.entries.entry(asked.tag).or_default();
         entry.acknowledged = entry.acknowledged.max(Some((asked.epoch, asked.group)));
         Ok(())
@@ -86,6 +88,7 @@ impl Wraps {
         let Some(asked) = self.asked.remove(&line) else {
             return Ok(());
         };
+
         let held = detail.try_into().map(u64::from_be_bytes);
         let entry = self.entries.entry(asked.tag).or_default();
         let least = asked.before.map_or(0, |(epoch, _)| epoch).max(asked.epoch);

@@ -11,9 +11,11 @@ pub(super) struct DroppedMedia {
 
 impl Saboteur for DroppedMedia {
     fn routes_media(&mut self, line: Line, _: &Bytes) -> Vec<(Line, MediaRoute)> {
-        match *self.forgotten.get_or_insert(line) == line {
-            true => Vec::new(),
-            false => vec![(line, MediaRoute::Lane)],
+        let forgotten = *self.forgotten.get_or_insert(line);
+        if line == forgotten {
+            Vec::new()
+        } else {
+            vec![(line, MediaRoute::Lane)]
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::Saboteur;
 use crate::harness::Line;
-use crate::weald::tag_of;
+use crate::weald::{tag, tag_of};
 use std::collections::BTreeSet;
 
 #[derive(Default)]
@@ -12,7 +12,7 @@ pub(super) struct HiddenClose {
 
 impl Saboteur for HiddenClose {
     fn reads(&mut self, line: Line, message: &[u8]) {
-        if tag_of(message) == 23 {
+        if tag_of(message) == tag::CALL {
             self.callers.insert(line);
         }
     }

@@ -3,6 +3,7 @@
 use super::{Saboteur, run_of};
 use crate::harness::{Line, messages};
 use crate::rng::Rng;
+use crate::weald::tag::call_kind;
 use bytes::Bytes;
 use drover_engine::core::outbox::Outbound;
 use drover_wire::id::CallId;
@@ -11,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 pub(super) struct LingeringCall {
-    /// Who asked to be in a call, and did not leave.
+    /// For each call, the connections that have asked to join it and have not left.
     joined: BTreeMap<CallId, BTreeSet<Line>>,
     /// The frame that the engine last got in place of a bye, and that bye.
     bye: Option<(Bytes, Bytes)>,
@@ -29,20 +30,23 @@ impl Saboteur for LingeringCall {
         else {
             return message;
         };
+
         let lines = self.joined.entry(call_id).or_default();
-        if kind <= 2 {
+        if kind <= call_kind::ANSWER {
             lines.insert(line);
         }
-        if !matches!(kind, 3 | 4) || !lines.remove(&line) || !lines.is_empty() {
+        let has_left = matches!(kind, call_kind::DECLINE | call_kind::BYE) && lines.remove(&line);
+        if !has_left || !lines.is_empty() {
             return message;
         }
-        // Give the engine an answer (kind 2) instead, which leaves the call's membership unchanged.
+
+        // Give the engine an answer instead, which leaves the call's membership unchanged.
         let mut answer = Vec::new();
         Frame::Call {
             call_id,
             group,
             epoch,
-            kind: 2,
+            kind: call_kind::ANSWER,
             body,
         }
         .encode(&mut answer);

@@ -18,6 +18,7 @@ impl Saboteur for ListWithAHole {
         if spans.is_empty() || rng.chance(0.7) {
             return vec![(line, run)];
         }
+
         spans.remove(rng.below(spans.len()));
         let mut message = Vec::new();
         MapFrame::ReconList { group, spans }.encode(&mut message);

@@ -15,6 +15,7 @@ impl Saboteur for NewestFirst {
         let Some(Ok(Frame::Keys(Keys::Bundles { packages }))) = first else {
             return vec![(line, run)];
         };
+
         let mut reversed: Vec<&[u8]> = packages.iter().collect();
         reversed.reverse();
         let list: BytesListBuf = reversed.iter().collect();

@@ -8,7 +8,7 @@ use drover_wire::id::Hash;
 use drover_wire::weald::frame::Frame;
 use std::collections::BTreeSet;
 
-/// Added to the sequence number. Large enough that the result matches no real envelope.
+/// What is added to a duplicate's sequence number. It is so large that the result matches no real envelope.
 const FURTHER: u64 = 100_000;
 
 #[derive(Default)]

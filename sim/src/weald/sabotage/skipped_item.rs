@@ -4,7 +4,7 @@
 use super::{Saboteur, is_pushes, without};
 use crate::harness::Line;
 use crate::rng::Rng;
-use crate::weald::tag_of;
+use crate::weald::{tag, tag_of};
 use drover_engine::core::outbox::Outbound;
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ pub(super) struct SkippedItem {
 
 impl Saboteur for SkippedItem {
     fn reads(&mut self, line: Line, message: &[u8]) {
-        if tag_of(message) == 7 {
+        if tag_of(message) == tag::SUB {
             self.subscribed.insert(line);
         }
     }

@@ -9,7 +9,7 @@ use drover_wire::weald::map::Span;
 use drover_wire::weald::recon::{self, Item, fingerprint, item_seq};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How it reconciles.
+/// How a client reconciles.
 pub(super) enum Reconciling {
     /// By payloads, in either form.
     Payload(Reconciler),
@@ -24,19 +24,20 @@ pub struct Held {
     pub envelopes: BTreeMap<Hash, u64>,
     /// The same envelopes as RECON items.
     pub(super) items: Vec<Item>,
-    /// Its ciphertexts that it may send again.
+    /// The client's own ciphertexts, which it may send again.
     pub own: Vec<Vec<u8>>,
-    /// Received since the last RECON by payload was sent, so its answer may not account for them.
+    /// The envelopes received since the last RECON by payload was sent. Its answer may not account for them.
     pub(super) fresh: BTreeSet<Hash>,
     /// A reconciliation in progress, and what was on disk when it began.
     pub(super) recon: Option<(Reconciling, BTreeSet<Hash>)>,
-    /// On this connection.
+    /// The subscription to the group on the current connection.
     pub subscription: Option<Subscription>,
-    /// Whether it should be subscribed.
+    /// Whether the client should be subscribed to the group.
     pub wants: bool,
-    /// It must reconcile: a subscription ended with its connection or left a gap, or a SUB or RECON was refused.
+    /// Whether the client must reconcile: a subscription ended with its connection or left a gap, or a SUB or RECON was
+    /// refused.
     pub behind: bool,
-    /// Whether a reconciliation has completed since this was last reset.
+    /// Whether a reconciliation has completed since this flag was last reset.
     pub whole: bool,
 }
 
@@ -47,8 +48,9 @@ impl Held {
         if before == Some(seq) {
             return;
         }
+
         if let Some(before) = before {
-            // It was dropped, and sent again.
+            // The envelope was dropped and sent again, so it has a new number.
             let item = recon::item(before, &id);
             self.items.retain(|other| *other != item);
         }
@@ -57,8 +59,8 @@ impl Held {
         self.items.insert(at, item);
     }
 
-    /// A reconciliation has completed. `owed` was on disk when it began.
-    pub(super) fn is_whole(&mut self, group: GroupId, owed: &BTreeSet<Hash>, out: &mut Environment) {
+    /// Checks and records a completed reconciliation. `owed` was on disk when it began.
+    pub(super) fn mark_whole(&mut self, group: GroupId, owed: &BTreeSet<Hash>, out: &mut Environment) {
         out.model.reconciled(group, owed, &self.envelopes);
         self.behind = false;
         self.whole = true;
@@ -67,7 +69,7 @@ impl Held {
         }
     }
 
-    /// The ranges, with what this client holds of them.
+    /// The spans with these bounds, each with the fingerprint of what the client holds in it.
     pub(super) fn spans(&self, bounds: impl Iterator<Item = (u64, u64)>) -> Vec<Span> {
         let from = |bound| self.items.partition_point(|item| item_seq(item) < bound);
         let span = |(lower, upper)| Span {

@@ -18,16 +18,19 @@ impl Session {
     pub fn receive(&mut self, message: &Bytes, out: &mut Environment) {
         self.waits_since_us = out.host.now_us();
         if map::is_map(message) {
-            return self.receive_map(message, out);
+            self.receive_map(message, out);
+            return;
         }
+
         let frame = match Frame::decode(message) {
             Ok(frame) => frame,
             Err(error) => {
-                return out
-                    .model
+                out.model
                     .fail("what is sent decodes", || format!("{}: {error:?}", self.name));
+                return;
             }
         };
+
         match (frame, self.due.front()) {
             (Frame::ConnectAck { .. }, Some(Due::Connect)) => {}
             (Frame::AuthChallenge { challenge }, Some(Due::Connect)) => {
@@ -78,7 +81,8 @@ impl Session {
             (Frame::Call { group, .. }, _) => {
                 let asked = |due: &Due| matches!(due, Due::Sub { group: g, .. } if *g == group);
                 let listens = self.held.get(&group).is_some_and(|h| h.subscription.is_some());
-                if self.version < 3 || !listens && !self.due.iter().any(asked) {
+                let may_get_calls = self.version >= 3 && (listens || self.due.iter().any(asked));
+                if !may_get_calls {
                     out.model.fail("only what was asked for is delivered", || {
                         format!("{}: CALL in {group:?}", self.name)
                     });
@@ -122,16 +126,18 @@ impl Session {
         }
     }
 
+    /// Handles one message in the map form.
     fn receive_map(&mut self, message: &Bytes, out: &mut Environment) {
         let frame = match MapFrame::decode(message) {
             Ok(frame) if self.map => frame,
             other => {
                 let other = format!("{other:?}");
-                return out
-                    .model
+                out.model
                     .fail("what is sent decodes", || format!("{}: {other}", self.name));
+                return;
             }
         };
+
         match (frame, self.due.front()) {
             (MapFrame::Connect { .. }, Some(Due::Connect)) => {}
             (MapFrame::Auth { key, .. }, Some(Due::Connect)) => {
@@ -151,12 +157,14 @@ impl Session {
                 self.notices.push(Notice::Admitted);
             }
             (MapFrame::Push(envelope), Some(Due::Send(group, id))) if envelope.hash == *id => {
-                let (group, id) = (*group, *id);
+                let group = *group;
+                let id = *id;
                 self.due.pop_front();
                 let earlier = self.unacked.remove(&id).is_some_and(|write| write.earlier);
                 self.proved.insert(group);
                 out.model.same(&envelope);
                 out.model.acknowledged(envelopes(group), envelope.seq, id);
+
                 let Some(held) = self.held.get_mut(&group) else {
                     return;
                 };
@@ -186,27 +194,32 @@ impl Session {
         }
     }
 
+    /// Checks a pushed envelope, and keeps it.
     fn pushed(&mut self, envelope: &Envelope<'_>, out: &mut Environment) {
         out.model.same(envelope);
-        let (group, seq, id) = (envelope.group, envelope.seq, envelope.content_hash());
+        let group = envelope.group;
+        let seq = envelope.seq;
+        let id = envelope.content_hash();
         if id != envelope.hash {
             out.model.fail("what is pushed verifies", || {
                 format!("{}: {group:?} {seq}", self.name)
             });
         }
         out.model.number(envelopes(group), seq, id);
+
         let reconciling = self
             .due
             .iter()
             .any(|due| matches!(due, Due::Recon(g) if *g == group));
         let Some(held) = self.held.get_mut(&group) else {
-            return out
-                .model
+            out.model
                 .fail("only what was asked for is pushed", || self.name.clone());
+            return;
         };
+
         match &mut held.subscription {
-            // Its own envelope, in the map form, is a late acknowledgement.
-            Some(subscription) if reconciling || self.map && self.sent_here.contains(&id) => {
+            // In the map form, a PUSH of the client's own envelope is a late acknowledgement.
+            Some(subscription) if reconciling || (self.map && self.sent_here.contains(&id)) => {
                 subscription.pushed_meanwhile(seq);
             }
             Some(subscription) => subscription.pushed(seq, &self.sent_here, out.model),
@@ -218,14 +231,18 @@ impl Session {
         held.insert(seq, id);
     }
 
+    /// Handles a HANDSHAKE, which either acknowledges the client's own or delivers one to a subscription.
     fn handshake_pushed(&mut self, group: GroupId, seq: u64, message: &[u8], out: &mut Environment) {
         let id = Hash::of(&[&group.0, message]);
         out.model.number(handshakes(group), seq, id);
+
         if matches!(self.due.front(), Some(Due::Handshake(g, due)) if *g == group && *due == id) {
             self.due.pop_front();
             self.unacked.remove(&id);
-            return out.model.acknowledged(handshakes(group), seq, id);
+            out.model.acknowledged(handshakes(group), seq, id);
+            return;
         }
+
         match self.held.get_mut(&group).and_then(|h| h.subscription.as_mut()) {
             Some(subscription) => subscription.handshake(seq, id, &self.sent_here, out.model),
             None => out
@@ -234,6 +251,7 @@ impl Session {
         }
     }
 
+    /// Handles a SUB_ACK. With head 0 on an active subscription it announces a gap; otherwise it answers a SUB.
     fn sub_acked(&mut self, group: GroupId, head: u64, out: &mut Environment) {
         let Some(held) = self.held.get_mut(&group) else {
             return;
@@ -259,6 +277,7 @@ impl Session {
         }
     }
 
+    /// Handles the answer to a RECON by payload, and sends the next round if one is needed.
     fn reconciling(&mut self, group: GroupId, payload: &[u8], out: &mut Environment) {
         let Some(held) = self.held.get_mut(&group) else {
             return;
@@ -267,8 +286,10 @@ impl Session {
             return;
         };
         let Ok(ranges) = recon::decode(payload) else {
-            return out.model.fail("what is sent decodes", || self.name.clone());
+            out.model.fail("what is sent decodes", || self.name.clone());
+            return;
         };
+
         let mut next = reconciler.answered(&held.items, ranges);
         if let Next::Offer(ids) = &next {
             // Everything that a client holds was acknowledged, so the relay may lack only dropped envelopes. Those that
@@ -282,6 +303,7 @@ impl Session {
             held.drop_envelopes(&lacking);
             next = reconciler.offered(&held.items);
         }
+
         match next {
             Next::Round(payload) => {
                 held.recon = Some((Reconciling::Payload(reconciler), owed));
@@ -292,7 +314,7 @@ impl Session {
                 };
                 self.send_frame(&frame, Some(Due::Recon(group)), out);
             }
-            Next::Done => held.is_whole(group, &owed, out),
+            Next::Done => held.mark_whole(group, &owed, out),
             Next::Offer(_) | Next::GiveUp => out
                 .model
                 .fail("reconciliation ends", || format!("{}: {group:?}", self.name)),
@@ -307,11 +329,12 @@ impl Session {
         let Some((Reconciling::Lists(round), owed)) = held.recon.take() else {
             return;
         };
+
         out.host.coverage.add("RECON lists", 1);
         let mut mine = held.spans(theirs.iter().map(|span| (span.lower, span.upper)));
         mine.retain(|span| !theirs.contains(span));
         if mine.is_empty() {
-            held.is_whole(group, &owed, out);
+            held.mark_whole(group, &owed, out);
         } else if round < LISTS_MAX {
             held.recon = Some((Reconciling::Lists(round + 1), owed));
             self.ask_by_list(group, mine, out);
@@ -321,19 +344,25 @@ impl Session {
         }
     }
 
+    /// Handles an ERROR, which usually answers the oldest unanswered frame.
     fn refused_with(&mut self, code: Code, out: &mut Environment) {
+        // After a failover the connection ends, so nothing is left to do here.
         if code == Code::Failover {
             out.host.coverage.add("failovers", 1);
-            return; // the connection ends
+            return;
         }
+
+        // The model checks the refusals of CALL and MEDIA.
         if let Some(Due::Said) = self.due.front() {
-            return; // a refused CALL or MEDIA, which the model checks
+            return;
         }
+
         // The store failed during a replay. The subscription continues.
         if let Some(Due::Replayed(group)) = self.due.front() {
             if self.map {
-                // Or the SUB itself failed, so start again.
-                return self.hang_up(out);
+                // In the map form the SUB itself may have failed instead, so start again.
+                self.hang_up(out);
+                return;
             }
             if let Some(subscription) = self.held.get_mut(group).and_then(|h| h.subscription.as_mut()) {
                 out.host.coverage.add("replays cut short", 1);
@@ -342,6 +371,7 @@ impl Session {
             }
             return;
         }
+
         let pause = match code.class() {
             Class::Quota | Class::Limit => 20_000_000,
             _ => out.host.rng.skewed(10_000, 2_000_000),
@@ -373,7 +403,8 @@ impl Session {
                 }
             }
             Some(Due::Ask(ask)) => self.notices.push(Notice::Refused(ask, code)),
-            Some(Due::Replayed(_) | Due::Said) | None => {} // a timeout, or a refused LIVE
+            // The error reports a timeout, or refuses a LIVE.
+            Some(Due::Replayed(_) | Due::Said) | None => {}
         }
     }
 }

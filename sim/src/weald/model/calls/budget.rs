@@ -5,6 +5,15 @@
 use drover_wire::id::CallId;
 use std::collections::BTreeMap;
 
+const SECOND_MS: u64 = 1_000;
+const MINUTE_MS: u64 = 60_000;
+/// The limit on a connection's MEDIA payloads in a minute, in bytes.
+const BYTES_PER_MINUTE: u64 = 1_048_576;
+/// The limit on the frames of one stream in a second.
+const FRAMES_PER_SECOND: u64 = 60;
+/// The limit on the streams that a connection uses at a time.
+const STREAMS_MAX: usize = 32;
+
 /// A rate limit window: its start, and the amount used.
 #[derive(Clone, Copy, Debug)]
 struct Window {
@@ -12,6 +21,7 @@ struct Window {
     spent: u64,
 }
 
+/// The window that is in force at `wall_ms`: the given one, or a new one if that has ended.
 fn current(window: Option<Window>, length_ms: u64, wall_ms: u64) -> Window {
     window
         .filter(|w| (w.began_ms..w.began_ms + length_ms).contains(&wall_ms))
@@ -26,8 +36,9 @@ fn current(window: Option<Window>, length_ms: u64, wall_ms: u64) -> Window {
 pub(super) struct Minute(Option<Window>);
 
 impl Minute {
+    /// Charges a frame. Returns whether it is within the limit.
     pub(super) fn takes(&mut self, wall_ms: u64, limit: u32) -> bool {
-        let mut window = current(self.0, 60_000, wall_ms);
+        let mut window = current(self.0, MINUTE_MS, wall_ms);
         if window.spent >= u64::from(limit) {
             return false;
         }
@@ -46,26 +57,29 @@ pub(super) struct MediaBudget {
 }
 
 impl MediaBudget {
-    /// Charges a frame. The limits are 1 048 576 bytes a minute, 60 frames a second per stream, and 32 streams.
+    /// Charges a frame. Returns whether it is within the limits on bytes, streams and each stream's frames.
     pub(super) fn takes(&mut self, wall_ms: u64, call_id: CallId, stream: [u8; 4], ct_bytes: usize) -> bool {
-        let mut minute = current(self.minute, 60_000, wall_ms);
+        let mut minute = current(self.minute, MINUTE_MS, wall_ms);
         minute.spent += ct_bytes as u64;
-        if minute.spent > 1_048_576 {
+        if minute.spent > BYTES_PER_MINUTE {
             return false;
         }
+
         self.streams
-            .retain(|_, w| (w.began_ms..w.began_ms + 1_000).contains(&wall_ms));
+            .retain(|_, w| (w.began_ms..w.began_ms + SECOND_MS).contains(&wall_ms));
         let is_new = !self.streams.contains_key(&(call_id, stream));
-        if is_new && self.streams.len() == 32 {
+        if is_new && self.streams.len() == STREAMS_MAX {
             return false;
         }
+
         let second = self.streams.entry((call_id, stream)).or_insert(Window {
             began_ms: wall_ms,
             spent: 0,
         });
-        if second.spent == 60 {
+        if second.spent == FRAMES_PER_SECOND {
             return false;
         }
+
         second.spent += 1;
         self.minute = Some(minute);
         true
@@ -75,7 +89,7 @@ impl MediaBudget {
     pub(super) fn may_refuse(&mut self, wall_ms: u64) -> bool {
         let silent = self
             .refused_ms
-            .is_some_and(|at_ms| (at_ms..at_ms + 1_000).contains(&wall_ms));
+            .is_some_and(|at_ms| (at_ms..at_ms + SECOND_MS).contains(&wall_ms));
         if !silent {
             self.refused_ms = Some(wall_ms);
         }

@@ -11,10 +11,11 @@ const AGE_MS_MAX: u64 = 200;
 pub(super) struct Lane {
     /// The frames with their times, oldest first.
     frames: VecDeque<(u64, Vec<u8>)>,
-    /// The first frame is partly written, so it cannot be dropped.
+    /// Whether the first frame is partly written, so that it cannot be dropped.
     begun: bool,
 }
 
+/// A broken rule, and what was observed.
 type Broken = (&'static str, String);
 
 impl Lane {
@@ -22,11 +23,16 @@ impl Lane {
         self.frames.is_empty()
     }
 
+    /// The number of frames at the front that cannot be dropped: the partly written one, if there is one.
+    fn pinned(&self) -> usize {
+        if self.begun { 1 } else { 0 }
+    }
+
     /// Adds a frame. Returns how many are dropped for it.
     pub(super) fn push(&mut self, mono_ms: u64, message: &[u8]) -> usize {
         let mut gone = self.expire(mono_ms);
         if self.frames.len() == FRAMES_MAX {
-            self.frames.remove(usize::from(self.begun));
+            self.frames.remove(self.pinned());
             gone += 1;
         }
         self.frames.push_back((mono_ms, message.to_vec()));
@@ -36,15 +42,16 @@ impl Lane {
     /// Drops the frames that are too old, and returns their number.
     pub(super) fn expire(&mut self, mono_ms: u64) -> usize {
         let before = self.frames.len();
-        let mut first = self.begun;
+        // A partly written first frame stays, whatever its age.
+        let mut is_pinned = self.begun;
         self.frames
-            .retain(|(queued_ms, _)| std::mem::take(&mut first) || mono_ms - queued_ms <= AGE_MS_MAX);
+            .retain(|(queued_ms, _)| std::mem::take(&mut is_pinned) || mono_ms - queued_ms <= AGE_MS_MAX);
         before - self.frames.len()
     }
 
     /// Drops everything except a partly written frame.
     pub(super) fn clear(&mut self) {
-        self.frames.truncate(usize::from(self.begun));
+        self.frames.truncate(self.pinned());
     }
 
     /// Checks the start of a write: of this MEDIA frame, or of a durable message for `None`.

@@ -4,6 +4,7 @@
 //! below its limit of calls, and the connection is in fewer than a quarter of that limit (at least one).
 
 use super::{Call, Calls, Counts, Handling, VERSION, refused_as};
+use crate::weald::tag::call_kind;
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::error::Code;
 use std::collections::BTreeMap;
@@ -18,7 +19,7 @@ const BODY_MAX: usize = 4096;
 const LIMITED: &[Code] = &[Code::RateLimited];
 /// The refusal of a CALL whose call id belongs to another group.
 const OTHER_GROUP: &[Code] = &[Code::WriterNotInAccessSet];
-/// CALLs of one connection in a minute.
+/// The limit on one connection's CALLs in a minute.
 const CALLS_PER_MINUTE: u32 = 120;
 
 /// The fields of a CALL that the model needs.
@@ -32,11 +33,12 @@ pub(super) struct Ring {
 
 impl Ring {
     fn is_join(&self) -> bool {
-        self.kind <= 2
+        self.kind <= call_kind::ANSWER
     }
 }
 
 impl Calls {
+    /// Checks the outcome of a CALL: its refusal, or its recipients.
     pub(super) fn call(
         &mut self,
         h: &Handling,
@@ -46,15 +48,16 @@ impl Calls {
     ) {
         let refusal = after.refusal(&h.before);
         let expected = self.judge(h, frame, groups);
+
         // If all its participants may have left unobserved, the call may count as new and meet the limit on calls.
         let may_be_new = !h.is_sure && frame.is_join() && self.calls.contains_key(&frame.call_id);
         let finds_no_place = may_be_new && refusal == Some(Code::RateLimited);
         let agrees = match (&expected, refusal) {
             (Ok(()), None) => true,
-            (Err(codes), Some(code)) => codes.contains(&code) || *codes == OTHER_GROUP && finds_no_place,
-            // The participant that seemed to block it has left unobserved, perhaps ending the call.
+            (Err(codes), Some(code)) => codes.contains(&code) || (*codes == OTHER_GROUP && finds_no_place),
+            // The participant that seemed to block the CALL has left unobserved, perhaps ending the call.
             (Err(codes), None) => {
-                !h.is_sure && (*codes == OTHER_GROUP || frame.is_join() && *codes == LIMITED)
+                !h.is_sure && (*codes == OTHER_GROUP || (frame.is_join() && *codes == LIMITED))
             }
             (Ok(()), Some(_)) => finds_no_place,
         };
@@ -64,27 +67,31 @@ impl Calls {
                 format!("line {line}, {frame:?}: {refusal:?}, not {expected:?}")
             });
         }
+
         if let Some(code) = refusal {
             self.count(refused_as(code), 1);
-            return self.reached_nobody(h);
+            self.reached_nobody(h);
+            return;
         }
+
         self.take(h, frame);
         self.rings(h, after, frame.group);
     }
 
-    /// The checks of docs/protocol/calls.md, in their order. An error lists the codes that the relay may answer.
+    /// Runs the checks of docs/protocol/calls.md, in their order. An error lists the codes that the relay may answer.
     fn judge(
         &mut self,
         h: &Handling,
         frame: &Ring,
         groups: &BTreeMap<GroupId, usize>,
     ) -> Result<(), &'static [Code]> {
-        if !(1..=4).contains(&frame.kind) {
+        if !(call_kind::OFFER..=call_kind::BYE).contains(&frame.kind) {
             return Err(&[Code::MalformedHeader]);
         }
         if frame.body_bytes > BODY_MAX {
             return Err(&[Code::EnvelopeTooLarge]);
         }
+
         let talker = self.call_states.entry(h.line).or_default();
         if !talker.calls.takes(h.wall_ms, CALLS_PER_MINUTE) {
             return Err(LIMITED);
@@ -92,12 +99,14 @@ impl Calls {
         if groups.get(&frame.group) != Some(&talker.workspace) {
             return Err(&[Code::WriterNotInAccessSet, Code::GroupUnknown]);
         }
+
         if frame.is_join() {
             let idle = |call: &Call| h.mono_ms.saturating_sub(call.touched_ms) >= IDLE_MS;
             let before = self.calls.len();
             self.calls.retain(|_, call| !idle(call));
             self.count("idle calls removed", before - self.calls.len());
         }
+
         match self.calls.get(&frame.call_id) {
             Some(call) if call.group != frame.group => Err(OTHER_GROUP),
             _ if !frame.is_join() => Ok(()),
@@ -124,15 +133,20 @@ impl Calls {
                 touched_ms: h.mono_ms,
             });
             if call.group != frame.group {
-                (call.group, call.members) = (frame.group, Vec::new());
+                // The other group's call has ended unobserved, and its id is used again.
+                call.group = frame.group;
+                call.members.clear();
             }
             if !call.members.contains(&h.line) {
                 call.members.push(h.line);
             }
             call.touched_ms = h.mono_ms;
-            let full = call.members.len() == PARTICIPANTS_MAX;
+
+            let is_full = call.members.len() == PARTICIPANTS_MAX;
             self.count("CALL joins", 1);
-            self.count("full calls", usize::from(full));
+            if is_full {
+                self.count("full calls", 1);
+            }
         } else if let Some(call) = self.calls.get_mut(&frame.call_id)
             && call.members.contains(&h.line)
         {
@@ -147,19 +161,26 @@ impl Calls {
 
     /// Checks that every other subscriber of the group got the CALL, unless a full outbox dropped it.
     fn rings(&mut self, h: &Handling, after: &Counts, group: GroupId) {
-        let mut missing = 0;
+        let mut missing: u64 = 0;
         for (line, talker) in &self.call_states {
             let times = h.reached.iter().filter(|reached| *reached == line).count();
             let may = *line != h.line && talker.version >= VERSION && talker.asked.contains(&group);
-            if times > usize::from(may) {
-                let (line, by) = (*line, h.line);
-                return self.fail("a CALL reaches the subscribers and nobody else", || {
+            let times_max = if may { 1 } else { 0 };
+            if times > times_max {
+                let line = *line;
+                let by = h.line;
+                self.fail("a CALL reaches the subscribers and nobody else", || {
                     format!("line {line} is told {times} times of line {by}'s call in {group:?}")
                 });
+                return;
             }
+
             let must = may && self.present.contains(line) && talker.listens.contains(&group);
-            missing += u64::from(must && times == 0);
+            if must && times == 0 {
+                missing += 1;
+            }
         }
+
         let shed = after.shed - h.before.shed;
         if h.is_sure && missing > shed {
             let line = h.line;
