@@ -38,12 +38,12 @@ use io::{At, Client, Delivery, Event, Io, Phase};
 use std::collections::BTreeMap;
 use workload::Workload;
 
-/// Its name on the command line.
+/// The cluster simulation's name on the command line.
 pub const NAME: &str = "cluster";
 
 /// How long faults strike.
 const FAULTY_MS: u64 = 30_000;
-/// How long any other phase may take. The last faults outlast their phase by up to four leases.
+/// How long any phase but the faulty one may take. The last faults outlast their phase by up to four leases.
 const PHASE_MS_MAX: u64 = 90_000;
 const POLL_MS: u64 = 200;
 
@@ -75,7 +75,10 @@ impl World {
                 self.io.clients.push(Client::new(workload, number));
             }
         }
-        (0..self.io.wall_offsets_ms.len()).for_each(|machine| self.io.after(0, Event::Start(machine)));
+
+        for machine in 0..self.io.wall_offsets_ms.len() {
+            self.io.after(0, Event::Start(machine));
+        }
         self.io.after(POLL_MS, Event::Check);
         self.complete("a new cluster serves");
 
@@ -88,10 +91,9 @@ impl World {
         self.run_trials();
 
         self.io.enter(Phase::Audit);
-        self.io
-            .running()
-            .into_iter()
-            .for_each(|process| self.io.kill(process));
+        for process in self.io.running() {
+            self.io.kill(process);
+        }
         self.complete("a restarted cluster serves everything that was acknowledged");
     }
 
@@ -102,7 +104,7 @@ impl World {
         });
     }
 
-    /// Runs until nothing is `missing`.
+    /// Runs until `missing` reports nothing. If that takes too long, the run fails with `rule`.
     fn wait(&mut self, rule: &'static str, missing: impl Fn(&Self) -> Option<String>) {
         let deadline_ms = self.io.now_ms + PHASE_MS_MAX;
         while self.io.violation.is_none() {
@@ -115,6 +117,7 @@ impl World {
         }
     }
 
+    /// Lets `ms` of simulated time pass.
     fn pass(&mut self, ms: u64) {
         let end_ms = self.io.now_ms + ms;
         while let Some(event) = self.io.next_event(end_ms) {
@@ -147,7 +150,11 @@ impl World {
                 self.workloads[workload].act(number, io);
             }
             Event::CallExpires(call) => io.abandon_call(call),
-            Event::Silence(process) => (0..io.processes.len()).for_each(|peer| io.sever(process, peer)),
+            Event::Silence(process) => {
+                for peer in 0..io.processes.len() {
+                    io.sever(process, peer);
+                }
+            }
             Event::Check => {
                 io.check_progress();
                 io.after(POLL_MS, Event::Check);

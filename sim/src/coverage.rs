@@ -16,7 +16,7 @@ impl Coverage {
         }
     }
 
-    /// How often it happened.
+    /// How often a situation occurred.
     pub fn of(&self, what: &str) -> u64 {
         self.0.get(what).copied().unwrap_or_default()
     }

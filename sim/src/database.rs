@@ -76,17 +76,16 @@ impl Batch {
         self.calls[0].bound().0.verb == Verb::Select
     }
 
-    /// The response to it, as the driver reads it.
+    /// Encodes the outcome of this batch as the response that the driver reads.
     pub(crate) fn encode(&self, outcome: &Outcome) -> Response {
         let results = &columns(self.calls[0].number).results;
+        let rows = outcome
+            .rows
+            .iter()
+            .map(|row| Bytes::from(schema::encode(results, row)));
         Response {
             is_applied: outcome.is_applied,
-            rows: Vec::from_iter(
-                outcome
-                    .rows
-                    .iter()
-                    .map(|row| Bytes::from(schema::encode(results, row))),
-            ),
+            rows: rows.collect(),
         }
     }
 }
@@ -112,7 +111,7 @@ pub(crate) fn error(error: DbError, message: &str) -> ExecutionError {
 /// A keyspace.
 #[derive(Clone)]
 pub struct Database {
-    /// By table, then by token and partition key.
+    /// Each table's partitions, by token and partition key.
     tables: Vec<BTreeMap<(i64, Vec<Value>), Partition>>,
     /// The timestamp of the last conditional write, which the database chooses.
     ballot: i64,
@@ -143,7 +142,7 @@ impl Database {
         Ok(batch.encode(&outcome))
     }
 
-    /// Fails, with the reason, if the request is invalid.
+    /// Carries out a batch. Fails, with the reason, if the batch is invalid.
     pub(crate) fn execute(&mut self, batch: &Batch) -> Result<Outcome, &'static str> {
         self.apply(
             &Vec::from_iter(batch.calls.iter().map(Call::bound)),
@@ -160,62 +159,74 @@ impl Database {
 
     /// Replaces these tables with those of `other`.
     fn copy_tables(&mut self, other: &Self, names: &[&str]) {
-        for (at, _) in SCHEMA
-            .tables
-            .iter()
-            .enumerate()
-            .filter(|(_, it)| names.contains(&it.name))
-        {
-            self.tables[at] = other.tables[at].clone();
+        for (at, table) in SCHEMA.tables.iter().enumerate() {
+            if names.contains(&table.name) {
+                self.tables[at] = other.tables[at].clone();
+            }
         }
     }
 
+    /// Runs one query, or a batch of writes to one partition.
     fn apply(&mut self, batch: &[Bound<'_>], timestamp: Option<i64>) -> Result<Outcome, &'static str> {
-        batch.iter().try_for_each(|bound| bound.validate())?;
-        let first = batch[0];
-        if first.0.verb == Verb::Select {
-            let (is_applied, rows) = (true, self.select(first));
-            return Ok(Outcome { is_applied, rows });
+        for bound in batch {
+            bound.validate()?;
         }
+
+        let first = batch[0];
+        let Bound(statement, _) = first;
+        if statement.verb == Verb::Select {
+            return Ok(Outcome {
+                is_applied: true,
+                rows: self.select(first),
+            });
+        }
+
         let key = first
             .partition_keys()
             .pop()
             .ok_or("a write names its partition")?;
         let is_elsewhere =
-            |it: &Bound<'_>| it.0.table != first.0.table || it.partition_keys() != [key.clone()];
+            |it: &Bound<'_>| it.0.table != statement.table || it.partition_keys() != [key.clone()];
         if batch.iter().any(is_elsewhere) {
             return Err("only a batch within one partition is atomic");
         }
-        if batch.iter().any(|bound| bound.0.is_conditional()) == timestamp.is_some() {
+        let is_conditional = batch.iter().any(|Bound(statement, _)| statement.is_conditional());
+        if is_conditional == timestamp.is_some() {
             return Err("plain writes carry a timestamp, and conditional ones do not");
         }
-        let partition = self.tables[first.0.table]
+
+        let partition = self.tables[statement.table]
             .entry((token_of(&key), key))
             .or_default();
         let is_applied = batch.iter().all(|bound| partition.satisfies(*bound));
         if is_applied {
             self.ballot += 1;
-            batch
-                .iter()
-                .for_each(|bound| partition.write(*bound, timestamp.unwrap_or(self.ballot)));
+            for bound in batch {
+                partition.write(*bound, timestamp.unwrap_or(self.ballot));
+            }
         }
         Ok(Outcome::of_write(is_applied))
     }
 
+    /// Reads the partitions that a query names by their keys, or scans by their tokens.
     fn select(&self, query: Bound<'_>) -> Vec<Vec<Value>> {
-        let (table, keys) = (&self.tables[query.0.table], query.partition_keys());
+        let Bound(statement, _) = query;
+        let table = &self.tables[statement.table];
+        let keys = query.partition_keys();
         let named = keys
             .into_iter()
             .filter_map(|key| table.get_key_value(&(token_of(&key), key)));
-        let is_scan = query
-            .0
+
+        let is_scan = statement
             .filters
             .iter()
             .any(|filter| filter.operand == Operand::Token);
-        let scanned = table
-            .iter()
-            .take_while(|_| is_scan)
+        let scanned_table = is_scan.then_some(table);
+        let scanned = scanned_table
+            .into_iter()
+            .flatten()
             .filter(|((token, _), _)| query.admits_token(*token));
+
         let rows = named
             .chain(scanned)
             .flat_map(|((token, key), partition)| partition.read(query, *token, key));

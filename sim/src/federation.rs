@@ -44,10 +44,10 @@ const FORGED: &str = "forged";
 struct Edge {
     identity: Identity,
     machine: Machine,
-    /// What survives its crash.
+    /// The stored state, which survives a crash of the edge.
     disk: State,
     line: Option<Line>,
-    /// Its own clock, which advances with its actions.
+    /// The edge's own clock, which advances with its actions.
     clock_ms: u64,
     actions_left: u32,
 }
@@ -58,7 +58,7 @@ struct World {
     edges: Vec<Edge>,
     model: Model,
     backup: Option<Image>,
-    /// For the saboteur that misroutes.
+    /// The previous delivery, which the saboteur `wrong-edge` sends in place of the next.
     last_delivery: Option<Bytes>,
 }
 
@@ -69,8 +69,10 @@ fn boot(identity: &Identity, trust: &Trust, disk: &State) -> Machine {
 impl World {
     fn new(host: &mut Host) -> Self {
         let mut identity = |id| Identity::new(id, &host.rng.bytes()).expect("a valid id");
-        let (hub, identities) = (identity("main"), NAMES.map(identity));
+        let hub = identity("main");
+        let identities = NAMES.map(identity);
         let trust = Arc::new(Trust::of(&identities).with_hub("main", hub.public_key(), ""));
+
         let mut config = Config::new(hub);
         config.shards = host.plan.shards;
         config.limits.submit_window = host.rng.skewed(1, 32);
@@ -79,7 +81,8 @@ impl World {
         config.submit_burst = host.rng.skewed(2, 500);
         config.verify_signatures = !host.sabotaged("poisoned-seen-set");
         // No clock jump may expire an envelope, so that every loss is a failure.
-        (config.outbox_retention_ms, config.seen_retention_ms) = (u64::MAX, u64::MAX);
+        config.outbox_retention_ms = u64::MAX;
+        config.seen_retention_ms = u64::MAX;
 
         let mut disk = State::default();
         disk.apply(Change::Agent(AGENT.into(), Some(Visibility::Federated)));
@@ -91,7 +94,10 @@ impl World {
             clock_ms: 1,
             actions_left: host.plan.actions.min(20),
         });
-        (0..edges.len()).for_each(|client| host.act_in(client, 1));
+
+        for client in 0..edges.len() {
+            host.act_in(client, 1);
+        }
         host.secret(CONTENT);
         Self {
             config: Arc::new(config),
@@ -103,7 +109,7 @@ impl World {
         }
     }
 
-    /// A burst of messages to one edge, or of pings. A pong that replaces an older one leaves a gap in the outbox.
+    /// Sends a burst of messages to one edge, or of pings. A pong that replaces an older one leaves a gap in the outbox.
     fn send(&mut self, client: usize, host: &mut Host) {
         let target = host.rng.below(NAMES.len());
         for _ in 0..host.rng.skewed(1, 5) {
@@ -128,7 +134,7 @@ impl World {
         }
     }
 
-    /// Stores the edge's changes and sends its frames. It may crash before or between the two.
+    /// Stores the edge's changes and sends its frames. The edge may crash before or between the two steps.
     fn poll(&mut self, client: usize, host: &mut Host) {
         let edge = &mut self.edges[client];
         let output = edge.machine.poll();
@@ -139,6 +145,7 @@ impl World {
                 edge.disk.apply(change);
             }
         }
+
         if crashes {
             host.coverage.add("edge crashes", 1);
             edge.machine = boot(&edge.identity, &self.trust, &edge.disk);
@@ -147,22 +154,21 @@ impl World {
                 if let Ok(Frame::Submit { envelope, after, .. }) = Frame::parse(frame.as_bytes())
                     && host.rng.chance(0.05)
                 {
-                    let envelope = &envelope.replace(CONTENT, "altered");
-                    host.send(
-                        line,
-                        Frame::Submit {
-                            id: FORGED.into(),
-                            after,
-                            envelope,
-                        }
-                        .to_string()
-                        .into(),
-                    );
+                    let forgery = Frame::Submit {
+                        id: FORGED.into(),
+                        after,
+                        envelope: &envelope.replace(CONTENT, "altered"),
+                    }
+                    .to_string();
+                    host.send(line, forgery.into());
                 }
                 host.send(line, frame.into());
             }
         }
-        if let Some(line) = edge.line.take_if(|_| crashes || output.close.is_some()) {
+
+        if (crashes || output.close.is_some())
+            && let Some(line) = edge.line.take()
+        {
             host.hang_up(line);
         }
     }
@@ -185,10 +191,12 @@ impl Scenario for World {
     }
 
     fn act(&mut self, client: usize, host: &mut Host) {
-        let (edge, pause_ms) = (&mut self.edges[client], host.rng.skewed(10, 3000));
+        let edge = &mut self.edges[client];
+        let pause_ms = host.rng.skewed(10, 3000);
         edge.machine.set_time(edge.clock_ms, edge.clock_ms);
         edge.clock_ms += pause_ms;
         host.act_in(client, pause_ms * 1000);
+
         if edge.line.is_none()
             && let Some(line) = host.connect(
                 client,
@@ -202,6 +210,7 @@ impl Scenario for World {
             edge.machine.dialed(host.rng.bytes());
             self.model.connected(line, client);
         }
+
         if edge.actions_left > 0 && !host.is_healed() {
             edge.actions_left -= 1;
             self.send(client, host);
@@ -210,6 +219,7 @@ impl Scenario for World {
                 self.model.backed_up();
             }
         }
+
         self.poll(client, host);
     }
 
@@ -223,6 +233,7 @@ impl Scenario for World {
                 return;
             }
         }
+
         machine.receive(&message);
         self.poll(client, host);
     }
@@ -244,7 +255,10 @@ impl Scenario for World {
     fn crashed(&mut self, host: &mut Host) {
         self.model
             .crashed(&Memory::holding(host.store.on_disk(Image::clone)), host);
-        if let Some(backup) = self.backup.clone().filter(|_| host.rng.chance(0.3)) {
+
+        if let Some(backup) = self.backup.clone()
+            && host.rng.chance(0.3)
+        {
             let restored = Memory::holding(backup);
             if !host.sabotaged("stale-epoch") {
                 mark_restored(&restored).expect("a store in memory does not fail");
@@ -293,6 +307,7 @@ impl Scenario for World {
                 .unwrap_or(message.clone()),
             _ => message.clone(),
         };
+
         self.model.hub_sends(
             line,
             Frame::parse(&message).expect("the hub writes valid frames"),

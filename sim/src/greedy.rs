@@ -39,9 +39,9 @@ pub const SIMULATION: Simulation = Simulation {
     new: |host| Box::new(World::new(host)),
 };
 
-/// The actions of a run.
+/// The number of the founder's actions in a run.
 const ACTIONS: u32 = 600;
-/// How long an answer is waited for.
+/// How long the founder waits for an answer.
 const PATIENCE_US: u64 = 60_000_000;
 
 struct World {
@@ -49,7 +49,7 @@ struct World {
     founder: Founder,
     bucket: Bucket,
     line: Option<Line>,
-    /// Until when the founder's or the operator's request is waited for.
+    /// Until when the founder waits for the answer to its request, or 0 if it has none outstanding.
     waits_until_us: u64,
     actions_left: u32,
     /// Every partition that the engine has written to.
@@ -98,8 +98,11 @@ impl World {
 
     fn ask_usage(&mut self, host: &mut Host) {
         let (sender, receiver) = channel();
-        let reply =
-            Box::new(move |shown: Result<Tenant, _>| _ = shown.map(|tenant| sender.send(tenant).is_ok()));
+        let reply = Box::new(move |shown: Result<Tenant, _>| {
+            if let Ok(tenant) = shown {
+                let _ = sender.send(tenant);
+            }
+        });
         let (shard, mail) = Mail::tenant(codes::realm(0), Order::Show, reply, host.plan.shards);
         host.post(shard, mail);
         self.shown = Some(receiver);
@@ -134,11 +137,14 @@ impl Scenario for World {
             }),
             ..Config::default()
         });
+
         let directory = Arc::new(Directory::load(&host.store.caller(0)).expect("the directory is readable"));
         directory.attach_blobs(self.bucket.attach());
         let challenges = Arc::new(Challenges::with_secret(host.rng.bytes()));
+
         let shard = |index| {
-            let (config, directory) = (config.clone(), directory.clone());
+            let config = config.clone();
+            let directory = directory.clone();
             Box::new(Weald::new(
                 index,
                 config,
@@ -154,16 +160,19 @@ impl Scenario for World {
         let pause_us = host.rng.skewed(10_000, 20_000_000);
         host.act_in(0, pause_us);
         Recount::of(&self.partitions, &self.bucket, host).check_bounds(self.limits, host);
+
         let is_waiting = host.now_us() < self.waits_until_us;
         if is_waiting || self.actions_left == 0 {
             return;
         }
+
         self.actions_left -= 1;
         self.bucket.upload(host);
         if !host.store.on_disk(|disk| disk.is_minted(&codes::realm(0))) {
             self.mint(host);
         } else if self.line.is_none() || std::mem::take(&mut self.waits_until_us) > 0 || host.rng.chance(0.03)
         {
+            // There is no connection, the last request was never answered, or the founder reconnects at random.
             self.reconnect(host);
         } else if self.writing.is_empty() && host.rng.chance(0.1) {
             self.ask_usage(host);
@@ -198,6 +207,7 @@ impl Scenario for World {
         if self.is_compared_at_end || !host.store.on_disk(|disk| disk.is_minted(&codes::realm(0))) {
             return Ok(());
         }
+
         if self.writing.is_empty() {
             self.ask_usage(host);
         }
@@ -233,6 +243,7 @@ impl Scenario for World {
             self.writing.insert((shard, ticket.0));
             self.shown = None;
         }
+
         if let Request::Commit(partition, _, batch) = request {
             self.partitions.insert(partition.clone());
             if partition.part == "wraps" && host.sabotaged("unseen-record") {

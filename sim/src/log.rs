@@ -16,12 +16,12 @@ pub(crate) fn captured<R>(run: impl FnOnce() -> R) -> R {
     tracing::subscriber::with_default(Capture, run)
 }
 
-/// The lines since the last call.
+/// Takes the log lines that were captured since the last call.
 pub(crate) fn lines() -> Vec<String> {
     LINES.with_borrow_mut(std::mem::take)
 }
 
-/// The first `bytes` of a name in hexadecimal.
+/// The first `bytes` bytes of a name, in hexadecimal.
 pub(crate) fn hex(name: &[u8], bytes: usize) -> String {
     name.iter().take(bytes).fold(String::new(), |mut text, byte| {
         let _ = write!(text, "{byte:02x}");

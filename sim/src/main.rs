@@ -9,6 +9,9 @@ use std::ops::Range;
 use std::process::ExitCode;
 use std::time::Instant;
 
+/// The exit code for wrong usage, `EX_USAGE` of sysexits.h.
+const EXIT_USAGE: u8 = 64;
+
 /// Runs the relay's engine in simulated worlds. Prints what it ran; exits with 1 and a trace if a rule was broken.
 #[derive(Parser)]
 #[command(name = "drover-sim")]
@@ -65,6 +68,7 @@ fn protocols() -> Vec<&'static str> {
         .collect()
 }
 
+/// The function that runs one seed of a protocol. Fails if the protocol has no such saboteur.
 fn runner(protocol: &str, saboteur: Option<&str>) -> Result<impl Fn(&Seed, bool) -> Summary, String> {
     let simulation = SIMULATIONS.iter().find(|simulation| simulation.name == protocol);
     let saboteurs = match simulation {
@@ -78,6 +82,7 @@ fn runner(protocol: &str, saboteur: Option<&str>) -> Result<impl Fn(&Seed, bool)
             saboteurs.join(", ")
         ));
     }
+
     Ok(move |seed: &Seed, with_text| match simulation {
         Some(simulation) => simulation.run(seed, saboteur, with_text),
         None if protocol == faults::NAME => faults::run(seed, saboteur, with_text),
@@ -91,9 +96,10 @@ fn main() -> ExitCode {
         Ok(run) => run,
         Err(error) => {
             eprintln!("{error}");
-            return ExitCode::from(64);
+            return ExitCode::from(EXIT_USAGE);
         }
     };
+
     let seed = Seed {
         seed: arguments.seed.unwrap_or_default(),
         members: arguments.members,
@@ -109,6 +115,7 @@ fn main() -> ExitCode {
     }
 }
 
+/// Runs one seed, and prints its result.
 fn one(seed: &Seed, run: Runner<'_>, trace: bool) -> ExitCode {
     let summary = run(seed, true);
     if trace || summary.violation.is_some() {
@@ -116,6 +123,7 @@ fn one(seed: &Seed, run: Runner<'_>, trace: bool) -> ExitCode {
             println!("{line}");
         }
     }
+
     println!("{seed}: trace {:016x}; {}", summary.hash, summary.coverage);
     match summary.violation {
         None => ExitCode::SUCCESS,
@@ -126,6 +134,7 @@ fn one(seed: &Seed, run: Runner<'_>, trace: bool) -> ExitCode {
     }
 }
 
+/// Runs many seeds. If one fails, shrinks it and prints the trace of the smallest failing world.
 fn many(seeds: Range<u64>, threads: usize, like: &Seed, run: Runner<'_>) -> ExitCode {
     let began = Instant::now();
     let totals = report::run_all(seeds, threads, like, run);
@@ -136,6 +145,7 @@ fn many(seeds: Range<u64>, threads: usize, like: &Seed, run: Runner<'_>) -> Exit
         totals.seeds as f64 / seconds,
         totals.coverage
     );
+
     let Some((number, violation)) = totals.failed else {
         return ExitCode::SUCCESS;
     };
@@ -144,6 +154,7 @@ fn many(seeds: Range<u64>, threads: usize, like: &Seed, run: Runner<'_>) -> Exit
         ..like.clone()
     };
     println!("{failed} broke: {}\n  {}", violation.rule, violation.what);
+
     println!("looking for a smaller world that breaks the same rule");
     let smallest = report::shrink(&failed, violation.rule, run);
     one(&smallest, run, true);

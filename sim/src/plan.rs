@@ -34,7 +34,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// All of them.
+    /// Every fault.
     pub const ALL: [Fault; 10] = [
         Fault::Crash,
         Fault::FailedWrite,
@@ -48,7 +48,7 @@ impl Fault {
         Fault::Clock,
     ];
 
-    /// Its name on the command line.
+    /// The fault's name on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Fault::Crash => "crash",
@@ -64,7 +64,7 @@ impl Fault {
         }
     }
 
-    /// The range from which its probability per occasion is drawn.
+    /// The range from which the fault's probability per occasion is drawn.
     const fn range(self) -> (f64, f64) {
         match self {
             Fault::Crash => (0.0001, 0.003),
@@ -108,7 +108,7 @@ pub enum Feature {
 }
 
 impl Feature {
-    /// All of them.
+    /// Every feature.
     pub const ALL: [Feature; 5] = [
         Feature::Calls,
         Feature::Keys,
@@ -117,7 +117,7 @@ impl Feature {
         Feature::Maps,
     ];
 
-    /// Its name on the command line.
+    /// The feature's name on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Feature::Calls => "calls",
@@ -128,7 +128,7 @@ impl Feature {
         }
     }
 
-    /// The share of runs that use it.
+    /// The share of runs that use the feature.
     const fn share(self) -> f64 {
         match self {
             Feature::Calls => 0.6,
@@ -206,13 +206,13 @@ impl fmt::Display for Seed {
 /// The size, features and fault rates of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// What it was drawn from.
+    /// The seed that the plan was drawn from.
     pub seed: Seed,
-    /// Shards of the relay.
+    /// The number of the relay's shards.
     pub shards: usize,
-    /// Workspaces.
+    /// The number of workspaces.
     pub workspaces: usize,
-    /// Groups of each.
+    /// The number of groups in each workspace.
     pub groups: usize,
     /// Members of each workspace besides its founder. For TrueSeal, the devices that connect.
     pub members: usize,
@@ -249,7 +249,8 @@ impl Plan {
         let joiners = rng.between(0, 2) as usize;
         let actions = at_most(rng.skewed(6, 60), seed.actions.map(|n| n as usize)) as u32;
         let socket_bytes = rng.skewed(64, 65_536) as usize;
-        // Sometimes more than an outbox of 256 messages holds.
+
+        // A burst is sometimes larger than an outbox, which holds 256 messages.
         let burst = if rng.chance(0.2) { 400 } else { rng.skewed(4, 40) } as usize;
         let ct_bytes = if burst < 100 {
             rng.skewed(16, 20_000)
@@ -259,6 +260,7 @@ impl Plan {
         // Tiny sockets with large envelopes would only make runs long.
         let socket_bytes = socket_bytes.max(ct_bytes / 8);
         let index_bytes = if rng.chance(0.3) { 0 } else { 256 << 20 };
+
         let mut probabilities = [0.0; Fault::ALL.len()];
         for (fault, probability) in Fault::ALL.into_iter().zip(&mut probabilities) {
             let (low, high) = fault.range();
@@ -268,12 +270,17 @@ impl Plan {
                 *probability = drawn;
             }
         }
+
         let calls_max = rng.between(1, 8) as usize;
         let audio_bytes = if rng.chance(0.3) { 1_501 } else { 80 };
-        let features = Feature::ALL
-            .into_iter()
-            .filter(|feature| rng.chance(feature.share()) && !seed.lacks.contains(feature))
-            .collect();
+        let mut features = BTreeSet::new();
+        for feature in Feature::ALL {
+            // The draw comes first, so that excluding a feature shifts no other draw.
+            if rng.chance(feature.share()) && !seed.lacks.contains(&feature) {
+                features.insert(feature);
+            }
+        }
+
         Self {
             seed: seed.clone(),
             shards,

@@ -19,12 +19,12 @@ impl Rng {
         probability > 0.0 && self.0.f64() < probability
     }
 
-    /// Uniform in `low..=high`.
+    /// A uniform number in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         self.0.u64(low..=high)
     }
 
-    /// `0..end`; 0 if that is empty.
+    /// A uniform number in `0..end`, or 0 if that range is empty.
     pub fn below(&mut self, end: usize) -> usize {
         if end == 0 { 0 } else { self.0.usize(0..end) }
     }
@@ -32,7 +32,8 @@ impl Rng {
     /// About log-uniform in `low..=high`, but at least 1: every bit length is equally likely.
     pub fn skewed(&mut self, low: u64, high: u64) -> u64 {
         // Integer arithmetic, so that every machine draws the same values.
-        let (low, high) = (low.max(1), high.max(low).max(1));
+        let low = low.max(1);
+        let high = high.max(low);
         let bits = self.0.u32(low.ilog2()..=high.ilog2());
         let most = high.min((1 << bits) | ((1 << bits) - 1));
         self.0.u64(low.max(1 << bits)..=most)

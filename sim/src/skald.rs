@@ -31,10 +31,10 @@ const PUSH_TOKEN: &str = "simulated-push-token";
 
 struct Peer {
     identity: Identity,
-    /// Its newest connection and the role it logs in with.
+    /// The peer's newest connection, and the role that it logs in with.
     connection: Option<(Line, Role)>,
     logged_in: bool,
-    /// Its last login was refused, so it pairs next.
+    /// Whether the peer's last login was refused, so that it pairs next.
     is_unknown: bool,
     actions_left: u32,
 }
@@ -50,12 +50,14 @@ struct Namespaces {
 impl Namespaces {
     fn new(host: &mut Host) -> Self {
         let mut config = Config::default();
-        // Beyond any jump of the clock: the model does not allow for expiry.
-        (config.queue_ttl_ms, config.namespace_ttl_ms) = (u64::MAX / 2, u64::MAX / 2);
+        // The model does not allow for expiry, so the lifetimes exceed any jump of the clock.
+        config.queue_ttl_ms = u64::MAX / 2;
+        config.namespace_ttl_ms = u64::MAX / 2;
         config.messages_per_minute = u64::MAX;
         config.queue_max = host.rng.skewed(2, 200) as usize;
         config.gc_interval_ms = host.rng.skewed(5_000, 100_000);
         host.secret(PUSH_TOKEN);
+
         let peers: Vec<_> = (0..host.plan.workspaces * PEERS)
             .map(|peer| {
                 host.act_in(peer, 1);
@@ -68,6 +70,7 @@ impl Namespaces {
                 }
             })
             .collect();
+
         Self {
             config: Arc::new(config),
             tokens: vec![[0; 32]; host.plan.workspaces],
@@ -78,7 +81,8 @@ impl Namespaces {
 
     /// Opens a connection. An earlier one stays open, for the relay to displace.
     fn connect(&mut self, own: usize, host: &mut Host) {
-        let (peer, device) = (&mut self.peers[own], Device::ios(PUSH_TOKEN));
+        let peer = &mut self.peers[own];
+        let device = Device::ios(PUSH_TOKEN);
         let may_pair = own % PEERS == GUEST || !self.model.has_logged_in(own);
         let token = (std::mem::take(&mut peer.is_unknown) && may_pair).then_some(self.tokens[own / PEERS]);
         let role = match token {
@@ -90,22 +94,27 @@ impl Namespaces {
             None if own.is_multiple_of(PEERS) => Role::Agent,
             None => Role::Client(device),
         };
+
         if let Some(line) = host.connect(own, Opening::from(core::Peer { source: "sim".into() })) {
-            (peer.connection, peer.logged_in) = (Some((line, role)), false);
+            peer.connection = Some((line, role));
+            peer.logged_in = false;
             self.model.opened(line, own, token);
         }
     }
 
     /// Sends a burst, then a presence request whose answer confirms it.
     fn send_messages(&self, own: usize, line: Line, host: &mut Host) {
-        let to = match host.rng.chance(0.05) {
-            true => host.rng.below(self.peers.len()),
-            false => own / PEERS * PEERS + host.rng.below(PEERS),
+        // The recipient is usually in the sender's own namespace.
+        let to = if host.rng.chance(0.05) {
+            host.rng.below(self.peers.len())
+        } else {
+            own / PEERS * PEERS + host.rng.below(PEERS)
         };
         // A peer that has never logged in may pair again, which empties its queue.
         if !self.model.has_logged_in(to) {
             return;
         }
+
         for _ in 0..host.rng.skewed(1, host.plan.burst.clamp(1, 80) as u64) {
             let nonce: [u8; 12] = host.rng.bytes();
             let ciphertext = &vec![nonce[0]; host.rng.below(host.plan.ct_bytes.min(20_000) + 1)];
@@ -117,6 +126,7 @@ impl Namespaces {
             };
             host.send(line, message.to_vec().into());
         }
+
         send(line, Frame::PresenceRequest(proto::PresenceRequest {}), host);
     }
 
@@ -128,6 +138,7 @@ impl Namespaces {
             .map(|phone| phone.identity.public().0.into())
             .collect();
         send(line, Frame::Authorize(proto::Authorize { clients }), host);
+
         self.tokens[agent / PEERS] = host.rng.bytes();
         let pairing_token = self.tokens[agent / PEERS].into();
         send(
@@ -151,7 +162,8 @@ fn decode(message: &[u8]) -> Frame {
 
 impl Scenario for Namespaces {
     fn start(&mut self, host: &mut Host) -> Vec<Box<dyn Rules>> {
-        let (shards, seed) = (host.plan.shards, host.rng.bytes());
+        let shards = host.plan.shards;
+        let seed = host.rng.bytes();
         let shard = |index| {
             Skald::new(
                 self.config.clone(),
@@ -175,6 +187,7 @@ impl Scenario for Namespaces {
             10_000_000
         };
         host.act_in(own, pause_us);
+
         match peer.connection {
             None if is_active || own % PEERS != GUEST && self.model.has_logged_in(own) => {
                 self.connect(own, host)
@@ -198,21 +211,18 @@ impl Scenario for Namespaces {
         let Some((_, role)) = peer.connection.clone().filter(|(newest, _)| *newest == line) else {
             return;
         };
+
         match (decode(&message), role) {
             (Frame::Challenge(challenge), role) => {
                 let signature = peer
                     .identity
                     .sign(&challenge_bytes(&challenge.nonce.try_into().expect("32 bytes")));
-                send(
-                    line,
-                    Login {
-                        namespace,
-                        key: peer.identity.public(),
-                        role,
-                    }
-                    .frame(signature),
-                    host,
-                );
+                let login = Login {
+                    namespace,
+                    key: peer.identity.public(),
+                    role,
+                };
+                send(line, login.frame(signature), host);
             }
             (Frame::AuthOk(_) | Frame::ClientPaired(_), Role::Agent) => {
                 peer.logged_in = true;
@@ -220,7 +230,8 @@ impl Scenario for Namespaces {
             }
             (Frame::AuthOk(_), Role::Client(_)) => peer.logged_in = true,
             (Frame::AuthOk(_) | Frame::AuthError(_), role) => {
-                (peer.connection, peer.is_unknown) = (None, matches!(role, Role::Client(_)));
+                peer.connection = None;
+                peer.is_unknown = matches!(role, Role::Client(_));
                 host.hang_up(line);
             }
             _ => {}
@@ -265,6 +276,7 @@ impl Scenario for Namespaces {
             }
             _ => vec![message],
         };
+
         for message in &messages {
             if let Err(rule) = self.model.outbound(line, decode(message), host) {
                 host.fail(

@@ -15,20 +15,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// How a request ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Done.
+    /// The write happens, and is reported as durable.
     Done,
-    /// Nothing of it happens.
+    /// The write does not happen, and is reported as not committed.
     NotCommitted,
-    /// Answered "unknown", and it happened.
+    /// The write happens, but its outcome is reported as unknown.
     UnknownKept,
-    /// Answered "unknown", and nothing happened.
+    /// The write does not happen, and its outcome is reported as unknown.
     UnknownLost,
 }
 
 #[derive(Default)]
 struct Inner {
     disk: Image,
-    /// By caller, oldest first.
+    /// Each caller's waiting writes, oldest first.
     writes: BTreeMap<usize, VecDeque<Job>>,
     reads: BTreeMap<u64, Job>,
     next_read: u64,
@@ -70,12 +70,12 @@ impl SimStore {
         self.inner().disk.take_violations()
     }
 
-    /// Writes of this caller that wait.
+    /// The number of this caller's writes that wait.
     pub fn waiting(&self, caller: usize) -> usize {
         self.inner().writes.get(&caller).map_or(0, VecDeque::len)
     }
 
-    /// Reads asked for since the last call, for [`SimStore::read`].
+    /// Takes the ids of the reads that were asked for since the last call, for [`SimStore::read`].
     pub fn fresh_reads(&self) -> Vec<u64> {
         std::mem::take(&mut self.inner().fresh_reads)
     }
@@ -103,8 +103,8 @@ impl SimStore {
         answer();
     }
 
-    /// The process dies: of each caller's writes the first few (as many as `kept` says of how many) had reached the
-    /// disk, the others never do. Nobody is answered.
+    /// Simulates the death of the process. `kept` is given the number of a caller's waiting writes, and returns how many
+    /// of the oldest had reached the disk. The others are lost, and no request is answered.
     pub fn crash(&self, mut kept: impl FnMut(usize) -> usize) {
         let mut inner = self.inner();
         for (_, queue) in std::mem::take(&mut inner.writes) {
@@ -139,8 +139,10 @@ impl Scheduler for Caller {
     fn schedule(&self, job: Job) {
         let mut inner = self.store.inner();
         if job.is_write {
-            return inner.writes.entry(self.caller).or_default().push_back(job);
+            inner.writes.entry(self.caller).or_default().push_back(job);
+            return;
         }
+
         let id = inner.next_read;
         inner.next_read += 1;
         inner.reads.insert(id, job);

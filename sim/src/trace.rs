@@ -4,19 +4,19 @@
 use std::fmt::Write;
 use xxhash_rust::xxh3::Xxh3;
 
-/// Lines kept: the last ones.
+/// The number of most recent lines that are kept as text.
 const LINES_KEPT: usize = 4_000;
 
 /// The running hash of all events, and the last lines of text.
 pub struct Trace {
     hash: Xxh3,
-    /// Entries so far.
+    /// The number of entries so far.
     pub entries: u64,
     text: Option<std::collections::VecDeque<String>>,
 }
 
 impl Trace {
-    /// With or without text.
+    /// An empty trace, which keeps lines of text only if `with_text` is set.
     pub fn new(with_text: bool) -> Self {
         Self {
             hash: Xxh3::new(),
@@ -31,6 +31,7 @@ impl Trace {
         self.hash.update(&at_us.to_le_bytes());
         self.hash.update(&(data.len() as u32).to_le_bytes());
         self.hash.update(data);
+
         if let Some(text) = &mut self.text {
             let mut out = String::new();
             let _ = write!(out, "{:>12.6} ", at_us as f64 / 1e6);
@@ -52,7 +53,7 @@ impl Trace {
         self.hash.digest()
     }
 
-    /// The lines.
+    /// The kept lines of text, oldest first.
     pub fn into_lines(self) -> Vec<String> {
         self.text.into_iter().flatten().collect()
     }

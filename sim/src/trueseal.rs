@@ -37,7 +37,7 @@ const SOURCE: &str = "192.0.2.7";
 
 #[derive(Default)]
 struct Client {
-    /// Whose inbox it reads; `None` for a pusher.
+    /// The device whose inbox the client reads, or `None` for a pusher.
     device: Option<usize>,
     bursts_left: u32,
     line: Option<Line>,
@@ -71,7 +71,8 @@ fn encoded(request: Request<'_>) -> Bytes {
 
 impl World {
     fn new(host: &mut Host) -> Self {
-        let (plan, rng) = (&host.plan, &mut host.rng);
+        let plan = &host.plan;
+        let rng = &mut host.rng;
         let largest = model::envelope(Key([0; 32]), 0, plan.ct_bytes).len();
         let config = Arc::new(Config {
             shards: plan.shards,
@@ -95,6 +96,7 @@ impl World {
             heartbeat_interval_ms: HEARTBEAT_INTERVAL_MS,
             dev_mode: false,
         });
+
         let pushers = (0..PUSHERS).map(|_| Client {
             bursts_left: plan.actions,
             ..Client::default()
@@ -104,7 +106,10 @@ impl World {
             ..Client::default()
         });
         let clients: Vec<_> = pushers.chain(receivers).collect();
-        (0..clients.len()).for_each(|client| host.act_in(client, 0));
+
+        for client in 0..clients.len() {
+            host.act_in(client, 0);
+        }
         host.secret(SOURCE);
         Self {
             model: Model::new(config.clone(), host),
@@ -126,15 +131,15 @@ impl Scenario for World {
         if client.device.is_none() && client.bursts_left == 0 {
             return;
         }
-        let pause_us = host.rng.skewed(
-            1_000,
-            if client.device.is_some() {
-                20_000_000
-            } else {
-                2_000_000
-            },
-        );
+
+        let pause_us_max = if client.device.is_some() {
+            20_000_000
+        } else {
+            2_000_000
+        };
+        let pause_us = host.rng.skewed(1_000, pause_us_max);
         host.act_in(number, pause_us);
+
         match (client.line, client.device) {
             (None, device) => {
                 let mut opening = Opening::from(Peer {
@@ -149,14 +154,14 @@ impl Scenario for World {
                 self.disconnected(number, line, host);
             }
             (Some(line), Some(_)) => {
-                let stale = host
-                    .rng
-                    .pick(&client.acknowledged)
-                    .filter(|_| host.strikes(Fault::Resend));
-                host.send(
-                    line,
-                    encoded(stale.map_or(Request::Heartbeat, |id| Request::DeliverAck(*id))),
-                );
+                let request = if let Some(stale) = host.rng.pick(&client.acknowledged)
+                    && host.strikes(Fault::Resend)
+                {
+                    Request::DeliverAck(*stale)
+                } else {
+                    Request::Heartbeat
+                };
+                host.send(line, encoded(request));
             }
             (Some(line), None) => {
                 client.bursts_left -= 1;
@@ -201,7 +206,9 @@ impl Scenario for World {
 
     fn disconnected(&mut self, client: usize, _: Line, _: &mut Host) {
         let client = &mut self.clients[client];
-        (client.line, client.unanswered, client.delivered) = Default::default();
+        client.line = None;
+        client.unanswered.clear();
+        client.delivered.clear();
     }
 
     fn workload_done(&mut self, _: &mut Host) -> bool {
@@ -212,11 +219,12 @@ impl Scenario for World {
 
     fn settled(&mut self, host: &mut Host) -> Result<(), Violation> {
         self.model.settled(ABSENT, None, host)?;
-        let mut sessions = self
-            .clients
-            .iter()
-            .filter_map(|client| Some((client.device?, &client.delivered)));
-        sessions.try_for_each(|(device, delivered)| self.model.settled(device, Some(delivered), host))
+        for client in &self.clients {
+            if let Some(device) = client.device {
+                self.model.settled(device, Some(&client.delivered), host)?;
+            }
+        }
+        Ok(())
     }
 
     fn turn_ended(&mut self, _: usize, host: &mut Host) {
@@ -247,17 +255,20 @@ impl Scenario for World {
             return vec![message];
         };
         self.model.leaves(envelope, host);
-        vec![message; 1 + usize::from(host.sabotaged("delivered-twice") && host.rng.chance(0.05))]
+        if host.sabotaged("delivered-twice") && host.rng.chance(0.05) {
+            vec![message; 2]
+        } else {
+            vec![message]
+        }
     }
 
     fn request(&mut self, _: Call, request: &mut core::Request, host: &mut Host) -> Option<Answer> {
         let core::Request::Append(parts) = request else {
             return None;
         };
-        parts
-            .iter()
-            .flat_map(|part| &part.appends)
-            .for_each(|append| self.model.written(append));
+        for append in parts.iter().flat_map(|part| &part.appends) {
+            self.model.written(append);
+        }
         host.sabotaged("ack-before-durable")
             .then(|| Answer::Append(vec![Ok(()); parts.len()]))
     }
@@ -266,7 +277,9 @@ impl Scenario for World {
         if let Answer::Index(Ok(entries)) = answer
             && host.sabotaged("quota-drift")
         {
-            entries.iter_mut().for_each(|entry| entry.bytes /= 2);
+            for entry in entries.iter_mut() {
+                entry.bytes /= 2;
+            }
         }
     }
 }
