@@ -20,7 +20,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let url: RelayUrl = url.parse()?;
     let link: InviteLink = link.parse()?;
 
-    let (laptop, phone, recovery) = (Identity::generate(), Identity::generate(), Identity::generate());
+    let laptop = Identity::generate();
+    let phone = Identity::generate();
+    let recovery = Identity::generate();
     // A group's id is chosen by its creator: any 32 bytes nobody else has. A fresh public key is.
     let root = GroupId(Identity::generate().public().0);
 

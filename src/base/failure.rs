@@ -16,7 +16,7 @@ pub(crate) enum Kind {
     /// A dependency is unavailable; a retry may succeed.
     Unavailable = 69,
     /// An archive or a restored file could not be written.
-    Unwritten = 73,
+    CannotWrite = 73,
     /// The output could not be written.
     Output = 74,
     /// The command lost its peer midway, so its results are incomplete.

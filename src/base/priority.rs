@@ -48,9 +48,10 @@ mod tests {
             let version = release
                 .split(['.', '-'])
                 .map_while(|part| part.parse::<u32>().ok());
-            match before.is_some() && version.ge([6, 12]) {
-                true => assert!(slice_ns() > before),
-                false => eprintln!("skipped: this kernel has no slices per thread, or does not show them"),
+            if before.is_some() && version.ge([6, 12]) {
+                assert!(slice_ns() > before);
+            } else {
+                eprintln!("skipped: this kernel has no slices per thread, or does not show them");
             }
         };
         std::thread::spawn(check).join().unwrap();

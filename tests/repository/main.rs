@@ -4,6 +4,7 @@
 mod causes;
 mod earlier_names;
 mod features;
+mod habits;
 mod interface;
 mod layers;
 mod paths;

@@ -187,7 +187,7 @@ pub(crate) enum Queued {
     /// Key packages. They go back on their shelf if this reply is never sent.
     Bundles {
         out: Outbound,
-        taken: std::sync::Arc<Taken>,
+        taken: std::sync::Arc<FetchedPackages>,
     },
     /// An encoded frame for this group's outbound stream.
     OfGroup { out: Outbound, group: GroupIdx },
@@ -338,7 +338,7 @@ pub(crate) struct Budgets {
 
 /// The state of an AUTH's admission checks. The *candidates* are the workspaces that may admit the device, asked in turn.
 #[derive(Debug)]
-pub(crate) struct Admitting {
+pub(crate) struct AdmissionProgress {
     pub(crate) device: PublicKey,
     pub(crate) candidates: VecDeque<RealmId>,
     /// The first candidate's verdict, unless that was `InSet` or `Provisional`.
@@ -351,7 +351,7 @@ pub(crate) struct Admitting {
     pub(crate) claimed: bool,
 }
 
-impl Admitting {
+impl AdmissionProgress {
     /// The state before the candidates are known.
     pub(crate) fn new(device: PublicKey) -> Self {
         Self {
@@ -390,7 +390,7 @@ pub(crate) struct Session {
     pub(crate) realm: Option<RealmIdx>,
     /// The index of the device's budgets in the connection's realm.
     pub(crate) device_idx: DeviceIdx,
-    pub(crate) admitting: Option<Box<Admitting>>,
+    pub(crate) admitting: Option<Box<AdmissionProgress>>,
     /// The groups that the connection subscribes to.
     pub(crate) subscribed: Vec<GroupIdx>,
     pub(crate) budgets: Option<Box<Budgets>>,
@@ -499,7 +499,7 @@ impl Session {
 
 /// Packages that a fetch removed from a shelf, tracked until the response reaches the outbox.
 #[derive(Debug)]
-pub(crate) struct Taken {
+pub(crate) struct FetchedPackages {
     pub(crate) realm: RealmIdx,
     pub(crate) generation: Generation,
     pub(crate) shelf: Hash,

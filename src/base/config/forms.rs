@@ -96,7 +96,8 @@ fn a_refusal_names_the_field_as_it_was_written_and_the_form() {
             .iter()
             .filter(|key| !matches!(key.kind, Kind::Text | Kind::Path) && !section.not_in_file.contains(key))
         {
-            let (short, table) = (section.short(key), section.table);
+            let short = section.short(key);
+            let table = section.table;
             let refusal = from_toml(&format!("[{table}]\n{short} = '?!'")).unwrap_err().0;
             assert!(
                 refusal.starts_with(&format!("{} must ", key.name))

@@ -9,9 +9,12 @@ const V: &str = "WEALD_RELAY_";
 const SECRET: &str = "hunter2hunter2hunter2";
 
 fn environment(pairs: &[(&str, &str)]) -> Environment {
-    let full = |name: &str| match name.starts_with("DROVER_") {
-        true => OsString::from(name),
-        false => OsString::from(format!("{V}{name}")),
+    let full = |name: &str| {
+        if name.starts_with("DROVER_") {
+            OsString::from(name)
+        } else {
+            OsString::from(format!("{V}{name}"))
+        }
     };
     pairs
         .iter()

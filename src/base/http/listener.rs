@@ -40,10 +40,10 @@ const ACCEPT_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// A request extension which says that the body was refused with this status, and has been left out.
 #[derive(Clone, Copy)]
-pub(crate) struct Unread(pub(crate) StatusCode);
+pub(crate) struct RefusedBody(pub(crate) StatusCode);
 
 /// Serves until the sender of `ended` is dropped, then lets requests in progress finish. So that it can be audited, a
-/// request that may change something reaches `router` even if it is [`Unread`]. It must not be carried out then.
+/// request that may change something reaches `router` even with a [`RefusedBody`]. It must not be carried out then.
 pub(crate) async fn serve(
     sockets: Vec<TcpListener>,
     router: Router,
@@ -63,7 +63,7 @@ pub(crate) async fn serve(
     .await;
 }
 
-/// As [`serve`], with other limits for request bodies and connections. [`Unread`] requests are passed on if `is_audited`.
+/// As [`serve`], with other limits for request bodies and connections. Requests with a [`RefusedBody`] are passed on if `is_audited`.
 pub(crate) async fn serve_with_limits(
     sockets: Vec<TcpListener>,
     router: Router,
@@ -156,7 +156,7 @@ async fn buffer_body(
 
     // A refused request that may change something still reaches the router, so that it is audited.
     if is_audited && !matches!(head.method, Method::GET | Method::HEAD) {
-        head.extensions.insert(Unread(refused));
+        head.extensions.insert(RefusedBody(refused));
         next.run(Request::from_parts(head, Body::empty())).await;
     }
 

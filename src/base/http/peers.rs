@@ -36,13 +36,13 @@ const UNANSWERED: (StatusCode, &str) = (
 pub(crate) struct NoAnswer;
 
 /// The parts of a request that can name its realm.
-pub(crate) struct Asked<'a> {
+pub(crate) struct RequestParts<'a> {
     /// The first parameter of the path, decoded.
     pub(crate) parameter: Option<&'a str>,
     pub(crate) body: &'a [u8],
 }
 
-impl Asked<'_> {
+impl RequestParts<'_> {
     /// A text field of the JSON body.
     pub(crate) fn field(&self, name: &str) -> Option<String> {
         Fields::parse(self.body, &[]).ok()?.required(name, "").ok()
@@ -50,10 +50,10 @@ impl Asked<'_> {
 }
 
 /// Finds the realm whose owner must answer a request. `None` if any node can, as for every malformed request.
-type RealmOf = fn(&Asked<'_>) -> Option<RealmId>;
+type RealmOf = fn(&RequestParts<'_>) -> Option<RealmId>;
 
 /// The hub's realm. Its slot is the first, whose owner also leads the collector.
-pub(crate) fn first_slot(_: &Asked<'_>) -> Option<RealmId> {
+pub(crate) fn first_slot(_: &RequestParts<'_>) -> Option<RealmId> {
     Some(RealmId(HUB_REALM.into()))
 }
 
@@ -81,7 +81,7 @@ async fn to_owner(realm_of: RealmOf, request: Request, next: Next) -> Response {
 
     let parameters = RawPathParams::from_request_parts(&mut head, &()).await.ok();
     let parameter = parameters.iter().flatten().next().map(|(_, value)| value);
-    let Some(realm) = realm_of(&Asked {
+    let Some(realm) = realm_of(&RequestParts {
         parameter,
         body: &body,
     }) else {

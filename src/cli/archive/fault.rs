@@ -23,7 +23,7 @@ impl Fault {
         match failure.kind {
             Kind::BadInput => Self::Input,
             Kind::Unavailable => Self::Dependency,
-            Kind::Unwritten => Self::Destination,
+            Kind::CannotWrite => Self::Destination,
             _ => Self::Other,
         }
     }

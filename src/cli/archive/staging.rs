@@ -34,7 +34,7 @@ impl ExportFailure {
             _ => format!("cannot write {to}: {error}"),
         };
 
-        let failure = Failure::new(Kind::Unwritten, message).writing(error);
+        let failure = Failure::new(Kind::CannotWrite, message).writing(error);
         if is_full && matches!(to, Location::File(_)) {
             Self::DiskFull(failure)
         } else {

@@ -52,7 +52,7 @@ struct Counts {
 
 /// A snapshot of the counters, for `/metrics`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Counted {
+pub(crate) struct WakeCounts {
     /// Wakes that the push gateway accepted.
     pub(crate) sent: u64,
     /// Wakes that were discarded because the queue was full.
@@ -148,10 +148,10 @@ impl Ringer {
     }
 
     /// A snapshot of the counters.
-    pub(crate) fn counted(&self) -> Counted {
+    pub(crate) fn counted(&self) -> WakeCounts {
         let get = |count: &AtomicU64| count.load(Ordering::Relaxed);
         let queue = self.queue();
-        Counted {
+        WakeCounts {
             sent: get(&self.counts.sent),
             dropped: queue.dropped(),
             failed: get(&self.counts.failed),

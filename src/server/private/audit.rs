@@ -3,7 +3,7 @@
 //! A refused request may hold anything, such as a token pasted in the wrong place, so its line names only the route.
 //! Otherwise the line also has the path and the body's fields, but of most strings only that they were given.
 
-use crate::base::http::listener::Unread;
+use crate::base::http::listener::RefusedBody;
 use crate::base::logging::{AUDIT, Safe};
 use crate::server::transfer::Tenant;
 use crate::server::transfer::steps::{self, Action, Step};
@@ -84,7 +84,7 @@ pub(super) async fn record<F: Future<Output = Response>>(
     };
 
     let body = match head.extensions.get() {
-        Some(Unread(status)) => Err(*status),
+        Some(RefusedBody(status)) => Err(*status),
         None => to_bytes(body, BODY_BYTES_MAX)
             .await
             .or(Err(StatusCode::PAYLOAD_TOO_LARGE)),

@@ -3,7 +3,7 @@
 use super::ranking::Selection;
 use super::{Surface, listing};
 use crate::base::http::body::{Body, Refusal};
-use crate::base::http::peers::{Asked, at_owner};
+use crate::base::http::peers::{RequestParts, at_owner};
 use crate::base::http::query::Query;
 use crate::base::http::sorted;
 use crate::base::size;
@@ -67,12 +67,12 @@ pub(super) async fn name_from_query(mut request: axum::extract::Request) -> axum
 }
 
 /// The workspace that a request is to create.
-fn in_body(asked: &Asked<'_>) -> Option<RealmId> {
+fn in_body(asked: &RequestParts<'_>) -> Option<RealmId> {
     workspace::new_realm(&asked.field("name")?).ok()
 }
 
 /// The workspace that a request is about.
-fn in_path(asked: &Asked<'_>) -> Option<RealmId> {
+fn in_path(asked: &RequestParts<'_>) -> Option<RealmId> {
     workspace::realm(asked.parameter?).ok()
 }
 
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn a_request_goes_to_the_realm_that_its_route_would_use() {
-        let asked = |parameter, body: &'static str| Asked {
+        let asked = |parameter, body: &'static str| RequestParts {
             parameter,
             body: body.as_bytes(),
         };

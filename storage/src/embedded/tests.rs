@@ -377,9 +377,10 @@ fn the_files_match_the_documented_format() {
                 .into_iter()
                 .filter(|e| e.seq + 5 == seq && seq % 3 == 0)
                 .collect();
-            let deletes = match entries.is_empty() {
-                true => vec![],
-                false => vec![Delete::Entries(streams[0], entries)],
+            let deletes = if entries.is_empty() {
+                vec![]
+            } else {
+                vec![Delete::Entries(streams[0], entries)]
             };
             let batch = Part {
                 appends,

@@ -460,9 +460,10 @@ fn a_refused_beat_is_not_taken_for_a_refused_write() {
     for beat_refused in [true, false] {
         let mut relay = Model::default();
         let mut rig = Rig::new(&mut relay, 1);
-        match beat_refused {
-            true => relay.refuse_lives.push_back(limited(60)),
-            false => relay.refuse_sends.push_back(limited(1)),
+        if beat_refused {
+            relay.refuse_lives.push_back(limited(60));
+        } else {
+            relay.refuse_sends.push_back(limited(1));
         }
         rig.session.live(G, 1, b"beat", rig.now).expect("online");
         let mut answer = rig.send(G, b"write");

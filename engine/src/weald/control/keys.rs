@@ -8,7 +8,7 @@
 use super::{Control, Notice};
 use crate::core::Cause;
 use crate::core::event::ConnId;
-use crate::weald::connection::Taken;
+use crate::weald::connection::FetchedPackages;
 use crate::weald::context::operation::{Commit, Requester};
 use crate::weald::context::origin::Origin;
 use crate::weald::context::{Context, Operation, Part};
@@ -54,10 +54,10 @@ fn stored_shelf(realm: &Realm, shelf: &Hash) -> Shelf {
 
 /// Key packages held by unfinished fetches, which may still return them to their shelves.
 #[derive(Default)]
-pub(crate) struct TakenPackages(Vec<Weak<Taken>>);
+pub(crate) struct TakenPackages(Vec<Weak<FetchedPackages>>);
 
 impl TakenPackages {
-    fn add(&mut self, taken: &Arc<Taken>) {
+    fn add(&mut self, taken: &Arc<FetchedPackages>) {
         self.0.retain(|taken| taken.strong_count() > 0);
         self.0.push(Arc::downgrade(taken));
     }
@@ -97,7 +97,7 @@ fn commit_shelf(
 /// Answers a fetch with the packages that the store has read. If the read has failed, they go back on their shelf.
 fn packages_read(
     conn: ConnId,
-    taken: Arc<Taken>,
+    taken: Arc<FetchedPackages>,
     values: Result<Vec<Option<Bytes>>, StoreError>,
     cx: &mut Context<'_, Control>,
 ) {
@@ -117,7 +117,7 @@ fn packages_read(
 }
 
 /// Deletes fetched packages after their frame has been queued.
-pub(crate) fn forget_packages(realm: &Realm, taken: &Taken, cx: &mut Context<'_, Control>) {
+pub(crate) fn forget_packages(realm: &Realm, taken: &FetchedPackages, cx: &mut Context<'_, Control>) {
     let packages = taken.entries.iter().map(|e| (taken.shelf, e.id)).collect();
     delete_packages(realm, packages, cx);
 }
@@ -304,7 +304,7 @@ impl Operation for Fetch {
                     .iter()
                     .map(|entry| package_key(&shelf, entry.id))
                     .collect();
-                let taken = Arc::new(Taken {
+                let taken = Arc::new(FetchedPackages {
                     realm: realm.index,
                     generation: realm.generation,
                     shelf,
@@ -320,7 +320,7 @@ impl Operation for Fetch {
 }
 
 /// Puts back packages that were never delivered.
-pub(crate) struct Restore(pub(crate) Arc<Taken>);
+pub(crate) struct Restore(pub(crate) Arc<FetchedPackages>);
 
 impl Operation for Restore {
     type Part = Control;

@@ -30,7 +30,7 @@ use crate::core::budget::Sliding;
 use crate::core::effects::CodeCheck;
 use crate::core::outbox::Outbound;
 use crate::core::{Cause, ConnId, ConnPhase};
-use crate::weald::connection::Taken;
+use crate::weald::connection::FetchedPackages;
 use crate::weald::context::origin::{ControlResponse, Origin, ResponseBody};
 use crate::weald::context::{Context, Part};
 use crate::weald::ids::RealmIdx;
@@ -121,9 +121,9 @@ pub(crate) enum Notice {
     /// The connection's device was removed, by a request from this origin.
     Evict(ConnId, Origin),
     /// The answer to a KEYS fetch. Its packages are deleted from the store once it reaches the outbox.
-    Packages(ConnId, Outbound, Arc<Taken>),
+    Packages(ConnId, Outbound, Arc<FetchedPackages>),
     /// These packages could not be read, and go back on their shelf.
-    Unread(Arc<Taken>),
+    Unread(Arc<FetchedPackages>),
     /// A one-time code is to be hashed, off the shard.
     CheckCode(RealmIdx, CodeAttempt, CodeCheck),
 }

@@ -61,13 +61,13 @@ pub struct Completion {
     pub(crate) shard: usize,
     pub(crate) ticket: Ticket,
     pub(crate) realm: Option<RealmId>,
-    pub(crate) unmoved: Unmoved,
+    pub(crate) unmoved: UnmovedUploads,
 }
 
 /// What [`Job::Lengths`] does about an upload that a bucket has not yet moved to its name. Until then the upload can be
 /// downloaded, but its upload URL can still replace it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Unmoved {
+pub(crate) enum UnmovedUploads {
     /// Waits for the move, and fails if that does.
     Await,
     /// Reports the upload's length at once.
@@ -85,6 +85,6 @@ impl Completion {
     /// Whether the job should end without waiting for uploads to be moved.
     #[doc(hidden)]
     pub fn internal_is_prompt(&self) -> bool {
-        self.unmoved != Unmoved::Await
+        self.unmoved != UnmovedUploads::Await
     }
 }

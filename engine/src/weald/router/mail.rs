@@ -14,7 +14,7 @@ use crate::weald::objects::collector;
 use crate::weald::objects::collector::Collector;
 use crate::weald::realm::collected::Collected;
 use crate::weald::realm::ledger::Usage;
-use crate::weald::realm::object_store::{Completion, Unmoved};
+use crate::weald::realm::object_store::{Completion, UnmovedUploads};
 use crate::weald::realm::refusals::Refusals;
 use crate::weald::tenant::public::Operator;
 use crate::weald::tenant::request::Request;
@@ -130,8 +130,8 @@ impl Completion {
     #[doc(hidden)]
     pub fn internal_mail_unmoved(self, output: Output) -> (usize, Mail) {
         match self.unmoved {
-            Unmoved::Accept => self.mail(output),
-            Unmoved::Await | Unmoved::Report => self.mail(Output::Done),
+            UnmovedUploads::Accept => self.mail(output),
+            UnmovedUploads::Await | UnmovedUploads::Report => self.mail(Output::Done),
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::core::outbox::{MESSAGE_COST, Outbound};
 use crate::core::streams::Lane;
 use crate::core::{Cause, RefusedRequest, Replies};
 use crate::weald::connection::Session;
-use crate::weald::connection::{Queued, State, Taken, Waiting, flow_of};
+use crate::weald::connection::{FetchedPackages, Queued, State, Waiting, flow_of};
 use crate::weald::context::env::Env;
 use crate::weald::control::keys::forget_packages;
 use crate::weald::ids::GroupIdx;
@@ -53,9 +53,9 @@ struct Flushed {
     /// At least one reply was sent.
     progress: bool,
     /// Key packages, which are now to be deleted.
-    delivered: Vec<Arc<Taken>>,
+    delivered: Vec<Arc<FetchedPackages>>,
     /// Key packages whose reply is discarded because the peer is gone. They go back on their shelf.
-    discarded: Vec<Arc<Taken>>,
+    discarded: Vec<Arc<FetchedPackages>>,
     /// The group of each HANDSHAKE that had been held.
     released: Vec<GroupIdx>,
 }

@@ -17,7 +17,7 @@ use crate::core::event::ConnId;
 use crate::core::outbox::Outbound;
 use crate::core::refusal_log::FIXED;
 use crate::core::{Cause, Mail, Migration, Request, shard_of};
-use crate::weald::connection::{Admitting, Session, State, Waiting};
+use crate::weald::connection::{AdmissionProgress, Session, State, Waiting};
 use crate::weald::context::env::Env;
 use crate::weald::control::keys::shelf_of;
 use crate::weald::ids::PROTOCOL;
@@ -176,7 +176,7 @@ impl Weald {
         }
 
         session.state = State::Admitting;
-        session.admitting = Some(Box::new(Admitting::new(device)));
+        session.admitting = Some(Box::new(AdmissionProgress::new(device)));
         self.look_up(
             conn,
             uncached(&named, &self.env),

@@ -7,7 +7,7 @@ use crate::core::effects::Effects;
 use crate::core::event::ConnId;
 use crate::core::outbox::Outbound;
 use crate::core::{Cause, Mail, Now, RefusedRequest, shard_of};
-use crate::weald::connection::{Gate, Queued, Taken, Waiting};
+use crate::weald::connection::{FetchedPackages, Gate, Queued, Waiting};
 use crate::weald::context::Operation;
 use crate::weald::context::call::encode_response;
 use crate::weald::context::origin::cause_of;
@@ -163,7 +163,7 @@ impl Weald {
         &mut self,
         conn: ConnId,
         out: Outbound,
-        taken: Arc<Taken>,
+        taken: Arc<FetchedPackages>,
         fx: &mut dyn Effects,
     ) {
         let Some(session) = self.sessions.get_mut(conn) else {
@@ -176,7 +176,7 @@ impl Weald {
     }
 
     /// Returns packages to their shelf because they could not be read or their frame could not be queued.
-    pub(crate) fn put_back(&mut self, taken: Arc<Taken>, fx: &mut dyn Effects) {
+    pub(crate) fn put_back(&mut self, taken: Arc<FetchedPackages>, fx: &mut dyn Effects) {
         let realm_idx = taken.realm;
         // If the realm has had another owner since, that may have deleted the packages, because they were on no shelf.
         if taken.generation == self.loads.generation(realm_idx) {

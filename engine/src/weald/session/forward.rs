@@ -6,7 +6,7 @@
 
 use super::Sessions;
 use crate::core::{Cause, CloseHow, CloseReason, ConnId, Destination, Effects, Peer, codec};
-use crate::weald::connection::{Admitting, Session, State, Waiting};
+use crate::weald::connection::{AdmissionProgress, Session, State, Waiting};
 use crate::weald::context::call::{NAME_BYTES_MAX, decode_groups, encode_groups};
 use crate::weald::context::env::Env;
 use crate::weald::limits::JOIN_PER_MINUTE;
@@ -105,9 +105,9 @@ pub(crate) fn forwarded_session(bytes: &[u8], env: &Env) -> Option<Session> {
     let source = forwarded.source.into();
     let mut session = Session::new(Peer { source }, env.now.mono_ms.saturating_sub(forwarded.age_ms));
     let device = PublicKey(*forwarded.device);
-    session.admitting = Some(Box::new(Admitting {
+    session.admitting = Some(Box::new(AdmissionProgress {
         chosen: Some((env.own_realm(forwarded.realm)?, EntryHash(*forwarded.entry))),
-        ..Admitting::new(device)
+        ..AdmissionProgress::new(device)
     }));
     session.state = State::Admitting;
     session.device = Some(device);

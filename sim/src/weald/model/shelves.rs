@@ -23,7 +23,7 @@ struct Package {
 }
 
 /// A pending request. A connection has at most one.
-enum Asked {
+enum PendingRequest {
     Publish(Vec<Vec<u8>>),
     Fetch {
         shelf: Shelf,
@@ -37,7 +37,7 @@ enum Asked {
 #[derive(Default)]
 pub struct Shelves {
     packages: BTreeMap<Vec<u8>, Package>,
-    asked: BTreeMap<Line, Asked>,
+    asked: BTreeMap<Line, PendingRequest>,
     /// For each shelf, the number of packages that fetches without an answer may have taken.
     lost: BTreeMap<Shelf, u64>,
     /// The number of packages that were handed out.
@@ -61,7 +61,7 @@ impl Shelves {
                 },
             );
         }
-        self.asked.insert(line, Asked::Publish(packages));
+        self.asked.insert(line, PendingRequest::Publish(packages));
     }
 
     /// The relay receives a fetch.
@@ -71,13 +71,14 @@ impl Shelves {
         let there = there.filter(|(_, p)| p.shelf == shelf && p.acknowledged.is_some() && !p.handed);
         let there = there.map(|(bytes, _)| bytes.clone()).collect();
         let count = count.into();
-        self.asked.insert(line, Asked::Fetch { shelf, count, there });
+        self.asked
+            .insert(line, PendingRequest::Fetch { shelf, count, there });
     }
 
     /// The number of packages that pending or unanswered fetches may have taken from a shelf.
     fn gone(&self, shelf: &Shelf) -> u64 {
         let others = self.asked.values().filter_map(|asked| match asked {
-            Asked::Fetch {
+            PendingRequest::Fetch {
                 shelf: other, count, ..
             } if other == shelf => Some(*count),
             _ => None,
@@ -102,7 +103,7 @@ impl Shelves {
 
     /// Forgets the connection's pending request. A fetch may still have taken its packages.
     fn unanswered(&mut self, line: Line) {
-        if let Some(Asked::Fetch { shelf, count, .. }) = self.asked.remove(&line) {
+        if let Some(PendingRequest::Fetch { shelf, count, .. }) = self.asked.remove(&line) {
             *self.lost.entry(shelf).or_default() += count;
         }
     }
@@ -110,7 +111,7 @@ impl Shelves {
     /// This connection's publication is acknowledged. Checks that the shelf's `remaining` packages are within its
     /// limit.
     pub fn published(&mut self, line: Line, remaining: u32) -> Result<(), Violation> {
-        let Some(Asked::Publish(packages)) = self.asked.remove(&line) else {
+        let Some(PendingRequest::Publish(packages)) = self.asked.remove(&line) else {
             return broken(
                 "answers come in the order of the frames",
                 "a publication nobody made",
@@ -137,7 +138,7 @@ impl Shelves {
         line: Line,
         packages: impl Iterator<Item = &'a [u8]>,
     ) -> Result<(), Violation> {
-        let Some(Asked::Fetch { shelf, count, there }) = self.asked.remove(&line) else {
+        let Some(PendingRequest::Fetch { shelf, count, there }) = self.asked.remove(&line) else {
             return broken(
                 "answers come in the order of the frames",
                 "packages nobody asked for",

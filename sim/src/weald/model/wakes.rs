@@ -38,7 +38,7 @@ struct Sleeper {
     /// When the device last answered a ping that was overdue. A wake of the same turn may have been decided before that.
     late_pong_ms: Option<u64>,
     /// Pending changes, by connection.
-    asked: BTreeMap<Line, Asked>,
+    asked: BTreeMap<Line, PendingRequest>,
 }
 
 impl Sleeper {
@@ -51,7 +51,7 @@ impl Sleeper {
 }
 
 /// A change of a registration that is not acknowledged yet.
-struct Asked {
+struct PendingRequest {
     /// The new registration, or `None` to clear it.
     row: Option<Row>,
     /// Whether the request's connection has ended. The change then takes effect before any later one, or never.
@@ -99,7 +99,7 @@ impl Wakes {
         sleeper.may.extend(row);
         sleeper.sure = None;
         sleeper.asked.retain(|_, asked| !asked.is_gone);
-        sleeper.asked.insert(line, Asked { row, is_gone: false });
+        sleeper.asked.insert(line, PendingRequest { row, is_gone: false });
     }
 
     /// This connection's change was acknowledged. The order of concurrent changes is unknown.

@@ -17,7 +17,7 @@ struct Entry {
 }
 
 /// A pending WRAP. A connection has at most one.
-struct Asked {
+struct PendingRequest {
     tag: WrapTag,
     group: GroupId,
     epoch: u64,
@@ -29,7 +29,7 @@ struct Asked {
 #[derive(Default)]
 pub struct Wraps {
     entries: BTreeMap<WrapTag, Entry>,
-    asked: BTreeMap<Line, Asked>,
+    asked: BTreeMap<Line, PendingRequest>,
 }
 
 impl Wraps {
@@ -53,7 +53,7 @@ impl Wraps {
         let before = entry.acknowledged;
         self.asked.insert(
             line,
-            Asked {
+            PendingRequest {
                 tag,
                 group,
                 epoch,

@@ -90,7 +90,7 @@ pub(in crate::cli::archive) fn restore(
 
     if !restorer.failures.is_empty() {
         let message = format!("the data is restored, but {}", restorer.failures.join("\nand "));
-        return Err(Failure::new(Kind::Unwritten, message));
+        return Err(Failure::new(Kind::CannotWrite, message));
     }
     Ok(Restored {
         report: restorer.report,

@@ -6,7 +6,7 @@
 
 use super::{Media, orphans};
 use crate::base::http::body::{Body, Refusal};
-use crate::base::http::peers::{Asked, at_owner};
+use crate::base::http::peers::{RequestParts, at_owner};
 use crate::protocols::weald::workspace;
 use axum::body::Bytes;
 use axum::extract::State;
@@ -29,7 +29,7 @@ fn no_database() -> Refusal {
 /// Routes for the operator token.
 pub(crate) fn operator<S>(media: Arc<Media>) -> Router<S> {
     let marker = post(restore_marker).delete(restore_marker);
-    let in_body = |asked: &Asked<'_>| quota_realm(&asked.field("workspace")?).ok();
+    let in_body = |asked: &RequestParts<'_>| quota_realm(&asked.field("workspace")?).ok();
     Router::new()
         .route(
             "/gc/restore-marker",

@@ -124,7 +124,7 @@ async fn within<T>(what: impl Future<Output = Option<T>>) -> T {
 }
 
 /// Waits until the counters satisfy `is`.
-async fn counted(ringer: &Ringer, is: impl Fn(&Counted) -> bool) -> Counted {
+async fn counted(ringer: &Ringer, is: impl Fn(&WakeCounts) -> bool) -> WakeCounts {
     WAIT.eventually(async || Some(ringer.counted()).filter(&is)).await
 }
 

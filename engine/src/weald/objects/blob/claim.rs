@@ -11,7 +11,7 @@ use crate::weald::context::Context;
 use crate::weald::context::origin::Origin;
 use crate::weald::realm::Realm;
 use crate::weald::realm::ledger::{Key, Object};
-use crate::weald::realm::object_store::Unmoved;
+use crate::weald::realm::object_store::UnmovedUploads;
 use crate::weald::refusal::Refusal;
 use drover_storage::blob::Output;
 use drover_storage::control::Write;
@@ -64,25 +64,29 @@ fn claim(cx: Running<'_>, named: BTreeSet<Key>, round: Round, then: WithClaims) 
             .map(|(key, _)| cx.name(*key))
             .collect::<Result<_, _>>()?;
 
-        cx.look_up(names.clone(), Unmoved::Report, move |cx, output| match output {
-            Output::Lengths(lengths) => {
-                let claims = claim_records(reserved, lengths, cx.wall_ms)?;
-                cx.hand_back(|realm, cx| then(realm, claims, cx))
-            }
-            Output::Done if round == Round::First => {
-                // A bucket can stay full for days. The grace period restarts, so that the collector does not delete what
-                // a client keeps trying to claim.
-                let mut renewals = Vec::with_capacity(reserved.len());
-                for (key, mut object) in reserved {
-                    object.last_put_ms = cx.wall_ms;
-                    renewals.push(object.record(key));
+        cx.look_up(
+            names.clone(),
+            UnmovedUploads::Report,
+            move |cx, output| match output {
+                Output::Lengths(lengths) => {
+                    let claims = claim_records(reserved, lengths, cx.wall_ms)?;
+                    cx.hand_back(|realm, cx| then(realm, claims, cx))
                 }
-                cx.commit(renewals, move |cx| {
-                    cx.await_moves(names, move |cx| claim(cx, named, Round::AfterMoves, then))
-                })
-            }
-            _ => Err(UNAVAILABLE),
-        })
+                Output::Done if round == Round::First => {
+                    // A bucket can stay full for days. The grace period restarts, so that the collector does not delete what
+                    // a client keeps trying to claim.
+                    let mut renewals = Vec::with_capacity(reserved.len());
+                    for (key, mut object) in reserved {
+                        object.last_put_ms = cx.wall_ms;
+                        renewals.push(object.record(key));
+                    }
+                    cx.commit(renewals, move |cx| {
+                        cx.await_moves(names, move |cx| claim(cx, named, Round::AfterMoves, then))
+                    })
+                }
+                _ => Err(UNAVAILABLE),
+            },
+        )
     };
     lock_unmarked(cx, keys, Box::new(check))
 }

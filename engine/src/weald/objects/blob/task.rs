@@ -14,7 +14,7 @@ use crate::weald::metrics::Limit;
 use crate::weald::realm::Realm;
 use crate::weald::realm::collected::Collected;
 use crate::weald::realm::ledger::{Key, Ledger};
-use crate::weald::realm::object_store::{Blobs, Completion, Unmoved};
+use crate::weald::realm::object_store::{Blobs, Completion, UnmovedUploads};
 use crate::weald::refusal::{FrameTag, Refusal};
 use drover_storage::Generation;
 use drover_storage::blob::{Access, Job, ObjectName, Output, url_lifetime_s};
@@ -264,7 +264,7 @@ impl Running<'_> {
     }
 
     /// Leaves the realm's queue until the object store has done `job`. The connection `reader` is read meanwhile.
-    fn submit(mut self, job: Job, unmoved: Unmoved, reader: Option<ConnId>, then: AfterJob) {
+    fn submit(mut self, job: Job, unmoved: UnmovedUploads, reader: Option<ConnId>, then: AfterJob) {
         let blobs = self.task.blobs.clone();
         let ticket = self.objects.jobs.issue((self.task, then));
         if let Some(conn) = reader {
@@ -286,7 +286,7 @@ impl Running<'_> {
         job: Job,
         then: impl FnOnce(Running<'_>, Output) -> StepResult + Send + 'static,
     ) -> StepResult {
-        self.submit(job, Unmoved::Await, None, Box::new(then));
+        self.submit(job, UnmovedUploads::Await, None, Box::new(then));
         Ok(())
     }
 
@@ -294,7 +294,7 @@ impl Running<'_> {
     pub(super) fn look_up(
         self,
         names: Vec<ObjectName>,
-        unmoved: Unmoved,
+        unmoved: UnmovedUploads,
         then: impl FnOnce(Running<'_>, Output) -> StepResult + Send + 'static,
     ) -> StepResult {
         if names.is_empty() {
@@ -321,7 +321,7 @@ impl Running<'_> {
             Requester::Client(origin, _) => Some(origin.conn),
             _ => None,
         };
-        self.submit(Job::Lengths(names), Unmoved::Await, reader, then);
+        self.submit(Job::Lengths(names), UnmovedUploads::Await, reader, then);
         Ok(())
     }
 
@@ -342,7 +342,7 @@ impl Running<'_> {
         names: Vec<ObjectName>,
         then: impl FnOnce(Running<'_>, Vec<Option<u64>>) -> StepResult + Send + 'static,
     ) -> StepResult {
-        self.look_up(names, Unmoved::Accept, |cx, output| match output {
+        self.look_up(names, UnmovedUploads::Accept, |cx, output| match output {
             Output::Lengths(lengths) => then(cx, lengths),
             _ => Err(UNAVAILABLE),
         })
