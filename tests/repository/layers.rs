@@ -35,12 +35,23 @@ const WEALD_LAYERS: [&str; 17] = [
 /// The layers that extend `Weald`, and may therefore name what `weald/mod.rs` defines.
 const WEALD_ITSELF: [&str; 3] = ["rules", "router", "session"];
 
+/// The modules of `backends/src/scylla`, from the top.
+const SCYLLA_LAYERS: [&str; 11] = [
+    "simulated",
+    "admin",
+    "store",
+    "operations",
+    "membership",
+    "tables",
+    "connection",
+    "options",
+    "replication",
+    "environment",
+    "error",
+];
+
 /// The folders whose modules still import each other in a circle, and why. Remove an entry with its circle.
 const CIRCLES: &[(&str, &str)] = &[
-    (
-        "backends/src/scylla",
-        "the session prepares the schema's statements, which run on it",
-    ),
     (
         "benches/src/scenario",
         "the table lists the scenarios, which reuse the clients of `cluster`; `cluster` runs their loads on its nodes",
@@ -190,6 +201,24 @@ fn the_parts_of_weald_import_only_downwards() {
             let is_below = WEALD_LAYERS[at + 1..].contains(&other.as_str());
             let is_own = WEALD_ITSELF.contains(name) && !graph.contains_key(other);
             assert!(is_below || is_own, "{name} imports {other}");
+        }
+    }
+}
+
+#[test]
+fn the_layers_of_the_scylla_store_import_only_downwards() {
+    let graph = imports(&files(&Path::new(ROOT).join("backends/src")), &["scylla"]);
+    assert!(
+        graph.keys().eq(BTreeSet::from(SCYLLA_LAYERS)),
+        "{:?}",
+        graph.keys()
+    );
+
+    // A name that `scylla.rs` re-exports is in no layer, so an import cannot go upwards through it either.
+    for (at, name) in SCYLLA_LAYERS.iter().enumerate() {
+        for other in &graph[*name] {
+            let is_below = SCYLLA_LAYERS[at + 1..].contains(&other.as_str());
+            assert!(is_below, "{name} imports {other}");
         }
     }
 }

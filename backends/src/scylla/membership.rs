@@ -16,16 +16,17 @@
 //! | `reach`, `standing` | which members reach each other; whether this node should own slots |
 //! | `placement` | shares by weight, and which slots move where |
 //! | `version` | raising the keyspace's version once every member knows the new one |
-//! | `admin` | listing, draining and balancing from outside |
+//! | `admin` | listing, draining and balancing, for an operator's commands |
 //! | `offline` | raising the floors and moving the home, while every node is stopped |
+//! | `witness` | recording what the node has seen of the database |
 //! | `metrics` | counters and gauges |
 
-mod admin;
+pub(super) mod admin;
 mod beats;
 mod detector;
 mod map;
 mod metrics;
-mod offline;
+pub(super) mod offline;
 mod options;
 mod placement;
 mod policy;
@@ -34,9 +35,10 @@ mod report;
 mod rows;
 mod standing;
 mod steering;
-mod version;
+pub(super) mod version;
+mod witness;
 
-pub use admin::{Admin, AdminError, NodeInfo};
+pub use admin::{AdminError, NodeInfo};
 pub use options::NodeOptions;
 pub use policy::Policy;
 
@@ -44,10 +46,9 @@ use self::beats::Beats;
 use self::metrics::Metrics;
 use self::report::Report;
 use self::steering::{Steering, Stop};
-use super::lease::RETRY_EVERY;
-use super::origin::Origin;
-use super::session::{Bound, Cql};
-use super::{ConnectError, Result};
+use super::connection::{Bound, Cql, RETRY_EVERY, maintenance};
+use super::error::{ConnectError, Result};
+use super::tables::origin::Origin;
 use arc_swap::ArcSwap;
 use drover_storage::StoreError;
 use drover_storage::cluster::{Host, Membership, NodeId, SlotSet, Survey, View};
@@ -61,24 +62,24 @@ use tokio::time::{sleep, timeout};
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(7);
 /// How long a node that leaves waits for its last writes. Any that end later find it fenced.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long it then tries to remove itself. If it cannot, others do that after its lease.
+/// How long a node that leaves tries to remove itself from the map. If it cannot, others do that after its lease.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a node is doing. Only a live node should be sent new clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeState {
-    /// It has not been a member yet, or waits for the slots of a read-only one.
+    /// The node has not been a member yet, or waits for the slots of a read-only one.
     Joining,
-    /// It is a member with a valid lease.
+    /// The node is a member with a valid lease.
     Live,
-    /// Its lease has run out, or it was fenced and is joining again.
+    /// The node's lease has run out, or it was fenced and is joining again.
     Lapsed,
-    /// It gives up its slots and clients, or has done so.
+    /// The node gives up its slots and clients, or has done so.
     Draining,
-    /// It has left, or cannot join.
+    /// The node has left, or cannot join.
     Left,
-    /// It lacks links with the other members, and gives up its slots until it has them again.
+    /// The node lacks links with the other members, and gives up its slots until it has them again.
     CutOff,
 }
 
@@ -93,16 +94,16 @@ enum Request {
 /// How far the node has come.
 #[derive(Clone, Default)]
 struct Progress {
-    /// Known once no running member stands in the way.
+    /// The keyspace's origin. It is known once no running member stands in the way.
     origin: Option<Origin>,
     has_joined: bool,
-    /// As the map says. It outlasts a fence.
+    /// Whether the map lists the node as draining. This outlasts a fence.
     is_draining: bool,
-    /// It has been outside the core for a lease. This outlasts a fence too.
+    /// Whether the node has been outside the [core](reach) for a lease. This outlasts a fence.
     is_cut_off: bool,
     /// A read-only member still has slots, and would refuse the writes of this node's clients.
     awaits_slots: bool,
-    /// The settings of its policy in which some member differs.
+    /// The number of settings of the node's policy in which some member differs.
     settings_differing: usize,
     /// [`Node::drain`] can do no more.
     has_drained: bool,
@@ -115,12 +116,12 @@ struct Progress {
 pub struct Node {
     cql: Arc<Cql>,
     options: NodeOptions,
-    /// At first that of `options`.
+    /// The policy that the beats report. At first it is that of `options`.
     policy: ArcSwap<Policy>,
     host: OnceLock<Arc<dyn Host>>,
     request: watch::Sender<Request>,
     progress: watch::Sender<Progress>,
-    /// See [`Membership::removed`].
+    /// The membership that was reported to [`Membership::removed`] last.
     removed: watch::Sender<Option<NodeId>>,
     metrics: Metrics,
 }
@@ -141,8 +142,10 @@ impl Node {
             removed: watch::Sender::default(),
             metrics: Metrics::default(),
         });
+
         let task = Task(node.clone());
         tokio::spawn(async move { task.run().await });
+
         if !node.cql.has_host {
             node.join(Arc::new(NoHost)).await?;
         }
@@ -208,7 +211,8 @@ impl Node {
     }
 
     pub(super) fn render_metrics(&self) -> String {
-        let (view, progress) = (self.view(), self.progress.borrow().clone());
+        let view = self.view();
+        let progress = self.progress.borrow().clone();
         let page = self
             .metrics
             .render(view.as_deref(), !self.cql.has_lease(), &progress);
@@ -226,9 +230,10 @@ impl Node {
         ids.filter(|id| *id != me && self.has_link(*id)).collect()
     }
 
-    /// The `settings` of the row of `me`.
+    /// The value of the column `settings` in the row of `me`: the fingerprints, and then the report.
     fn settings(&self, me: NodeId) -> String {
-        let (policy, is_cut_off) = (self.policy.load(), self.progress.borrow().is_cut_off);
+        let policy = self.policy.load();
+        let is_cut_off = self.progress.borrow().is_cut_off;
         let report = Report {
             links: self.links(me),
             weight: self.options.weight,
@@ -272,13 +277,14 @@ impl Node {
         }
     }
 
-    /// One membership after the other, until the node leaves or cannot join. Returns why it could not.
+    /// Runs one membership after the other, until the node leaves or cannot join. Returns why it could not.
     async fn serve(&self) -> Option<ConnectError> {
         loop {
             let beats = match self.unless_leaving(self.register()).await? {
                 Ok(beats) => beats,
                 Err(error) => return Some(error.into()),
             };
+
             let mut steering = Steering::new(self, &beats);
             let member = async {
                 tokio::select! {
@@ -289,6 +295,8 @@ impl Node {
                 }
             };
             let stop = self.unless_leaving(member).await;
+
+            // Without a `stop` the node is leaving, and first gives its last writes some time to end.
             let mut stopped = steering.stop_all();
             if stop.is_none()
                 && let Some(settled) = stopped.take()
@@ -297,6 +305,7 @@ impl Node {
             }
             self.renew(0);
             let _ = timeout(WITHDRAW_TIMEOUT, steering.withdraw()).await;
+
             match stop? {
                 Stop::Failed(error) => return Some(error.into()),
                 Stop::Refused(error) => return Some(error),
@@ -305,6 +314,7 @@ impl Node {
                     tracing::warn!(node = %beats.id, "this node was fenced, and joins again under a new id")
                 }
             }
+
             self.metrics.rejoins.add(1);
             // No write of the old membership may get a timestamp of the new one.
             if let Some(settled) = stopped {
@@ -313,6 +323,7 @@ impl Node {
         }
     }
 
+    /// Creates the row of a new membership, and repeats that for as long as [`Self::may_retry`] allows.
     async fn register(&self) -> Result<Beats<'_>> {
         let began_ms = self.cql.time.boot_ms();
         loop {
@@ -328,6 +339,7 @@ impl Node {
         self.progress.borrow().has_joined || self.cql.time.boot_ms() < since_ms + self.options.lease_ms()
     }
 
+    /// Runs `work`, but abandons it and returns `None` once the node is asked to leave.
     async fn unless_leaving<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -346,14 +358,15 @@ impl Node {
         }
     }
 
-    /// One conditional write; whether it was applied.
+    /// Sends one conditional write, and returns whether it was applied.
     async fn write(&self, statement: Bound<'_>) -> Result<bool> {
         self.bounded(self.cql.conditional(&[statement])).await
     }
 
     /// Gives the view to the store and then to the shards. The receiver tells when they have settled.
     fn publish(&self, view: View) -> oneshot::Receiver<()> {
-        let (view, (done, settled)) = (Arc::new(view), oneshot::channel());
+        let view = Arc::new(view);
+        let (done, settled) = oneshot::channel();
         self.cql.lease.view.store(Some(view.clone()));
         if let Some(host) = self.host.get() {
             host.publish(view, Box::new(move || _ = done.send(())));
@@ -361,6 +374,7 @@ impl Node {
         settled
     }
 
+    /// Tells the store and the shards until when they may serve. 0 ends the right to serve.
     fn renew(&self, until_ms: u64) {
         self.cql.lease.set_valid_until(until_ms);
         if let Some(host) = self.host.get() {
@@ -368,7 +382,7 @@ impl Node {
         }
     }
 
-    /// Waits for every shard. `None` if they have ended.
+    /// Asks every shard what it is doing, and waits for all answers. `None` if the shards have ended.
     async fn survey(&self) -> Option<Survey> {
         let Some(host) = self.host.get() else {
             return Some(Survey::default());
@@ -409,20 +423,24 @@ impl Task {
             node.progress.send_modify(|it| it.has_drained = true);
             pending().await
         };
+
         let refusal = tokio::select! {
             biased;
             () = node.cql.history.until_went_back() => None,
             refusal = node.serve() => refusal,
-            () = node.cql.keep_witness() => None,
-            () = node.cql.maintain() => None,
+            () = witness::keep_witness(&node.cql) => None,
+            () = maintenance::maintain(&node.cql) => None,
             () = limit_drain => None,
         };
-        if let Some(error) = refusal.as_ref().filter(|_| node.progress.borrow().has_joined) {
+
+        if let Some(error) = &refusal
+            && node.progress.borrow().has_joined
+        {
             tracing::error!(%error, "this node was fenced and cannot join again");
             node.cql.lease.note_lost();
         }
         node.renew(0);
-        let refusal = node.cql.close_history().await.or(refusal);
+        let refusal = witness::close_history(&node.cql).await.or(refusal);
         node.progress.send_modify(|it| it.end = refusal);
     }
 }

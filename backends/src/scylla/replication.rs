@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 /// Replicas per datacenter: `3` for all of them, or `east:3,west:3`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Replication(pub(super) Vec<(String, usize)>);
+pub struct Replication(pub(crate) Vec<(String, usize)>);
 
+/// The name under which a number of replicas applies to every datacenter.
 const EVERY_DATACENTER: &str = "replication_factor";
 
 impl std::str::FromStr for Replication {
@@ -18,9 +19,10 @@ impl std::str::FromStr for Replication {
                 && name
                     .chars()
                     .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-            let count = count.trim().parse().ok().filter(|count| is_name && *count > 0)?;
-            Some((name.to_owned(), count))
+            let count: usize = count.trim().parse().ok()?;
+            (is_name && count > 0).then(|| (name.to_owned(), count))
         };
+
         let factors: Option<_> = text.split(',').map(factor).collect();
         factors
             .map(Self)
@@ -33,18 +35,18 @@ impl Replication {
     pub fn weakest(&self) -> usize {
         self.0
             .iter()
-            .map(|it| it.1)
+            .map(|(_, count)| *count)
             .filter(|count| *count > 0)
             .min()
             .unwrap_or(0)
     }
 
-    pub(super) fn uniform(count: usize) -> Self {
+    pub(crate) fn uniform(count: usize) -> Self {
         Self(vec![(EVERY_DATACENTER.to_owned(), count)])
     }
 
-    /// The same with each datacenter named. `ALTER KEYSPACE` ignores a bare number for datacenters that have replicas.
-    pub(super) fn named(self, datacenters: &[&str]) -> Self {
+    /// This replication with each datacenter named. `ALTER KEYSPACE` ignores a bare number for datacenters that have replicas.
+    pub(crate) fn named(self, datacenters: &[&str]) -> Self {
         match &self.0[..] {
             [(name, count)] if name == EVERY_DATACENTER => Self(
                 datacenters
@@ -58,14 +60,15 @@ impl Replication {
 
     /// What an existing keyspace has to be raised to; `None` if it suffices. Each datacenter that has replicas, and the `local`
     /// one, needs at least `min`.
-    pub(super) fn required_increase(
+    pub(crate) fn required_increase(
         &self,
         wanted: Option<&Self>,
         min: usize,
         local: Option<&str>,
     ) -> Option<Self> {
-        let found: BTreeMap<_, _> = self.0.iter().filter(|it| it.1 > 0).cloned().collect();
+        let found: BTreeMap<_, _> = self.0.iter().filter(|(_, count)| *count > 0).cloned().collect();
         let in_use: Vec<_> = found.keys().map(String::as_str).chain(local).collect();
+
         let mut required_increase = found.clone();
         for demand in wanted.cloned().into_iter().chain([Self::uniform(min)]) {
             for (name, count) in demand.named(&in_use).0 {
@@ -73,10 +76,12 @@ impl Replication {
                 *replicas = count.max(min).max(*replicas);
             }
         }
+
         (required_increase != found).then(|| Self(required_increase.into_iter().collect()))
     }
 
-    pub(super) fn cql(&self) -> String {
+    /// The option of `CREATE KEYSPACE` or `ALTER KEYSPACE` that sets this replication.
+    pub(crate) fn cql(&self) -> String {
         let factors: Vec<_> = self
             .0
             .iter()

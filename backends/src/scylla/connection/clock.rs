@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 const RESERVE_US: i64 = 1_000_000;
 
 /// Where the time comes from. Waiting is left to `tokio::time`.
-pub(super) trait Time: Send + Sync {
+pub(crate) trait Time: Send + Sync {
     /// `CLOCK_BOOTTIME`, which also runs while the machine is suspended.
     fn boot_ms(&self) -> u64;
     /// Microseconds since 1970.
@@ -20,7 +20,7 @@ pub(super) trait Time: Send + Sync {
 }
 
 /// The machine's clocks.
-pub(super) struct SystemClocks;
+pub(crate) struct SystemClocks;
 
 impl Time for SystemClocks {
     fn boot_ms(&self) -> u64 {
@@ -36,11 +36,13 @@ impl Time for SystemClocks {
 
 /// Write timestamps in microseconds. They follow the wall clock where they can, and always rise.
 #[derive(Default)]
-pub(super) struct Timestamps(Mutex<Range>);
+pub(crate) struct Timestamps(Mutex<Range>);
 
 #[derive(Default)]
 struct Range {
+    /// The highest timestamp that was given out, or that the node has risen above.
     last: i64,
+    /// The highest timestamp that may be given out.
     ceiling: i64,
 }
 
@@ -50,36 +52,38 @@ impl Timestamps {
     }
 
     /// A new timestamp, unless the ceiling is reached.
-    pub(super) fn next(&self, wall_us: i64) -> Option<i64> {
+    pub(crate) fn next(&self, wall_us: i64) -> Option<i64> {
         let mut range = self.range();
         let next = (range.last + 1).max(wall_us.min(range.ceiling - RESERVE_US));
-        (next <= range.ceiling).then(|| {
-            range.last = next;
-            next
-        })
+        if next > range.ceiling {
+            return None;
+        }
+
+        range.last = next;
+        Some(next)
     }
 
-    /// No timestamp so far is higher.
-    pub(super) fn last(&self) -> i64 {
+    /// A timestamp that none of those given out so far exceeds.
+    pub(crate) fn last(&self) -> i64 {
         self.range().last
     }
 
     /// The ceiling that a beat should store, to last a lease from `from_us`. It is never below the present one, which stays
     /// in use while the beat is on its way.
-    pub(super) fn next_ceiling(&self, from_us: i64, lease: Duration) -> i64 {
+    pub(crate) fn next_ceiling(&self, from_us: i64, lease: Duration) -> i64 {
         let range = self.range();
         range
             .ceiling
             .max(range.last.max(from_us) + lease.as_micros() as i64 + RESERVE_US)
     }
 
-    /// Call it once the ceiling is stored.
-    pub(super) fn set_ceiling(&self, ceiling: i64) {
+    /// Allows timestamps up to `ceiling`. Call this only once the database has stored that ceiling.
+    pub(crate) fn set_ceiling(&self, ceiling: i64) {
         self.range().ceiling = ceiling;
     }
 
     /// Continues above `floor`. Returns false, and changes nothing, if that needs a higher ceiling.
-    pub(super) fn rise_above(&self, floor: i64) -> bool {
+    pub(crate) fn rise_above(&self, floor: i64) -> bool {
         let mut range = self.range();
         let fits = floor <= range.last.max(range.ceiling - RESERVE_US);
         if fits {
@@ -89,7 +93,7 @@ impl Timestamps {
     }
 
     /// Gives out no more timestamps until the next [`Self::set_ceiling`], and returns [`Self::last`].
-    pub(super) fn close(&self) -> i64 {
+    pub(crate) fn close(&self) -> i64 {
         let mut range = self.range();
         range.ceiling = range.last;
         range.last

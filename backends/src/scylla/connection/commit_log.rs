@@ -3,6 +3,7 @@
 //! The relay cannot be relied on to notice such a loss afterwards: ScyllaDB always syncs conditional writes, so the beats survive a
 //! crash that takes acknowledged messages.
 
+use super::fault::decode;
 use futures_util::future::join_all;
 use scylla::client::session::Session;
 use scylla::cluster::Node;
@@ -42,11 +43,11 @@ async fn sync_mode(session: &Session, node: &Arc<Node>, table: &str) -> Option<S
     statement.set_request_timeout(Some(TIMEOUT));
 
     let result = session.query_unpaged(statement, ()).await.ok()?;
-    let (mode,) = super::session::decode::<(String,)>(result).ok()?.pop()?;
+    let (mode,) = decode::<(String,)>(result).ok()?.pop()?;
     Some(mode)
 }
 
-/// ScyllaDB shows its settings as JSON, and so in quotes.
+/// Whether this value of `commitlog_sync` means periodic syncs. ScyllaDB shows its settings as JSON, and so in quotes.
 fn is_periodic(mode: &str) -> bool {
     mode.trim_matches('"') == "periodic"
 }

@@ -1,7 +1,8 @@
 //! Opening a driver session, also to a node that is not at the address it advertises.
 
 use super::probe::{self, SilentNodeFilter};
-use super::{ConnectError, Options};
+use crate::scylla::error::ConnectError;
+use crate::scylla::options::Options;
 use futures_util::future::{join_all, select_ok};
 use scylla::client::execution_profile::ExecutionProfile;
 use scylla::client::session::Session;
@@ -19,6 +20,8 @@ use tokio::time::timeout;
 const KEEPALIVE: Duration = Duration::from_secs(5);
 const DEFAULT_PORT: u16 = 9042;
 
+/// Opens a driver session.
+///
 /// The driver asks a contact point for the nodes' addresses, and then connects only to those. A cluster of one node is
 /// always used through the contact point: behind a published port or a tunnel, its own address leads elsewhere.
 pub(super) async fn session(options: &Options) -> Result<Session, ConnectError> {
@@ -42,9 +45,11 @@ pub(super) async fn session(options: &Options) -> Result<Session, ConnectError> 
             .disallow_shard_aware_port(true);
         session = build(&translated, options).await?;
     }
+
     if is_connected(&session) {
         return Ok(session);
     }
+
     let nodes: Vec<_> = advertised(&session).iter().map(SocketAddr::to_string).collect();
     Err(ConnectError::Unavailable(format!(
         "a contact point answers, but no node does at the address that it advertises ({}). \
@@ -61,7 +66,8 @@ pub(super) fn is_connected(session: &Session) -> bool {
 
 /// The number of nodes in each datacenter. ScyllaDB's arbiter nodes own no tokens, hold no data and do not count.
 pub(super) fn datacenters(session: &Session) -> BTreeMap<String, usize> {
-    let (cluster, mut nodes) = (session.get_cluster_state(), BTreeMap::new());
+    let cluster = session.get_cluster_state();
+    let mut nodes = BTreeMap::new();
     for node in cluster.replica_locator().unique_nodes_in_global_ring() {
         *nodes
             .entry(node.datacenter.clone().unwrap_or_default())
@@ -70,6 +76,7 @@ pub(super) fn datacenters(session: &Session) -> BTreeMap<String, usize> {
     nodes
 }
 
+/// The addresses that the database's nodes advertise.
 fn advertised(session: &Session) -> Vec<SocketAddr> {
     let cluster = session.get_cluster_state();
     let nodes = cluster.get_nodes_info().iter();
@@ -84,6 +91,7 @@ async fn choose_contact_point(addresses: &[SocketAddr], options: &Options) -> Op
     if addresses.len() < 2 {
         return addresses.first().copied();
     }
+
     let probes = addresses
         .iter()
         .map(|&address| Box::pin(async move { probe::ask(address, options).await.map(|()| address) }));
@@ -91,13 +99,14 @@ async fn choose_contact_point(addresses: &[SocketAddr], options: &Options) -> Op
     Some(address)
 }
 
-/// Where the contact points are.
+/// The addresses of all contact points.
 async fn addresses(options: &Options) -> Vec<SocketAddr> {
     join_all(options.hosts.iter().map(|host| resolve(host)))
         .await
         .concat()
 }
 
+/// The addresses of a contact point, which is given as `host` or `host:port`.
 pub(super) async fn resolve(host: &str) -> Vec<SocketAddr> {
     match lookup_host(host).await {
         Ok(found) => found.collect(),
@@ -112,23 +121,28 @@ pub(super) async fn first_to_accept(addresses: &[SocketAddr]) -> Option<SocketAd
     if addresses.is_empty() {
         return None;
     }
+
     let attempts = addresses
         .iter()
         .map(|&address| Box::pin(async move { TcpStream::connect(address).await.map(|_| address) }));
-    Some(select_ok(attempts).await.ok()?.0)
+    let (address, _) = select_ok(attempts).await.ok()?;
+    Some(address)
 }
 
 fn builder(options: &Options) -> SessionBuilder {
-    let (consistency, serial) = match options.global_quorum {
-        _ if options.needs_all_replicas => (Consistency::All, SerialConsistency::Serial),
-        true => (Consistency::Quorum, SerialConsistency::Serial),
-        false => (Consistency::LocalQuorum, SerialConsistency::LocalSerial),
+    let (consistency, serial) = if options.needs_all_replicas {
+        (Consistency::All, SerialConsistency::Serial)
+    } else if options.global_quorum {
+        (Consistency::Quorum, SerialConsistency::Serial)
+    } else {
+        (Consistency::LocalQuorum, SerialConsistency::LocalSerial)
     };
     let profile = ExecutionProfile::builder()
         .consistency(consistency)
         .serial_consistency(Some(serial))
         .request_timeout(Some(options.timeout))
         .retry_policy(Arc::new(FallthroughRetryPolicy::new()));
+
     let mut builder = SessionBuilder::new()
         .default_execution_profile_handle(profile.build().into_handle())
         .tls_context(options.tls.clone())
@@ -137,6 +151,7 @@ fn builder(options: &Options) -> SessionBuilder {
         .keepalive_interval(KEEPALIVE)
         .keepalive_timeout(KEEPALIVE.max(options.timeout))
         .schema_agreement_interval(Duration::from_millis(20));
+
     if let Some((user, password)) = &options.credentials {
         builder = builder.user(user, password);
     }
@@ -152,6 +167,7 @@ async fn build(builder: &SessionBuilder, options: &Options) -> Result<Session, C
         Ok(built) => built.map_err(|error| error.to_string()),
         Err(_) => Err("no answer in time".to_owned()),
     };
+
     let hosts = options.hosts.join(", ");
     session.map_err(|reason| {
         let advice = certificate_advice(&reason).unwrap_or_default();

@@ -4,7 +4,7 @@
 //! that by itself only on ScyllaDB, and never for a batch. A node that has failed or is silent is avoided until it answers
 //! one of the reads that probe it, and a request that waits for a silent node is also sent to another.
 
-use super::session::{Access, Fault};
+use super::fault::Fault;
 use futures_util::FutureExt as _;
 use futures_util::future::{Either, select};
 use scylla::cluster::{ClusterState, NodeRef};
@@ -18,7 +18,8 @@ use tokio::time::{Instant, timeout};
 
 /// A node is silent once it has answered nothing for this long, or for [`LATENCIES`] usual latencies if that is longer.
 const SILENCE_MIN: Duration = Duration::from_millis(250);
-/// Between datacenters, a conditional write can take longer than [`SILENCE_MIN`].
+/// How many usual latencies a node may stay silent. Between datacenters, a conditional write can take longer than
+/// [`SILENCE_MIN`].
 const LATENCIES: u32 = 4;
 /// How often a read is sent to a node that is avoided.
 const PROBE_EVERY: Duration = Duration::from_secs(2);
@@ -29,6 +30,14 @@ const UNPREPARED_REPEATS: usize = 4;
 
 /// A node's host id.
 type Id = u128;
+
+/// The kind of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    Read,
+    Write,
+    Conditional,
+}
 
 /// What is known of the database's nodes.
 #[derive(Debug)]
@@ -44,7 +53,7 @@ struct State {
     heard: BTreeMap<Id, Instant>,
     /// The nodes to avoid, and when each is probed next.
     avoided: BTreeMap<Id, Instant>,
-    /// Moving averages, by [`Access`].
+    /// The moving average of the latency of each kind of request, indexed by [`Access`].
     latencies: [Duration; 3],
 }
 
@@ -66,6 +75,7 @@ impl Coordinators {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// How long a node may leave such a request unanswered before it counts as silent.
     fn silence(&self, access: Access) -> Duration {
         let usual = self.state().latencies[access as usize] * LATENCIES;
         usual.min(self.timeout / 3).max(SILENCE_MIN)
@@ -97,19 +107,27 @@ impl Coordinators {
     {
         // The driver's futures are large, and would be part of every waiting request.
         let start = |route: Arc<Route>| {
-            let (began, sent) = (Instant::now(), while_unprepared(&attempt, route.clone()));
+            let began = Instant::now();
+            let sent = while_unprepared(&attempt, route.clone());
             Box::pin(sent).inspect(move |result| route.note(result.as_ref().err(), began))
         };
         let route = self.route(access, None);
         let mut first = start(route.clone());
+
+        // A node that answers other requests meanwhile is not silent, so the wait for it goes on.
         let silent = loop {
             let silence = self.silence(access);
             if let Ok(result) = timeout(silence, &mut first).await {
                 return result;
             }
-            let Some(&(node, true)) = route.choice.get() else {
+            let Some(&Choice {
+                node,
+                has_alternatives: true,
+            }) = route.choice.get()
+            else {
                 return first.await;
             };
+
             let mut state = self.state();
             if state.heard.get(&node).is_none_or(|at| at.elapsed() >= silence) {
                 state.avoid(node);
@@ -119,12 +137,14 @@ impl Coordinators {
         if !on_silence() {
             return first.await;
         }
+
         let is_success = |result: &Result<T, _>| result.as_ref().is_ok_and(has_effect);
         let (first, second) = match select(first, start(self.route(access, Some(silent)))).await {
             Either::Left((result, _)) | Either::Right((result, _)) if is_success(&result) => return result,
             Either::Left((first, second)) => (first, second.await),
             Either::Right((second, first)) => (first.await, second),
         };
+
         if is_success(&first) {
             first
         } else if is_success(&second) || access == Access::Read {
@@ -162,21 +182,31 @@ impl State {
     }
 }
 
-/// The way of one attempt.
+/// The load balancing policy of one attempt. It remembers which node it chose.
 #[derive(Debug)]
 pub(super) struct Route {
     coordinators: Arc<Coordinators>,
     access: Access,
-    /// The node that has the first attempt.
+    /// The silent node that has the first attempt, if this is the copy.
     except: Option<Id>,
-    /// The node that was chosen, and whether there are others.
-    choice: OnceLock<(Id, bool)>,
+    choice: OnceLock<Choice>,
+}
+
+/// The node that an attempt was sent to.
+#[derive(Clone, Copy, Debug)]
+struct Choice {
+    node: Id,
+    /// Whether another node could take a copy of the request.
+    has_alternatives: bool,
 }
 
 impl Route {
     /// The position of the first candidate that is not avoided. If all are, the first will do.
     pub(super) fn choose(&self, candidates: &[Id]) -> Option<usize> {
-        let (mut state, now) = (self.coordinators.state(), Instant::now());
+        let mut state = self.coordinators.state();
+        let now = Instant::now();
+
+        // An avoided node gets only the first attempt of a read, and only when its probe is due.
         let is_usable = |node: &Id| {
             let probe_at = state.avoided.get(node);
             probe_at.is_none_or(|at| self.access == Access::Read && self.except.is_none() && *at <= now)
@@ -185,22 +215,30 @@ impl Route {
             .iter()
             .enumerate()
             .min_by_key(|(_, node)| (Some(**node) == self.except, !is_usable(node)))?;
+
+        // The next probe is due a whole interval after this one.
         if state.avoided.contains_key(node) {
             state.avoid(*node);
         }
-        self.choice.get_or_init(|| (*node, candidates.len() > 1));
+        self.choice.get_or_init(|| Choice {
+            node: *node,
+            has_alternatives: candidates.len() > 1,
+        });
         Some(at)
     }
 
     /// Notes how the attempt has ended.
     fn note(&self, error: Option<&ExecutionError>, began: Instant) {
-        let Some(&(node, _)) = self.choice.get() else {
+        let Some(&Choice { node, .. }) = self.choice.get() else {
             return;
         };
+
         let mut state = self.coordinators.state();
         if error.is_some_and(|error| !matches!(Fault::of(error), Fault::Rejected | Fault::Tombstones)) {
-            return state.avoid(node);
+            state.avoid(node);
+            return;
         }
+
         state.avoided.remove(&node);
         state.heard.insert(node, Instant::now());
         let usual = &mut state.latencies[self.access as usize];
@@ -220,6 +258,7 @@ impl LoadBalancingPolicy for Route {
         if let Some(table) = request.table.filter(|table| table.table_name() == "meta") {
             request.token = cluster.compute_token(table.ks_name(), "meta", &(0_i32,)).ok();
         }
+
         let plan = self.coordinators.plans.fallback(&request, cluster);
         let plan = Vec::from_iter(plan.filter(|(node, _)| node.is_connected()).take(CANDIDATES));
         let ids = Vec::from_iter(plan.iter().map(|(node, _)| node.host_id.as_u128()));
@@ -227,7 +266,7 @@ impl LoadBalancingPolicy for Route {
         Some((cluster.get_node_by_host_id(node.host_id)?, shard))
     }
 
-    /// Used only if there is no connection to the node that was picked, and so nothing was sent.
+    /// The driver uses this plan only if there is no connection to the node that was picked, and so nothing was sent.
     fn fallback<'a>(&'a self, request: &'a RoutingInfo<'_>, cluster: &'a ClusterState) -> FallbackPlan<'a> {
         self.coordinators.plans.fallback(request, cluster)
     }
@@ -287,9 +326,10 @@ mod tests {
                 let unknown = DbError::Unprepared {
                     statement_id: bytes::Bytes::new(),
                 };
-                match sent.replace(sent.get() + 1) < refusals {
-                    true => Err(RequestAttemptError::DbError(unknown, String::new()).into()),
-                    false => Ok(true),
+                if sent.replace(sent.get() + 1) < refusals {
+                    Err(RequestAttemptError::DbError(unknown, String::new()).into())
+                } else {
+                    Ok(true)
                 }
             };
             let coordinators = Coordinators::new(None, TIMEOUT);
@@ -318,7 +358,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_database_that_is_always_slow_soon_gets_no_copies() {
-        let (coordinators, mut asked) = (Coordinators::new(None, TIMEOUT), Vec::new());
+        let coordinators = Coordinators::new(None, TIMEOUT);
+        let mut asked = Vec::new();
         for _ in 0..5 {
             asked = ask(&coordinators, Access::Conditional, &[(600, true); 3]).await.1;
         }

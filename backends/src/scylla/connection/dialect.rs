@@ -3,66 +3,73 @@
 use scylla::response::{PagingState, PagingStateResponse};
 use scylla::value::Row;
 
-/// Statements in one plain batch.
-pub(super) const BATCH_ROWS: usize = 512;
+/// The most statements in one plain batch.
+pub(crate) const BATCH_ROWS: usize = 512;
 /// Payload of one plain batch. The databases' batch thresholds differ, but both exempt a batch within one partition of
 /// one table, which only has to fit half a commit log segment.
 const BATCH_BYTES: usize = 1 << 20;
-/// Values of one `IN`: ScyllaDB's default limit.
-pub(super) const IN_VALUES: usize = 100;
-/// Before release 2025.4, ScyllaDB has no lightweight transactions on tablets. Cassandra rejects the option.
-pub(super) const WITHOUT_TABLETS: &str = " AND tablets = {'enabled': false}";
-/// A tombstone has to outlive delayed writes. ScyllaDB's `repair` mode drops it at once if there is one replica; this mode
-/// is Cassandra's only one.
-pub(super) const KEEP_TOMBSTONES: &str = " WITH tombstone_gc = {'mode': 'timeout'}";
+/// The most values of one `IN`, which is ScyllaDB's default limit.
+pub(crate) const IN_VALUES: usize = 100;
+/// The keyspace option that turns tablets off. Before release 2025.4, ScyllaDB has no lightweight transactions on tablets.
+/// Cassandra rejects the option.
+pub(crate) const WITHOUT_TABLETS: &str = " AND tablets = {'enabled': false}";
+/// The table option that keeps tombstones for a time, since a tombstone has to outlive delayed writes. ScyllaDB's `repair`
+/// mode drops it at once if there is one replica. Cassandra has only the mode that is chosen here.
+pub(crate) const KEEP_TOMBSTONES: &str = " WITH tombstone_gc = {'mode': 'timeout'}";
 
 /// How many records of these sizes go into the next batch. A large one goes alone.
-pub(super) fn batch_len(sizes: impl Iterator<Item = usize>) -> usize {
+pub(crate) fn batch_len(sizes: impl Iterator<Item = usize>) -> usize {
     let mut bytes = 0;
-    let fitting = sizes.take(BATCH_ROWS).take_while(|size| {
+    let mut count = 0;
+    for size in sizes.take(BATCH_ROWS) {
         bytes += size;
-        bytes <= BATCH_BYTES
-    });
-    fitting.count().max(1)
+        if bytes > BATCH_BYTES {
+            break;
+        }
+        count += 1;
+    }
+    count.max(1)
 }
 
 /// Whether a conditional write was applied. ScyllaDB returns a row per statement, with the old values; Cassandra
 /// returns other columns on success than on failure. Only `[applied]` is common to all.
-pub(super) fn applied<'a>(mut columns: impl Iterator<Item = &'a str>, rows: &[Row]) -> Option<bool> {
+pub(crate) fn applied<'a>(mut columns: impl Iterator<Item = &'a str>, rows: &[Row]) -> Option<bool> {
     let column = columns.position(|name| name == "[applied]")?;
     rows.first()?.columns.get(column)?.as_ref()?.as_boolean()
 }
 
 /// Reads a whole result. ScyllaDB cuts pages by size and by tombstones, so a short or empty page is not the end.
-pub(super) async fn all_pages<R, E, F>(mut fetch: impl FnMut(PagingState) -> F) -> Result<Vec<R>, E>
+pub(crate) async fn all_pages<R, E, F>(mut fetch: impl FnMut(PagingState) -> F) -> Result<Vec<R>, E>
 where
     F: Future<Output = Result<(Vec<R>, PagingStateResponse), E>>,
 {
     let (mut rows, mut next) = fetch(PagingState::start()).await?;
     while let PagingStateResponse::HasMorePages { state } = next {
-        let page;
-        (page, next) = fetch(state).await?;
+        let (page, after_page) = fetch(state).await?;
         rows.extend(page);
+        next = after_page;
     }
     Ok(rows)
 }
 
 /// Whether a warning or an error of Cassandra's says that a query met many tombstones. It has no code for that.
-pub(super) fn is_about_tombstones(message: &str) -> bool {
+pub(crate) fn is_about_tombstones(message: &str) -> bool {
     message.contains("tombstone") || message.contains("TOMBSTONE")
 }
 
 /// A keyspace as a statement must spell it. Without quotes, capitals would be folded.
-pub(super) fn quoted(keyspace: &str) -> String {
-    match keyspace.starts_with(|c: char| c.is_ascii_lowercase()) && keyspace == keyspace.to_ascii_lowercase()
-    {
-        true => keyspace.into(),
-        false => format!("\"{keyspace}\""),
+pub(crate) fn quoted(keyspace: &str) -> String {
+    let is_plain =
+        keyspace.starts_with(|c: char| c.is_ascii_lowercase()) && keyspace == keyspace.to_ascii_lowercase();
+    if is_plain {
+        keyspace.into()
+    } else {
+        format!("\"{keyspace}\"")
     }
 }
 
 /// What to do about a conditional write that was rejected because of tablets.
-pub(super) fn tablets_advice(message: &str, keyspace: &str) -> Option<String> {
+pub(crate) fn tablets_advice(message: &str, keyspace: &str) -> Option<String> {
     let keyspace = quoted(keyspace);
     (message.contains("tablets") && message.contains("LWT")).then(|| format!(
         "keyspace {keyspace} uses tablets, on which this ScyllaDB release has no lightweight transactions. \

@@ -4,52 +4,52 @@ use drover_storage::prometheus::Page;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 #[derive(Default)]
-pub(super) struct Counter(AtomicU64);
+pub(crate) struct Counter(AtomicU64);
 
 impl Counter {
-    pub(super) fn add(&self, n: u64) {
+    pub(crate) fn add(&self, n: u64) {
         self.0.fetch_add(n, Relaxed);
     }
 
-    pub(super) fn get(&self) -> u64 {
+    pub(crate) fn get(&self) -> u64 {
         self.0.load(Relaxed)
     }
 }
 
-/// Bucket `n` counts the values up to `2^n`.
+/// A histogram whose bucket `n` counts the values up to `2^n`.
 #[derive(Default)]
-pub(super) struct Histogram {
+pub(crate) struct Histogram {
     buckets: [Counter; 25],
     sum: Counter,
 }
 
 impl Histogram {
-    pub(super) fn record(&self, value: u64) {
+    pub(crate) fn record(&self, value: u64) {
         let bucket = value.next_power_of_two().ilog2() as usize;
         self.buckets[bucket.min(self.buckets.len() - 1)].add(1);
         self.sum.add(value);
     }
 }
 
-/// [`Metrics::render`] describes each.
+/// The store's metrics. [`Metrics::render`] describes each of them.
 #[derive(Default)]
-pub(super) struct Metrics {
-    pub(super) batches: Counter,
-    pub(super) retries: Counter,
-    pub(super) timeouts: Counter,
-    pub(super) unknown: Counter,
-    pub(super) unconfirmed: Counter,
-    pub(super) stamps: Counter,
-    pub(super) errors: Counter,
-    pub(super) reconnects: Counter,
-    pub(super) batch_rows: Histogram,
-    pub(super) read_us: Histogram,
-    pub(super) write_us: Histogram,
-    pub(super) conditional_us: Histogram,
+pub(crate) struct Metrics {
+    pub(crate) batches: Counter,
+    pub(crate) retries: Counter,
+    pub(crate) timeouts: Counter,
+    pub(crate) unknown: Counter,
+    pub(crate) unconfirmed: Counter,
+    pub(crate) stamps: Counter,
+    pub(crate) errors: Counter,
+    pub(crate) reconnects: Counter,
+    pub(crate) batch_rows: Histogram,
+    pub(crate) read_us: Histogram,
+    pub(crate) write_us: Histogram,
+    pub(crate) conditional_us: Histogram,
 }
 
 impl Metrics {
-    pub(super) fn render(&self) -> Page {
+    pub(crate) fn render(&self) -> Page {
         let mut page = Page::default();
         for (name, counter, help) in [
             ("batches", &self.batches, "Batches of records written."),
@@ -83,7 +83,10 @@ impl Metrics {
                 counter.get() as f64,
             );
         }
-        let (rows, seconds) = (&(0..10, 1.0), &(8..24, 1e6));
+
+        // For each kind of histogram: the buckets that are shown, and how many recorded units make a shown one.
+        let rows = &(0..10, 1.0);
+        let seconds = &(8..24, 1e6);
         for (name, histogram, (shown, unit), help) in [
             ("batch_rows", &self.batch_rows, rows, "Records per batch."),
             ("read_seconds", &self.read_us, seconds, "Latency of reads."),
@@ -100,7 +103,8 @@ impl Metrics {
                 "Latency of conditional writes.",
             ),
         ] {
-            let (mut buckets, mut count) = (Vec::new(), 0);
+            let mut buckets = Vec::new();
+            let mut count = 0;
             for (n, bucket) in histogram.buckets.iter().enumerate() {
                 count += bucket.get();
                 if shown.contains(&n) {
@@ -108,6 +112,7 @@ impl Metrics {
                 }
             }
             buckets.push((f64::INFINITY, count));
+
             let name = format!("weald_relay_scylla_{name}");
             page.family(&name, "histogram", help);
             page.histogram(&name, &[], &buckets, histogram.sum.get() as f64 / unit);

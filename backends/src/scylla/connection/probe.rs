@@ -3,7 +3,7 @@
 //! The driver opens a session only when its first connection to every node has succeeded or failed, and it puts no time limit
 //! on the handshake. One silent node would therefore keep every relay from starting.
 
-use super::Options;
+use crate::scylla::options::Options;
 use async_trait::async_trait;
 use scylla::errors::TranslationError;
 use scylla::policies::address_translator::{AddressTranslator, UntranslatedPeer};

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, Default)]
 pub(super) struct Streak {
     since_ms: u64,
-    /// It is broken if no further beat has succeeded by then.
+    /// The series is broken if no further beat has succeeded by this time.
     until_ms: u64,
 }
 
@@ -23,6 +23,7 @@ impl Streak {
     }
 }
 
+/// What was seen of one node's row.
 struct Seen {
     beat: i64,
     lease_ms: u64,
@@ -45,6 +46,7 @@ impl Detector {
         let late_ms = now_ms.saturating_sub(self.next_ms);
         self.next_ms = now_ms + interval_ms;
         self.seen.retain(|id, _| rows.unfenced(*id).is_some());
+
         for (id, row) in rows.0.iter().filter(|(_, row)| !row.fenced) {
             let seen = self.seen.entry(*id).or_insert(Seen {
                 beat: row.beat,
@@ -52,12 +54,14 @@ impl Detector {
                 since_ms: now_ms,
                 has_changed: false,
             });
+
             // A late read may hide an outage that is short for this node's lease, but not for that one's.
             let is_blind = now_ms >= own.until_ms || late_ms > seen.lease_ms / 4;
             seen.has_changed |= seen.beat != row.beat;
-            seen.since_ms = match seen.beat != row.beat || is_blind {
-                true => now_ms,
-                false => seen.since_ms.max(own.since_ms),
+            seen.since_ms = if seen.beat != row.beat || is_blind {
+                now_ms
+            } else {
+                seen.since_ms.max(own.since_ms)
             };
             seen.beat = row.beat;
         }

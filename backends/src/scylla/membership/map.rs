@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 /// The first byte of the encoding.
 const FORMAT: u8 = 1;
-/// In place of a member's index: the slot is free.
+/// The owner of a free slot in the encoding, in place of a member's index.
 const FREE: u8 = u8::MAX;
 
 /// The [`Map`], and what only the membership needs to know with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct StoredMap {
+pub(crate) struct StoredMap {
     pub(super) map: Arc<Map>,
     /// Members that give up all their slots and get no others.
     pub(super) draining: BTreeSet<NodeId>,
@@ -81,7 +81,7 @@ impl StoredMap {
         }
     }
 
-    pub(super) fn tenure(&self, slot: Slot) -> Tenure {
+    pub(crate) fn tenure(&self, slot: Slot) -> Tenure {
         self.map.slots[slot.index()]
     }
 
@@ -103,10 +103,11 @@ impl StoredMap {
     }
 
     pub(super) fn set_weight(&mut self, node: NodeId, weight: u8) {
-        let members = Arc::make_mut(&mut self.map).members.iter_mut();
-        members
-            .filter(|it| it.id == node)
-            .for_each(|it| it.weight = weight);
+        for member in &mut Arc::make_mut(&mut self.map).members {
+            if member.id == node {
+                member.weight = weight;
+            }
+        }
     }
 
     /// Frees the slots of a fenced member, which has used no timestamp above `ceiling`.
@@ -119,10 +120,11 @@ impl StoredMap {
         self.floor = self.floor.max(ceiling);
     }
 
-    /// Everything but the version, which has a column of its own. Numbers are big-endian.
+    /// Encodes everything but the version, which has a column of its own. Numbers are big-endian.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = vec![FORMAT, self.is_balancing.into()];
         out.put_i64(self.floor);
+
         out.put_u8(self.map.members.len() as u8);
         for member in &self.map.members {
             let address = member.address.map_or(String::new(), |it| it.to_string());
@@ -134,6 +136,7 @@ impl StoredMap {
             ]);
             out.extend(address.bytes());
         }
+
         for tenure in self.map.slots.iter() {
             let index = self.ids().position(|id| Some(id) == tenure.node);
             out.put_u8(index.map_or(FREE, |index| index as u8));
@@ -142,6 +145,7 @@ impl StoredMap {
         out
     }
 
+    /// The inverse of [`Self::encode`]. `None` if the bytes are damaged or of another format.
     pub(super) fn decode(version: u64, mut bytes: &[u8]) -> Option<Self> {
         let [FORMAT, is_balancing] = bytes.try_get_u16().ok()?.to_be_bytes() else {
             return None;
@@ -150,18 +154,22 @@ impl StoredMap {
         stored.is_balancing = is_balancing != 0;
         let map = Arc::make_mut(&mut stored.map);
         map.version = version;
+
         for _ in 0..bytes.try_get_u8().ok()? {
             let id = NodeId(bytes.try_get_u64().ok()?);
             let (&[weight, is_draining, length], rest) = bytes.split_first_chunk()?;
-            let address;
-            (address, bytes) = rest.split_at_checked(length.into())?;
+            let (address, rest) = rest.split_at_checked(length.into())?;
+            bytes = rest;
             let address = match str::from_utf8(address).ok()? {
                 "" => None,
                 text => Some(text.parse().ok()?),
             };
             map.members.push(Member { id, address, weight });
-            stored.draining.extend((is_draining != 0).then_some(id));
+            if is_draining != 0 {
+                stored.draining.insert(id);
+            }
         }
+
         for tenure in map.slots.iter_mut() {
             tenure.node = match bytes.try_get_u8().ok()? {
                 FREE => None,

@@ -2,11 +2,11 @@
 
 use super::Progress;
 use super::map::StoredMap;
-use crate::scylla::metrics::Counter;
+use crate::scylla::connection::metrics::Counter;
 use drover_storage::cluster::{NodeId, Owner, Slot, View};
 use drover_storage::prometheus::Page;
 
-/// [`Metrics::render`] describes each.
+/// The membership's counters. [`Metrics::render`] describes each of them.
 #[derive(Default)]
 pub(super) struct Metrics {
     pub(super) fences: Counter,
@@ -16,7 +16,7 @@ pub(super) struct Metrics {
 }
 
 impl Metrics {
-    /// Counts from two maps and not from writes, whose outcome can be unknown.
+    /// Counts the slots that this node has gained or lost. It compares two maps, because the outcome of a write can be unknown.
     pub(super) fn count_moves(&self, old: &StoredMap, new: &StoredMap, me: NodeId) {
         for slot in Slot::all() {
             match (old.tenure(slot).node, new.tenure(slot).node) {
@@ -34,6 +34,7 @@ impl Metrics {
                 .filter(|slot| matches!(view.owner(*slot), Owner::Here(_)))
                 .count()
         };
+
         for (name, value, help) in [
             (
                 "members",
@@ -64,6 +65,7 @@ impl Metrics {
         ] {
             page.gauge(&format!("drover_cluster_{name}"), help, value as f64);
         }
+
         for (name, counter, help) in [
             ("fences", &self.fences, "Other nodes that this node has fenced."),
             (

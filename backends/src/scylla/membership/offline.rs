@@ -4,13 +4,12 @@
 //! the map, so a node that is about to join repeats its checks.
 
 use super::map::StoredMap;
-use crate::scylla::history::{Seen, WENT_BACK};
-use crate::scylla::home::Home;
-use crate::scylla::lease::RETRY_EVERY;
-use crate::scylla::origin::Import;
-use crate::scylla::schema::Query;
-use crate::scylla::session::Cql;
-use crate::scylla::{ConnectError, Result};
+use super::{rows, witness};
+use crate::scylla::connection::history::{Seen, WENT_BACK};
+use crate::scylla::connection::{Cql, Query, RETRY_EVERY};
+use crate::scylla::error::{ConnectError, Result};
+use crate::scylla::tables::home::Home;
+use crate::scylla::tables::origin::{self, Import};
 use drover_storage::cluster::NodeId;
 use drover_storage::{Generation, first_seq_of_copy};
 use std::collections::BTreeMap;
@@ -22,112 +21,122 @@ use tokio::time::{Instant, sleep};
 /// generations than its map.
 const VERSIONS_SKIPPED: u64 = 1 << 24;
 
-impl Cql {
-    /// The next map without any member. Fails with [`ConnectError::InUse`] if one of them runs.
-    async fn vacate(&self) -> Result<StoredMap, ConnectError> {
-        let mut first_seen = BTreeMap::new();
-        loop {
-            let map = self.read_map(None).await?;
-            let rows = self.read_rows(map.ids().collect()).await?;
-            if map.ids().all(|id| rows.unfenced(id).is_none()) {
-                let mut next = map.successor();
-                for id in map.ids() {
-                    next.remove(id, rows.ceiling(id, &map, self.time.wall_us()));
-                }
-                return Ok(next);
+/// The next map without any member. Fails with [`ConnectError::InUse`] if one of them runs.
+async fn vacate(cql: &Cql) -> Result<StoredMap, ConnectError> {
+    let mut first_seen = BTreeMap::new();
+    loop {
+        let map = rows::read_map(cql, None).await?;
+        let rows = rows::read_rows(cql, map.ids().collect()).await?;
+        if map.ids().all(|id| rows.unfenced(id).is_none()) {
+            let mut next = map.successor();
+            for id in map.ids() {
+                next.remove(id, rows.ceiling(id, &map, cql.time.wall_us()));
             }
-            for (id, row) in rows.0.iter().filter(|(_, row)| !row.fenced) {
-                let (beat, since) = *first_seen.entry(*id).or_insert((row.beat, Instant::now()));
-                if beat != row.beat {
-                    return Err(ConnectError::InUse);
-                }
-                let is_predecessor = row.identity.is_some() && row.identity == self.options.identity;
-                if is_predecessor || since.elapsed() >= Duration::from_millis(row.lease_ms as u64) {
-                    let fence = Query::FenceNode.with((id.0 as i64, row.stored_beat()));
-                    self.conditional(&[fence]).await?;
-                }
-            }
-            sleep(RETRY_EVERY).await;
+            return Ok(next);
         }
-    }
 
-    /// Makes sequence numbers, generations and write timestamps continue above all that the keyspace can have used before
-    /// it went back in time. With a `witness`, it does nothing if somebody else has done that meanwhile.
-    pub(in crate::scylla) async fn raise_floors(&self, witness: Option<Seen>) -> Result<(), ConnectError> {
-        let known = self.read_witness().unwrap_or_default();
-        loop {
-            let next = self.vacate().await;
-            let (origin, _) = self.stored_origin().await?;
-            if witness.is_some_and(|seen| origin.first_seq > seen.first_seq) {
-                return Ok(());
+        for (id, row) in rows.0.iter().filter(|(_, row)| !row.fenced) {
+            let (beat, since) = *first_seen.entry(*id).or_insert((row.beat, Instant::now()));
+            if beat != row.beat {
+                return Err(ConnectError::InUse);
             }
-            let (mut next, now_us) = (next?, self.time.wall_us());
-            let previous = next.version() - 1;
-            // The time exceeds every version that the lost history has reached, also by an earlier run of this.
-            let version = (previous.max(known.map_version) + VERSIONS_SKIPPED).max(now_us as u64 / 1000);
-            Arc::make_mut(&mut next.map).version = version;
-            next.floor = next.floor.max(now_us);
-            let now = UNIX_EPOCH + Duration::from_micros(now_us as u64);
-            let import = match origin.import {
-                Import::WentBack => Import::None,
-                import => import,
-            };
-            let values = (
-                first_seq_of_copy(origin.first_seq.max(known.first_seq), now) as i64,
-                import as i8,
-                version as i64,
-                next.encode(),
-                (previous > Generation::FIRST.0).then_some(previous as i64),
-            );
-            if self.conditional(&[Query::RaiseFloors.with(values)]).await? {
-                return Ok(());
+            let is_predecessor = row.identity.is_some() && row.identity == cql.options.identity;
+            if is_predecessor || since.elapsed() >= Duration::from_millis(row.lease_ms as u64) {
+                let fence = Query::FenceNode.with((id.0 as i64, row.stored_beat()));
+                cql.conditional(&[fence]).await?;
             }
         }
+        sleep(RETRY_EVERY).await;
     }
+}
 
-    /// Refuses a marked keyspace at a start, and compares it with the witness. If it went back while every node was stopped, this raises the
-    /// floors. If it did so under this node, the restore may still be under way, so the operator has to.
-    pub(in crate::scylla) async fn check_witness(&self) -> Result<(), ConnectError> {
-        if self.stored_origin().await?.0.import == Import::WentBack {
-            return Err(ConnectError::Unusable(WENT_BACK.into()));
-        }
-        let (Some(seen), Some(path)) = (self.read_witness(), &self.options.witness) else {
+/// Makes sequence numbers, generations and write timestamps continue above all that the keyspace can have used before
+/// it went back in time. With a `witness`, it does nothing if somebody else has done that meanwhile.
+pub(crate) async fn raise_floors(cql: &Cql, witness: Option<Seen>) -> Result<(), ConnectError> {
+    let known = witness::read_witness(cql).unwrap_or_default();
+    loop {
+        // A member that runs is no obstacle if it has raised the floors, so this result is examined only after that check.
+        let next = vacate(cql).await;
+        let (origin, _) = origin::stored_origin(cql).await?;
+        if witness.is_some_and(|seen| origin.first_seq > seen.first_seq) {
             return Ok(());
-        };
-        let refusal = || {
-            let advice = format!("If this is another database, remove {}", path.display());
-            Err(ConnectError::Unusable(format!("{WENT_BACK}. {advice}")))
-        };
-        let (version, me) = (self.read_map(None).await?.version(), NodeId(seen.beats[0].0));
-        let rows = self.read_rows(vec![me]).await?;
-        let (origin, _) = self.stored_origin().await?;
-        let beat = rows.0.get(&me).and_then(|row| row.stored_beat());
-        let is_behind =
-            origin.first_seq < seen.first_seq || version < seen.map_version || seen.is_ahead_of(me, beat);
-        match origin.import {
-            Import::WentBack => return refusal(),
-            Import::Unfinished | Import::Finished => return Ok(()),
-            Import::None if origin.first_seq > seen.first_seq => return Ok(()),
-            Import::None if seen.went_back => return refusal(),
-            // A keyspace without a map is a new one.
-            Import::None if !is_behind || version == Generation::FIRST.0 => return Ok(()),
-            Import::None => {}
         }
-        tracing::warn!("the database has gone back in time since this node stopped: raising all floors");
-        match self.raise_floors(Some(seen)).await {
-            Err(ConnectError::InUse) => refusal(),
-            raised => raised,
+
+        let mut next = next?;
+        let now_us = cql.time.wall_us();
+        let previous = next.version() - 1;
+        // The time exceeds every version that the lost history has reached, also by an earlier run of this.
+        let version = (previous.max(known.map_version) + VERSIONS_SKIPPED).max(now_us as u64 / 1000);
+        Arc::make_mut(&mut next.map).version = version;
+        next.floor = next.floor.max(now_us);
+
+        let now = UNIX_EPOCH + Duration::from_micros(now_us as u64);
+        let import = match origin.import {
+            Import::WentBack => Import::None,
+            import => import,
+        };
+        let values = (
+            first_seq_of_copy(origin.first_seq.max(known.first_seq), now) as i64,
+            import as i8,
+            version as i64,
+            next.encode(),
+            (previous > Generation::FIRST.0).then_some(previous as i64),
+        );
+        if cql.conditional(&[Query::RaiseFloors.with(values)]).await? {
+            return Ok(());
         }
+    }
+}
+
+/// Refuses a marked keyspace at a start, and compares it with the witness. If it went back while every node was stopped, this
+/// raises the floors. If it did so under this node, the restore may still be under way, so the operator has to.
+pub(crate) async fn check_witness(cql: &Cql) -> Result<(), ConnectError> {
+    let (origin, _) = origin::stored_origin(cql).await?;
+    if origin.import == Import::WentBack {
+        return Err(ConnectError::Unusable(WENT_BACK.into()));
     }
 
-    /// Makes `home` the keyspace's. The session must wait for all replicas, so that no datacenter keeps the old one.
-    pub(in crate::scylla) async fn move_home(&self, home: &Home) -> Result<(), ConnectError> {
-        let set = async |home: &Home| self.conditional(&[Query::SetHome.with((home.encode(),))]).await;
-        self.vacate().await?;
-        // If a write fails, some datacenters may have it and others not. No two of them may name different homes then.
-        set(&Home::Moving).await?;
-        while !self.write_map(&self.vacate().await?).await? {}
-        set(home).await?;
-        Ok(())
+    let (Some(seen), Some(path)) = (witness::read_witness(cql), &cql.options.witness) else {
+        return Ok(());
+    };
+    let refusal = || {
+        let advice = format!("If this is another database, remove {}", path.display());
+        Err(ConnectError::Unusable(format!("{WENT_BACK}. {advice}")))
+    };
+
+    let version = rows::read_map(cql, None).await?.version();
+    let me = NodeId(seen.newest.id);
+    let rows = rows::read_rows(cql, vec![me]).await?;
+    let (origin, _) = origin::stored_origin(cql).await?;
+    let beat = rows.0.get(&me).and_then(|row| row.stored_beat());
+    let is_behind =
+        origin.first_seq < seen.first_seq || version < seen.map_version || seen.is_ahead_of(me, beat);
+
+    match origin.import {
+        Import::WentBack => return refusal(),
+        Import::Unfinished | Import::Finished => return Ok(()),
+        Import::None if origin.first_seq > seen.first_seq => return Ok(()),
+        Import::None if seen.went_back => return refusal(),
+        // A keyspace without a map is a new one.
+        Import::None if !is_behind || version == Generation::FIRST.0 => return Ok(()),
+        Import::None => {}
     }
+
+    tracing::warn!("the database has gone back in time since this node stopped: raising all floors");
+    match raise_floors(cql, Some(seen)).await {
+        Err(ConnectError::InUse) => refusal(),
+        raised => raised,
+    }
+}
+
+/// Makes `home` the keyspace's. The session must wait for all replicas, so that no datacenter keeps the old one.
+pub(crate) async fn move_home(cql: &Cql, home: &Home) -> Result<(), ConnectError> {
+    let set = async |home: &Home| cql.conditional(&[Query::SetHome.with((home.encode(),))]).await;
+    vacate(cql).await?;
+
+    // If a write fails, some datacenters may have it and others not. No two of them may name different homes then.
+    set(&Home::Moving).await?;
+    while !rows::write_map(cql, &vacate(cql).await?).await? {}
+    set(home).await?;
+    Ok(())
 }

@@ -14,11 +14,11 @@ pub struct NodeOptions {
     pub address: Option<SocketAddr>,
     /// How long the node may be silent before others take its slots.
     pub lease: Duration,
-    /// Its share of the slots, up to 100. With 0 it only forwards.
+    /// The node's share of the slots, up to 100. With 0 it only forwards.
     pub weight: u8,
-    /// Shown by [`Admin::list`](super::Admin::list).
+    /// The node's release, which [`Admin::list`](crate::scylla::Admin::list) shows.
     pub release: String,
-    /// Names, each with the value in use and then the others that are accepted.
+    /// The settings on which the members must agree: each name with the value in use, and then the others that are accepted.
     settings: Vec<(String, Vec<Vec<u8>>)>,
     /// Names of settings, each with what to do if it differs.
     pub(super) advice: Vec<(&'static str, &'static str)>,
@@ -64,7 +64,7 @@ impl NodeOptions {
         self.lease.as_millis() as u64
     }
 
-    /// For the row of `node`: one line per setting, with its name and the fingerprints of its values.
+    /// The text for the row of `node`: one line per setting, with its name and the fingerprints of its values.
     pub(super) fn fingerprints(&self, node: NodeId) -> String {
         let line = |(name, values): &(String, Vec<Vec<u8>>)| {
             let prints: Vec<_> = values.iter().map(|value| fingerprint(node, value)).collect();
@@ -82,9 +82,10 @@ impl NodeOptions {
                 return false;
             }
             let mut lines = fingerprints.lines().filter_map(|line| line.split_once(' '));
-            let Some((_, theirs)) = lines.find(|line| line.0 == name) else {
+            let Some((_, theirs)) = lines.find(|(their_name, _)| their_name == name) else {
                 return false;
             };
+
             let theirs: Vec<_> = theirs.split_whitespace().map(str::to_owned).collect();
             let ours: Vec<_> = values.iter().map(|value| fingerprint(node, value)).collect();
             let accepts = |one: &[String], other: &[String]| other.first().is_none_or(|it| one.contains(it));
@@ -94,7 +95,7 @@ impl NodeOptions {
     }
 }
 
-/// The node's id is the salt, so equal values look different in every row.
+/// The hash of a setting's value. The node's id is the salt, so equal values look different in every row.
 fn fingerprint(node: NodeId, value: &[u8]) -> String {
     let mut hasher = blake3::Hasher::new_derive_key("drover node setting fingerprint 1");
     hasher.update(&node.0.to_le_bytes()).update(value);

@@ -4,17 +4,21 @@ use super::map::StoredMap;
 use drover_storage::cluster::{NodeId, SLOTS, Slot, SlotSet};
 use std::cmp::Reverse;
 
-/// Slots for each weight. Those that rounding leaves over go to the largest remainders, and among equal ones to the first.
+/// The number of slots for each weight. Slots that rounding leaves over go to the largest remainders, and among equal ones to
+/// the first.
 fn shares(weights: &[usize]) -> Vec<usize> {
     let total: usize = weights.iter().sum();
     if total == 0 {
         return vec![0; weights.len()];
     }
+
     let mut shares: Vec<_> = weights.iter().map(|weight| weight * SLOTS / total).collect();
     let mut order: Vec<_> = (0..weights.len()).collect();
     order.sort_by_key(|at| Reverse(weights[*at] * SLOTS % total));
     let left_over = SLOTS - shares.iter().sum::<usize>();
-    order[..left_over].iter().for_each(|at| shares[*at] += 1);
+    for at in &order[..left_over] {
+        shares[*at] += 1;
+    }
     shares
 }
 
@@ -43,6 +47,7 @@ pub(super) fn spread(map: &mut StoredMap, eligible: impl Fn(NodeId) -> bool) {
     if free.is_empty() {
         return;
     }
+
     let mut targets = targets(map, eligible);
     for slot in free {
         if let Some((id, deficit)) = targets.iter_mut().min_by_key(|(_, deficit)| Reverse(*deficit)) {
@@ -57,9 +62,13 @@ pub(super) fn surplus(map: &StoredMap, me: NodeId, reaches: impl Fn(NodeId) -> b
     let targets = targets(map, |id| id != me && reaches(id));
     let own = deficits(map).into_iter().find(|(id, _)| *id == me);
     let surplus = own.map_or(0, |(_, deficit)| (-deficit).max(0));
-    let room = match !map.takers().any(|id| id == me) && !targets.is_empty() {
-        true => surplus,
-        false => targets.iter().map(|(_, deficit)| *deficit.max(&0)).sum(),
+
+    // A member that takes no slots gives all of them away, even beyond the shares of those that it reaches.
+    let is_taker = map.takers().any(|id| id == me);
+    let room = if !is_taker && !targets.is_empty() {
+        surplus
+    } else {
+        targets.iter().map(|(_, deficit)| *deficit.max(&0)).sum()
     };
     surplus.min(room) as usize
 }
@@ -86,8 +95,11 @@ pub(super) fn choose(
 /// Gives the slots that `me` has stopped to members that it `reaches`. What they cannot take returns to `me`, also under
 /// a new generation.
 pub(super) fn hand_over(map: &mut StoredMap, me: NodeId, stopped: &[Slot], reaches: impl Fn(NodeId) -> bool) {
-    stopped.iter().for_each(|slot| map.give(*slot, None));
+    for slot in stopped {
+        map.give(*slot, None);
+    }
     spread(map, |id| id == me || reaches(id));
+
     for slot in stopped {
         if map.tenure(*slot).node.is_none() {
             map.give(*slot, Some(me));

@@ -2,7 +2,7 @@
 
 use super::report::Report;
 
-/// Hexadecimal digits of the hash of a setting's name, and again of its value.
+/// The number of hexadecimal digits that are kept of the hash of a setting's name, and again of its value.
 const DIGITS: usize = 6;
 
 /// The settings by which an owner decides. Names are stored, so later releases must keep them. They hold no white space.
@@ -10,16 +10,33 @@ const DIGITS: usize = 6;
 pub struct Policy {
     /// The node refuses writes, so it owns slots only while no other can.
     pub is_read_only: bool,
-    /// Each rule, and whether this node enforces it.
-    rules: Vec<(String, bool)>,
-    /// Each rule and limit, with the hashes of its name and its value.
-    hashes: Vec<(String, String)>,
+    rules: Vec<Rule>,
+    /// The hashes of each rule and each limit.
+    hashes: Vec<HashedSetting>,
+}
+
+/// A rule, and whether this node enforces it.
+#[derive(Clone)]
+struct Rule {
+    name: String,
+    is_enforced: bool,
+}
+
+/// A setting as the members compare it.
+#[derive(Clone)]
+struct HashedSetting {
+    name: String,
+    /// The hash of the name, followed by that of the value.
+    hashes: String,
 }
 
 impl Policy {
     /// Adds a rule. A node that does not enforce it cannot join a member that does.
     pub fn rule(&mut self, name: &str, is_enforced: bool) {
-        self.rules.push((name.into(), is_enforced));
+        self.rules.push(Rule {
+            name: name.into(),
+            is_enforced,
+        });
         self.limit(name, &is_enforced.to_string());
     }
 
@@ -27,26 +44,33 @@ impl Policy {
     pub fn limit(&mut self, name: &str, value: &str) {
         let [of_name, of_value] = [name, value].map(|text| blake3::hash(text.as_bytes()).to_hex());
         let hashes = [&of_name[..DIGITS], &of_value[..DIGITS]].concat();
-        self.hashes.push((name.into(), hashes));
+        self.hashes.push(HashedSetting {
+            name: name.into(),
+            hashes,
+        });
     }
 
     pub(super) fn has_rule(&self, name: &str) -> bool {
-        self.rules.iter().any(|rule| rule.0 == name)
+        self.rules.iter().any(|rule| rule.name == name)
     }
 
-    /// For [`Report::enforced`].
+    /// The names of the rules that this node enforces, for [`Report::enforced`].
     pub(super) fn enforced(&self) -> Vec<&str> {
-        self.rules.iter().filter(|it| it.1).map(|it| &*it.0).collect()
+        self.rules
+            .iter()
+            .filter(|it| it.is_enforced)
+            .map(|it| &*it.name)
+            .collect()
     }
 
-    /// For [`Report::limits`].
+    /// The hashes of all settings, for [`Report::limits`].
     pub(super) fn limits(&self) -> Vec<&str> {
-        self.hashes.iter().map(|it| &*it.1).collect()
+        self.hashes.iter().map(|it| &*it.hashes).collect()
     }
 
     /// The first rule that the other node enforces and this one does not.
     pub(super) fn laxer_than(&self, other: &Report<'_>) -> Option<&str> {
-        let mut waived = self.rules.iter().filter(|it| !it.1).map(|it| &*it.0);
+        let mut waived = self.rules.iter().filter(|it| !it.is_enforced).map(|it| &*it.name);
         waived.find(|name| other.enforced.contains(name))
     }
 
@@ -58,8 +82,8 @@ impl Policy {
         };
         self.hashes
             .iter()
-            .filter(move |it| differs(&it.1))
-            .map(|it| &*it.0)
+            .filter(move |it| differs(&it.hashes))
+            .map(|it| &*it.name)
     }
 }
 

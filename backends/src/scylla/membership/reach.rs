@@ -10,9 +10,9 @@ use std::cmp::Reverse;
 /// A member that beats.
 pub(super) struct Peer<'a> {
     pub(super) id: NodeId,
-    /// `None` if it makes no report. It then counts as having all links.
+    /// The members that this one has links to. `None` if it makes no report, and it then counts as having all links.
     pub(super) links: Option<&'a [NodeId]>,
-    /// Whether it would take slots if it were reached.
+    /// Whether the member would take slots if it were reached.
     pub(super) is_taker: bool,
     pub(super) slots: usize,
 }
@@ -23,6 +23,7 @@ impl Peer<'_> {
     }
 }
 
+/// Which members may get slots, as far as their links decide that.
 #[derive(Default)]
 pub(super) struct Reach {
     pub(super) has_core: bool,
@@ -31,16 +32,19 @@ pub(super) struct Reach {
 }
 
 impl Reach {
-    /// `peers` are in the map's order. `owned` counts the slots of all members, silent ones too.
+    /// Finds the core among `peers`, which are in the map's order. `owned` counts the slots of all members, silent ones too.
     pub(super) fn of(peers: &[Peer<'_>], owned: usize) -> Self {
         let links_of = |a: &Peer<'_>| Vec::from_iter(peers.iter().map(|b| a.reaches(b) && b.reaches(a)));
         let linked = Vec::from_iter(peers.iter().map(links_of));
-        // Of two that lack only each other, one must stand back. It is one that can, with few slots, and then the younger.
+
+        // Of two members that lack only their link with each other, one must stand back. The order puts that one last: it is
+        // one that makes reports and so can stand back, then the one with fewer slots, and then the younger.
         let mut order = Vec::from_iter(0..peers.len());
         order.sort_by_cached_key(|at| {
             let missing = linked[*at].iter().filter(|is_linked| !**is_linked).count();
             (missing, peers[*at].links.is_some(), Reverse(peers[*at].slots))
         });
+
         // The exact search takes exponential time. A greedy one from each taker misses only in rare patterns of many cuts.
         let grow = |first: &usize| {
             let mut set = vec![*first];
@@ -51,18 +55,25 @@ impl Reach {
             }
             set
         };
-        let counts = |set: &Vec<usize>| {
+        let is_large_enough = |set: &Vec<usize>| {
             2 * set.len() > peers.len() || set.iter().map(|at| peers[*at].slots).sum::<usize>() == owned
         };
         let sets = order.iter().filter(|at| peers[**at].is_taker).map(grow);
-        let core = sets.filter(counts).min_by_key(|set| Reverse(set.len()));
+        let core = sets.filter(is_large_enough).min_by_key(|set| Reverse(set.len()));
+
         let is_reached = |(at, peer): &(usize, &Peer<'_>)| match &core {
             Some(core) => core.contains(at),
             None => peers.iter().all(|other| other.reaches(peer)),
         };
         Self {
             has_core: core.is_some(),
-            reached: Vec::from_iter(peers.iter().enumerate().filter(is_reached).map(|it| it.1.id)),
+            reached: Vec::from_iter(
+                peers
+                    .iter()
+                    .enumerate()
+                    .filter(is_reached)
+                    .map(|(_, peer)| peer.id),
+            ),
         }
     }
 }

@@ -8,15 +8,16 @@ use drover_storage::cluster::NodeId;
 const READ_ONLY: &str = "read_only";
 const CUT_OFF: &str = "cut_off";
 
+/// What a node says about itself with each beat.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Report<'a> {
-    /// The members that it has dialled with success.
+    /// The members that the node has dialled with success.
     pub(super) links: Vec<NodeId>,
-    /// As it is set. The map says 0 while the node stands back.
+    /// The weight that the node's settings give it. The map says 0 while the node stands back.
     pub(super) weight: u8,
     pub(super) is_read_only: bool,
     pub(super) is_cut_off: bool,
-    /// The names of the rules that it enforces.
+    /// The names of the rules that the node enforces.
     pub(super) enforced: Vec<&'a str>,
     /// A word for each limit, which stands for its name and its value.
     pub(super) limits: Vec<&'a str>,
@@ -24,16 +25,23 @@ pub(super) struct Report<'a> {
 
 impl<'a> Report<'a> {
     pub(super) fn encode(&self) -> String {
-        let links = Vec::from_iter(self.links.iter().map(NodeId::to_string));
-        let flags = [(self.is_read_only, READ_ONLY), (self.is_cut_off, CUT_OFF)];
-        let flags = Vec::from_iter(flags.iter().filter(|it| it.0).map(|it| it.1));
-        let [links, flags] = [links.join(" "), flags.join(" ")];
-        let [enforced, limits] = [&self.enforced, &self.limits].map(|words| words.join(" "));
+        let links = Vec::from_iter(self.links.iter().map(NodeId::to_string)).join(" ");
+        let mut flags = Vec::new();
+        if self.is_read_only {
+            flags.push(READ_ONLY);
+        }
+        if self.is_cut_off {
+            flags.push(CUT_OFF);
+        }
+
+        let flags = flags.join(" ");
+        let enforced = self.enforced.join(" ");
+        let limits = self.limits.join(" ");
         let weight = self.weight;
         format!("weight {weight}\nlinks {links}\nflags {flags}\nenforced {enforced}\nlimits {limits}\n")
     }
 
-    /// `None` if the settings hold no report.
+    /// Finds the report in a row's `settings`. `None` if they hold none.
     pub(super) fn decode(settings: &'a str) -> Option<Self> {
         let words = |name: &str| {
             let line = settings

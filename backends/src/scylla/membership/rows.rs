@@ -2,39 +2,39 @@
 
 use super::NodeOptions;
 use super::map::StoredMap;
-use crate::scylla::Result;
-use crate::scylla::origin::Import;
-use crate::scylla::schema::Query;
-use crate::scylla::session::Cql;
+use crate::scylla::connection::{Cql, Query};
+use crate::scylla::error::Result;
+use crate::scylla::tables::origin::Import;
 use drover_storage::StoreError;
 use drover_storage::cluster::NodeId;
 use std::collections::BTreeMap;
 
-/// In place of a beat that is missing.
+/// The value of [`Row::beat`] if the cell is missing.
 const NO_BEAT: i64 = i64::MIN;
-/// No node has a longer lease.
+/// The longest lease that a node can have.
 const LEASE_MS_MAX: i64 = 600_000;
-/// No clock shows a later time in microseconds, and timestamps must have room to rise above a ceiling.
+/// The highest ceiling that is believed. No clock shows a later time in microseconds, and timestamps must have room to rise
+/// above a ceiling.
 const CEILING_MAX: i64 = 1 << 60;
 
 /// A row of `nodes`.
 #[derive(Clone, Default)]
 pub(super) struct Row {
     pub(super) fenced: bool,
-    /// Rises with every beat.
+    /// A number that rises with every beat.
     pub(super) beat: i64,
     pub(super) lease_ms: i64,
-    /// The node has used no higher write timestamp. `None` in a damaged row.
+    /// The highest write timestamp that the node can have used. `None` in a damaged row.
     pub(super) ceiling: Option<i64>,
-    /// [`crate::scylla::Options::identity`].
+    /// The node's [`crate::scylla::Options::identity`].
     pub(super) identity: Option<i64>,
     /// [`super::NodeOptions::fingerprints`], and the node's [report](super::report).
     pub(super) settings: String,
     pub(super) release: String,
     pub(super) connections: i64,
-    /// Whether it had stopped taking clients, and had nothing left to hand over, when it counted `connections`.
+    /// Whether the node had stopped taking clients, and had nothing left to hand over, when it counted `connections`.
     pub(super) drained: bool,
-    /// The newest version of the keyspace that it can use.
+    /// The newest version of the keyspace that the node can use.
     pub(super) schema_version: i32,
 }
 
@@ -56,10 +56,11 @@ struct StoredRow {
 }
 
 impl StoredRow {
+    /// Replaces the cells that are missing or absurd.
     fn complete(self) -> (NodeId, Row) {
         let lease_ms = self.lease_ms.filter(|ms| (1..=LEASE_MS_MAX).contains(ms));
         let row = Row {
-            // Its node can neither beat nor confirm a write.
+            // Without this cell, the node can neither beat nor confirm a write.
             fenced: self.fenced.unwrap_or(true),
             beat: self.beat.unwrap_or(NO_BEAT),
             lease_ms: lease_ms.unwrap_or_else(|| NodeOptions::default().lease_ms() as i64),
@@ -100,64 +101,67 @@ impl Rows {
     }
 }
 
-impl Cql {
-    /// The current map. While its version is that of `known`, only the version is read.
-    pub(super) async fn read_map(&self, known: Option<&StoredMap>) -> Result<StoredMap> {
-        let seen = self.history.seen().map_version;
-        let is_behind = |version: Option<i64>| (version.unwrap_or(0) as u64) < seen;
-        if let Some(known) = known {
-            let (version, origin): (Option<i64>, Option<i8>) =
-                self.row(Query::MapVersion.with(())).await?.unwrap_or_default();
-            self.check_history(is_behind(version) || origin == Some(Import::WentBack as i8))?;
-            if version.is_some_and(|version| version as u64 <= known.version()) {
-                return Ok(known.clone());
-            }
-        }
-        type Cell = Option<i64>;
-        let row: Option<(Cell, Option<Vec<u8>>, Cell)> = self.row(Query::Map.with(())).await?;
-        let row = row.unwrap_or_default();
-        self.check_history(is_behind(row.0))?;
-        match row {
-            (Some(version), Some(bytes), _) => {
-                self.history.note_map(version as u64);
-                StoredMap::decode(version as u64, &bytes).ok_or(StoreError::Damaged)
-            }
-            (None, None, old_beat) => Ok(StoredMap::initial(old_beat.unwrap_or(0))),
-            _ => Err(StoreError::Damaged),
+/// The current map. While its version is that of `known`, only the version is read.
+pub(super) async fn read_map(cql: &Cql, known: Option<&StoredMap>) -> Result<StoredMap> {
+    let seen = cql.history.seen().map_version;
+    let is_behind = |version: Option<i64>| (version.unwrap_or(0) as u64) < seen;
+    if let Some(known) = known {
+        let (version, origin): (Option<i64>, Option<i8>) =
+            cql.row(Query::MapVersion.with(())).await?.unwrap_or_default();
+        cql.check_history(is_behind(version) || origin == Some(Import::WentBack as i8))?;
+        if version.is_some_and(|version| version as u64 <= known.version()) {
+            return Ok(known.clone());
         }
     }
 
-    /// Stores a [`StoredMap::successor`], and returns false if another was first.
-    ///
-    /// After an unknown outcome the caller reads the map and decides anew. At most one successor of a version is ever
-    /// applied, so nothing takes effect twice.
-    pub(super) async fn write_map(&self, next: &StoredMap) -> Result<bool> {
-        let version = next.version() as i64;
-        // The initial map has no stored version.
-        let previous = Some(version - 1).filter(|previous| *previous > 1);
-        let set = Query::SetMap.with((version, next.encode(), previous));
-        let is_written = self.conditional(&[set]).await?;
-        if is_written {
-            self.history.note_map(next.version());
+    type Cell = Option<i64>;
+    let row: Option<(Cell, Option<Vec<u8>>, Cell)> = cql.row(Query::Map.with(())).await?;
+    let (version, bytes, old_beat) = row.unwrap_or_default();
+    cql.check_history(is_behind(version))?;
+    match (version, bytes) {
+        (Some(version), Some(bytes)) => {
+            cql.history.note_map(version as u64);
+            StoredMap::decode(version as u64, &bytes).ok_or(StoreError::Damaged)
         }
-        Ok(is_written)
+        // No node has joined yet. The last beat of an upgrade's lease becomes the first floor.
+        (None, None) => Ok(StoredMap::initial(old_beat.unwrap_or(0))),
+        _ => Err(StoreError::Damaged),
+    }
+}
+
+/// Stores a [`StoredMap::successor`], and returns false if another was first.
+///
+/// After an unknown outcome the caller reads the map and decides anew. At most one successor of a version is ever
+/// applied, so nothing takes effect twice.
+pub(super) async fn write_map(cql: &Cql, next: &StoredMap) -> Result<bool> {
+    let version = next.version() as i64;
+    // The initial map has no stored version.
+    let previous = Some(version - 1).filter(|previous| *previous > 1);
+    let set = Query::SetMap.with((version, next.encode(), previous));
+    let is_written = cql.conditional(&[set]).await?;
+    if is_written {
+        cql.history.note_map(next.version());
+    }
+    Ok(is_written)
+}
+
+/// Reads the rows of these nodes. Call it after reading the map: a member's row is written before it joins, and deleted after
+/// it is removed.
+pub(super) async fn read_rows(cql: &Cql, nodes: Vec<NodeId>) -> Result<Rows> {
+    if nodes.is_empty() {
+        return Ok(Rows::default());
     }
 
-    /// Read them after the map: a member's row is written before it joins, and deleted after it is removed.
-    pub(super) async fn read_rows(&self, nodes: Vec<NodeId>) -> Result<Rows> {
-        if nodes.is_empty() {
-            return Ok(Rows::default());
-        }
-        let ids: Vec<_> = nodes.iter().map(|node| node.0 as i64).collect();
-        let seen = self.history.seen();
-        let rows: Vec<StoredRow> = self.rows(Query::Nodes.with((ids,))).await?;
-        let rows: BTreeMap<_, _> = rows.into_iter().map(StoredRow::complete).collect();
-        self.check_history(
-            rows.iter()
-                .any(|(id, row)| seen.is_ahead_of(*id, row.stored_beat())),
-        )?;
-        Ok(Rows(rows))
-    }
+    let ids: Vec<_> = nodes.iter().map(|node| node.0 as i64).collect();
+    let seen = cql.history.seen();
+    let rows: Vec<StoredRow> = cql.rows(Query::Nodes.with((ids,))).await?;
+    let rows: BTreeMap<_, _> = rows.into_iter().map(StoredRow::complete).collect();
+
+    let is_behind = rows
+        .iter()
+        .any(|(id, row)| seen.is_ahead_of(*id, row.stored_beat()));
+    cql.check_history(is_behind)?;
+    Ok(Rows(rows))
 }
 
 #[cfg(test)]

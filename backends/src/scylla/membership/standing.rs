@@ -21,8 +21,9 @@ pub(super) struct Standing {
     /// Since when there has been a core without this node.
     outside_since_ms: Option<u64>,
     pub(super) is_cut_off: bool,
-    /// It is read-only, and a writable member takes slots.
+    /// Whether this node is read-only, and a writable member takes slots.
     pub(super) yields_to_writers: bool,
+    /// The members and their weights, as they have been since `steady_since_ms`.
     weights: Vec<(NodeId, u8)>,
     steady_since_ms: u64,
     /// The differences that were logged, with the member that has the other value.
@@ -30,16 +31,23 @@ pub(super) struct Standing {
 }
 
 /// A member, with its report if it makes one.
-struct Reported<'a>(&'a Member, Option<Report<'a>>);
+struct ReportingMember<'a> {
+    member: &'a Member,
+    report: Option<Report<'a>>,
+}
 
-impl Reported<'_> {
+impl ReportingMember<'_> {
     fn is_read_only(&self) -> bool {
-        self.1.as_ref().is_some_and(|report| report.is_read_only)
+        self.report.as_ref().is_some_and(|report| report.is_read_only)
     }
 
     fn wants_slots(&self, map: &StoredMap) -> bool {
-        self.1.as_ref().map_or(self.0.weight, |report| report.weight) > 0
-            && !map.draining.contains(&self.0.id)
+        // The map says 0 while a member stands back, so its own report counts first.
+        let weight = match &self.report {
+            Some(report) => report.weight,
+            None => self.member.weight,
+        };
+        weight > 0 && !map.draining.contains(&self.member.id)
     }
 }
 
@@ -55,44 +63,31 @@ impl Standing {
     ) {
         let now_ms = node.cql.time.boot_ms();
         let report = |id| Report::decode(&rows.unfenced(id)?.settings);
-        let members = Vec::from_iter(next.map.members.iter().map(|it| Reported(it, report(it.id))));
-        let slots = |member: &Reported<'_>| next.slots_of(Some(member.0.id)).len();
-        let is_writer = |member: &Reported<'_>| member.wants_slots(next) && !member.is_read_only();
+        let members = Vec::from_iter(next.map.members.iter().map(|member| ReportingMember {
+            member,
+            report: report(member.id),
+        }));
+        let slots = |it: &ReportingMember<'_>| next.slots_of(Some(it.member.id)).len();
+        let is_writer = |member: &ReportingMember<'_>| member.wants_slots(next) && !member.is_read_only();
 
-        let beating = members.iter().filter(|member| !is_suspect(member.0.id));
-        let peers = Vec::from_iter(beating.map(|member| Peer {
-            id: member.0.id,
-            links: member.1.as_ref().map(|report| &report.links[..]),
-            is_taker: member.wants_slots(next),
-            slots: slots(member),
+        let beating = members.iter().filter(|it| !is_suspect(it.member.id));
+        let peers = Vec::from_iter(beating.map(|it| Peer {
+            id: it.member.id,
+            links: it.report.as_ref().map(|report| &report.links[..]),
+            is_taker: it.wants_slots(next),
+            slots: slots(it),
         }));
         self.reach = Reach::of(&peers, SLOTS - next.slots_of(None).len());
 
         // A writer that the others do not reach cannot take their slots.
         let is_usable = |id| !self.reach.has_core || self.is_reached(id);
-        let has_writer = members.iter().any(|it| is_writer(it) && is_usable(it.0.id));
+        let has_writer = members.iter().any(|it| is_writer(it) && is_usable(it.member.id));
+
         // A node that cannot beat has an old report, and the fence deals with it.
         let is_judged = self.reach.has_core && node.cql.has_lease() && !is_suspect(me);
         let is_outside = is_judged && !self.is_reached(me);
         self.outside_since_ms = is_outside.then(|| self.outside_since_ms.unwrap_or(now_ms));
-        // The slowest member must have had the time to report a new link.
-        let leases = next.ids().filter_map(|id| rows.unfenced(id));
-        let lease_ms = leases.map(|row| row.lease_ms as u64).max().unwrap_or(0);
-        let was_cut_off = node.progress.borrow().is_cut_off;
-        self.is_cut_off = match was_cut_off {
-            false => self
-                .outside_since_ms
-                .is_some_and(|since_ms| now_ms >= since_ms + lease_ms),
-            true if self.reach.has_core => !self.is_reached(me),
-            true => next.takers().any(|id| id != me),
-        };
-        if self.is_cut_off && !was_cut_off {
-            tracing::warn!(
-                "this node lacks links with the others, so it gives up its slots and is not ready: check the UDP port and DROVER_NODE_ADVERTISE"
-            );
-        } else if was_cut_off && !self.is_cut_off {
-            tracing::info!("this node takes slots and clients again");
-        }
+        self.judge_cut_off(node, me, next, rows, now_ms);
 
         let yields_to_writers = has_writer && node.policy.load().is_read_only;
         if yields_to_writers && !self.yields_to_writers {
@@ -101,37 +96,67 @@ impl Standing {
             );
         }
         self.yields_to_writers = yields_to_writers;
-        let awaits_slots = members.iter().any(|it| it.0.id == me && is_writer(it))
+
+        let awaits_slots = members.iter().any(|it| it.member.id == me && is_writer(it))
             && members.iter().any(|it| it.is_read_only() && slots(it) > 0);
-        node.progress
-            .send_modify(|it| (it.is_cut_off, it.awaits_slots) = (self.is_cut_off, awaits_slots));
+        node.progress.send_modify(|it| {
+            it.is_cut_off = self.is_cut_off;
+            it.awaits_slots = awaits_slots;
+        });
         self.compare_policies(node, me, &members);
 
-        next.set_weight(
-            me,
-            if self.stands_back() {
-                0
-            } else {
-                node.options.weight
-            },
-        );
+        let weight = if self.stands_back() {
+            0
+        } else {
+            node.options.weight
+        };
+        next.set_weight(me, weight);
         let weights = Vec::from_iter(next.map.members.iter().map(|it| (it.id, next.weight(it))));
         if weights != self.weights {
-            (self.weights, self.steady_since_ms) = (weights, now_ms);
+            self.weights = weights;
+            self.steady_since_ms = now_ms;
+        }
+    }
+
+    /// Decides whether this node is cut off, and logs a change.
+    fn judge_cut_off(&mut self, node: &Node, me: NodeId, next: &StoredMap, rows: &Rows, now_ms: u64) {
+        // The slowest member must have had the time to report a new link.
+        let leases = next.ids().filter_map(|id| rows.unfenced(id));
+        let lease_ms = leases.map(|row| row.lease_ms as u64).max().unwrap_or(0);
+
+        let was_cut_off = node.progress.borrow().is_cut_off;
+        self.is_cut_off = if !was_cut_off {
+            self.outside_since_ms
+                .is_some_and(|since_ms| now_ms >= since_ms + lease_ms)
+        } else if self.reach.has_core {
+            !self.is_reached(me)
+        } else {
+            next.takers().any(|id| id != me)
+        };
+
+        if self.is_cut_off && !was_cut_off {
+            tracing::warn!(
+                "this node lacks links with the others, so it gives up its slots and is not ready: check the UDP port and DROVER_NODE_ADVERTISE"
+            );
+        } else if was_cut_off && !self.is_cut_off {
+            tracing::info!("this node takes slots and clients again");
         }
     }
 
     /// Logs each new difference, and counts the settings that have one.
-    fn compare_policies(&mut self, node: &Node, me: NodeId, members: &[Reported<'_>]) {
-        let (policy, mut differences) = (node.policy.load(), BTreeSet::new());
-        for Reported(member, report) in members.iter().filter(|it| it.0.id != me) {
+    fn compare_policies(&mut self, node: &Node, me: NodeId, members: &[ReportingMember<'_>]) {
+        let policy = node.policy.load();
+        let mut differences = BTreeSet::new();
+        for ReportingMember { member, report } in members.iter().filter(|it| it.member.id != me) {
             let names = report.iter().flat_map(|report| policy.differences(report));
             differences.extend(names.map(|name| (member.id, name.to_owned())));
         }
+
         for (id, name) in differences.difference(&self.differences) {
             tracing::warn!(node = %id, "{name} differs from that of another node: each realm gets the value of its owner");
         }
-        let names = BTreeSet::from_iter(differences.iter().map(|it| &it.1));
+
+        let names = BTreeSet::from_iter(differences.iter().map(|(_, name)| name));
         node.progress
             .send_modify(|it| it.settings_differing = names.len());
         self.differences = differences;

@@ -9,10 +9,11 @@ use super::map::StoredMap;
 use super::report::Report;
 use super::rows::{Row, Rows};
 use super::standing::Standing;
-use super::{Node, Request, placement};
-use crate::scylla::lease::RETRY_EVERY;
-use crate::scylla::schema::{Query, VERSION};
-use crate::scylla::{ConnectError, Result};
+use super::{Node, Request, placement, rows, version};
+use crate::scylla::connection::statements::VERSION;
+use crate::scylla::connection::{Query, RETRY_EVERY};
+use crate::scylla::error::{ConnectError, Result};
+use crate::scylla::tables::{home, origin};
 use drover_storage::StoreError;
 use drover_storage::cluster::{MEMBERS_MAX, Member, NodeId, SLOTS, Slot, SlotSet, View};
 use std::sync::Arc;
@@ -23,19 +24,19 @@ use tokio::time::{sleep, timeout};
 
 /// The longest time between two rounds. It bounds how late a silent node or a new map is noticed, also with a long lease.
 const ROUND_EVERY_MAX: Duration = Duration::from_secs(1);
-/// The shortest, however often peers ask for one.
+/// The shortest time between two rounds, however often peers ask for one.
 const ROUND_EVERY_MIN: Duration = Duration::from_millis(10);
-/// For `drain` and `balance`: all slots move within 4 s.
+/// The pace for `drain` and `balance`: all slots move within 4 s.
 const ON_REQUEST: Moves = Moves {
     slots: 64,
     every_ms: 250,
 };
-/// When nobody has asked: the second node of a cluster gets half its share in 64 s.
+/// The pace when nobody has asked: the second node of a cluster gets half its share in 64 s.
 const UNASKED: Moves = Moves {
     slots: 4,
     every_ms: 1000,
 };
-/// For a node that stands back, whose slots fail the other nodes' clients until they have moved.
+/// The pace of a node that stands back, whose slots fail the other nodes' clients until they have moved.
 const AT_ONCE: Moves = Moves {
     slots: SLOTS,
     every_ms: 0,
@@ -57,6 +58,7 @@ struct Moves {
 pub(super) enum Stop {
     /// A request failed. The next round may succeed.
     Failed(StoreError),
+    /// This membership has been fenced.
     Fenced,
     /// The node cannot join.
     Refused(ConnectError),
@@ -68,19 +70,21 @@ impl From<StoreError> for Stop {
     }
 }
 
+/// The rounds of one membership, and what they have read.
 pub(super) struct Steering<'a> {
     node: &'a Node,
     beats: &'a Beats<'a>,
     me: NodeId,
-    /// If it lists this node, the node's timestamps are above its floor.
+    /// The map that was followed last. If it lists this node, the node's timestamps are above its floor.
     map: StoredMap,
     rows: Rows,
     detector: Detector,
     standing: Standing,
     /// Own slots that are not served again until the map gives them a new generation.
     stopped: Vec<Slot>,
+    /// When the next busy slots may move.
     next_busy_ms: u64,
-    /// While it drains: when load balancers have had the time to notice that.
+    /// While this node drains: when load balancers have had the time to notice that.
     noticed_ms: Option<u64>,
 }
 
@@ -113,6 +117,7 @@ impl<'a> Steering<'a> {
                 Err(Stop::Failed(_)) if self.node.may_retry(worked_ms) => RETRY_EVERY,
                 Err(stop) => return stop,
             };
+
             self.publish();
             sleep(ROUND_EVERY_MIN).await;
             let asked = self.node.cql.lease.read_now.notified();
@@ -120,19 +125,22 @@ impl<'a> Steering<'a> {
         }
     }
 
-    /// Returns whether the next round should follow at once.
+    /// Reads the map and the rows, and makes at most one change. Returns whether the next round should follow at once.
     async fn round(&mut self) -> Result<bool, Stop> {
         let map = self.read().await?;
         if self.rows.unfenced(self.me).is_none() {
             return Err(Stop::Fenced);
         }
-        let (streak, interval_ms) = (self.beats.streak(), self.interval().as_millis() as u64);
+
+        let streak = self.beats.streak();
+        let interval_ms = self.interval().as_millis() as u64;
         let read_ms = self.now_ms();
         self.detector.observe(&self.rows, streak, read_ms, interval_ms);
         self.follow(map).await?;
         if self.fence(read_ms).await? {
             return Ok(true);
         }
+
         let mut next = self.without_fenced();
         if !self.map.has(self.me) && !self.join(&mut next).await? {
             return Ok(false);
@@ -141,17 +149,21 @@ impl<'a> Steering<'a> {
         if is_stopping && next.takers().any(|id| id != self.me) {
             next.draining.insert(self.me);
         }
+
         let is_suspect = |id| self.detector.is_suspect(id, read_ms);
         self.standing
             .assess(self.node, self.me, &mut next, &self.rows, is_suspect);
         self.report_changes();
         self.spread(&mut next);
+
+        // Slots are handed over only in a round that changes nothing else.
         if next == self.map.successor() && !self.hand_over(&mut next).await? {
             if is_stopping && self.has_drained() {
                 self.node.progress.send_modify(|it| it.has_drained = true);
             }
             return Ok(false);
         }
+
         if self.write(&next).await? {
             self.follow(next).await?;
         }
@@ -175,14 +187,16 @@ impl<'a> Steering<'a> {
 
     /// Reads the node rows, and returns the map that was read before them.
     async fn read(&mut self) -> Result<StoredMap> {
-        let (node, me) = (self.node, self.me);
-        let map = node.bounded(node.cql.read_map(Some(&self.map))).await?;
+        let node = self.node;
+        let me = self.me;
+        let map = node.bounded(rows::read_map(&node.cql, Some(&self.map))).await?;
         // A rise of the keyspace's version also changes the map's.
         if map.version() != self.map.version() {
-            node.bounded(node.cql.refresh_version()).await?;
+            node.bounded(version::refresh_version(&node.cql)).await?;
         }
+
         let ids = map.ids().filter(|id| *id != me).chain([me]).collect();
-        self.rows = node.bounded(node.cql.read_rows(ids)).await?;
+        self.rows = node.bounded(rows::read_rows(&node.cql, ids)).await?;
         Ok(map)
     }
 
@@ -192,22 +206,26 @@ impl<'a> Steering<'a> {
             self.map = map;
             return Ok(());
         }
+
         self.beats.rise_above(map.floor).await?;
         let old = std::mem::replace(&mut self.map, map);
         self.stopped
             .retain(|slot| self.map.tenure(*slot) == old.tenure(*slot));
         self.node.metrics.count_moves(&old, &self.map, self.me);
+
         self.publish();
         if !old.has(self.me) {
             self.beats.begin_serving();
             tracing::info!(node = %self.me, members = self.map.ids().count(), "joined the cluster");
         }
+
         let is_draining = self.map.draining.contains(&self.me);
         let noticed_ms = self.now_ms() + DRAIN_NOTICE_MIN_MS.max(self.node.options.lease_ms() / 2);
         self.noticed_ms = is_draining.then(|| self.noticed_ms.unwrap_or(noticed_ms));
-        self.node
-            .progress
-            .send_modify(|it| (it.has_joined, it.is_draining) = (true, is_draining));
+        self.node.progress.send_modify(|it| {
+            it.has_joined = true;
+            it.is_draining = is_draining;
+        });
         Ok(())
     }
 
@@ -232,11 +250,8 @@ impl<'a> Steering<'a> {
             let is_due = self.detector.deadline_ms(*id).is_some_and(|due| due <= read_ms);
             if *id != self.me && !row.fenced && (is_due || (is_joining && self.is_predecessor(row))) {
                 has_tried = true;
-                if self
-                    .node
-                    .write(Query::FenceNode.with((id.0 as i64, row.stored_beat())))
-                    .await?
-                {
+                let fence = Query::FenceNode.with((id.0 as i64, row.stored_beat()));
+                if self.node.write(fence).await? {
                     self.node.metrics.fences.add(1);
                     tracing::warn!(node = %id, "fenced a node that has stopped renewing its lease");
                 }
@@ -271,13 +286,16 @@ impl<'a> Steering<'a> {
     /// Adds this node to `next`, unless it has to wait for its host or for the lease of a member that it cannot run beside.
     /// The write is conditional on the map's version, so nobody can join or import between these checks and it.
     async fn join(&self, next: &mut StoredMap) -> Result<bool, Stop> {
-        let (node, mut must_wait) = (self.node, false);
+        let node = self.node;
         let others = self
             .rows
             .0
             .iter()
             .filter(|(id, row)| next.has(**id) && !self.is_predecessor(row));
         let others: Vec<_> = others.collect();
+
+        // A member in the way refuses this node only if it is seen to run. One that is silent may be fenced soon.
+        let mut must_wait = false;
         for (id, row) in &others {
             match self.conflict(**id, row) {
                 Some(error) if self.detector.is_running(**id) => return Err(Stop::Refused(error)),
@@ -292,18 +310,21 @@ impl<'a> Steering<'a> {
         if must_wait || is_full {
             return Ok(false);
         }
+
         self.check_keyspace().await?;
         // A host that has only just arrived finds the predecessor still a member.
         if node.host.get().is_none() || others.len() < next.ids().count() {
             return Ok(false);
         }
+
         next.add(Member {
             id: self.me,
             address: node.options.address,
             weight: node.options.weight,
         });
-        next.draining
-            .extend(node.progress.borrow().is_draining.then_some(self.me));
+        if node.progress.borrow().is_draining {
+            next.draining.insert(self.me);
+        }
         Ok(true)
     }
 
@@ -314,6 +335,7 @@ impl<'a> Steering<'a> {
         let (Some(ours), Some(theirs)) = (options.address, member.address) else {
             return Some(ConnectError::InUse);
         };
+
         let policy = self.node.policy.load();
         let laxer = Report::decode(&row.settings).and_then(|report| policy.laxer_than(&report));
         let reason = match (options.difference(id, &row.settings), laxer) {
@@ -335,14 +357,17 @@ impl<'a> Steering<'a> {
 
     /// Refuses a keyspace that was moved, upgraded or imported into since this process first came here.
     async fn check_keyspace(&self) -> Result<(), Stop> {
-        let (node, cql) = (self.node, &self.node.cql);
-        if let Some(refusal) = node.bounded(cql.foreign_home()).await? {
+        let node = self.node;
+        let cql = &node.cql;
+        if let Some(refusal) = node.bounded(home::foreign_home(cql)).await? {
             return Err(Stop::Refused(refusal));
         }
-        let version = node.bounded(cql.stored_version()).await?;
-        let origin = node.bounded(cql.origin()).await?;
+
+        let version = node.bounded(version::stored_version(cql)).await?;
+        let origin = node.bounded(origin::load(cql)).await?;
         node.progress
             .send_modify(|it| it.origin = it.origin.or(Some(origin)));
+
         let is_known = (VERSION..=cql.options.newest_version()).contains(&version);
         if !is_known || node.progress.borrow().origin != Some(origin) {
             let changed = "the keyspace was upgraded or imported into meanwhile: start again";
@@ -355,26 +380,33 @@ impl<'a> Steering<'a> {
     /// The members that this node may hand slots to: those that it and the others reach. One that is cut off cannot ask for
     /// a link of its own. One that must get rid of its slots does not wait for the reports of a member that has just joined.
     fn receivers(&self) -> Vec<NodeId> {
-        let (standing, now_ms) = (&self.standing, self.now_ms());
+        let standing = &self.standing;
+        let now_ms = self.now_ms();
         let takers = |is_fit: &dyn Fn(NodeId) -> bool| {
             let others = self.map.takers().filter(|id| *id != self.me);
             Vec::from_iter(others.filter(|id| !self.detector.is_suspect(*id, now_ms) && is_fit(*id)))
         };
+
         let reached =
             takers(&|id| standing.is_reached(id) && (standing.is_cut_off || self.node.has_link(id)));
-        match reached.is_empty() {
-            true if standing.yields_to_writers => takers(&|_| true),
-            true if self.map.draining.contains(&self.me) => takers(&|id| self.node.has_link(id)),
-            _ => reached,
+        if !reached.is_empty() {
+            reached
+        } else if standing.yields_to_writers {
+            takers(&|_| true)
+        } else if self.map.draining.contains(&self.me) {
+            takers(&|id| self.node.has_link(id))
+        } else {
+            Vec::new()
         }
     }
 
+    /// How many slots this node should give away.
     fn surplus(&self) -> usize {
         let receivers = self.receivers();
         placement::surplus(&self.map, self.me, |id| receivers.contains(&id))
     }
 
-    /// `None` while no busy slot may move.
+    /// How fast busy slots may move now. `None` while none may.
     fn pace(&self) -> Option<Moves> {
         let now_ms = self.now_ms();
         if self.standing.stands_back() {
@@ -390,14 +422,19 @@ impl<'a> Steering<'a> {
 
     /// At most `count` slots to give away now. `None` if the shards have ended.
     async fn choose(&mut self, count: usize) -> Option<Vec<Slot>> {
-        let (busy, pace) = (self.node.survey().await?.busy, self.pace());
+        let busy = self.node.survey().await?.busy;
+        let pace = self.pace();
+        // A slot with a call moves only if somebody has asked, or if this node stands back.
         let spared = match pace {
             Some(UNASKED) => self.node.call_slots().await?,
             _ => SlotSet::default(),
         };
+
         let busy_max = pace.map_or(0, |pace| pace.slots);
         let slots = placement::choose(&self.map, self.me, count, &busy, busy_max, &spared);
-        if let Some(pace) = pace.filter(|_| slots.iter().any(|slot| busy.contains(*slot))) {
+        if let Some(pace) = pace
+            && slots.iter().any(|slot| busy.contains(*slot))
+        {
             self.next_busy_ms = self.now_ms() + pace.every_ms;
         }
         Some(slots)
@@ -406,13 +443,15 @@ impl<'a> Steering<'a> {
     /// Stops the slots that should move, waits for their last writes, and gives them away in `next`. Returns false if there
     /// are none.
     async fn hand_over(&mut self, next: &mut StoredMap) -> Result<bool> {
-        let (surplus, patience) = (self.surplus(), self.interval());
+        let surplus = self.surplus();
+        let patience = self.interval();
         if surplus == 0 && self.stopped.is_empty() {
             return Ok(false);
         }
         if !self.node.cql.has_lease() {
             return Err(StoreError::NotCommitted);
         }
+
         if self.stopped.is_empty() {
             let chosen = timeout(patience, self.choose(surplus)).await;
             self.stopped = chosen.ok().flatten().ok_or(StoreError::NotCommitted)?;
@@ -420,9 +459,11 @@ impl<'a> Steering<'a> {
                 return Ok(false);
             }
         }
+
         let Ok(Ok(())) = timeout(patience, self.node.publish(self.view())).await else {
             return Err(StoreError::NotCommitted);
         };
+
         let receivers = self.receivers();
         placement::hand_over(next, self.me, &self.stopped, |id| receivers.contains(&id));
         next.floor = next.floor.max(self.node.cql.timestamps.last());
@@ -432,29 +473,33 @@ impl<'a> Steering<'a> {
 
     /// Writes the map, and then deletes the rows of the members that it removes: their ceilings are in its floor now.
     async fn write(&self, next: &StoredMap) -> Result<bool> {
-        let is_written = self.node.bounded(self.node.cql.write_map(next)).await?;
-        for id in self
-            .map
-            .ids()
-            .filter(|id| is_written && !next.has(*id) && *id != self.me)
-        {
+        let is_written = self.node.bounded(rows::write_map(&self.node.cql, next)).await?;
+        if !is_written {
+            return Ok(false);
+        }
+
+        for id in self.map.ids().filter(|id| !next.has(*id) && *id != self.me) {
             // In the background, so that the slots are served first. A row that stays behind is never read again.
             let cql = self.node.cql.clone();
             tokio::spawn(async move { cql.conditional(&[Query::RemoveNode.with((id.0 as i64,))]).await });
         }
-        Ok(is_written)
+        Ok(true)
     }
 
+    /// What the store and the shards should follow now.
     fn view(&self) -> View {
         let mut stopped = SlotSet::default();
         stopped.extend(self.stopped.iter().copied());
+
         // A process that is about to exit has a deadline, and does not wait for load balancers.
         let is_noticed =
             self.node.request() >= Request::Drain || self.noticed_ms.is_some_and(|at| at <= self.now_ms());
         let is_drained =
             is_noticed && self.map.draining.contains(&self.me) && self.map.slots_of(Some(self.me)).is_empty();
+
         let valid_until_ms = self.node.cql.lease.valid_until_ms();
         let has_given_up = valid_until_ms > 0 && self.now_ms() >= valid_until_ms + LAPSE_MAX_MS;
+
         View {
             me: self.me,
             map: Arc::clone(&self.map.map),
@@ -486,6 +531,7 @@ impl<'a> Steering<'a> {
         while self.beats.resign().await.is_err() {
             sleep(RETRY_EVERY).await;
         }
+
         loop {
             match self.read().await {
                 Ok(map) if !map.has(self.me) => break,
@@ -501,6 +547,7 @@ impl<'a> Steering<'a> {
                 Err(_) => sleep(RETRY_EVERY).await,
             }
         }
+
         let _ = self.node.write(Query::RemoveNode.with((self.me.0 as i64,))).await;
     }
 
@@ -508,6 +555,7 @@ impl<'a> Steering<'a> {
         self.node.cql.time.boot_ms()
     }
 
+    /// The usual time between two rounds of a member.
     fn interval(&self) -> Duration {
         ROUND_EVERY_MAX.min(self.node.options.lease / 8)
     }
@@ -519,6 +567,7 @@ impl<'a> Steering<'a> {
         } else {
             RETRY_EVERY
         };
+
         let deadlines = self.map.ids().filter_map(|id| self.detector.deadline_ms(id));
         let now_ms = self.now_ms();
         let waits = deadlines

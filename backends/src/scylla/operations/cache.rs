@@ -9,12 +9,20 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// The cache grows with what is in use, so one workspace's entries cannot push out those that another is using.
 const SWEEP_EVERY: usize = 32_768;
 
+/// Shared state by key. Entries that nobody uses are dropped.
 pub(super) struct Cache<K, V>(Mutex<Entries<K, V>>);
 
 struct Entries<K, V> {
-    /// With whether each was used since the last sweep.
-    map: HashMap<K, (Arc<V>, bool)>,
+    map: HashMap<K, Entry<V>>,
+    /// The number of entries at which the next sweep is due.
     sweep_at: usize,
+}
+
+#[derive(Default)]
+struct Entry<V> {
+    value: Arc<V>,
+    /// Whether the entry was used since the last sweep.
+    is_used: bool,
 }
 
 impl<K, V> Default for Cache<K, V> {
@@ -31,20 +39,22 @@ impl<K: Hash + Eq, V: Default> Cache<K, V> {
     pub(super) fn get(&self, key: K) -> Arc<V> {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if entries.map.len() >= entries.sweep_at {
-            entries
-                .map
-                .retain(|_, (value, used)| std::mem::take(used) || Arc::strong_count(value) > 1);
+            entries.map.retain(|_, entry| {
+                let was_used = std::mem::take(&mut entry.is_used);
+                was_used || Arc::strong_count(&entry.value) > 1
+            });
             entries.sweep_at = entries.map.len() + SWEEP_EVERY;
         }
-        let (value, used) = entries.map.entry(key).or_default();
-        *used = true;
-        value.clone()
+
+        let entry = entries.map.entry(key).or_default();
+        entry.is_used = true;
+        entry.value.clone()
     }
 
     /// The key's state, if there is any. This does not count as a use.
     pub(super) fn find(&self, key: &K) -> Option<Arc<V>> {
         let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        entries.map.get(key).map(|(value, _)| value.clone())
+        entries.map.get(key).map(|entry| entry.value.clone())
     }
 
     /// Every key with its state. This does not count as a use.
@@ -53,12 +63,11 @@ impl<K: Hash + Eq, V: Default> Cache<K, V> {
         K: Clone,
     {
         let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        Vec::from_iter(
-            entries
-                .map
-                .iter()
-                .map(|(key, (value, _))| (key.clone(), value.clone())),
-        )
+        entries
+            .map
+            .iter()
+            .map(|(key, entry)| (key.clone(), entry.value.clone()))
+            .collect()
     }
 
     pub(super) fn clear(&self) {

@@ -3,44 +3,22 @@
 //! A writer writes, then reads its own node row. A taker fences that row, then reads the data. So either the writer sees
 //! the fence and acknowledges nothing, or the taker sees the write. No clock is involved.
 
-use super::{Database, Result};
+use crate::scylla::connection::{Cql, Query};
+use crate::scylla::error::Result;
+use crate::scylla::tables::stamp::Stamp;
 use drover_storage::cluster::{NodeId, Owner, Slot};
 use drover_storage::{Generation, RealmId, StoreError};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{OnceCell, Semaphore};
 
-/// Reads of the node row at once. With only one, most writes would first wait for a read that began too early for them.
+/// The most reads of the node row that run at once. With only one, most writes would first wait for a read that began too
+/// early for them.
 ///
 /// All waiting writes share the next read, so a workspace's writes cannot crowd out another's.
 const READS_MAX: usize = 4;
 
-/// One ownership of one slot. Streams, partitions and directory entries store the stamp of their last writer.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Stamp {
-    pub(super) slot: Slot,
-    /// The slot's generation; 0 for data of an earlier schema.
-    pub(super) tenure: i64,
-}
-
-impl Stamp {
-    /// From its columns.
-    pub(super) fn stored(slot: Option<i64>, tenure: Option<i64>) -> Self {
-        Self {
-            slot: slot
-                .and_then(|slot| Slot::new(slot as usize))
-                .unwrap_or(Slot::FIRST),
-            tenure: tenure.unwrap_or(0),
-        }
-    }
-
-    /// The value of the `slot` column.
-    pub(super) fn slot_cell(self) -> i64 {
-        self.slot.index() as i64
-    }
-}
-
 /// Lets one read of the node row serve every write that ended before the read began.
-pub(super) struct Confirmations {
+struct Confirmations {
     /// The result of the read that has not begun yet.
     next: Mutex<Arc<OnceCell<Option<NodeId>>>>,
     reads: Semaphore,
@@ -69,10 +47,23 @@ impl Confirmations {
     }
 }
 
-impl Database {
+/// Says under which stamp this node may write, and confirms afterwards that it still could.
+pub(crate) struct Ownership {
+    cql: Arc<Cql>,
+    confirmations: Confirmations,
+}
+
+impl Ownership {
+    pub(crate) fn new(cql: Arc<Cql>) -> Self {
+        Self {
+            cql,
+            confirmations: Confirmations::default(),
+        }
+    }
+
     /// This node's stamp for a slot, if it serves the slot. A store without a host serves everything as the first slot,
     /// because its callers name no realm when they read a stream.
-    pub(super) fn serving(&self, slot: Slot) -> Option<Stamp> {
+    pub(crate) fn serving(&self, slot: Slot) -> Option<Stamp> {
         let slot = if self.cql.has_host { slot } else { Slot::FIRST };
         match self.cql.view()?.owner(slot) {
             Owner::Here(generation) => Some(Stamp {
@@ -84,27 +75,30 @@ impl Database {
     }
 
     /// The stamp for a write to this realm. With a host, a caller that names a generation must name the slot's.
-    pub(super) fn writing(&self, realm: &RealmId, generation: Option<Generation>) -> Result<Stamp> {
-        let named = generation.filter(|_| self.cql.has_host);
-        let stamp = self.serving(Slot::of(realm));
-        let stamp = stamp.filter(|stamp| named.is_none_or(|named| named.0 == stamp.tenure as u64));
-        stamp.ok_or_else(|| {
-            self.cql.last_failure.note(match self.cql.is_writer {
-                true => "refused a write to a realm that this node does not serve",
-                false => "the keyspace is open for reading only",
-            });
-            StoreError::NotCommitted
-        })
+    pub(crate) fn writing(&self, realm: &RealmId, generation: Option<Generation>) -> Result<Stamp> {
+        let named = if self.cql.has_host { generation } else { None };
+        if let Some(stamp) = self.serving(Slot::of(realm))
+            && named.is_none_or(|named| named.0 == stamp.tenure as u64)
+        {
+            return Ok(stamp);
+        }
+
+        self.cql.last_failure.note(if self.cql.is_writer {
+            "refused a write to a realm that this node does not serve"
+        } else {
+            "the keyspace is open for reading only"
+        });
+        Err(StoreError::NotCommitted)
     }
 
     /// Whether the slot has changed hands since this stamp.
-    pub(super) fn has_ended(&self, stamp: Stamp) -> bool {
+    pub(crate) fn has_ended(&self, stamp: Stamp) -> bool {
         let view = self.cql.view();
         view.is_some_and(|view| view.map.slots[stamp.slot.index()].generation.0 > stamp.tenure as u64)
     }
 
     /// The error for data that somebody else has changed. It makes the realm drop its memory.
-    pub(super) fn superseded(&self) -> StoreError {
+    pub(crate) fn superseded(&self) -> StoreError {
         self.cql
             .last_failure
             .note("another writer has changed the realm's data");
@@ -112,24 +106,40 @@ impl Database {
     }
 
     /// This node's id, if a read that begins after this call finds it not fenced.
-    pub(super) async fn unfenced(&self) -> Option<NodeId> {
+    pub(crate) async fn unfenced(&self) -> Option<NodeId> {
         let read = async {
             let me = self.cql.view()?.me;
-            let is_unfenced = Box::pin(self.cql.is_unfenced(me)).await.ok()?;
+            let is_unfenced = Box::pin(self.is_unfenced(me)).await.ok()?;
             is_unfenced.then_some(me)
         };
         self.confirmations.share(read).await
     }
 
+    /// Whether the membership `me` still stands, by one read at quorum. Whoever takes its slots fences it first and reads
+    /// afterwards, and so finds every write that had succeeded before this returned true.
+    async fn is_unfenced(&self, me: NodeId) -> Result<bool> {
+        let seen = self.cql.history.seen();
+        let row = self.cql.row(Query::IsFenced.with((me.0 as i64,))).await?;
+        let (fenced, beat): (Option<bool>, Option<i64>) = row.unwrap_or_default();
+        self.cql.check_history(seen.is_ahead_of(me, beat))?;
+
+        let is_unfenced = fenced == Some(false) && beat.is_some();
+        if !is_unfenced {
+            self.cql.lease.read_now.notify_one();
+        }
+        Ok(is_unfenced)
+    }
+
     /// Checks that the node which [`Self::unfenced`] found is the one that wrote under `stamp`: a fenced process joins
     /// again under another id. A stopped slot still counts, since it is handed over only after its writes have ended.
-    pub(super) fn confirm_with(&self, unfenced: Option<NodeId>, stamp: Stamp) -> Result<()> {
+    pub(crate) fn confirm_with(&self, unfenced: Option<NodeId>, stamp: Stamp) -> Result<()> {
         let held = self.cql.view().map(|view| view.map.slots[stamp.slot.index()]);
         let is_held =
             held.is_some_and(|held| held.node == unfenced && held.generation.0 == stamp.tenure as u64);
         if unfenced.is_some() && is_held {
             return Ok(());
         }
+
         self.cql.metrics.unconfirmed.add(1);
         if self.cql.last_failure.recent().is_none() {
             self.cql
@@ -140,7 +150,7 @@ impl Database {
     }
 
     /// Succeeds only if every later owner will see what was written under `stamp` so far.
-    pub(super) async fn confirm(&self, stamp: Stamp) -> Result<()> {
+    pub(crate) async fn confirm(&self, stamp: Stamp) -> Result<()> {
         self.confirm_with(self.unfenced().await, stamp)
     }
 }

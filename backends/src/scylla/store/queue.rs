@@ -1,7 +1,7 @@
 //! Bounds the requests that wait for the database, and keeps each realm's writes in order.
 
-use super::Result;
-use super::threads::Thread;
+use crate::scylla::connection::threads::Thread;
+use crate::scylla::error::Result;
 use drover_storage::answer::{LastFailure, Responder, guarded};
 use drover_storage::{Done, RealmId, StoreError};
 use std::collections::HashMap;
@@ -10,14 +10,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 
-/// Reads that may wait, and as many writes. More are refused.
+/// The most reads that may wait, and the most writes. Further requests are refused.
 ///
 /// A shard has only a few pages of history here, and one batch of Weald, and it shares both between workspaces. Beyond
 /// that, a workspace has one control operation, and each of its connections waits for at most eight short reads. So it
 /// cannot fill the queue within its limits on connections and ingress. A database that is too slow for all of them
 /// together fills it, and then the largest batches are refused first.
 const REQUESTS_MAX: u32 = 16_384;
-/// A write counts once more for each of these, which bounds waiting payloads at 256 MiB.
+/// A write counts as one more request for each time that its payload has this size. That bounds waiting payloads at 256 MiB.
 const REQUEST_BYTES: usize = 16 << 10;
 /// Reads that run at once. The rest of the session's capacity stays free for writes.
 ///
@@ -44,14 +44,16 @@ pub(super) enum Lane {
     Control(RealmId),
 }
 
+/// The requests that wait for the database or are running.
 pub(super) struct Queue {
     runtime: Handle,
+    /// The threads other than the first.
     further: Vec<Thread>,
     /// How many requests were started.
     started: AtomicUsize,
     reads: Arc<Semaphore>,
     writes: Arc<Semaphore>,
-    /// By [`Pool`].
+    /// The permits of running reads, indexed by [`Pool`].
     pools: [Semaphore; 3],
     /// A permit for each name that a lookup is reading.
     pub(super) names: Semaphore,
@@ -77,6 +79,7 @@ impl Queue {
         }
     }
 
+    /// Runs a read as soon as its pool has room, or refuses it if too many are waiting.
     pub(super) fn read<T: Send + 'static>(
         self: &Arc<Self>,
         pool: Pool,
@@ -84,15 +87,19 @@ impl Queue {
         run: impl Future<Output = Result<T>> + Send + 'static,
     ) {
         let Ok(permit) = self.reads.clone().try_acquire_owned() else {
-            return self.refuse(done);
+            self.refuse(done);
+            return;
         };
-        let (queue, done) = (self.clone(), Responder::new(done));
+
+        let queue = self.clone();
+        let done = Responder::new(done);
         self.next_runtime().spawn(async move {
             let _permits = (permit, queue.pools[pool as usize].acquire().await);
             done.give(run.await);
         });
     }
 
+    /// Runs a write of `bytes` after the earlier writes of its lanes, or refuses it if too many are waiting.
     pub(super) fn write<T: Send + 'static>(
         self: &Arc<Self>,
         lanes: Vec<Lane>,
@@ -102,24 +109,36 @@ impl Queue {
     ) {
         let cost = (1 + bytes / REQUEST_BYTES).min(REQUESTS_MAX as usize) as u32;
         let Ok(permit) = self.writes.clone().try_acquire_many_owned(cost) else {
-            return self.refuse(done);
+            self.refuse(done);
+            return;
         };
+
+        // This write becomes the newest of its lanes, and will wait for those that it replaces there.
         let (running, this) = watch::channel(());
         let earlier: Vec<_> = {
             let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
-            let earlier = lanes
-                .iter()
-                .filter_map(|lane| newest.insert(lane.clone(), this.clone()));
-            earlier.filter(|other| !other.same_channel(&this)).collect()
+            let mut earlier = Vec::new();
+            for lane in &lanes {
+                if let Some(other) = newest.insert(lane.clone(), this.clone())
+                    && !other.same_channel(&this)
+                {
+                    earlier.push(other);
+                }
+            }
+            earlier
         };
-        let (queue, done) = (self.clone(), Responder::new(done));
+
+        let queue = self.clone();
+        let done = Responder::new(done);
         self.next_runtime().spawn(async move {
             let _held = (permit, running);
             for mut write in earlier {
                 let _ = write.changed().await;
             }
+
             let result = run.await;
             guarded("an answer to a commit", || done.give(result));
+
             let mut newest = queue.newest.lock().unwrap_or_else(PoisonError::into_inner);
             for lane in &lanes {
                 if newest.get(lane).is_some_and(|last| last.same_channel(&this)) {

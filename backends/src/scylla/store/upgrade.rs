@@ -3,16 +3,19 @@
 //! The upgrade takes that lease by the old rules, so it cannot run beside an old relay. No record is rewritten, and every
 //! step can be repeated after a crash.
 
-use super::schema::{Query, Schema, VERSION};
-use super::session::Cql;
-use super::{ConnectError, Database, Result};
+use crate::scylla::connection::schema::Schema;
+use crate::scylla::connection::statements::VERSION;
+use crate::scylla::connection::{Cql, Query};
+use crate::scylla::error::{ConnectError, Result};
+use crate::scylla::operations::control::directory::Directory;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// How long the old lease must be seen unchanged before it is taken.
 const LEASE: Duration = Duration::from_secs(8);
-/// How long its holder relies on a renewal, and so how far its write timestamps can be ahead of its beat.
+/// How long the old lease's holder relies on a renewal, and so how far its write timestamps can be ahead of its beat.
 const VALID: Duration = Duration::from_secs(6);
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 const POLL_EVERY: Duration = Duration::from_millis(200);
@@ -30,60 +33,64 @@ struct OldLease {
     is_upgrading: bool,
 }
 
-impl Database {
-    /// Returns when the keyspace has the current schema, by this process's work or another's.
-    pub(super) async fn upgrade(&self) -> Result<(), ConnectError> {
-        let cql = self.cql.clone();
-        // The upgrade's own commits must not try to raise the version.
-        cql.version.fetch_max(VERSION, Relaxed);
-        let Some(mut lease) = OldLease::take(&cql).await? else {
-            return cql.prepare_all().await;
-        };
-        let holder = lease.holder;
-        let work = async {
-            let connection = cql.connection();
-            Schema(&connection.session, &cql.options).extend().await?;
-            cql.prepare_all().await?;
-            self.recover_directory().await?;
-            let raise = Query::RaiseVersion.with((VERSION, holder));
-            let is_raised = cql.conditional(&[raise]).await?;
-            is_raised.then_some(()).ok_or(ConnectError::InUse)
-        };
-        let upgraded = tokio::select! {
-            biased;
-            () = lease.keep(&cql) => Err(ConnectError::InUse),
-            upgraded = work => upgraded,
-        };
-        lease.is_upgrading = false;
-        cql.lease.set_valid_until(0);
-        if upgraded.is_ok() {
-            tracing::info!(
-                "upgraded the keyspace to schema {VERSION}: earlier releases can no longer use it"
-            );
-            tokio::spawn(async move { timeout(AFTERWARDS, lease.keep(&cql)).await });
-        } else {
-            let _ = timeout(RENEW_EVERY, lease.pass_to(&cql, None)).await;
-        }
-        upgraded
+/// Returns when the keyspace has the current schema, by this process's work or another's.
+pub(super) async fn run(cql: Arc<Cql>, directory: &Directory) -> Result<(), ConnectError> {
+    // The upgrade's own commits must not try to raise the version.
+    cql.version.fetch_max(VERSION, Relaxed);
+    let Some(mut lease) = OldLease::take(&cql).await? else {
+        return cql.prepare_all().await;
+    };
+
+    let holder = lease.holder;
+    let work = async {
+        let connection = cql.connection();
+        Schema::new(&connection.session, &cql.options).extend().await?;
+        cql.prepare_all().await?;
+        directory.recover().await?;
+        let raise = Query::RaiseVersion.with((VERSION, holder));
+        let is_raised = cql.conditional(&[raise]).await?;
+        is_raised.then_some(()).ok_or(ConnectError::InUse)
+    };
+    let upgraded = tokio::select! {
+        biased;
+        () = lease.keep(&cql) => Err(ConnectError::InUse),
+        upgraded = work => upgraded,
+    };
+
+    lease.is_upgrading = false;
+    cql.lease.set_valid_until(0);
+
+    if upgraded.is_ok() {
+        tracing::info!("upgraded the keyspace to schema {VERSION}: earlier releases can no longer use it");
+        tokio::spawn(async move { timeout(AFTERWARDS, lease.keep(&cql)).await });
+    } else {
+        let _ = timeout(RENEW_EVERY, lease.pass_to(&cql, None)).await;
     }
+    upgraded
 }
 
 impl OldLease {
-    /// `None` if another process has upgraded the keyspace meanwhile.
+    /// Waits until the old lease is free or has run out, and takes it. `None` if another process has upgraded the keyspace
+    /// meanwhile.
     async fn take(cql: &Cql) -> Result<Option<Self>, ConnectError> {
-        let (mut seen, mut since) = (None, Instant::now());
+        let mut seen = None;
+        let mut since = Instant::now();
         loop {
             let (version, holder, identity, beat): (Option<i32>, Option<i64>, Option<i64>, Option<i64>) =
                 cql.row(Query::Lease.with(())).await?.unwrap_or_default();
             if version >= Some(VERSION) {
                 return Ok(None);
             }
-            if seen.replace(beat).is_some_and(|seen| seen != beat) {
+
+            // A beat that has changed shows that the holder is running.
+            let previous_beat = seen.replace(beat);
+            if previous_beat.is_some_and(|previous| previous != beat) {
                 if holder.is_some_and(|holder| holder >> 32 != UPGRADING) {
                     return Err(ConnectError::InUse);
                 }
                 since = Instant::now();
             }
+
             let is_predecessor = identity.is_some() && identity == cql.options.identity;
             if holder.is_none() || is_predecessor || since.elapsed() >= LEASE {
                 let floor = beat.unwrap_or(0) + VALID.as_micros() as i64;
@@ -92,6 +99,7 @@ impl OldLease {
                     beat: cql.timestamps.next_ceiling(cql.time.wall_us().max(floor), LEASE),
                     is_upgrading: true,
                 };
+
                 let sent_ms = cql.time.boot_ms();
                 let values = (
                     lease.holder,
@@ -107,6 +115,7 @@ impl OldLease {
                     return Ok(Some(lease));
                 }
             }
+
             sleep(POLL_EVERY).await;
         }
     }
@@ -124,11 +133,13 @@ impl OldLease {
         }
     }
 
+    /// Lets the upgrade write, after a write of the lease that was sent at `sent_ms` has succeeded.
     fn allow_writes(&self, cql: &Cql, sent_ms: u64) {
         cql.timestamps.set_ceiling(self.beat);
         cql.lease.set_valid_until(sent_ms + VALID.as_millis() as u64);
     }
 
+    /// Stores a new beat with this holder; `None` releases the lease. Returns whether this process still held it.
     async fn pass_to(&mut self, cql: &Cql, holder: Option<i64>) -> Result<bool> {
         self.beat = cql
             .timestamps

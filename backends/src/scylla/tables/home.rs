@@ -3,33 +3,34 @@
 //! The keyspace records its *home* in a second row of `meta`, which earlier releases do not read. The first writer claims
 //! it at a quorum of all datacenters, so two that are cut apart cannot both succeed. Later starts need only their own.
 
-use super::schema::Query;
-use super::session::Cql;
-use super::{ATTEMPTS, ConnectError, Options, Result};
+use super::ATTEMPTS;
+use crate::scylla::connection::{Cql, Query};
+use crate::scylla::error::{ConnectError, Result};
+use crate::scylla::options::Options;
 use drover_storage::StoreError;
 use std::fmt;
 
 /// Whose replicas form the quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Home {
-    /// Those of one datacenter: `local_quorum`.
+pub(crate) enum Home {
+    /// The replicas of one datacenter: `local_quorum`.
     Datacenter(String),
-    /// All: `quorum`. A majority of them need not overlap the majority of any one datacenter.
+    /// The replicas of all datacenters: `quorum`. A majority of them need not overlap the majority of any one datacenter.
     Everywhere,
-    /// Nobody's, while the home moves.
+    /// No replicas, while the home moves.
     Moving,
 }
 
 impl Home {
     /// The home that these options imply.
-    pub(super) fn of(options: &Options) -> Self {
+    pub(crate) fn of(options: &Options) -> Self {
         match &options.datacenter {
             Some(name) if !options.global_quorum => Self::Datacenter(name.clone()),
             _ => Self::Everywhere,
         }
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         match self {
             Self::Datacenter(name) => format!("datacenter {name}").into(),
             Self::Everywhere => "everywhere".into(),
@@ -37,7 +38,7 @@ impl Home {
         }
     }
 
-    /// Anything unknown admits nobody, and is put right by a move.
+    /// Reads a stored home. An unknown value admits nobody, and is put right by a move.
     fn decode(bytes: &[u8]) -> Self {
         match bytes.strip_prefix(b"datacenter ") {
             Some(name) => Self::Datacenter(String::from_utf8_lossy(name).into()),
@@ -63,34 +64,33 @@ impl fmt::Display for Home {
     }
 }
 
-impl Cql {
-    /// Why this process must make no conditional write, if its settings name another home than the keyspace's. A writer
-    /// claims a keyspace that has none.
-    pub(super) async fn foreign_home(&self) -> Result<Option<ConnectError>> {
-        let ours = Home::of(&self.options);
-        let mut home = self.read_home(Query::Home).await?;
-        for _ in 0..ATTEMPTS {
-            if home.is_none() && self.is_writer {
-                // Nodes that start together contend, and the read tells who has won.
-                let _ = self.conditional(&[Query::ClaimHome.with((ours.encode(),))]).await;
-                home = self.read_home(Query::GlobalHome).await?;
-            }
-        }
-        match home {
-            None if self.is_writer => Err(StoreError::NotCommitted),
-            Some(home) if !home.admits(&ours, self.datacenters) => Ok(Some(ConnectError::Unusable(format!(
-                "the home of keyspace {} is {home}, but these settings mean {ours}. Give all nodes the same \
-                 DROVER_SCYLLA_DATACENTER and DROVER_SCYLLA_CONSISTENCY, or stop them and run drover node move-home",
-                self.options.keyspace
-            )))),
-            _ => Ok(None),
+/// Why this process must make no conditional write, if its settings name another home than the keyspace's. A writer
+/// claims a keyspace that has none.
+pub(crate) async fn foreign_home(cql: &Cql) -> Result<Option<ConnectError>> {
+    let ours = Home::of(&cql.options);
+    let mut home = read_home(cql, Query::Home).await?;
+    for _ in 0..ATTEMPTS {
+        if home.is_none() && cql.is_writer {
+            // Nodes that start together contend, and the read tells who has won.
+            let _ = cql.conditional(&[Query::ClaimHome.with((ours.encode(),))]).await;
+            home = read_home(cql, Query::GlobalHome).await?;
         }
     }
 
-    async fn read_home(&self, query: Query) -> Result<Option<Home>> {
-        let row: Option<(Option<Vec<u8>>,)> = self.row(query.with(())).await?;
-        Ok(row.and_then(|row| row.0).map(|bytes| Home::decode(&bytes)))
+    match home {
+        None if cql.is_writer => Err(StoreError::NotCommitted),
+        Some(home) if !home.admits(&ours, cql.datacenters) => Ok(Some(ConnectError::Unusable(format!(
+            "the home of keyspace {} is {home}, but these settings mean {ours}. Give all nodes the same \
+                 DROVER_SCYLLA_DATACENTER and DROVER_SCYLLA_CONSISTENCY, or stop them and run drover node move-home",
+            cql.options.keyspace
+        )))),
+        _ => Ok(None),
     }
+}
+
+async fn read_home(cql: &Cql, query: Query) -> Result<Option<Home>> {
+    let row: Option<(Option<Vec<u8>>,)> = cql.row(query.with(())).await?;
+    Ok(row.and_then(|(cell,)| cell).map(|bytes| Home::decode(&bytes)))
 }
 
 #[cfg(test)]

@@ -10,16 +10,18 @@ const NARROW_BITS: u32 = 48;
 const DEPTH_MAX: usize = 1 << 16;
 
 /// A window that moves over the token ring.
-pub(super) struct Window {
+pub(crate) struct Window {
+    /// The token before the window.
     after: i64,
+    /// The window is `2^bits` tokens wide.
     bits: u32,
-    /// Windows to read before it may grow again.
+    /// How many windows must be read before the width may grow again.
     hold: u32,
 }
 
 impl Window {
-    /// Everything after a token.
-    pub(super) fn wide(after: i64) -> Self {
+    /// A window over everything after a token.
+    pub(crate) fn wide(after: i64) -> Self {
         Self {
             after,
             bits: 64,
@@ -27,41 +29,43 @@ impl Window {
         }
     }
 
-    /// The start of the ring. Tokens are uniform, so each window tells how many tombstones a wider one would meet.
-    pub(super) fn narrow() -> Self {
+    /// A narrow window at the start of the ring. Tokens are uniform, so each window tells how many tombstones a wider one would meet.
+    pub(crate) fn narrow() -> Self {
         Self {
             bits: NARROW_BITS,
             ..Self::wide(i64::MIN)
         }
     }
 
-    /// The token before the window, and its last.
-    pub(super) fn bounds(&self) -> (i64, i64) {
+    /// The token before the window, and the window's last token.
+    pub(crate) fn bounds(&self) -> (i64, i64) {
         let last = self.after.saturating_add_unsigned(u64::MAX >> (64 - self.bits));
         (self.after, last)
     }
 
-    pub(super) fn is_narrow(&self) -> bool {
+    pub(crate) fn is_narrow(&self) -> bool {
         self.bits <= NARROW_BITS
     }
 
-    /// Returns false if it is narrow already.
-    pub(super) fn shrink(&mut self) -> bool {
+    /// Makes the window narrower. Returns false if it is narrow already.
+    pub(crate) fn shrink(&mut self) -> bool {
         let was_wide = !self.is_narrow();
         if was_wide {
-            (self.bits, self.hold) = (self.bits - STEP_BITS, 1 << STEP_BITS);
+            self.bits -= STEP_BITS;
+            self.hold = 1 << STEP_BITS;
         }
         was_wide
     }
 
     /// Continues after a token of the window.
-    pub(super) fn skip_to(&mut self, token: i64) {
+    pub(crate) fn skip_to(&mut self, token: i64) {
         self.after = token;
     }
 
     /// Moves to the next window, which is wider unless this one `was_crowded`. Returns false at the end of the ring.
-    pub(super) fn advance(&mut self, was_crowded: bool) -> bool {
-        self.after = self.bounds().1;
+    pub(crate) fn advance(&mut self, was_crowded: bool) -> bool {
+        let (_, last) = self.bounds();
+        self.after = last;
         self.hold = self.hold.saturating_sub(1);
         if self.hold == 0 && !was_crowded {
             self.bits = (self.bits + STEP_BITS).min(64);
@@ -71,25 +75,28 @@ impl Window {
 }
 
 /// Every stored control key is at least this, and less than [`KEYS_END`].
-pub(super) const KEYS_START: &[u8] = &[0];
-pub(super) const KEYS_END: &[u8] = &[1];
+pub(crate) const KEYS_START: &[u8] = &[0];
+/// Every stored control key is less than this.
+pub(crate) const KEYS_END: &[u8] = &[1];
 
 /// A slice that moves over a control partition: the keys from `from` on that share its first `depth` bytes.
-pub(super) struct Slice {
-    pub(super) from: Vec<u8>,
+pub(crate) struct Slice {
+    pub(crate) from: Vec<u8>,
     depth: usize,
 }
 
 impl Slice {
-    /// The rest of the partition.
-    pub(super) fn new(from: Vec<u8>) -> Self {
+    /// A slice over the rest of the partition.
+    pub(crate) fn new(from: Vec<u8>) -> Self {
         Self { from, depth: 1 }
     }
 
-    /// The first key beyond it.
-    pub(super) fn end(&self) -> Vec<u8> {
+    /// The first key beyond the slice.
+    pub(crate) fn end(&self) -> Vec<u8> {
         let mut end = self.from.clone();
         end.resize(self.depth, 0);
+
+        // Add one to the shared prefix, with carry.
         while end.pop_if(|last| *last == u8::MAX).is_some() {}
         if let Some(last) = end.last_mut() {
             *last += 1;
@@ -97,14 +104,14 @@ impl Slice {
         end
     }
 
-    /// Returns false if it cannot get smaller.
-    pub(super) fn shrink(&mut self) -> bool {
+    /// Makes the slice smaller. Returns false if it cannot get smaller.
+    pub(crate) fn shrink(&mut self) -> bool {
         self.depth += 1;
         self.depth <= DEPTH_MAX
     }
 
-    /// Returns false at the end of the partition.
-    pub(super) fn advance(&mut self) -> bool {
+    /// Moves to the next slice. Returns false at the end of the partition.
+    pub(crate) fn advance(&mut self) -> bool {
         self.from = self.end();
         self.depth = self.from.len();
         self.from != KEYS_END
@@ -112,7 +119,7 @@ impl Slice {
 }
 
 /// The least key above `key`.
-pub(super) fn successor(key: &[u8]) -> Vec<u8> {
+pub(crate) fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 

@@ -10,30 +10,32 @@
 //! | still has that version | undecided. If its writer has lost the slot, whoever wants the name replaces the version |
 //! | neither | void |
 
-use super::control::Header;
-use super::owner::Stamp;
-use super::schema::Query;
-use super::{ATTEMPTS, Database, Result, all_or_unknown};
+use crate::scylla::connection::{Bound, Cql, Query};
+use crate::scylla::error::Result;
+use crate::scylla::operations::all_or_unknown;
+use crate::scylla::operations::owner::Ownership;
+use crate::scylla::tables::names::{self, UPGRADE_ROWS};
+use crate::scylla::tables::partition::{self, Header, directory_key};
+use crate::scylla::tables::stamp::Stamp;
+use crate::scylla::tables::{ATTEMPTS, listing};
 use bytes::Bytes;
-use drover_storage::control::{DirectoryEntry, DirectoryKey, DirectoryKind};
+use drover_storage::control::{DirectoryEntry, DirectoryKey, DirectoryKind, Names};
 use drover_storage::{RealmId, StoreError};
-use drover_wire::cbor;
 use futures_util::future::{join_all, try_join_all};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-/// Entries that an upgrade works on at once.
-pub(super) const UPGRADE_ROWS: usize = 64;
-
-/// A row of `directory`. All null: the name is free. Cassandra counts null cells and warns of them, which is what sizes the
-/// windows of a listing; it would pass over deleted partitions without a bound.
+/// A row of `directory`. The row of a free name is not deleted, but has only null cells. Cassandra counts those and warns of
+/// them, which is what sizes the windows of a listing; it would pass over deleted partitions without a bound.
 #[derive(Clone, Default, PartialEq, scylla::DeserializeRow)]
 struct Entry {
     owner: Option<String>,
-    /// `None` with an owner: only reserved.
+    /// The committed value. If it is `None` and there is an owner, the name is only reserved.
     value: Option<Bytes>,
+    /// The version of the owner's partition that the commit of `pending_value` is conditional on.
     pending: Option<i64>,
     pending_value: Option<Bytes>,
-    /// `None` with an owner: an earlier schema wrote it.
+    /// If this is `None` and there is an owner, an earlier schema wrote the entry.
     version: Option<i64>,
     slot: Option<i64>,
     tenure: Option<i64>,
@@ -42,19 +44,32 @@ struct Entry {
 impl Entry {
     /// Applies or drops the pending value, as the header of the owner's partition says.
     fn resolve(&mut self, key: &DirectoryKey, header: &Header) {
-        let (pending, value) = (self.pending.take(), self.pending_value.take());
+        let pending = self.pending.take();
+        let value = self.pending_value.take();
         if pending.is_some() && pending == header.committed_on && header.prepared.contains(key) {
             self.value = value;
         }
     }
+
+    /// Whether the name has a value, or is reserved for one.
+    fn is_taken(&self) -> bool {
+        self.value.is_some() || self.pending.is_some()
+    }
 }
 
-/// Kind, name, owner, value and pending version: the columns that every schema has.
-type Listed = (i8, Vec<u8>, Option<String>, Option<Bytes>, Option<i64>);
+/// The columns of `directory` that every schema has.
+#[derive(scylla::DeserializeRow)]
+struct Listed {
+    kind: i8,
+    name: Vec<u8>,
+    owner: Option<String>,
+    value: Option<Bytes>,
+    pending: Option<i64>,
+}
 
 /// The owner of a partition, as it changes entries.
 #[derive(Clone, Copy)]
-pub(super) struct Writer<'a> {
+pub(crate) struct Writer<'a> {
     name: &'a RealmId,
     stamp: Stamp,
     /// The partition's present header.
@@ -62,40 +77,22 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(name: &'a RealmId, stamp: Stamp, header: &'a Header) -> Self {
+    pub(crate) fn new(name: &'a RealmId, stamp: Stamp, header: &'a Header) -> Self {
         Self { name, stamp, header }
     }
 }
 
-fn key(kind: u64, name: &[u8]) -> Result<DirectoryKey> {
-    let kind = DirectoryKind::ALL.into_iter().find(|it| *it as u64 == kind);
-    Ok(DirectoryKey {
-        kind: kind.ok_or(StoreError::Damaged)?,
-        name: name.to_vec(),
-    })
+/// Looks up, claims and changes unique names.
+pub(crate) struct Directory {
+    cql: Arc<Cql>,
+    ownership: Arc<Ownership>,
 }
 
-/// The names that a commit records, as a CBOR sequence of kinds and names.
-pub(super) fn encode(keys: &[DirectoryKey]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    let mut writer = cbor::Writer::new(&mut bytes);
-    for key in keys {
-        writer.uint(key.kind as u64);
-        writer.bytes(&key.name);
+impl Directory {
+    pub(super) fn new(cql: Arc<Cql>, ownership: Arc<Ownership>) -> Self {
+        Self { cql, ownership }
     }
-    bytes
-}
 
-/// The inverse of [`encode`].
-pub(super) fn decode(bytes: &[u8]) -> Option<Vec<DirectoryKey>> {
-    let (mut reader, mut keys) = (cbor::Reader::new(bytes), Vec::new());
-    while !reader.rest().is_empty() {
-        keys.push(key(reader.uint().ok()?, reader.bytes().ok()?).ok()?);
-    }
-    Some(keys)
-}
-
-impl Database {
     async fn entry(&self, key: &DirectoryKey) -> Result<Entry> {
         let query = Query::Entry.with((key.kind as i8, &key.name));
         Ok(self.cql.row(query).await?.unwrap_or_default())
@@ -103,10 +100,12 @@ impl Database {
 
     /// Resolves the pending value of another partition's entry, in memory, unless its commit is still under way.
     async fn decide(&self, key: &DirectoryKey, owner: &RealmId, entry: &mut Entry) -> Result<()> {
-        let mut header = self.header(owner).await?;
-        if header.version == entry.pending && self.has_ended(Stamp::stored(entry.slot, entry.tenure)) {
-            self.fence(owner, &header).await?;
-            header = self.header(owner).await?;
+        let mut header = partition::header(&self.cql, owner).await?;
+        if header.version == entry.pending
+            && self.ownership.has_ended(Stamp::stored(entry.slot, entry.tenure))
+        {
+            partition::fence(&self.cql, owner, &header).await?;
+            header = partition::header(&self.cql, owner).await?;
         }
         if header.version != entry.pending {
             entry.resolve(key, &header);
@@ -122,7 +121,8 @@ impl Database {
         key: &DirectoryKey,
         change: impl Fn(&mut Entry),
     ) -> Result<Option<RealmId>> {
-        let (name, mut failure) = (&*writer.name.0, StoreError::NotCommitted);
+        let name = &*writer.name.0;
+        let mut failure = StoreError::NotCommitted;
         for _ in 0..ATTEMPTS {
             let old = self.entry(key).await.or(Err(failure))?;
             let mut new = old.clone();
@@ -133,39 +133,30 @@ impl Database {
                             .await
                             .or(Err(failure))?;
                     }
-                    if new.value.is_some() || new.pending.is_some() {
+                    if new.is_taken() {
                         return Ok(Some(other));
                     }
                 }
-                _ if old.tenure > Some(writer.stamp.tenure) => return Err(self.superseded()),
+                _ if old.tenure > Some(writer.stamp.tenure) => return Err(self.ownership.superseded()),
                 _ => new.resolve(key, writer.header),
             }
+
             change(&mut new);
-            new.owner = (new.value.is_some() || new.pending.is_some()).then(|| name.to_owned());
+            new.owner = new.is_taken().then(|| name.to_owned());
             if new == old {
                 return Ok(None);
             }
-            self.put_name(name, key, None).await.or(Err(failure))?;
-            let unless_free = |cell: i64| new.owner.as_ref().map(|_| cell);
-            let values = (
-                &new.owner,
-                new.value.as_deref(),
-                new.pending,
-                new.pending_value.as_deref(),
-                unless_free(self.cql.unique()?),
-                unless_free(writer.stamp.slot_cell()),
-                unless_free(writer.stamp.tenure),
-                key.kind as i8,
-                &key.name,
-                old.version,
-                &old.owner,
-            );
-            match self.cql.conditional(&[Query::SetEntry.with(values)]).await {
+
+            names::put_name(&self.cql, name, key, None)
+                .await
+                .or(Err(failure))?;
+            let statement = self.replacement(key, &old, &new, writer.stamp)?;
+            match self.cql.conditional(&[statement]).await {
                 Ok(true) => {
-                    // The index is right without this, only slower.
+                    // A failure is ignored: without this write the index is still right, only slower.
                     let _ = match (new.pending, &new.value) {
-                        (None, Some(value)) => self.put_name(name, key, Some(value)).await,
-                        (None, None) => self.remove_name(name, key).await,
+                        (None, Some(value)) => names::put_name(&self.cql, name, key, Some(value)).await,
+                        (None, None) => names::remove_name(&self.cql, name, key).await,
                         (Some(_), _) => Ok(()),
                     };
                     return Ok(None);
@@ -177,62 +168,85 @@ impl Database {
         Err(failure)
     }
 
+    /// The statement that replaces `old` with `new`, unless the entry has changed meanwhile.
+    fn replacement<'a>(
+        &self,
+        key: &'a DirectoryKey,
+        old: &'a Entry,
+        new: &'a Entry,
+        stamp: Stamp,
+    ) -> Result<Bound<'a>> {
+        let unless_free = |cell: i64| new.owner.as_ref().map(|_| cell);
+        let values = (
+            &new.owner,
+            new.value.as_deref(),
+            new.pending,
+            new.pending_value.as_deref(),
+            unless_free(self.cql.unique()?),
+            unless_free(stamp.slot_cell()),
+            unless_free(stamp.tenure),
+            key.kind as i8,
+            &key.name,
+            old.version,
+            &old.owner,
+        );
+        Ok(Query::SetEntry.with(values))
+    }
+
     /// Claims the names that are free, and returns the owner of each.
-    pub(super) async fn claim_all(&self, writer: Writer<'_>, keys: &[DirectoryKey]) -> Result<Vec<RealmId>> {
+    pub(crate) async fn claim_all(&self, writer: Writer<'_>, keys: &[DirectoryKey]) -> Result<Vec<RealmId>> {
         let claim = |entry: &mut Entry| _ = entry.value.get_or_insert_default();
         let others = all_or_unknown(join_all(keys.iter().map(|key| self.update(writer, key, claim))).await)?;
         let owner = |other: Option<RealmId>| other.unwrap_or_else(|| writer.name.clone());
         Ok(others.into_iter().map(owner).collect())
     }
 
-    /// Returns false if somebody else owns the name.
-    pub(super) async fn prepare(
+    /// Reserves a name, and notes the value that the writer's next commit gives it. Returns false if somebody else owns the name.
+    pub(crate) async fn prepare(
         &self,
         writer: Writer<'_>,
         key: &DirectoryKey,
         value: &Option<Bytes>,
     ) -> Result<bool> {
         let prepare = |entry: &mut Entry| {
-            (entry.pending, entry.pending_value) = (writer.header.version, value.clone());
+            entry.pending = writer.header.version;
+            entry.pending_value = value.clone();
         };
         Ok(self.update(writer, key, prepare).await?.is_none())
     }
 
     /// Applies the pending values that the writer's header records, and drops the others.
-    pub(super) async fn resolve(&self, writer: Writer<'_>, keys: &[DirectoryKey]) -> Result<()> {
+    pub(crate) async fn resolve(&self, writer: Writer<'_>, keys: &[DirectoryKey]) -> Result<()> {
         let resolved = join_all(keys.iter().map(|key| self.update(writer, key, |_| ()))).await;
         resolved.into_iter().try_for_each(|result| result.map(drop))
     }
 
+    /// Reads the whole table, and returns the rows that are wanted.
     async fn listed(&self, is_wanted: impl Fn(&Listed) -> bool) -> Result<Vec<Listed>> {
         let mut rows = Vec::new();
-        let keep = |row| rows.extend(Some(row).filter(&is_wanted));
-        self.cql.each_row(Query::Entries, keep).await?;
+        let keep = |row| {
+            if is_wanted(&row) {
+                rows.push(row);
+            }
+        };
+        listing::each_row(&self.cql, Query::Entries, keep).await?;
         Ok(rows)
     }
 
     /// Upgrades the directory of an earlier schema: fills its index, and resolves what was left prepared. There,
     /// `pending` is the version that the commit sets, so this must succeed before any partition is stamped. It can be
     /// repeated.
-    pub(super) async fn recover_directory(&self) -> Result<()> {
-        self.clear_names().await?;
+    pub(crate) async fn recover(&self) -> Result<()> {
+        names::clear_names(&self.cql).await?;
+
         let is_indexed = |number| [DirectoryKind::Realm as i8, DirectoryKind::Group as i8].contains(&number);
+        let rows = self
+            .listed(|row| row.pending.is_some() || is_indexed(row.kind))
+            .await?;
+
         let mut owners = BTreeMap::<_, Vec<_>>::new();
-        let rows = self.listed(|row| row.4.is_some() || is_indexed(row.0)).await?;
         for rows in rows.chunks(UPGRADE_ROWS) {
-            let prepared = rows
-                .iter()
-                .map(|(number, name, owner, value, pending)| async move {
-                    let (key, owner) = (key(*number as u64, name)?, owner.as_deref().unwrap_or_default());
-                    self.put_name(owner, &key, value.as_deref().filter(|_| pending.is_none()))
-                        .await?;
-                    Ok::<_, StoreError>(match *pending {
-                        Some(pending) if self.entry(&key).await?.tenure <= Some(0) => {
-                            Some((owner, key, pending))
-                        }
-                        _ => None,
-                    })
-                });
+            let prepared = rows.iter().map(|row| self.index_old_entry(row));
             for (owner, key, pending) in try_join_all(prepared).await?.into_iter().flatten() {
                 owners
                     .entry(RealmId(owner.into()))
@@ -240,6 +254,7 @@ impl Database {
                     .push((key, pending));
             }
         }
+
         for (owner, entries) in owners {
             let (keys, versions): (Vec<_>, Vec<_>) = entries.into_iter().unzip();
             let header = Header {
@@ -256,35 +271,59 @@ impl Database {
         Ok(())
     }
 
-    /// The one among `versions` that a partition has. Otherwise it makes sure that the partition gets none of them.
+    /// Adds an entry to the index. Returns its owner, key and pending version if an earlier schema has left it prepared.
+    async fn index_old_entry<'a>(&self, row: &'a Listed) -> Result<Option<(&'a str, DirectoryKey, i64)>> {
+        let key = directory_key(row.kind as u64, &row.name)?;
+        let owner = row.owner.as_deref().unwrap_or_default();
+        let value = if row.pending.is_none() {
+            row.value.as_deref()
+        } else {
+            None
+        };
+        names::put_name(&self.cql, owner, &key, value).await?;
+
+        if let Some(pending) = row.pending
+            && self.entry(&key).await?.tenure <= Some(0)
+        {
+            return Ok(Some((owner, key, pending)));
+        }
+        Ok(None)
+    }
+
+    /// Returns the partition's version if that is among `versions`. Otherwise it makes sure that the partition gets none of them.
     async fn final_version(&self, name: &RealmId, versions: &[i64]) -> Result<Option<i64>> {
         for _ in 0..ATTEMPTS {
-            let header = self.first_header(name).await?;
+            let header = partition::first_header(&self.cql, name).await?;
             let found = header.version.filter(|version| versions.contains(version));
-            if found.is_some() || self.fence(name, &header).await?.is_some() {
+            if found.is_some() || partition::fence(&self.cql, name, &header).await?.is_some() {
                 return Ok(found);
             }
         }
         Err(StoreError::NotCommitted)
     }
 
-    /// Whether the columns and tables of schema 3 may be missing. A writer has upgraded the keyspace that it found.
-    pub(super) fn reads_old_schema(&self) -> bool {
-        self.cql.is_old_schema && !self.cql.is_writer
-    }
-
     /// A row as readers see it: a committed value counts even if its writer did not live to resolve it.
     async fn visible(&self, row: Listed) -> Result<Option<DirectoryEntry>> {
-        let (number, name, mut owner, mut value, pending) = row;
-        let key = key(number as u64, &name)?;
-        if pending.is_some() && !self.reads_old_schema() {
+        let Listed {
+            kind,
+            name,
+            mut owner,
+            mut value,
+            pending,
+        } = row;
+        let key = directory_key(kind as u64, &name)?;
+        if pending.is_some() && !self.cql.reads_old_schema() {
             let mut entry = self.entry(&key).await?;
-            if let Some(owner) = entry.owner.as_deref().filter(|_| entry.pending.is_some()) {
-                let header = self.header(&RealmId(owner.into())).await?;
+            if entry.pending.is_some()
+                && let Some(owner) = entry.owner.as_deref()
+            {
+                let header = partition::header(&self.cql, &RealmId(owner.into())).await?;
                 entry.resolve(&key, &header);
             }
-            (owner, value) = (entry.owner, entry.value);
+            owner = entry.owner;
+            value = entry.value;
         }
+
         Ok(owner.zip(value).map(|(owner, value)| DirectoryEntry {
             key,
             realm: RealmId(owner.into()),
@@ -292,23 +331,56 @@ impl Database {
         }))
     }
 
-    pub(super) async fn lookup(&self, key: &DirectoryKey) -> Result<Option<DirectoryEntry>> {
-        match self
-            .cql
-            .row(Query::Lookup.with((key.kind as i8, &key.name)))
-            .await?
-        {
+    /// The entry of a name, unless the name is free or only reserved.
+    pub(crate) async fn lookup(&self, key: &DirectoryKey) -> Result<Option<DirectoryEntry>> {
+        let query = Query::Lookup.with((key.kind as i8, &key.name));
+        match self.cql.row(query).await? {
             Some(row) => self.visible(row).await,
             None => Ok(None),
         }
     }
 
-    pub(super) async fn directory(&self, kind: DirectoryKind) -> Result<Vec<DirectoryEntry>> {
+    /// All entries of a kind, in the order of their keys. This reads the whole table.
+    pub(crate) async fn all(&self, kind: DirectoryKind) -> Result<Vec<DirectoryEntry>> {
         let mut entries = Vec::new();
-        for row in self.listed(|row| row.0 == kind as i8).await? {
+        for row in self.listed(|row| row.kind == kind as i8).await? {
             entries.extend(self.visible(row).await?);
         }
         entries.sort_by(|a, b| a.key.cmp(&b.key));
+        Ok(entries)
+    }
+
+    /// Carries out [`drover_storage::Store::names`], from the directory's index if the keyspace has one.
+    pub(crate) async fn names(&self, names: &Names) -> Result<Vec<DirectoryEntry>> {
+        let kind = names.kind();
+        let owner = match names {
+            Names::Realms => "",
+            Names::GroupsOf(realm) => &realm.0,
+        };
+        let list = match names::list(kind, owner) {
+            Some(list) if !self.cql.reads_old_schema() => list,
+            _ => {
+                let all = self.all(kind).await?;
+                return Ok(all.into_iter().filter(|entry| names.contains(entry)).collect());
+            }
+        };
+
+        let rows: Vec<(Vec<u8>, String, Option<Bytes>)> = self.cql.rows(Query::Names.with(list)).await?;
+        let mut entries = Vec::new();
+        for (name, owner, value) in rows {
+            let key = DirectoryKey { kind, name };
+            let realm = RealmId(owner.into());
+            entries.extend(match value {
+                // A copy, because a caller may keep the value, and with a slice the whole page.
+                Some(value) => Some(DirectoryEntry {
+                    key,
+                    realm,
+                    value: Bytes::copy_from_slice(&value),
+                }),
+                // The entry was about to change, so only the directory knows its value.
+                None => self.lookup(&key).await?.filter(|entry| entry.realm == realm),
+            });
+        }
         Ok(entries)
     }
 }

@@ -3,106 +3,100 @@
 //! Each node removes the streams that carry the stamp of one of its slots, since only there does it know that no write is
 //! under way. The floors belong to no slot: any node raises them, and none caches them.
 
-use super::buckets::{self, Layout};
-use super::owner::Stamp;
-use super::ranges::Window;
-use super::schema::Query;
-use super::{ATTEMPTS, Database, Result};
+use super::streams::Streams;
+use crate::scylla::connection::{Cql, Query};
+use crate::scylla::error::Result;
+use crate::scylla::tables::layout::{self, Layout};
+use crate::scylla::tables::ranges::Window;
+use crate::scylla::tables::stamp::Stamp;
+use crate::scylla::tables::{bucket, index, listing};
 use drover_storage::stream::Stream;
 use drover_storage::{ERASE_INTERVAL, ERASE_RETRY, Generation, StoreError};
 
-impl Database {
-    /// A stream's head, given its own. The floor is read after that, because it is raised before a stream is removed.
-    pub(super) async fn above_floor(&self, stream: Stream, own: Option<u64>) -> Result<Option<u64>> {
-        match stream.kind.floor() {
-            Some(floor) => Ok(own.max(self.peek(buckets::name(floor)).await?.head)),
-            None => Ok(own),
-        }
-    }
-
-    /// Never ends.
-    pub(super) async fn erase_periodically(&self) {
-        let mut pause = ERASE_RETRY;
-        loop {
-            tokio::time::sleep(pause).await;
-            pause = ERASE_INTERVAL;
-            if self.cql.is_writer
-                && let Err(error) = self.erase().await
-            {
-                tracing::warn!(%error, "not all empty queues and inboxes were removed; the next pass goes on");
-                pause = ERASE_RETRY;
-            }
-        }
-    }
-
-    /// [`drover_storage::Store::erase`]. It visits one stream at a time, which bounds its load on the database.
-    pub(super) async fn erase(&self) -> Result<()> {
-        type Row = (i64, Vec<u8>, Option<i64>);
-        self.cql.view().ok_or(StoreError::NotCommitted)?;
-        let (mut window, mut result) = (Some(Window::wide(i64::MIN)), Ok(()));
-        while let Some(rows) = self
-            .cql
-            .page(Query::StreamSlots, &mut window, |row: &Row| row.0)
-            .await?
+/// Runs [`erase`] at intervals, if the keyspace is open for writing. Never ends.
+pub(crate) async fn erase_periodically(streams: &Streams) {
+    let mut pause = ERASE_RETRY;
+    loop {
+        tokio::time::sleep(pause).await;
+        pause = ERASE_INTERVAL;
+        if streams.cql.is_writer
+            && let Err(error) = erase(streams).await
         {
-            for (_, name, slot) in rows {
-                let stream = buckets::stream(&name).ok_or(StoreError::Damaged)?;
-                if let Some(floor) = stream.kind.floor()
-                    && let Some(stamp) = self.serving(Stamp::stored(slot, None).slot)
-                {
-                    result = result.and(Box::pin(self.remove_if_empty(stream, floor, stamp)).await);
-                }
-            }
+            tracing::warn!(%error, "not all empty queues and inboxes were removed; the next pass goes on");
+            pause = ERASE_RETRY;
         }
-        result
     }
+}
 
-    async fn remove_if_empty(&self, stream: Stream, floor: Stream, stamp: Stamp) -> Result<()> {
-        if !self.index(&self.observe(stream).await?, 0, 1).await?.is_empty() {
-            return Ok(());
-        }
-        let state = self.streams.get(stream);
-        let _deleting = state.deleting.write().await;
-        let mut cached = state.layout.lock().await;
-        let mut layout = self.stored_layout(Query::Layout, buckets::name(stream)).await?;
-        // The stamp stays as it is: what a store without a host wrote may belong to any slot. The row of a stream
-        // that a caller of such a store gave a later generation is what refuses the earlier ones.
-        let is_ours = self.serving(layout.stamp.slot) == Some(stamp) && layout.stamp.tenure <= stamp.tenure;
-        if !is_ours || layout.version.is_none() || layout.generation > Generation::FIRST {
-            return Ok(());
-        }
-        *cached = None;
-        if layout.open.is_some() {
-            self.seal(&mut layout).await?;
-        }
-        for bucket in layout.sealed.clone().iter() {
-            self.drop_if_empty(&mut layout, *bucket).await?;
-        }
-        if layout.sealed.is_empty() {
-            self.raise(floor, layout.head).await?;
-            self.remove(&layout).await?;
-        }
-        Ok(())
-    }
+/// Carries out [`drover_storage::Store::erase`]. It visits one stream at a time, which bounds its load on the database.
+pub(crate) async fn erase(streams: &Streams) -> Result<()> {
+    /// A stream's token, name and slot.
+    type Row = (i64, Vec<u8>, Option<i64>);
+    streams.cql.view().ok_or(StoreError::NotCommitted)?;
 
-    pub(super) async fn raise(&self, floor: Stream, head: Option<u64>) -> Result<()> {
-        for _ in 0..ATTEMPTS {
-            let mut layout = self.stored_layout(Query::Layout, buckets::name(floor)).await?;
-            if std::mem::replace(&mut layout.head, head) >= head
-                || self.save_layout(&mut layout, Vec::new()).await.is_ok()
+    let mut window = Some(Window::wide(i64::MIN));
+    let mut result = Ok(());
+    while let Some(rows) = listing::page(
+        &streams.cql,
+        Query::StreamSlots,
+        &mut window,
+        |(token, ..): &Row| *token,
+    )
+    .await?
+    {
+        for (_, name, slot) in rows {
+            let stream = bucket::stream(&name).ok_or(StoreError::Damaged)?;
+            if let Some(floor) = stream.kind.floor()
+                && let Some(stamp) = streams.ownership.serving(Stamp::stored(slot, None).slot)
             {
-                return Ok(());
+                result = result.and(Box::pin(remove_if_empty(streams, stream, floor, stamp)).await);
             }
         }
-        Err(StoreError::NotCommitted)
+    }
+    result
+}
+
+/// Removes a stream of this node that has no records, after raising `floor` to its head.
+async fn remove_if_empty(streams: &Streams, stream: Stream, floor: Stream, stamp: Stamp) -> Result<()> {
+    let first = index::entries(&streams.cql, &streams.observe(stream).await?.layout, 0, 1).await?;
+    if !first.is_empty() {
+        return Ok(());
     }
 
-    async fn remove(&self, layout: &Layout) -> Result<()> {
-        // Cassandra takes no condition on the deletion of a partition, so another statement carries it.
-        let null = None::<i64>;
-        let fence = Query::FenceStream.with((null, null, null, null, null, layout.name, layout.version));
-        let remove = Query::RemoveStream.with((layout.name,));
-        let is_applied = self.cql.conditional(&[fence, remove]).await?;
-        is_applied.then_some(()).ok_or(StoreError::NotCommitted)
+    let state = streams.cache.get(stream);
+    let _deleting = state.deleting.write().await;
+    let mut cached = state.layout.lock().await;
+    let mut layout = layout::stored_layout(&streams.cql, Query::Layout, bucket::name(stream)).await?;
+
+    // The stamp stays as it is: what a store without a host wrote may belong to any slot. If a caller of such a store has
+    // given the stream a later generation, the stream is kept, because its row is what refuses the earlier generations.
+    let is_ours =
+        streams.ownership.serving(layout.stamp.slot) == Some(stamp) && layout.stamp.tenure <= stamp.tenure;
+    if !is_ours || layout.version.is_none() || layout.generation > Generation::FIRST {
+        return Ok(());
     }
+
+    *cached = None;
+    if layout.open.is_some() {
+        streams.seal(&mut layout).await?;
+    }
+    for bucket in layout.sealed.clone().iter() {
+        streams.drop_if_empty(&mut layout, *bucket).await?;
+    }
+
+    if layout.sealed.is_empty() {
+        streams.raise_floor(floor, layout.head).await?;
+        remove(&streams.cql, &layout).await?;
+    }
+    Ok(())
+}
+
+/// Deletes a stream's rows in `streams`, unless they have changed since `layout` was saved.
+async fn remove(cql: &Cql, layout: &Layout) -> Result<()> {
+    // Cassandra takes no condition on the deletion of a partition, so another statement carries it.
+    let null = None::<i64>;
+    let fence = Query::FenceStream.with((null, null, null, null, null, layout.name, layout.version));
+    let remove = Query::RemoveStream.with((layout.name,));
+    let is_applied = cql.conditional(&[fence, remove]).await?;
+    is_applied.then_some(()).ok_or(StoreError::NotCommitted)
 }

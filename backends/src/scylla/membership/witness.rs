@@ -1,0 +1,65 @@
+//! Recording what this node has [seen of the database](crate::scylla::connection::history): in the witness file while it runs,
+//! and by a mark on the keyspace if the database has gone back in time.
+
+use crate::scylla::connection::history::{Seen, WENT_BACK};
+use crate::scylla::connection::{Cql, Query, RETRY_EVERY};
+use crate::scylla::error::{ConnectError, Result};
+use crate::scylla::tables::origin::{self, Import};
+use std::fs;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// How often the witness is brought up to date.
+const WITNESS_EVERY: Duration = Duration::from_secs(1);
+/// How long a node that ends tries to write its witness, and then to mark the keyspace.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What an earlier process with this data folder has seen.
+pub(super) fn read_witness(cql: &Cql) -> Option<Seen> {
+    Seen::decode(&fs::read_to_string(cql.options.witness.as_ref()?).ok()?)
+}
+
+/// Keeps the witness up to date. Never ends.
+pub(super) async fn keep_witness(cql: &Cql) {
+    let mut has_warned = false;
+    while let Some(path) = &cql.options.witness {
+        sleep(WITNESS_EVERY).await;
+        if let Err(error) = cql.history.write_witness(path).await
+            && !has_warned
+        {
+            has_warned = true;
+            tracing::warn!(%error, "cannot write to DROVER_DATA_DIR, so the next start may not notice a restored database");
+        }
+    }
+    std::future::pending().await
+}
+
+/// Records what an ending node knows. Returns the cause if the database has gone back.
+pub(super) async fn close_history(cql: &Cql) -> Option<ConnectError> {
+    if let Some(path) = &cql.options.witness {
+        let _ = timeout(CLOSE_TIMEOUT, cql.history.write_witness(path)).await;
+    }
+
+    let seen = cql.history.seen();
+    if !seen.went_back {
+        return None;
+    }
+
+    let marking = async {
+        while mark(cql, seen).await.is_err() {
+            sleep(RETRY_EVERY).await;
+        }
+    };
+    let _ = timeout(CLOSE_TIMEOUT, marking).await;
+    Some(ConnectError::Unusable(WENT_BACK.into()))
+}
+
+/// Marks the keyspace, unless its floors have been raised since or an import will raise them.
+async fn mark(cql: &Cql, seen: Seen) -> Result<()> {
+    let (origin, first_cell) = origin::stored_origin(cql).await?;
+    if origin.import == Import::None && origin.first_seq <= seen.first_seq {
+        let mark = Query::MarkOrigin.with((Import::WentBack as i8, first_cell));
+        cql.conditional(&[mark]).await?;
+    }
+    Ok(())
+}

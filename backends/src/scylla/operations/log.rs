@@ -1,0 +1,162 @@
+//! The log: streams of numbered records, and the bytes that each realm holds in them.
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | `usage` | [`Usage`]: the bytes that each realm holds |
+//! | `write`, `read` | append and delete records; read records and list streams |
+//! | `erase` | removes empty queues and inboxes |
+//! | `streams` | [`Streams`]: the owner's layout of each stream, and opening, sealing and dropping its buckets |
+
+pub(crate) mod erase;
+pub(crate) mod read;
+mod streams;
+mod usage;
+mod write;
+
+use self::streams::Streams;
+use self::usage::Usage;
+use super::owner::Ownership;
+use crate::scylla::connection::Cql;
+use crate::scylla::error::Result;
+use crate::scylla::tables::stamp::Stamp;
+use drover_storage::stream::Part;
+use drover_storage::{Health, RealmId, StoreError};
+use futures_util::future::{join, join_all};
+use std::sync::Arc;
+
+/// Appends batches, by writing their records, saving their realms' usages, and confirming both.
+pub(crate) struct Log {
+    cql: Arc<Cql>,
+    ownership: Arc<Ownership>,
+    pub(crate) streams: Arc<Streams>,
+    pub(crate) usage: Usage,
+}
+
+/// A part whose records and deletions are written, but not confirmed yet.
+#[derive(Clone, Copy)]
+struct WrittenPart {
+    stamp: Stamp,
+    /// Whether the part's usage follows from its records, and so needs no write of its own.
+    is_counted: bool,
+}
+
+/// What has become of one realm's parts, before the confirmation.
+struct WrittenRealm<'a> {
+    /// For each part, the stamp that it was written under.
+    stamps: Vec<Result<Stamp>>,
+    unsaved: Option<UnsavedUsage<'a>>,
+}
+
+/// A realm's new usage, which needs a write of its own.
+#[derive(Clone, Copy)]
+struct UnsavedUsage<'a> {
+    realm: &'a RealmId,
+    stamp: Stamp,
+    bytes: u64,
+}
+
+impl Log {
+    pub(crate) fn new(cql: &Arc<Cql>, ownership: &Arc<Ownership>) -> Self {
+        let streams = Arc::new(Streams::new(cql.clone(), ownership.clone()));
+        Self {
+            cql: cql.clone(),
+            ownership: ownership.clone(),
+            usage: Usage::new(cql.clone(), ownership.clone(), streams.clone()),
+            streams,
+        }
+    }
+
+    /// Forgets every layout and usage, because the tables are being emptied.
+    pub(crate) fn clear_caches(&self) {
+        self.streams.cache.clear();
+        self.usage.clear_cache();
+    }
+
+    /// Writes the records of all parts. Then it confirms them all at once, beside the usages that need a write of their own.
+    pub(crate) async fn append(&self, parts: &[Part]) -> Vec<Result<()>> {
+        let mut positions = Vec::from_iter(0..parts.len());
+        positions.sort_by_key(|at| &parts[*at].realm);
+        let realms = positions.chunk_by(|a, b| parts[*a].realm == parts[*b].realm);
+        let written = join_all(realms.clone().map(|positions| self.write_realm(parts, positions))).await;
+
+        let unsaved = written.iter().filter_map(|realm| realm.unsaved);
+        let saves =
+            join_all(unsaved.map(|usage| self.usage.set_usage(usage.realm, usage.stamp, usage.bytes)));
+        let unfenced = async {
+            let has_written = written.iter().flat_map(|realm| &realm.stamps).any(Result::is_ok);
+            if has_written {
+                self.ownership.unfenced().await
+            } else {
+                None
+            }
+        };
+        let (unfenced, saves) = join(unfenced, saves).await;
+
+        let mut outcomes = vec![Ok(()); parts.len()];
+        let mut saves = saves.into_iter();
+        for (positions, realm) in realms.zip(written) {
+            let saved = match realm.unsaved {
+                Some(_) => saves.next().unwrap_or(Ok(())),
+                None => Ok(()),
+            };
+            for (&at, stamp) in positions.iter().zip(realm.stamps) {
+                let part = &parts[at];
+                outcomes[at] = stamp.and_then(|stamp| match saved {
+                    // A part that only sets the usage has the outcome of that write.
+                    Err(error) if part.appends.is_empty() && part.deletes.is_empty() => Err(error),
+                    // The part's records are written, but its usage may not be.
+                    Err(_) if part.usage.is_some() => Err(StoreError::Unknown),
+                    _ => self.ownership.confirm_with(unfenced, stamp),
+                });
+                if outcomes[at] == Err(StoreError::Unknown) {
+                    self.usage.forget_usage(&part.realm).await;
+                }
+            }
+        }
+        outcomes
+    }
+
+    /// Writes the parts at these positions, which are those of one realm, one after the other.
+    async fn write_realm<'a>(&self, parts: &'a [Part], positions: &[usize]) -> WrittenRealm<'a> {
+        let is_alone = positions.len() == 1;
+        let mut stamps = Vec::with_capacity(positions.len());
+        let mut unsaved = None;
+        for part in positions.iter().map(|at| &parts[*at]) {
+            let written = self.append_part(part, is_alone).await;
+            if let Ok(WrittenPart {
+                stamp,
+                is_counted: false,
+            }) = written
+                && let Some(bytes) = part.usage
+            {
+                unsaved = Some(UnsavedUsage {
+                    realm: &part.realm,
+                    stamp,
+                    bytes,
+                });
+            }
+            stamps.push(written.map(|written| written.stamp));
+        }
+        WrittenRealm { stamps, unsaved }
+    }
+
+    /// Writes a part's records and deletions. They can also count as its usage only if it `is_alone` in its realm.
+    async fn append_part(&self, part: &Part, is_alone: bool) -> Result<WrittenPart> {
+        if self.cql.health() != Health::Ready {
+            return Err(StoreError::NotCommitted);
+        }
+        let stamp = self.ownership.writing(&part.realm, Some(part.generation))?;
+
+        if is_alone && let Some(written) = self.usage.append_counted(part, stamp).await {
+            return written.and(Ok(WrittenPart {
+                stamp,
+                is_counted: true,
+            }));
+        }
+        write::write_part(&self.streams, part, stamp).await?;
+        Ok(WrittenPart {
+            stamp,
+            is_counted: false,
+        })
+    }
+}

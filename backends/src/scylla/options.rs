@@ -1,0 +1,107 @@
+//! The settings with which the store is opened.
+
+use super::environment::Environment;
+use super::replication::Replication;
+use drover_storage::internal::formats::{Formats, PLAIN_COUNTS};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Where the database is and how to use it.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Options {
+    /// Contact points, as `host` or `host:port`.
+    pub hosts: Vec<String>,
+    /// The keyspace: letters, digits and underscores. Capitals count, unless only the lower-case keyspace exists or holds a store.
+    pub keyspace: String,
+    /// User and password.
+    pub credentials: Option<(String, String)>,
+    /// Encrypts connections. Certificates are checked against each node's IP address.
+    pub tls: Option<Arc<rustls::ClientConfig>>,
+    /// The local datacenter.
+    pub datacenter: Option<String>,
+    /// Uses `QUORUM` and `SERIAL` in place of `LOCAL_QUORUM` and `LOCAL_SERIAL`.
+    pub global_quorum: bool,
+    /// Replication of a new keyspace. `None`: one replica per node, at most three.
+    pub replication: Option<Replication>,
+    /// A keyspace with fewer replicas in a datacenter is refused.
+    pub replicas_min: usize,
+    /// How long one request may take.
+    pub timeout: Duration,
+    /// A value that no two running processes can have at once. A member with the same value is fenced at once; any other
+    /// only when its lease has run out.
+    pub identity: Option<i64>,
+    /// A bucket is rotated at this many records.
+    pub bucket_records: usize,
+    /// The kinds of records that raise the keyspace's version. Changed only to test a later release beside this one.
+    #[doc(hidden)]
+    pub formats: Formats,
+    /// Has no effect: the version does not rise with time. The field remains for programs that set it.
+    #[doc(hidden)]
+    pub raise_after: Duration,
+    /// The file in which a writer remembers how far the keyspace has come.
+    pub(crate) witness: Option<PathBuf>,
+    /// How many threads run requests.
+    pub(crate) threads: usize,
+    /// Whether the database was restored from a snapshot, so that a writer must raise the floors before it joins.
+    pub(crate) is_restored: bool,
+    /// Whether every request waits for all replicas in all datacenters.
+    pub(crate) needs_all_replicas: bool,
+    /// What stands in for the database, the clocks and the randomness. Only the simulator sets it.
+    pub(crate) simulated: Option<Arc<dyn Environment>>,
+}
+
+impl Options {
+    /// The defaults.
+    pub fn new(hosts: Vec<String>, keyspace: &str) -> Self {
+        Self {
+            hosts,
+            keyspace: keyspace.to_owned(),
+            credentials: None,
+            tls: None,
+            datacenter: None,
+            global_quorum: false,
+            replication: None,
+            replicas_min: 1,
+            timeout: Duration::from_secs(5),
+            identity: None,
+            bucket_records: 16_384,
+            formats: Formats::RELEASE,
+            raise_after: Duration::MAX,
+            witness: None,
+            threads: 1,
+            is_restored: false,
+            needs_all_replicas: false,
+            simulated: None,
+        }
+    }
+
+    /// Names the file by which the next start notices that the database has gone back in time.
+    #[doc(hidden)]
+    pub fn internal_set_witness(&mut self, file: PathBuf) {
+        self.witness = Some(file);
+    }
+
+    /// Starts as many threads as this many shards can keep busy.
+    #[doc(hidden)]
+    pub fn internal_set_shards(&mut self, shards: usize) {
+        self.threads = drover_storage::internal::threads_for(shards);
+    }
+
+    /// The newest version of a keyspace that this node can use.
+    pub(crate) fn newest_version(&self) -> i32 {
+        (PLAIN_COUNTS as i32).max(self.formats.newest() as i32)
+    }
+}
+
+/// What a process opens the keyspace for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// To serve it, as a member of its cluster.
+    Write,
+    /// To read it, or to run an operator's command on it.
+    Read,
+    /// To add the tables and columns that are missing, and to raise its version.
+    Migrate,
+}

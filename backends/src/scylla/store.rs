@@ -1,0 +1,421 @@
+//! [`Scylla`], which implements [`Store`]: it queues each request, and runs the request's operation on a database thread.
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | `database` | opens the keyspace, and holds the parts that all requests share |
+//! | `upgrade` | upgrades the schemas that had one writer per keyspace |
+//! | `queue` | bounds the waiting requests, and keeps each realm's writes in order |
+
+pub(super) mod database;
+mod queue;
+mod upgrade;
+
+use self::database::Database;
+use self::queue::{Lane, Pool, Queue};
+use super::connection::threads::{self, Thread};
+use super::error::{ConnectError, Result};
+use super::membership::{Node, NodeOptions, version};
+use super::operations::log::{erase, read};
+use super::options::{Mode, Options};
+use super::tables::index;
+use super::tables::origin::{self, Import};
+use bytes::Bytes;
+use drover_storage::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Names, Outcome};
+use drover_storage::internal::formats::Version;
+use drover_storage::log::{IndexEntry, Record};
+use drover_storage::stream::{Kind, Listed, Part, Stream};
+use drover_storage::{
+    Appended, Done, Generation, Health, Partition, RealmId, Records, Store, StoreError, wait,
+};
+use futures_util::future::{join, select, try_join_all};
+use std::io;
+use std::sync::{Arc, mpsc};
+use std::thread::{self, JoinHandle};
+use tokio::sync::oneshot;
+
+/// The store. It runs on threads of its own. Dropping it answers every request and then leaves the cluster.
+pub struct Scylla {
+    db: Arc<Database>,
+    queue: Arc<Queue>,
+    /// `None` in the simulator, which runs the store on its own runtime.
+    thread: Option<FirstThread>,
+}
+
+/// The thread that opens the keyspace and runs the membership.
+struct FirstThread {
+    /// Dropping this sender ends the thread.
+    stop: oneshot::Sender<()>,
+    handle: JoinHandle<()>,
+}
+
+impl Scylla {
+    /// Connects, creates or upgrades the schema, and takes the whole keyspace as a cluster of one. Blocks.
+    ///
+    /// # Errors
+    /// See [`ConnectError`].
+    pub fn open(options: Options) -> Result<Self, ConnectError> {
+        Self::start(options, Mode::Write, None)
+    }
+
+    /// Connects, creates or upgrades the schema, and checks that the node can run beside the members. The store can be read
+    /// at once, and written after [`Node::join`]. Blocks, for up to the lease of a member that differs and has died.
+    ///
+    /// # Errors
+    /// [`ConnectError::Unusable`] names a setting that differs from that of a running member. [`ConnectError::InUse`] if
+    /// either is a cluster of one.
+    pub fn open_node(options: Options, node: NodeOptions) -> Result<(Self, Arc<Node>), ConnectError> {
+        let store = Self::start(options, Mode::Write, Some(node))?;
+        let node = store.db.node.clone().expect("a writer has a node");
+        Ok((store, node))
+    }
+
+    /// Connects to an existing store, which a relay may be using. Every write is refused. Blocks.
+    ///
+    /// # Errors
+    /// See [`ConnectError`].
+    pub fn open_read_only(options: Options) -> Result<Self, ConnectError> {
+        Self::start(options, Mode::Read, None)
+    }
+
+    /// Creates the keyspace, tables and columns that are missing, and raises the keyspace to the newest version, also beside
+    /// running relays. Schemas 1 and 2 keep their version, and stay usable by their release, until the next writer opens them.
+    /// Blocks.
+    ///
+    /// # Errors
+    /// See [`ConnectError`]. [`ConnectError::Unavailable`] also names a member that does not know the newest version.
+    pub fn migrate(options: Options) -> Result<(), ConnectError> {
+        Self::internal_migrate(options).map(drop)
+    }
+
+    /// As [`Self::migrate`]. Returns the number of the version that the keyspace had before, and its version now.
+    ///
+    /// # Errors
+    /// As [`Self::migrate`].
+    #[doc(hidden)]
+    pub fn internal_migrate(options: Options) -> Result<(u32, Version), ConnectError> {
+        let store = Self::start(options, Mode::Migrate, None)?;
+        let before = store.db.cql.known_version().current;
+        wait(|done| store.query(done, |db| async move { Ok(version::migrate(&db.cql).await) }))??;
+        Ok((before, store.db.cql.known_version()))
+    }
+
+    /// As [`Self::open`], after the database's own snapshot was restored: numbers continue above all that were given before.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    #[doc(hidden)]
+    pub fn internal_open_restored(mut options: Options) -> Result<Self, ConnectError> {
+        options.is_restored = true;
+        Self::open(options)
+    }
+
+    /// Makes the datacenter and the consistency of `options` the keyspace's home, and describes that. Blocks.
+    ///
+    /// # Errors
+    /// [`ConnectError::InUse`] while a node runs, and [`ConnectError::Unavailable`] while any replica is down.
+    #[doc(hidden)]
+    pub fn internal_move_home(mut options: Options) -> Result<String, ConnectError> {
+        options.needs_all_replicas = true;
+        let store = Self::open_read_only(options)?;
+        wait(|done| store.query(done, |db| async move { Ok(db.move_home().await) }))?
+    }
+
+    /// Removes all data and lets `fill` write new data. `fill` returns its source's [`Store::first_seq`]; the next
+    /// [`Self::open`] continues above every number that the source can have used. Blocks.
+    ///
+    /// # Errors
+    /// That of `fill`, or if a node of the database is down. See [`Self::was_interrupted`].
+    pub fn replace(self, fill: impl FnOnce(&dyn Store) -> io::Result<u64>) -> io::Result<()> {
+        self.refill(fill)
+    }
+
+    /// As [`Self::replace`], but it can be repeated after a failure. What a failed `fill` wrote is removed again if the
+    /// database allows it.
+    ///
+    /// # Errors
+    /// As [`Self::replace`].
+    pub fn refill(&self, fill: impl FnOnce(&dyn Store) -> io::Result<u64>) -> io::Result<()> {
+        let failed = |error: StoreError| io::Error::other(error.explain(self));
+        let clear = |db: Arc<Database>| async move {
+            origin::set_origin(&db.cql, db.first_seq, Import::Unfinished).await?;
+            db.log.clear_caches();
+            db.control.clear_cache();
+            db.cql.truncate().await
+        };
+        let clear = || wait(|done| self.query(done, clear));
+
+        clear().map_err(failed)?;
+        let source_first_seq = match fill(self) {
+            Ok(first_seq) => first_seq,
+            Err(error) => {
+                let _ = clear();
+                return Err(error);
+            }
+        };
+
+        let first_seq = source_first_seq.max(self.db.first_seq);
+        let finish =
+            |db: Arc<Database>| async move { origin::set_origin(&db.cql, first_seq, Import::Finished).await };
+        wait(|done| self.query(done, finish)).map_err(failed)
+    }
+
+    /// Whether a [`Self::replace`] began and did not finish. Such a store must not be served.
+    pub fn was_interrupted(&self) -> bool {
+        self.db.was_interrupted
+    }
+
+    /// A store without threads of its own, for the simulator.
+    pub(super) fn on_current_runtime(db: Arc<Database>) -> Self {
+        Self {
+            db,
+            queue: Arc::new(Queue::new(Vec::new())),
+            thread: None,
+        }
+    }
+
+    /// Starts the threads, and waits until the first of them has opened the keyspace.
+    fn start(options: Options, mode: Mode, node: Option<NodeOptions>) -> Result<Self, ConnectError> {
+        let system = |error: io::Error| ConnectError::Unavailable(error.to_string());
+        let (report, opened) = mpsc::channel();
+        let (stop, stopped) = oneshot::channel::<()>();
+
+        let run = move || {
+            let further = (1..options.threads)
+                .map(|_| Thread::start())
+                .collect::<io::Result<_>>();
+            let (further, runtime) = match further.and_then(|further| Ok((further, threads::runtime()?))) {
+                Ok(started) => started,
+                Err(error) => {
+                    drop(report.send(Err(system(error))));
+                    return;
+                }
+            };
+
+            runtime.block_on(async {
+                let db = match Database::open(options, mode, node).await {
+                    Ok(db) => Arc::new(db),
+                    Err(error) => {
+                        drop(report.send(Err(error)));
+                        return;
+                    }
+                };
+                let queue = Arc::new(Queue::new(further));
+                drop(report.send(Ok((db.clone(), queue.clone()))));
+
+                let background = join(
+                    erase::erase_periodically(&db.log.streams),
+                    db.log.usage.unmark_idle_realms(),
+                );
+                select(stopped, Box::pin(background)).await;
+
+                queue.drained().await;
+                if let Some(node) = &db.node {
+                    node.leave().await;
+                }
+            });
+
+            // A name lookup may still be blocked.
+            runtime.shutdown_background();
+        };
+
+        let handle = thread::Builder::new()
+            .name(threads::NAME.into())
+            .spawn(run)
+            .map_err(system)?;
+        let (db, queue) = opened.recv().map_err(|_| StoreError::Unknown)??;
+        Ok(Self {
+            db,
+            queue,
+            thread: Some(FirstThread { stop, handle }),
+        })
+    }
+
+    /// Runs a request that waits for no other.
+    pub(super) fn query<T: Send + 'static, F>(&self, done: Done<T>, run: impl FnOnce(Arc<Database>) -> F)
+    where
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        self.queue.read(Pool::Readers, done, run(self.db.clone()));
+    }
+}
+
+impl Drop for Scylla {
+    fn drop(&mut self) {
+        let Some(FirstThread { stop, handle }) = self.thread.take() else {
+            return;
+        };
+
+        drop(stop);
+        // A thread cannot wait for its own end.
+        if handle.thread().id() != thread::current().id() && handle.join().is_err() {
+            tracing::error!("the database thread panicked");
+        }
+    }
+}
+
+impl Store for Scylla {
+    fn append(&self, parts: Vec<Part>, done: Appended) {
+        let db = self.db.clone();
+        let count = parts.len();
+        let lanes = parts.iter().map(|part| Lane::Log(part.realm.clone())).collect();
+        let bytes = parts
+            .iter()
+            .flat_map(|part| &part.appends)
+            .map(|it| it.bytes.len())
+            .sum();
+
+        let done: Done<_> =
+            Box::new(move |result| done(result.unwrap_or_else(|error| vec![Err(error); count])));
+        self.queue
+            .write(lanes, bytes, done, async move { Ok(db.log.append(&parts).await) });
+    }
+
+    fn head(&self, stream: Stream, done: Done<Option<u64>>) {
+        self.query(done, |db| async move { db.log.streams.head(stream).await });
+    }
+
+    fn internal_own_head(&self, stream: Stream, done: Done<Option<u64>>) {
+        self.query(done, |db| async move {
+            Ok(db.log.streams.view(stream).await?.layout.head)
+        });
+    }
+
+    fn take(&self, realm: RealmId, stream: Stream, generation: Generation, done: Done<Option<u64>>) {
+        let db = self.db.clone();
+        let take = async move { db.log.streams.take(&realm, stream, generation).await };
+        self.queue.read(Pool::Takers, done, take);
+    }
+
+    fn reset(&self, realm: &RealmId, stream: Stream, generation: Generation) -> Result<()> {
+        let db = self.db.clone();
+        let realm = realm.clone();
+        let lane = Lane::Log(realm.clone());
+        let reset = async move { db.log.streams.reset(&realm, stream, generation).await };
+        wait(|done| self.queue.write(vec![lane], 0, done, reset))
+    }
+
+    fn index(&self, stream: Stream, from: u64, max: usize, done: Done<Vec<IndexEntry>>) {
+        self.query(done, |db| async move {
+            let view = db.log.streams.view(stream).await?;
+            index::entries(&db.cql, &view.layout, from, max).await
+        });
+    }
+
+    fn read(&self, stream: Stream, from: u64, max: usize, bytes_max: usize, done: Done<Vec<Record>>) {
+        self.query(done, |db| async move {
+            read::read(&db.log.streams, stream, from, max, bytes_max).await
+        });
+    }
+
+    fn read_seqs(&self, stream: Stream, seqs: Vec<u64>, bytes_max: usize, done: Done<Vec<Record>>) {
+        self.query(done, |db| async move {
+            read::read_seqs(&db.log.streams, stream, &seqs, bytes_max).await
+        });
+    }
+
+    fn usage(&self, realm: RealmId, done: Done<u64>) {
+        self.query(done, |db| async move { db.log.usage.usage(&realm).await });
+    }
+
+    fn streams(&self, kind: Option<Kind>, after: Option<Stream>, max: usize, done: Done<Vec<Listed>>) {
+        self.query(done, |db| async move {
+            read::list_streams(&db.log.streams, kind, after, max).await
+        });
+    }
+
+    fn usages(&self, after: Option<RealmId>, max: usize, done: Done<Vec<(RealmId, u64)>>) {
+        self.query(
+            done,
+            |db| async move { db.log.usage.list_usages(after, max).await },
+        );
+    }
+
+    fn first_seq(&self) -> u64 {
+        self.db.first_seq
+    }
+
+    fn scan(&self, partition: Partition, from: Vec<u8>, bytes_max: usize, done: Done<Records>) {
+        self.query(done, |db| async move {
+            db.control.scan(&partition, &from, bytes_max).await
+        });
+    }
+
+    fn get(&self, partition: Partition, key: Vec<u8>, done: Done<Option<Bytes>>) {
+        self.query(done, |db| async move { db.control.get(&partition, &key).await });
+    }
+
+    fn commit(&self, partition: Partition, generation: Generation, batch: ControlBatch, done: Done<Outcome>) {
+        let db = self.db.clone();
+        let lane = Lane::Control(partition.realm.clone());
+        let bytes = batch
+            .writes
+            .iter()
+            .flat_map(|write| &write.value)
+            .map(Bytes::len)
+            .sum();
+
+        let commit = async move { db.control.commit(&partition, generation, batch).await };
+        self.queue.write(vec![lane], bytes, done, commit);
+    }
+
+    fn partitions(&self, prefix: String, after: Option<Partition>, max: usize, done: Done<Vec<Partition>>) {
+        self.query(done, |db| async move {
+            db.control.list_partitions(&prefix, after, max).await
+        });
+    }
+
+    fn claim(&self, owner: Partition, keys: Vec<DirectoryKey>, done: Done<Vec<RealmId>>) {
+        let db = self.db.clone();
+        let lane = Lane::Control(owner.realm.clone());
+        let claim = async move { db.control.claim(&owner, &keys).await };
+        self.queue.write(vec![lane], 0, done, claim);
+    }
+
+    fn lookup(&self, keys: Vec<DirectoryKey>, done: Done<Vec<Option<DirectoryEntry>>>) {
+        let db = self.db.clone();
+        let queue = self.queue.clone();
+        self.queue.read(Pool::Lookups, done, async move {
+            let db = &db;
+            let queue = &queue;
+            let lookups = keys.iter().map(|key| async move {
+                let _permit = queue.names.acquire().await;
+                db.control.directory.lookup(key).await
+            });
+            try_join_all(lookups).await
+        });
+    }
+
+    fn names(&self, names: Names, done: Done<Vec<DirectoryEntry>>) {
+        self.query(done, |db| async move { db.control.directory.names(&names).await });
+    }
+
+    fn directory(&self, kind: DirectoryKind) -> Result<Vec<DirectoryEntry>> {
+        wait(|done| self.query(done, |db| async move { db.control.directory.all(kind).await }))
+    }
+
+    fn erase(&self) -> Result<()> {
+        wait(|done| self.query(done, |db| async move { erase::erase(&db.log.streams).await }))
+    }
+
+    fn health(&self) -> Health {
+        self.db.cql.health()
+    }
+
+    fn cause(&self) -> Option<String> {
+        let busy = || self.queue.last_failure.recent();
+        self.db.cql.cause().or_else(busy)
+    }
+
+    fn internal_version(&self) -> Option<Version> {
+        Some(self.db.cql.known_version())
+    }
+
+    fn metrics(&self, out: &mut String) {
+        out.push_str(&self.db.cql.metrics.render().0);
+        out.extend(self.db.node.as_deref().map(Node::render_metrics));
+    }
+
+    fn connections(&self) -> (usize, usize) {
+        self.db.cql.connections()
+    }
+}

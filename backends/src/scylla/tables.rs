@@ -1,0 +1,28 @@
+//! What the rows of the tables mean, and how they are read. Nothing here knows which realms this node owns: the functions take
+//! a [`Cql`](super::connection::Cql), and keep no state.
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | `index` | reads the ids and sizes of a stream's records |
+//! | `layout` | `streams`: where a stream's records are |
+//! | `packs`, `bucket` | `records`: the rows that repeat index entries; the partitions |
+//! | `partition` | `control`: a partition's header and its records |
+//! | `names` | `names`: the lists of workspaces and of their groups, and the notes |
+//! | `origin`, `home` | `meta`: where sequence numbers start; where conditional writes are decided |
+//! | `stamp` | the columns that name the last owner of a stream, a partition or a name |
+//! | `listing`, `ranges` | read tables and partitions in ranges that have few tombstones |
+
+pub(super) mod bucket;
+pub(super) mod home;
+pub(super) mod index;
+pub(super) mod layout;
+pub(super) mod listing;
+pub(super) mod names;
+pub(super) mod origin;
+pub(super) mod packs;
+pub(super) mod partition;
+pub(super) mod ranges;
+pub(super) mod stamp;
+
+/// How often a conditional write is attempted whose condition was read just before. A late or rival write can come in between.
+pub(super) const ATTEMPTS: usize = 4;

@@ -1,0 +1,60 @@
+//! The partitions of the table `records`, and the key under which a stream is stored.
+
+use drover_storage::stream::{Kind, Stream};
+use std::ops::RangeInclusive;
+
+/// A stream as a partition key: its kind, then its key.
+pub(crate) type Name = [u8; 33];
+
+pub(crate) fn name(stream: Stream) -> Name {
+    let mut name = [stream.kind.0; 33];
+    name[1..].copy_from_slice(&stream.key);
+    name
+}
+
+/// The inverse of [`name`].
+pub(crate) fn stream(name: &[u8]) -> Option<Stream> {
+    let (kind, key) = name.split_first()?;
+    Some(Stream {
+        kind: Kind(*kind),
+        key: key.try_into().ok()?,
+    })
+}
+
+/// One partition of `records`. A record's position is its number minus `first`.
+#[derive(Clone, Copy)]
+pub(crate) struct Bucket {
+    pub(crate) id: i64,
+    pub(crate) first: u64,
+    /// The last position that counts; -1 if there is none.
+    pub(crate) last: i32,
+}
+
+impl Bucket {
+    /// The number of the record at this position.
+    pub(crate) fn seq(&self, position: i32) -> u64 {
+        self.first + position as u64
+    }
+
+    /// The number at the bucket's last position, unless it is empty.
+    pub(crate) fn head(&self) -> Option<u64> {
+        (self.last >= 0).then(|| self.seq(self.last))
+    }
+
+    /// The positions of those of these numbers that the bucket covers, if it covers any.
+    pub(crate) fn clip(&self, seqs: &RangeInclusive<u64>) -> Option<Span> {
+        let from = self.first.max(*seqs.start());
+        let to = self.head()?.min(*seqs.end());
+        (from <= to).then(|| Span {
+            first: (from - self.first) as i32,
+            last: (to - self.first) as i32,
+        })
+    }
+}
+
+/// Consecutive positions in a bucket, including both ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Span {
+    pub(crate) first: i32,
+    pub(crate) last: i32,
+}

@@ -1,0 +1,127 @@
+//! Where a stream's records are, as its rows in the table `streams` say.
+
+use super::bucket::{Bucket, Name};
+use super::packs::OpenPack;
+use super::stamp::Stamp;
+use crate::scylla::connection::{Cql, Query};
+use crate::scylla::error::Result;
+use bytes::Bytes;
+use drover_storage::Generation;
+use scylla::value::Row;
+use std::sync::Arc;
+
+/// How much the open bucket holds.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Fill {
+    pub(crate) records: usize,
+    pub(crate) bytes: usize,
+}
+
+/// Where a stream's records are.
+#[derive(Clone)]
+pub(crate) struct Layout {
+    pub(crate) name: Name,
+    /// Every change to the stream's row in `streams` is conditional on this, and replaces it.
+    pub(crate) version: Option<i64>,
+    pub(crate) stamp: Stamp,
+    /// The highest generation that a caller of a store without a host has passed.
+    pub(crate) generation: Generation,
+    pub(crate) head: Option<u64>,
+    /// The buckets that take no more records, by ascending numbers.
+    pub(crate) sealed: Arc<Vec<Bucket>>,
+    /// The bucket that takes the next records.
+    pub(crate) open: Option<(Bucket, Fill)>,
+    pub(crate) pack: OpenPack,
+}
+
+impl Layout {
+    /// All buckets, by ascending numbers.
+    pub(crate) fn buckets(&self) -> impl Iterator<Item = Bucket> {
+        self.sealed
+            .iter()
+            .copied()
+            .chain(self.open.map(|(bucket, _)| bucket))
+    }
+
+    pub(crate) fn open_id(&self) -> Option<i64> {
+        self.open.map(|(bucket, _)| bucket.id)
+    }
+
+    /// Sets the open bucket's last position.
+    pub(crate) fn end_at(&mut self, last: i32) {
+        if let Some((bucket, _)) = &mut self.open {
+            bucket.last = last;
+            self.head = self.head.max(bucket.head());
+        }
+    }
+}
+
+/// A stream's rows in `streams`, with the open bucket taken as empty. [`Query::Buckets`] leaves out what only
+/// writers need, and works on every schema.
+pub(crate) async fn stored_layout(cql: &Cql, query: Query, name: Name) -> Result<Layout> {
+    let rows: Vec<Row> = cql.rows(query.with((name,))).await?;
+    let cells = |row: &Row| -> [Option<i64>; 8] {
+        std::array::from_fn(|at| row.columns.get(at)?.as_ref()?.as_bigint())
+    };
+
+    // Each row is a bucket, and repeats the stream's static columns. A stream without buckets has a row with only those.
+    let [_, _, _, version, head, generation, slot, tenure] = rows.first().map(cells).unwrap_or_default();
+
+    let mut sealed = Vec::new();
+    let mut open = None;
+    for [id, first, last, ..] in rows.iter().map(cells) {
+        let (Some(id), Some(first)) = (id, first) else {
+            continue;
+        };
+        let bucket = |last| Bucket {
+            id,
+            first: first as u64,
+            last,
+        };
+        match last {
+            Some(last) => sealed.push(bucket(last.wrapping_sub(first) as i32)),
+            None => open = Some((bucket(-1), Fill::default())),
+        }
+    }
+    sealed.sort_by_key(|bucket| bucket.first);
+
+    Ok(Layout {
+        name,
+        version,
+        stamp: Stamp::stored(slot, tenure),
+        generation: Generation(generation.unwrap_or(0) as u64),
+        head: head.map(|head| head as u64),
+        sealed: Arc::new(sealed),
+        open,
+        pack: OpenPack::default(),
+    })
+}
+
+/// The layout for anybody but the owner. It covers every write that was answered before this call.
+pub(crate) async fn peek(cql: &Cql, name: Name) -> Result<Layout> {
+    let before = stored_layout(cql, Query::Buckets, name).await?;
+    let Some(open) = before.open_id() else {
+        return Ok(before);
+    };
+    let last = tail(cql, name, open).await?;
+
+    // If the bucket was sealed meanwhile, its tail may have held a late write, or have been dropped.
+    let mut layout = stored_layout(cql, Query::Buckets, name).await?;
+    if layout.open_id() == Some(open) {
+        layout.end_at(last);
+    }
+    Ok(layout)
+}
+
+/// The last position in an open bucket. Each write records how far the writes before it were confirmed. The rows
+/// beyond may be on too few replicas: reading all their columns makes the database repair them.
+pub(crate) async fn tail(cql: &Cql, name: Name, bucket: i64) -> Result<i32> {
+    let row: Option<(Bytes, i64, Option<i32>)> = cql.row(Query::Confirmed.with((name, bucket))).await?;
+    let confirmed = row.and_then(|(_, _, confirmed)| confirmed).unwrap_or(-1);
+
+    let rows: Vec<Row> = cql.rows(Query::Tail.with((name, bucket, confirmed))).await?;
+    let last = rows
+        .last()
+        .and_then(|row| row.columns.first()?.as_ref()?.as_int());
+    Ok(last.unwrap_or(confirmed))
+}

@@ -1,0 +1,116 @@
+//! A partition of the table `control`: its header, and its records.
+
+use crate::scylla::connection::{Bound, Cql, Query};
+use crate::scylla::error::Result;
+use bytes::Bytes;
+use drover_storage::control::{DirectoryKey, DirectoryKind};
+use drover_storage::{RealmId, StoreError};
+use drover_wire::cbor;
+
+/// A partition's static columns.
+#[derive(Clone, Default)]
+pub(crate) struct Header {
+    /// `None`: the partition does not exist.
+    pub(crate) version: Option<i64>,
+    /// The [tenure](super::stamp::Stamp::tenure) of the partition's last owner.
+    pub(crate) tenure: i64,
+    /// The highest generation that a caller of a store without a host has passed.
+    pub(crate) generation: i64,
+    /// The version that the last commit was conditional on. It identifies that commit.
+    pub(crate) committed_on: Option<i64>,
+    /// The directory entries that the last commit prepared.
+    pub(crate) prepared: Vec<DirectoryKey>,
+}
+
+impl Header {
+    /// The statement that sets the version and the tenure, if the partition still has this header's version.
+    pub(crate) fn fence<'a>(&self, name: &'a RealmId, version: Option<i64>) -> Bound<'a> {
+        Query::Fence.with((version, self.tenure, &*name.0, self.version))
+    }
+}
+
+/// A key as it is stored. It gets a leading byte, so that no bound of a range is empty.
+pub(crate) fn stored_key(key: &[u8]) -> Vec<u8> {
+    [&[0], key].concat()
+}
+
+/// The key of a directory entry, given the number of its kind.
+pub(crate) fn directory_key(kind: u64, name: &[u8]) -> Result<DirectoryKey> {
+    let kind = DirectoryKind::ALL.into_iter().find(|it| *it as u64 == kind);
+    Ok(DirectoryKey {
+        kind: kind.ok_or(StoreError::Damaged)?,
+        name: name.to_vec(),
+    })
+}
+
+/// Encodes [`Header::prepared`], as a CBOR sequence of kinds and names.
+pub(crate) fn encode_prepared(keys: &[DirectoryKey]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let mut writer = cbor::Writer::new(&mut bytes);
+    for key in keys {
+        writer.uint(key.kind as u64);
+        writer.bytes(&key.name);
+    }
+    bytes
+}
+
+/// The inverse of [`encode_prepared`].
+fn decode_prepared(bytes: &[u8]) -> Option<Vec<DirectoryKey>> {
+    let mut reader = cbor::Reader::new(bytes);
+    let mut keys = Vec::new();
+    while !reader.rest().is_empty() {
+        keys.push(directory_key(reader.uint().ok()?, reader.bytes().ok()?).ok()?);
+    }
+    Some(keys)
+}
+
+/// A partition's header. `None` if the partition starts with too many tombstones: to read static columns, Cassandra looks for
+/// the first row.
+async fn try_header(cql: &Cql, name: &RealmId) -> Result<Option<Header>> {
+    type Row = (Option<i64>, Option<i64>, Option<i64>, Option<i64>, Option<Bytes>);
+    let Some(mut rows) = cql.try_rows::<Row>(Query::Header.with((&*name.0,))).await? else {
+        return Ok(None);
+    };
+
+    let (version, tenure, generation, committed_on, prepared) = rows.pop().unwrap_or_default();
+    Ok(Some(Header {
+        version,
+        tenure: tenure.unwrap_or(0),
+        generation: generation.unwrap_or(0),
+        committed_on,
+        prepared: decode_prepared(&prepared.unwrap_or_default()).ok_or(StoreError::Damaged)?,
+    }))
+}
+
+/// The header of a partition that an owner has read before. Changes nothing.
+pub(crate) async fn header(cql: &Cql, name: &RealmId) -> Result<Header> {
+    try_header(cql, name).await?.ok_or(StoreError::NotCommitted)
+}
+
+/// As [`header`], for a partition that an earlier release may have filled with tombstones.
+pub(crate) async fn first_header(cql: &Cql, name: &RealmId) -> Result<Header> {
+    if let Some(header) = try_header(cql, name).await? {
+        return Ok(header);
+    }
+
+    // A row with the empty key precedes every tombstone. It is no record, so it may also land late.
+    let front = Query::PutFront.with((&*name.0, Vec::<u8>::new()));
+    cql.conditional(&[front])
+        .await
+        .or(Err(StoreError::NotCommitted))?;
+    header(cql, name).await
+}
+
+/// Makes sure that no commit on top of `header` can apply from now on. Returns the new version, or `None` if the
+/// partition had another version already.
+pub(crate) async fn fence(cql: &Cql, name: &RealmId, header: &Header) -> Result<Option<i64>> {
+    let version = cql.unique()?;
+    let is_applied = cql.conditional(&[header.fence(name, Some(version))]).await;
+    Ok(is_applied.or(Err(StoreError::NotCommitted))?.then_some(version))
+}
+
+/// The value in a record's own row.
+pub(crate) async fn stored_value(cql: &Cql, name: &RealmId, key: &[u8]) -> Result<Option<Bytes>> {
+    let row: Option<(Bytes,)> = cql.row(Query::Get.with((&*name.0, stored_key(key)))).await?;
+    Ok(row.map(|(value,)| value))
+}
