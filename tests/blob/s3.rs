@@ -148,12 +148,15 @@ async fn a_deleted_workspace_leaves_no_object_or_part_and_takes_none_of_another(
 
 /// The number of workspaces' objects and parts below one of the gateway's folders.
 fn objects(folder: &Path) -> usize {
-    let count = |path: PathBuf| match path.is_dir() {
-        true => objects(&path),
-        false => ["/ws:", "/_multipart/"]
-            .iter()
-            .any(|part| path.to_string_lossy().contains(part))
-            .into(),
+    let count = |path: PathBuf| {
+        if path.is_dir() {
+            objects(&path)
+        } else {
+            ["/ws:", "/_multipart/"]
+                .iter()
+                .any(|part| path.to_string_lossy().contains(part))
+                .into()
+        }
     };
     folder
         .read_dir()

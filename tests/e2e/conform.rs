@@ -100,9 +100,10 @@ fn an_invite_that_is_not_taken_is_told_in_one_sentence() {
             .output()
             .unwrap()
     };
-    let wrong = match relay.code.starts_with('2') {
-        true => relay.code.replacen('2', "3", 1),
-        false => format!("2{}", &relay.code[1..]),
+    let wrong = if relay.code.starts_with('2') {
+        relay.code.replacen('2', "3", 1)
+    } else {
+        format!("2{}", &relay.code[1..])
     };
     for (code, mention) in [("28T5", "28T5-CY4T-QKFF"), (&wrong, "used before or has expired")] {
         let done = conform(&["--invite", &relay.link, code]);

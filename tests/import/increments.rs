@@ -62,15 +62,16 @@ fn change(store: &dyn Store, random: &mut fastrand::Rng) {
             for _ in 0..random.usize(1..80) {
                 let (key, value) = (vec![random.u8(..)], Bytes::from(vec![random.u8(..3); 100]));
                 let value = (random.u8(..4) > 0).then_some(value);
-                match random.bool() {
-                    true => batch.writes.push(Write { key, value }),
-                    false => batch.directory.push((
+                if random.bool() {
+                    batch.writes.push(Write { key, value })
+                } else {
+                    batch.directory.push((
                         DirectoryKey {
                             kind: DirectoryKind::Token,
                             name: key,
                         },
                         value,
-                    )),
+                    ))
                 }
             }
             batch.writes.push(Write {

@@ -52,9 +52,10 @@ async fn a_workspace_is_whole_or_absent_after_kill_9() {
             .unwrap()
             .status
             .success();
-        match is_listed {
-            true => assert_eq!(team.log(&new).await, log),
-            false => assert!(how == "--add" && !has_finished && team.connect(&new).await.is_err()),
+        if is_listed {
+            assert_eq!(team.log(&new).await, log)
+        } else {
+            assert!(how == "--add" && !has_finished && team.connect(&new).await.is_err())
         }
         if !has_finished {
             assert!(command.status().unwrap().success());

@@ -221,9 +221,10 @@ impl Model {
         let (before, mut export) = (partials(self.place.path()), self.timer().spawn().unwrap());
         let is_due = || partials(self.place.path()) > before || export.try_wait().unwrap().is_some();
         Wait::USUAL.every_ms(1).until(is_due);
-        match self.random.bool() {
-            true => export.kill().unwrap(),
-            false => self.site.relay.kill(),
+        if self.random.bool() {
+            export.kill().unwrap()
+        } else {
+            self.site.relay.kill()
         }
         let done = export.wait_with_output().unwrap();
         self.site.relay.kill_and_restart();

@@ -80,9 +80,10 @@ fn the_data_folder_shows_where_the_relay_runs() {
         )
         .unwrap();
         assert_ends(&mut drover(etc, home, "trueseal pubkey"), 0, "");
-        let (code, mention) = match is_refused {
-            true => (78, format!("{:?} does.", home.join("ts.key"))),
-            false => (0, "creating a new one".into()),
+        let (code, mention) = if is_refused {
+            (78, format!("{:?} does.", home.join("ts.key")))
+        } else {
+            (0, "creating a new one".into())
         };
         assert_ends(&mut drover(etc, other, "trueseal pubkey"), code, &mention);
     }

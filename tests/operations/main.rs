@@ -63,9 +63,10 @@ fn released() -> Option<tempfile::TempDir> {
     let script = format!(r#"git archive {RELEASE} deploy LICENSE README.md | tar -x -C "$0""#);
     let mut extract = Command::new("sh");
     extract.args(["-c", &script]).arg(folder.path()).current_dir(ROOT);
-    match extract.output().unwrap().status.success() {
-        true => Some(folder),
-        false => skip("git does not have the last release"),
+    if extract.output().unwrap().status.success() {
+        Some(folder)
+    } else {
+        skip("git does not have the last release")
     }
 }
 

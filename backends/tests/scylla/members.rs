@@ -152,9 +152,10 @@ fn a_node_that_is_cut_off_or_hangs_is_replaced_and_joins_again_under_a_new_id() 
         await_shares([&a, &b], [512, 512]);
         let (id, version, name) = (b.id(), a.view().map.version, realms_of(&b).next().unwrap());
         let taken = a.metric("slots_taken_over_total");
-        match hangs {
-            true => b.shards(|shards| shards.hung = Some(Vec::new())),
-            false => b.proxy.cut(),
+        if hangs {
+            b.shards(|shards| shards.hung = Some(Vec::new()))
+        } else {
+            b.proxy.cut()
         }
         until(|| b.node.state() == NodeState::Lapsed);
         assert!(b.store.health() != Health::Ready && set_usage(&b, &name, 1).is_err());

@@ -68,9 +68,12 @@ fn fill_as_schema_2(keyspace: &Keyspace) {
     };
     wait(|done| store.commit(Partition::main(realm("a")), Generation::FIRST, batch, done)).unwrap();
     drop(store);
-    let drop = |(table, columns): (String, Vec<String>)| match OLD.iter().any(|old| old.0 == table) {
-        true => format!("ALTER TABLE $.{table} DROP ({})", columns.join(", ")),
-        false => format!("DROP TABLE $.{table}"),
+    let drop = |(table, columns): (String, Vec<String>)| {
+        if OLD.iter().any(|old| old.0 == table) {
+            format!("ALTER TABLE $.{table} DROP ({})", columns.join(", "))
+        } else {
+            format!("DROP TABLE $.{table}")
+        }
     };
     let mut statements: Vec<_> = additions(keyspace).into_iter().map(drop).collect();
     statements.push("UPDATE $.meta SET version = 2, holder = 7, beat = 1 WHERE id = 0 IF EXISTS".into());

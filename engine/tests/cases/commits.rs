@@ -226,9 +226,10 @@ fn a_realm_is_not_loaded_while_its_batch_is_in_flight() {
         let loads = w.store.calls(Kind::Load);
         assert_eq!(w.auth(c, &ws.founder, &[group(1)]), [], "it waits");
         assert_eq!(w.store.calls(Kind::Load), loads);
-        match lost {
-            false => w.release_one(Kind::Append),
-            true => w.fail_one(Kind::Append, Fault::NotCommitted),
+        if lost {
+            w.fail_one(Kind::Append, Fault::NotCommitted)
+        } else {
+            w.release_one(Kind::Append)
         }
         w.release(Kind::Append);
         let got = w.got(a);

@@ -11,9 +11,10 @@ fn entries(folder: &Path) -> Vec<PathBuf> {
 }
 
 fn sources(path: PathBuf) -> Vec<PathBuf> {
-    match path.is_dir() {
-        true => entries(&path).into_iter().flat_map(sources).collect(),
-        false => vec![path],
+    if path.is_dir() {
+        entries(&path).into_iter().flat_map(sources).collect()
+    } else {
+        vec![path]
     }
 }
 

@@ -593,9 +593,10 @@ fn a_client_that_catches_up_is_not_cut_off_by_a_commit_elsewhere() {
         let c = w.login(&Device::new(5), &[group(1), group(2)]);
         w.subscribe(c, group(1), 0);
         w.stop_reading(c, 0);
-        match reconciles {
-            true => w.say(c, recon(group(2), &opening(&[]))),
-            false => w.say(c, sub(group(2), 1)),
+        if reconciles {
+            w.say(c, recon(group(2), &opening(&[])))
+        } else {
+            w.say(c, sub(group(2), 1))
         }
         w.shaken(writer, group(1), b"one");
         w.stored(writer, group(1), b"between");

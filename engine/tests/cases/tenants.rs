@@ -415,9 +415,10 @@ struct Crashing(Memory, AtomicUsize);
 impl Scheduler for Crashing {
     fn schedule(&self, job: Job) {
         let take = || self.1.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1));
-        match job.is_write && take().is_err() {
-            true => job.run(None, None)(),
-            false => self.0.schedule(job),
+        if job.is_write && take().is_err() {
+            job.run(None, None)()
+        } else {
+            self.0.schedule(job)
         }
     }
 

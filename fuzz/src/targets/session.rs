@@ -205,9 +205,10 @@ impl<'a> Play<'a> {
     fn received(&mut self, message: &[u8]) {
         static ARRAYS: OnceLock<Shape> = OnceLock::new();
         static MAPS: OnceLock<Shape> = OnceLock::new();
-        let shape = match is_map(message) {
-            true => MAPS.get_or_init(map::frame),
-            false => ARRAYS.get_or_init(frames::frame),
+        let shape = if is_map(message) {
+            MAPS.get_or_init(map::frame)
+        } else {
+            ARRAYS.get_or_init(frames::frame)
         };
         assert_eq!(
             judge(shape, message),

@@ -166,13 +166,13 @@ impl State {
 
     /// Only a key that may list the bucket learns that an object is missing.
     fn object(&self, key: &str) -> Result<Arc<Vec<u8>>, S3Response> {
-        self.objects
-            .get(key)
-            .cloned()
-            .ok_or_else(|| match self.allowed.is_empty() {
-                true => S3Response::error(404, "NoSuchKey"),
-                false => S3Response::error(403, "AccessDenied"),
-            })
+        self.objects.get(key).cloned().ok_or_else(|| {
+            if self.allowed.is_empty() {
+                S3Response::error(404, "NoSuchKey")
+            } else {
+                S3Response::error(403, "AccessDenied")
+            }
+        })
     }
 
     fn list(&self, prefix: &str, max_keys: Option<&String>, token: Option<&String>) -> S3Response {

@@ -100,9 +100,10 @@ impl State {
             .split('/')
             .chain([&*to_sign])
             .fold(format!("AWS4{SECRET}").into_bytes(), mac);
-        match hex(&signature) == field("Signature")? {
-            true => Ok(()),
-            false => Err(S3Response::error(403, "SignatureDoesNotMatch")),
+        if hex(&signature) == field("Signature")? {
+            Ok(())
+        } else {
+            Err(S3Response::error(403, "SignatureDoesNotMatch"))
         }
     }
 }

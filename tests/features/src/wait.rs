@@ -69,9 +69,10 @@ impl Wait {
                 Ok(value) => return value,
                 Err(why) => assert!(began.elapsed() < timeout, "timed out: {why}"),
             }
-            match pause.is_zero() {
-                true => std::thread::yield_now(),
-                false => std::thread::sleep(pause),
+            if pause.is_zero() {
+                std::thread::yield_now()
+            } else {
+                std::thread::sleep(pause)
             }
         }
     }
@@ -91,9 +92,10 @@ impl Wait {
                         Ok(value) => return value,
                         Err(why) => last = why,
                     }
-                    match pause.is_zero() {
-                        true => tokio::task::yield_now().await,
-                        false => tokio::time::sleep(pause).await,
+                    if pause.is_zero() {
+                        tokio::task::yield_now().await
+                    } else {
+                        tokio::time::sleep(pause).await
                     }
                 }
             };

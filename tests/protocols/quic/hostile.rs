@@ -28,9 +28,10 @@ async fn oversized_frames_and_forbidden_streams_close_with_1() {
     }
     for is_uni in [true, false].repeat(5) {
         let mut peer = dialer.session(Features::ALL).await;
-        let mut stream = match is_uni {
-            true => peer.quic.open_uni().await.unwrap(),
-            false => peer.quic.open_bi().await.unwrap().0,
+        let mut stream = if is_uni {
+            peer.quic.open_uni().await.unwrap()
+        } else {
+            peer.quic.open_bi().await.unwrap().0
         };
         assert!(soon(stream.write_all(&flood)).await.is_err());
         peer.fails_with(Code::MalformedHeader).await;

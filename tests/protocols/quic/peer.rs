@@ -421,13 +421,14 @@ impl Proxy {
                 let is_up = from != relay;
                 client = if is_up { from } else { client };
                 let passes = (state.lock().unwrap().0)(is_up, &packet[..len]);
-                match passes {
-                    true => drop(
+                if passes {
+                    drop(
                         socket
                             .send_to(&packet[..len], if is_up { relay } else { client })
                             .await,
-                    ),
-                    false => state.lock().unwrap().1.push(len),
+                    )
+                } else {
+                    state.lock().unwrap().1.push(len)
                 }
             }
         });

@@ -122,9 +122,10 @@ async fn every_feature_set_works_after_a_move_between_shards() {
             }),
         ] {
             writer.send_raw(&frame).await;
-            match features.is_datagram(&frame) {
-                true => assert_eq!(peer.datagram().await, frame),
-                false => assert_eq!(peer.control.frame().await, Ok(frame)),
+            if features.is_datagram(&frame) {
+                assert_eq!(peer.datagram().await, frame)
+            } else {
+                assert_eq!(peer.control.frame().await, Ok(frame))
             }
         }
         assert_eq!(peer.ask(&Frame::Bye { reason: &[] }).await.0, "BYE");

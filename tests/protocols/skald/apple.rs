@@ -57,9 +57,10 @@ fn refusal(key: &rcgen::KeyPair, head: &Parts, body: &[u8]) -> Option<(u16, &'st
         .iter()
         .any(|name| parse(body)["aps"].get(name).is_some());
     // Apple may also take a type that does not match the payload, and then delay or drop the notification.
-    let (push_type, priorities) = match is_visible {
-        true => ("alert", &["", "10", "5", "1"][..]),
-        false => ("background", &["5"][..]),
+    let (push_type, priorities) = if is_visible {
+        ("alert", &["", "10", "5", "1"][..])
+    } else {
+        ("background", &["5"][..])
     };
     let rules = [
         (head.method != Method::POST, 405, "MethodNotAllowed"),

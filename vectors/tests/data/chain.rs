@@ -61,13 +61,12 @@ fn sets_encode_hash_link_and_verify_by_second_implementations() {
                 );
             }
         }
-        match step["refused"].is_null() {
-            true => {
-                assert_eq!(item_bytes(&fields["prev_hash"]), head, "{what}");
-                head = digest;
-                accepted += 1;
-            }
-            false => refused += 1,
+        if step["refused"].is_null() {
+            assert_eq!(item_bytes(&fields["prev_hash"]), head, "{what}");
+            head = digest;
+            accepted += 1;
+        } else {
+            refused += 1
         }
     }
     assert!(accepted >= 10 && refused >= 15, "{accepted} {refused}");

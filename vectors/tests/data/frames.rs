@@ -47,13 +47,14 @@ fn plain(value: &ciborium::Value) -> Item {
 /// Decodes a frame with `wire` and encodes it again.
 fn through_wire(bytes: &[u8], what: &str) -> Vec<u8> {
     let mut out = Vec::new();
-    match is_map(bytes) {
-        true => MapFrame::decode(bytes)
+    if is_map(bytes) {
+        MapFrame::decode(bytes)
             .unwrap_or_else(|error| panic!("{what}: {error:?}"))
-            .encode(&mut out),
-        false => Frame::decode(bytes)
+            .encode(&mut out)
+    } else {
+        Frame::decode(bytes)
             .unwrap_or_else(|error| panic!("{what}: {error:?}"))
-            .encode(&mut out),
+            .encode(&mut out)
     }
     out
 }
@@ -221,9 +222,10 @@ fn refused_bytes_are_refused_by_the_codec_with_the_rows_code() {
                 continue;
             };
             let message = scope.bytes(raw).unwrap();
-            let refused = match is_map(&message) {
-                true => MapFrame::decode(&message).err(),
-                false => Frame::decode(&message).err(),
+            let refused = if is_map(&message) {
+                MapFrame::decode(&message).err()
+            } else {
+                Frame::decode(&message).err()
             };
             if let Some(error) = refused {
                 let code = error.refusal.code;
