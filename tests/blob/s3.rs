@@ -6,7 +6,6 @@ use drover_test_support::relay::{Banner, Process, free_address};
 use drover_test_support::wait::until;
 use drover_wire::weald::blob::Request;
 use drover_wire::weald::error::Code;
-use std::io::Write as _;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -16,14 +15,8 @@ const SECRET: &str = "secret-of-the-test";
 struct Gateway(Process, tempfile::TempDir);
 
 impl Gateway {
-    fn start(address: &str) -> Option<Self> {
-        let Some(program) = std::env::var_os("VERSITYGW") else {
-            let _ = writeln!(
-                std::io::stderr(),
-                "skipped: VERSITYGW does not name the S3 server program"
-            );
-            return None;
-        };
+    fn start(address: &str) -> Self {
+        let program = std::env::var_os("VERSITYGW").expect("VERSITYGW is set");
         let root = tempfile::tempdir().unwrap();
         for folder in ["data/media", "meta"] {
             std::fs::create_dir_all(root.path().join(folder)).unwrap();
@@ -46,7 +39,7 @@ impl Gateway {
             assert_eq!(gateway.0.try_wait().unwrap(), None);
             TcpStream::connect(address).is_ok()
         });
-        Some(gateway)
+        gateway
     }
 }
 
@@ -73,10 +66,20 @@ async fn an_unreachable_bucket_stops_only_media() {
     );
     assert!(site.relay.private("/readyz").starts_with("HTTP/1.1 503"));
     assert!(site.relay.private("/servingz").starts_with("HTTP/1.1 200"));
+}
 
-    let Some(gateway) = Gateway::start(&address) else {
-        return;
-    };
+#[tokio::test]
+#[ignore = "needs VERSITYGW"]
+async fn media_work_once_the_bucket_is_reachable_and_stop_when_it_is_gone() {
+    let address = free_address();
+    let mut site = site(&address).await;
+    assert_eq!(
+        site.member.upload(b"data").await.unwrap_err().code(),
+        Some(Code::Backpressure)
+    );
+    assert!(site.relay.private("/readyz").starts_with("HTTP/1.1 503"));
+
+    let gateway = Gateway::start(&address);
     site.member.upload_and_claim(b"data").await;
     assert!(site.relay.private("/readyz").starts_with("HTTP/1.1 200"));
     // A missing bucket answers 404 for every object.
@@ -89,11 +92,10 @@ async fn an_unreachable_bucket_stops_only_media() {
 }
 
 #[tokio::test]
+#[ignore = "needs VERSITYGW"]
 async fn the_bucket_enforces_the_signed_request() {
     let address = free_address();
-    let Some(_gateway) = Gateway::start(&address) else {
-        return;
-    };
+    let _gateway = Gateway::start(&address);
     let mut site = site(&address).await;
     let url = site.member.put_url(b"data").await;
     assert_eq!([&b""[..], b"dat", b"datas"].map(|body| put(&url, body)), [403; 3]);
@@ -105,11 +107,10 @@ async fn the_bucket_enforces_the_signed_request() {
 }
 
 #[tokio::test]
+#[ignore = "needs VERSITYGW"]
 async fn a_deleted_workspace_leaves_no_object_or_part_and_takes_none_of_another() {
     let address = free_address();
-    let Some(gateway) = Gateway::start(&address) else {
-        return;
-    };
+    let gateway = Gateway::start(&address);
     let mut site = site(&address).await;
     let kept = site.member.upload_and_claim(b"kept").await;
     let bucket = gateway.1.path().join("data/media");
@@ -168,11 +169,10 @@ fn objects(folder: &Path) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "needs VERSITYGW"]
 async fn objects_are_assembled_collected_and_archived() {
     let address = free_address();
-    let Some(gateway) = Gateway::start(&address) else {
-        return;
-    };
+    let gateway = Gateway::start(&address);
     let mut site = site(&address).await;
     let (kept, unclaimed) = (content(PART + 7), content(PART + 8));
     site.member.upload_and_claim(&kept).await;

@@ -146,18 +146,18 @@ struct Mounted {
 }
 
 impl Mounted {
-    /// `None` where this test may not mount one.
-    fn tmpfs(size: &str) -> Option<Self> {
+    fn tmpfs(size: &str) -> Self {
         let place = tempfile::tempdir().unwrap();
         let mount = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"])
             .arg(place.path())
-            .output();
-        if mount.is_ok_and(|mount| mount.status.success()) {
-            return Some(Self { place });
-        }
-        println!("skipped: this user may not mount a tmpfs; writes that fail are injected instead");
-        None
+            .output()
+            .unwrap();
+        assert!(
+            mount.status.success(),
+            "this user may not mount a tmpfs: {mount:?}"
+        );
+        Self { place }
     }
 
     fn resize(&self, size: &str) {
@@ -182,10 +182,9 @@ impl Drop for Mounted {
 
 /// A log that has filled its disk: a DROP is taken, and what it deletes makes room for SENDs, in the same process.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the right to mount"]
 async fn a_drop_makes_room_on_a_full_disk() {
-    let Some(mounted) = Mounted::tmpfs("520m") else {
-        return;
-    };
+    let mounted = Mounted::tmpfs("520m");
     let database = mounted.database();
     let mut settings = OPEN_BUDGETS.to_vec();
     settings.push(("WEALD_RELAY_DATABASE_URL", &database));
@@ -206,12 +205,11 @@ async fn a_drop_makes_room_on_a_full_disk() {
     drop((relay, mounted));
 }
 
-/// A real file system that is really full, where this test may mount one.
+/// A real file system that is really full.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the right to mount"]
 async fn a_full_file_system_is_backpressure_and_heals() {
-    let Some(mounted) = Mounted::tmpfs("300m") else {
-        return;
-    };
+    let mounted = Mounted::tmpfs("300m");
     let database = mounted.database();
     let mut settings = OPEN_BUDGETS.to_vec();
     settings.push(("WEALD_RELAY_DATABASE_URL", &database));
@@ -237,10 +235,9 @@ async fn a_full_file_system_is_backpressure_and_heals() {
 
 /// The first start finds no room for a workspace: its invite is printed once there is, by the same process.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the right to mount"]
 async fn the_first_invite_comes_once_there_is_room() {
-    let Some(mounted) = Mounted::tmpfs("64m") else {
-        return;
-    };
+    let mounted = Mounted::tmpfs("64m");
     let database = mounted.database();
     let mut relay = Relay::start_without_invite(&[("WEALD_RELAY_DATABASE_URL", &database)]);
     assert!(!is_ready(&relay) && !relay.read_invite());
@@ -254,10 +251,9 @@ async fn the_first_invite_comes_once_there_is_room() {
 
 /// A repair that has no room says what it needs. What it began is no store; the same command makes one once there is room.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the right to mount"]
 async fn a_repair_without_room_leaves_no_store() {
-    let Some(mounted) = Mounted::tmpfs("64m") else {
-        return;
-    };
+    let mounted = Mounted::tmpfs("64m");
     let mut relay = Relay::start(&OPEN_BUDGETS);
     let mut ledger = Ledger::open(&relay).await;
     assert_eq!(ledger.send(&relay, 1_000).await, Fate::Acknowledged);

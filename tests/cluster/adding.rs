@@ -7,10 +7,9 @@ use drover_client::trueseal::Keypair;
 use drover_test_support::relay::Relay;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn tenants_are_added_and_replaced_on_their_owners() {
-    let Some(cluster) = Cluster::of_three(&[]).await else {
-        return;
-    };
+    let cluster = Cluster::of_three(&[]).await;
     let path = |name| cluster.folder.path().join(name).display().to_string();
     let (team, one) = (Team::found(&cluster[0]).await, path("one.tar"));
     let other = &cluster[(cluster.owner(&team.name) + 1) % 3];

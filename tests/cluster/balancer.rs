@@ -3,7 +3,7 @@
 use crate::clients::{Target, Team, create_workspace};
 use crate::database::Keyspace;
 use crate::nodes::{Cluster, TOKEN, free_for_both, private_file};
-use crate::{skip, until};
+use crate::until;
 use drover_client::Tls;
 use drover_test_support::http;
 use drover_test_support::relay::Process;
@@ -135,13 +135,13 @@ fn start_haproxy(cluster: &Cluster, address: &str) -> Haproxy {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL, haproxy"]
 async fn among_many_names_clients_reach_their_owner_after_a_reload_and_a_failover() {
-    if Command::new("haproxy").arg("-v").output().is_err() {
-        return skip("haproxy is not installed");
-    }
-    let Some(mut cluster) = Cluster::new(&[]).await else {
-        return;
-    };
+    Command::new("haproxy")
+        .arg("-v")
+        .output()
+        .expect("haproxy is installed");
+    let mut cluster = Cluster::new(&[]).await;
     cluster.add(&[]).start();
     let mut teams = Vec::new();
     for _ in 0..9 {
@@ -209,10 +209,9 @@ async fn among_many_names_clients_reach_their_owner_after_a_reload_and_a_failove
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn every_node_lists_the_owner_of_each_hostname_and_tells_of_changes() {
-    let Some(cluster) = Cluster::of_three(&[]).await else {
-        return;
-    };
+    let cluster = Cluster::of_three(&[]).await;
     let (name, _) = create_workspace(&cluster[0]).await;
     let owner = cluster.owner(&name);
     let line = format!("{name} {}\n", cluster.id(owner));

@@ -1,7 +1,6 @@
 //! `drover bench cluster` at its smallest size.
 
 use crate::nodes::MACHINE;
-use crate::skip;
 use drover_test_support::relay::program;
 use serde_json::Value;
 use std::process::Command;
@@ -9,9 +8,7 @@ use std::process::Command;
 #[test]
 #[ignore = "takes one to two minutes"]
 fn the_bench_reports_every_comparison_and_leaves_nothing_behind() {
-    let Ok(database) = std::env::var("DROVER_TEST_CQL") else {
-        return skip("DROVER_TEST_CQL names no database");
-    };
+    let database = std::env::var("DROVER_TEST_CQL").expect("DROVER_TEST_CQL is set");
     let _machine = MACHINE.blocking_lock();
     let folder = tempfile::tempdir().unwrap();
     let size =

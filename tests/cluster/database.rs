@@ -79,10 +79,9 @@ fn assert_refused(node: &mut Node, mention: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn no_number_is_given_twice_after_the_database_went_back_in_time() {
-    let Some(mut cluster) = Cluster::new(&WEALD).await else {
-        return;
-    };
+    let mut cluster = Cluster::new(&WEALD).await;
     cluster.add(&[]).start();
     let (team, keyspace) = (Team::found(&cluster[0]).await, Keyspace::of(&cluster).await);
     let at = cluster[0].target.clone();
@@ -114,10 +113,9 @@ async fn no_number_is_given_twice_after_the_database_went_back_in_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn a_node_outside_the_home_is_refused_and_a_damaged_row_stops_nobody() {
-    let Some(mut cluster) = Cluster::new(&WEALD).await else {
-        return;
-    };
+    let mut cluster = Cluster::new(&WEALD).await;
     cluster.add(&[]).start();
     // In one datacenter, both levels mean the same quorum.
     cluster.add(&[("DROVER_SCYLLA_CONSISTENCY", "quorum")]).start();

@@ -162,10 +162,9 @@ fn kill_a_database_node(_: &mut Cluster, load: &mut Load, _: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn an_owner_that_is_killed_paused_or_cut_off_is_replaced_and_nothing_is_lost() {
-    let Some(mut cluster) = Cluster::of_three(&[]).await else {
-        return;
-    };
+    let mut cluster = Cluster::of_three(&[]).await;
     let mut load = Load::start(&cluster).await;
     for (fault, team) in [kill as Fault, pause, cut].into_iter().zip(load.teams.clone()) {
         let owner = cluster.owner(&team.name);
@@ -181,15 +180,14 @@ async fn an_owner_that_is_killed_paused_or_cut_off_is_replaced_and_nothing_is_lo
 
 /// Every node is restarted, so the hub moves too. Sweeps run all the time.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn a_rolling_restart_a_drain_and_a_balance_lose_nothing_and_fence_nobody() {
     let sweeps = [
         ("DROVER_TRUESEAL_REAP_INTERVAL", "2s"),
         ("DROVER_SKALD_GC_INTERVAL_SECS", "2"),
         ("WEALD_RELAY_JANITOR_INTERVAL_MS", "2000"),
     ];
-    let Some(mut cluster) = Cluster::of_three(&sweeps).await else {
-        return;
-    };
+    let mut cluster = Cluster::of_three(&sweeps).await;
     let mut load = Load::start(&cluster).await;
     for (fault, node) in [
         (restart as Fault, 0),
@@ -206,6 +204,7 @@ async fn a_rolling_restart_a_drain_and_a_balance_lose_nothing_and_fence_nobody()
 
 /// `DROVER_TEST_SOAK_MINUTES` sets the length, and `DROVER_TEST_SEED` repeats a choice of faults.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn soak_a_random_fault_every_twenty_seconds_loses_nothing() {
     let number = |name| Some(std::env::var(name).ok()?.parse::<u64>().expect(name));
     let length = Duration::from_mins(number("DROVER_TEST_SOAK_MINUTES").unwrap_or(2));
@@ -224,9 +223,7 @@ async fn soak_a_random_fault_every_twenty_seconds_loses_nothing() {
         ("drain", drain),
         ("balance", balance),
     ];
-    let Some(mut cluster) = Cluster::of_three_with_gates(&[]).await else {
-        return;
-    };
+    let mut cluster = Cluster::of_three_with_gates(&[]).await;
     println!("DROVER_TEST_SEED={seed}");
     let (mut load, mut random) = (Load::start(&cluster).await, fastrand::Rng::with_seed(seed));
     let began = Instant::now();

@@ -86,10 +86,9 @@ async fn send_to_a_paused_owner(cluster: &mut Cluster, before_resuming: impl FnO
 const SLOW_LOGINS: [(&str, &str); 1] = [("WEALD_RELAY_HANDSHAKE_TIMEOUT_MS", "120000")];
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn an_owner_that_was_paused_or_is_cut_off_serves_nothing_from_memory() {
-    let Some(mut cluster) = Cluster::of_three(&SLOW_LOGINS).await else {
-        return;
-    };
+    let mut cluster = Cluster::of_three(&SLOW_LOGINS).await;
     send_to_a_paused_owner(&mut cluster, |_, _| ()).await;
     cluster.await_even_shares();
 
@@ -138,11 +137,10 @@ async fn an_owner_that_was_paused_or_is_cut_off_serves_nothing_from_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL, libfaketime"]
 async fn an_owner_whose_clocks_stood_still_acknowledges_nothing_that_is_lost() {
-    let Some(mut cluster) = Cluster::new(&SLOW_LOGINS).await else {
-        return;
-    };
-    let Some(library) = faketime() else { return };
+    let mut cluster = Cluster::new(&SLOW_LOGINS).await;
+    let library = faketime();
     for _ in 0..2 {
         cluster.add(&[]).fake_clocks(&library, false).start();
     }
@@ -151,11 +149,10 @@ async fn an_owner_whose_clocks_stood_still_acknowledges_nothing_that_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL, libfaketime"]
 async fn deletions_hold_although_wall_clocks_differ_and_jump() {
-    let Some(mut cluster) = Cluster::new(&[]).await else {
-        return;
-    };
-    let Some(library) = faketime() else { return };
+    let mut cluster = Cluster::new(&[]).await;
+    let library = faketime();
     let devices = [(); 8].map(|()| Keypair::generate());
     cluster.add(&[]).fake_clocks(&library, true).start();
     cluster[0].set_clock(3600.0);
@@ -216,10 +213,9 @@ impl Drop for Stopped {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn a_node_with_a_hanging_shard_is_replaced_and_joins_again() {
-    let Some(mut cluster) = Cluster::new(&[]).await else {
-        return;
-    };
+    let mut cluster = Cluster::new(&[]).await;
     cluster.add(&[]).start();
     cluster.add(&[]).start();
     cluster.await_even_shares();

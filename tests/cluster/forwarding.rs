@@ -20,10 +20,9 @@ use std::net::Ipv4Addr;
 
 /// One cluster serves all these checks, because a keyspace is slow to create.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn clients_on_three_nodes_see_one_relay() {
-    let Some(cluster) = Cluster::of_three(&[]).await else {
-        return;
-    };
+    let cluster = Cluster::of_three(&[]).await;
     let nodes = [0, 1, 2].map(|node| cluster[node].target.clone());
     let mut team = Team::found(cluster.any()).await;
     everybody_gets_every_envelope_in_one_order(&nodes, &team).await;
@@ -311,11 +310,10 @@ async fn one_session_pushes_to_inboxes_on_all_nodes(nodes: &[Target; 3]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn a_node_of_weight_zero_serves_every_protocol_and_front_end() {
     // The conformance suite expects the default budgets.
-    let Some(mut cluster) = Cluster::new(&[("WEALD_RELAY_SEND_FRAMES_PER_MINUTE", "")]).await else {
-        return;
-    };
+    let mut cluster = Cluster::new(&[("WEALD_RELAY_SEND_FRAMES_PER_MINUTE", "")]).await;
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".into()]).unwrap();
     let certificate = private_file(cluster.folder.path(), "cert.pem", made.cert.pem());
     let key = private_file(cluster.folder.path(), "key.pem", made.signing_key.serialize_pem());

@@ -1,4 +1,4 @@
-//! Several relay processes on one database. The tests that need it are skipped without `DROVER_TEST_CQL`;
+//! Several relay processes on one database. The tests that need it are ignored by default;
 //! `tests/services/cql-tests` runs them.
 //!
 //! | Module | Contents |

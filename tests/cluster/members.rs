@@ -3,7 +3,7 @@
 use crate::clients::{Team, blob_number, identity, oldest_blob, push_to_all};
 use crate::load::Load;
 use crate::nodes::{Cluster, Node, SECRET, private_file};
-use crate::{skip, until};
+use crate::until;
 use drover_client::trueseal::Keypair;
 use drover_test_support::relay::{program, settings};
 use std::process::{Command, Output};
@@ -76,10 +76,9 @@ fn settings_that_cannot_work_in_a_cluster_are_refused_by_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn nodes_that_start_together_form_one_cluster_that_admits_only_their_like() {
-    let Some(mut cluster) = Cluster::new(&[]).await else {
-        return;
-    };
+    let mut cluster = Cluster::new(&[]).await;
     (0..3).for_each(|_| cluster.add(&[]).spawn());
     cluster.nodes.iter_mut().for_each(Node::await_ready);
     cluster.await_even_shares();
@@ -157,10 +156,9 @@ async fn nodes_that_start_together_form_one_cluster_that_admits_only_their_like(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn a_relay_without_a_secret_admits_nobody_and_a_protocol_runs_alone_on_several_nodes() {
-    let Some(mut cluster) = Cluster::new(&[]).await else {
-        return;
-    };
+    let mut cluster = Cluster::new(&[]).await;
     let devices = [(); 8].map(|()| Keypair::generate());
     cluster
         .add(&[("DROVER_NODE_SECRET", "")])
@@ -184,10 +182,9 @@ async fn a_relay_without_a_secret_admits_nobody_and_a_protocol_runs_alone_on_sev
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn a_thousand_realms_of_a_dead_node_move_in_one_change_of_the_map() {
-    let Some(mut cluster) = Cluster::new(&[]).await else {
-        return;
-    };
+    let mut cluster = Cluster::new(&[]).await;
     cluster.add(&[("DROVER_NODE_WEIGHT", "100")]).start();
     cluster.add(&[]).start();
     until("the shares follow the weights", || {
@@ -206,13 +203,10 @@ async fn a_thousand_realms_of_a_dead_node_move_in_one_change_of_the_map() {
 
 /// `DROVER_TEST_OLD_PROGRAM` names a release with schema 2.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL, DROVER_TEST_OLD_PROGRAM"]
 async fn a_keyspace_of_the_previous_schema_is_upgraded_once_its_relay_has_stopped() {
-    let Some(old) = std::env::var_os("DROVER_TEST_OLD_PROGRAM") else {
-        return skip("DROVER_TEST_OLD_PROGRAM names no earlier release");
-    };
-    let Some(mut cluster) = Cluster::new(&[]).await else {
-        return;
-    };
+    let old = std::env::var_os("DROVER_TEST_OLD_PROGRAM").expect("DROVER_TEST_OLD_PROGRAM is set");
+    let mut cluster = Cluster::new(&[]).await;
     cluster.add(&[("DROVER_NODE_SECRET", "")]).program = old.into();
     cluster[0].start();
     let mut load = Load::start(&cluster).await;

@@ -2,7 +2,7 @@
 
 use crate::clients::{EDGES, HUB, Target, identity};
 use crate::proxy::{Gate, Proxy};
-use crate::{skip, until};
+use crate::until;
 use drover_client::trueseal::Keypair;
 use drover_test_support::http;
 use drover_test_support::relay::{CASSANDRA, Process, print_end_of, program, settings};
@@ -104,13 +104,10 @@ pub(crate) fn private_file(folder: &Path, name: &str, text: impl ToString) -> St
 }
 
 impl Cluster {
-    /// A cluster without nodes; `None` if there is no database. An empty value in `env` unsets a setting.
-    pub(crate) async fn new(env: &[(&str, &str)]) -> Option<Self> {
-        let Ok(database) = std::env::var("DROVER_TEST_CQL") else {
-            skip("DROVER_TEST_CQL names no database");
-            return None;
-        };
-        Some(Self::on(database, env).await)
+    /// A cluster without nodes. An empty value in `env` unsets a setting.
+    pub(crate) async fn new(env: &[(&str, &str)]) -> Self {
+        let database = std::env::var("DROVER_TEST_CQL").expect("DROVER_TEST_CQL is set");
+        Self::on(database, env).await
     }
 
     /// One relay on the embedded store, not started. It needs no database.
@@ -163,23 +160,23 @@ impl Cluster {
     }
 
     /// Three nodes with even shares.
-    pub(crate) async fn of_three(env: &[(&str, &str)]) -> Option<Self> {
-        let mut cluster = Self::new(env).await?;
+    pub(crate) async fn of_three(env: &[(&str, &str)]) -> Self {
+        let mut cluster = Self::new(env).await;
         for _ in 0..3 {
             cluster.add(&[]).start();
         }
         cluster.await_even_shares();
-        Some(cluster)
+        cluster
     }
 
     /// The same, with links that can be cut.
-    pub(crate) async fn of_three_with_gates(env: &[(&str, &str)]) -> Option<Self> {
-        let mut cluster = Self::new(env).await?;
+    pub(crate) async fn of_three_with_gates(env: &[(&str, &str)]) -> Self {
+        let mut cluster = Self::new(env).await;
         for _ in 0..3 {
             cluster.add(&[]).behind_gate().start();
         }
         cluster.await_even_shares();
-        Some(cluster)
+        cluster
     }
 
     /// The first node cannot dial the second any more.
@@ -350,15 +347,12 @@ impl Drop for Cluster {
     }
 }
 
-/// libfaketime, if it is installed. If not, the test is reported as skipped.
-pub(crate) fn faketime() -> Option<String> {
+/// The path of libfaketime.
+pub(crate) fn faketime() -> String {
     let folders = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
     let mut libraries = folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"));
     let found = libraries.find(|library| library.exists());
-    if found.is_none() {
-        skip("libfaketime is not installed");
-    }
-    found.map(|library| library.display().to_string())
+    found.expect("libfaketime is installed").display().to_string()
 }
 
 impl Node {

@@ -5,17 +5,16 @@ use crate::faults::{cut_from_peers, cut_one_link};
 use crate::load::Load;
 use crate::members::assert_refused;
 use crate::nodes::Cluster;
-use crate::{skip, until};
+use crate::until;
 use drover_test_support::relay::program;
 use std::collections::BTreeSet;
 
 const SHORT_LEASE: (&str, &str) = ("DROVER_NODE_LEASE", "3s");
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn a_node_that_is_cut_off_from_its_peers_one_way_or_both_owns_nothing_and_is_not_ready() {
-    let Some(mut cluster) = Cluster::of_three_with_gates(&[SHORT_LEASE]).await else {
-        return;
-    };
+    let mut cluster = Cluster::of_three_with_gates(&[SHORT_LEASE]).await;
     let mut load = Load::start(&cluster).await;
     let owner = cluster.owner(&load.teams[0].name);
     cut_from_peers(&mut cluster, &mut load, owner);
@@ -24,10 +23,9 @@ async fn a_node_that_is_cut_off_from_its_peers_one_way_or_both_owns_nothing_and_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn a_node_with_a_wrong_address_is_not_ready_and_gets_no_slots_of_one_that_goes() {
-    let Some(mut cluster) = Cluster::new(&[SHORT_LEASE]).await else {
-        return;
-    };
+    let mut cluster = Cluster::new(&[SHORT_LEASE]).await;
     (0..2).for_each(|_| cluster.add(&[]).start());
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let wrong = silent.local_addr().unwrap().to_string();
@@ -48,14 +46,13 @@ async fn a_node_with_a_wrong_address_is_not_ready_and_gets_no_slots_of_one_that_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn a_laxer_or_read_only_node_changes_nothing_for_the_clients_of_the_others() {
     const STRICTER: [(&str, &str); 2] = [
         ("WEALD_RELAY_MIN_ENC", "mls"),
         ("WEALD_RELAY_ACCESS_SET", "enforce"),
     ];
-    let Some(mut cluster) = Cluster::new(&[SHORT_LEASE]).await else {
-        return;
-    };
+    let mut cluster = Cluster::new(&[SHORT_LEASE]).await;
     // A rolling restart towards the stricter rules works, and the way back is refused.
     cluster.add(&[("WEALD_RELAY_ACCESS_SET", "off")]).start();
     cluster.add(&STRICTER).start();
@@ -95,10 +92,9 @@ async fn a_laxer_or_read_only_node_changes_nothing_for_the_clients_of_the_others
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn read_only_nodes_keep_their_slots_from_a_writer_that_they_cannot_reach() {
-    let Some(mut cluster) = Cluster::new(&[SHORT_LEASE]).await else {
-        return;
-    };
+    let mut cluster = Cluster::new(&[SHORT_LEASE]).await;
     for _ in 0..2 {
         cluster.add(&[("WEALD_RELAY_WRITE_MODE", "read_only")]).spawn();
     }
@@ -123,13 +119,11 @@ async fn read_only_nodes_keep_their_slots_from_a_writer_that_they_cannot_reach()
 
 /// `DROVER_TEST_OLD_CLUSTER_PROGRAM` names a build of 588bd21a, whose nodes report neither links nor policies.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL, DROVER_TEST_OLD_CLUSTER_PROGRAM"]
 async fn a_cluster_of_the_previous_release_is_upgraded_by_a_rolling_restart() {
-    let Some(old) = std::env::var_os("DROVER_TEST_OLD_CLUSTER_PROGRAM") else {
-        return skip("DROVER_TEST_OLD_CLUSTER_PROGRAM names no earlier release with clusters");
-    };
-    let Some(mut cluster) = Cluster::new(&[]).await else {
-        return;
-    };
+    let old =
+        std::env::var_os("DROVER_TEST_OLD_CLUSTER_PROGRAM").expect("DROVER_TEST_OLD_CLUSTER_PROGRAM is set");
+    let mut cluster = Cluster::new(&[]).await;
     for node in 0..3 {
         cluster.add(&[]).program = old.clone().into();
         cluster[node].start();

@@ -19,10 +19,9 @@ const NEXT_SECRET: &str = "the-next-secret-of-the-test-cluster-0123456789";
 
 /// One cluster serves all these checks, because a keyspace is slow to create.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn every_node_answers_for_the_whole_cluster() {
-    let Some(mut cluster) = Cluster::new(&[("WEALD_RELAY_RETENTION_DAYS", "1")]).await else {
-        return;
-    };
+    let mut cluster = Cluster::new(&[("WEALD_RELAY_RETENTION_DAYS", "1")]).await;
     // The secret is in mid-rotation.
     for [used, accepted] in [
         [SECRET, NEXT_SECRET],
@@ -48,11 +47,9 @@ async fn every_node_answers_for_the_whole_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn every_node_serves_the_sealed_invites() {
-    let Some(cluster) = Cluster::of_three(&[("WEALD_RELAY_BOOTSTRAP_HANDOFF_PUBKEY", HANDOFF_KEY)]).await
-    else {
-        return;
-    };
+    let cluster = Cluster::of_three(&[("WEALD_RELAY_BOOTSTRAP_HANDOFF_PUBKEY", HANDOFF_KEY)]).await;
     let bearer = http::bearer(TOKEN);
     let page = |path: &str, headers: &str| {
         let pages = Vec::from_iter(

@@ -22,10 +22,9 @@ async fn send_until_closed(team: Team, mut connection: Connection) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn stopping_all_nodes_at_once_saves_the_totals() {
-    let Some(mut cluster) = Cluster::of_three(&[]).await else {
-        return;
-    };
+    let mut cluster = Cluster::of_three(&[]).await;
     let mut teams = Vec::new();
     for _ in 0..9 {
         teams.push(Team::found(cluster.any()).await);

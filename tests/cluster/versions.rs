@@ -6,7 +6,7 @@ use crate::clients::{Team, create_workspace};
 use crate::database::Keyspace;
 use crate::load::Load;
 use crate::nodes::{Cluster, Node};
-use crate::{skip, until};
+use crate::until;
 use drover_backends::scylla::simulated::{NEWEST_VERSION, TABLES};
 use drover_storage::embedded::Embedded;
 use drover_storage::internal::formats::Formats;
@@ -36,12 +36,9 @@ const RELEASED_STREAMS: std::ops::RangeInclusive<u8> = 1..=6;
 /// The hash of the tables' definitions in 0.2.0.
 const RELEASED_TABLES: &str = "01cdec912a273903";
 
-fn released_program() -> Option<PathBuf> {
+fn released_program() -> PathBuf {
     let program = std::env::var_os("DROVER_TEST_RELEASED_PROGRAM");
-    if program.is_none() {
-        skip("DROVER_TEST_RELEASED_PROGRAM names no build of the last release");
-    }
-    program.map(PathBuf::from)
+    program.expect("DROVER_TEST_RELEASED_PROGRAM is set").into()
 }
 
 /// Makes the operator's requests that leave records of their own.
@@ -114,10 +111,9 @@ async fn this_release_writes_no_version_or_kind_of_record_that_the_last_does_not
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_RELEASED_PROGRAM"]
 async fn the_last_release_runs_on_the_embedded_store_and_reads_the_archives_of_this_one() {
-    let Some(released) = released_program() else {
-        return;
-    };
+    let released = released_program();
     let mut cluster = Cluster::embedded().await;
     cluster[0].set("DROVER_ERASE_INTERVAL", "1s").start();
     let mut load = Load::start(&cluster).await;
@@ -153,13 +149,10 @@ async fn the_last_release_runs_on_the_embedded_store_and_reads_the_archives_of_t
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL, DROVER_TEST_RELEASED_PROGRAM"]
 async fn a_cluster_goes_back_to_the_last_release_one_node_at_a_time() {
-    let Some(released) = released_program() else {
-        return;
-    };
-    let Some(mut cluster) = Cluster::of_three(&[]).await else {
-        return;
-    };
+    let released = released_program();
+    let mut cluster = Cluster::of_three(&[]).await;
     let mut load = Load::start(&cluster).await;
     operate(&cluster, &load.teams[0]).await;
     cluster[0].command(&["migrate"]);
@@ -180,10 +173,9 @@ async fn a_cluster_goes_back_to_the_last_release_one_node_at_a_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn a_keyspace_rises_on_migrate_beside_its_nodes_unless_one_does_not_know_the_version() {
-    let Some(mut cluster) = Cluster::new(&[]).await else {
-        return;
-    };
+    let mut cluster = Cluster::new(&[]).await;
     cluster.add(&[]).command(&["migrate"]);
     let keyspace = Keyspace::of(&cluster).await;
     keyspace

@@ -212,10 +212,12 @@ document.body.textContent = `checked: ${labels > 0}, wrong: [${wrong}]`;
 ";
 
 #[test]
+#[ignore = "needs chromium"]
 fn the_pages_fit_a_wide_window_and_a_phone() {
-    if Command::new("chromium").arg("--version").output().is_err() {
-        return eprintln!("skipped: chromium is not installed");
-    }
+    Command::new("chromium")
+        .arg("--version")
+        .output()
+        .expect("chromium is installed");
     let files = Files::new();
     let [json, report, compared] = ["a.json", "a.html", "b.html"].map(|name| files.shown(name));
     let line = "media --spawn --transports ws --calls 1,2 --frames 10 --seconds 0.2 --runs 1";

@@ -2,7 +2,6 @@
 //! bounds of times are asserted.
 
 use crate::bench::{Files, bench, command, figure, read, rows};
-use crate::experiments::has_link;
 use drover_test_support::relay::Process;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -19,10 +18,8 @@ fn report(line: &str) -> Value {
 
 /// Each frame has to wait for all frames before it, far beyond the end of the run.
 #[test]
+#[ignore = "needs the emulated link"]
 fn frames_that_arrive_long_after_the_run_are_late_and_not_lost() {
-    if !has_link() {
-        return;
-    }
     let load = "--senders 1 --size 1400 --transports ws --seconds 0.2 --runs 1";
     let report = report(&format!("{CALL} {load} --link up.rate=80"));
     let row = rows(&report, "media")[0];
@@ -33,10 +30,8 @@ fn frames_that_arrive_long_after_the_run_are_late_and_not_lost() {
 }
 
 #[test]
+#[ignore = "needs the emulated link"]
 fn a_replay_over_a_long_path_fetches_each_envelope_once() {
-    if !has_link() {
-        return;
-    }
     let report = report("replay --spawn --envelopes 60 --seconds 0.01 --runs 1 --link delay=35");
     let row = rows(&report, "replay")[0];
     assert_eq!((figure(row, "stalls"), figure(row, "duplicates")), (0.0, 0.0));
@@ -92,10 +87,8 @@ fn a_relay_that_dies_leaves_the_figures_so_far() {
 }
 
 #[test]
+#[ignore = "needs the emulated link"]
 fn runs_take_different_stretches_of_a_trace_and_different_talk_spurts() {
-    if !has_link() {
-        return;
-    }
     let files = Files::new();
     // 12 Mbit/s for two seconds, and then a quarter of that.
     let times = (1..=2000).chain((2004..=4000).step_by(4));
@@ -126,10 +119,8 @@ fn runs_take_different_stretches_of_a_trace_and_different_talk_spurts() {
 }
 
 #[test]
+#[ignore = "needs the emulated link"]
 fn a_shared_bottleneck_shows_both_flows_and_the_senders_state_in_every_form() {
-    if !has_link() {
-        return;
-    }
     let files = Files::new();
     let (csv, svg) = (files.shown("a.csv"), files.shown("plots"));
     let load = "fanout --spawn --connections 1 --size 1024 --seconds 0.5 --runs 1 --link delay=3,down.rate=2000,queue=24";
@@ -171,10 +162,8 @@ fn a_shared_bottleneck_shows_both_flows_and_the_senders_state_in_every_form() {
 }
 
 #[test]
+#[ignore = "needs the emulated link"]
 fn codel_marks_the_packets_of_tcp_and_quic_in_both_directions() {
-    if !has_link() {
-        return;
-    }
     // The first burst alone stays in the queue for longer than CoDel's interval.
     let load =
         "--spawn --connections 1 --size 1024 --window 24 --seconds 1 --runs 1 --transports ws,quic-streams";
@@ -193,10 +182,8 @@ fn codel_marks_the_packets_of_tcp_and_quic_in_both_directions() {
 }
 
 #[test]
+#[ignore = "needs the emulated link"]
 fn each_competing_flow_waits_for_its_start_and_the_series_begins_with_the_load() {
-    if !has_link() {
-        return;
-    }
     let link = "down.rate=2000,queue=1024,compete=tcp@0+tcp@0.1+quic@3600";
     let report = report(&format!(
         "fanout --spawn --connections 1 --rate 20 --transports ws --seconds 1 --runs 1 --link {link}"

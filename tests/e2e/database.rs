@@ -70,10 +70,9 @@ fn what_cannot_work_on_a_database_says_why() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn commands_work_beside_a_relay_and_after_it() {
-    if test_database().is_none() {
-        return;
-    }
+    test_database().expect("DROVER_TEST_CQL is set");
     let mut relay = Relay::start(&[]);
     assert!(relay.has_said("no store found"));
     assert!(relay.command(&["migrate"]).contains("up to date"));
@@ -94,10 +93,9 @@ fn commands_work_beside_a_relay_and_after_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn an_archive_moves_a_relay_to_the_embedded_store_and_back() {
-    if test_database().is_none() {
-        return;
-    }
+    test_database().expect("DROVER_TEST_CQL is set");
     let mut relay = Relay::start(&[]);
     let (workspace, founder) = relay.found(&[]).await;
     let embedded = format!("file://{}/embedded", relay.data.path().display());
@@ -222,10 +220,12 @@ async fn three_nodes_a_relay_starts_while_one_is_silent() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn a_certificate_without_extensions_is_refused_with_what_it_lacks() {
-    if Command::new("openssl").arg("version").output().is_err() {
-        return println!("skipped: openssl is not installed");
-    }
+    Command::new("openssl")
+        .arg("version")
+        .output()
+        .expect("openssl is installed");
     let folder = tempfile::tempdir().unwrap();
     let openssl = |arguments: &str| {
         let mut command = Command::new("openssl");

@@ -188,10 +188,12 @@ fn the_page_of_metrics_is_what_a_relay_serves() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn the_quick_start_works() {
-    if Command::new("openssl").arg("version").output().is_err() {
-        return eprintln!("skipped: openssl is not installed");
-    }
+    Command::new("openssl")
+        .arg("version")
+        .output()
+        .expect("openssl is installed");
     follow_tutorial("docs/start/quickstart.md");
 }
 

@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 const CALL: &str = "media --spawn --calls 1 --participants 2 --frames 20 --seconds 0.3 --runs 1";
 
 /// Whether this machine permits the emulated link. Any other failure of it fails the test.
-pub(crate) fn has_link() -> bool {
+fn has_link() -> bool {
     static REFUSAL: LazyLock<Option<String>> = LazyLock::new(|| {
         let line = "bench link --seconds 0.01 --rate 100 --runs 1";
         let done = Command::new(program()).args(line.split(' ')).output().unwrap();
@@ -58,10 +58,8 @@ fn report(line: &str) -> Value {
 }
 
 #[test]
+#[ignore = "needs the emulated link"]
 fn the_link_delivers_the_delay_loss_and_rate_of_each_direction_and_repeats_its_losses() {
-    if !has_link() {
-        return;
-    }
     let line = "link --rate 1000 --size 100 --seconds 0.3 --runs 1 --link up.delay=30,up.loss=20,down.delay=5,down.rate=400";
     let reports = [7, 7, 8].map(|seed| report(&format!("{line} --seed {seed}")));
     for report in &reports {
@@ -78,10 +76,8 @@ fn the_link_delivers_the_delay_loss_and_rate_of_each_direction_and_repeats_its_l
 }
 
 #[test]
+#[ignore = "needs the emulated link"]
 fn a_sweep_over_the_link_and_the_controller_says_how_long_it_takes_and_reaches_both_transports() {
-    if !has_link() {
-        return;
-    }
     let line = format!("{CALL} --transports wss,quic-datagrams --vary congestion=new_reno --vary delay=0,25");
     let (report, said) = report_of(program().as_ref(), &line);
     assert!(
@@ -182,13 +178,12 @@ fn both_ends_get_the_quic_settings_and_write_traces_that_qvis_draws() {
 }
 
 #[test]
+#[ignore = "needs tshark, the emulated link"]
 fn tshark_decrypts_a_capture_with_its_own_secrets_the_benchs_or_the_relays() {
-    if Command::new("tshark").arg("--version").output().is_err() {
-        return eprintln!("skipped: tshark is not installed");
-    }
-    if !has_link() {
-        return;
-    }
+    Command::new("tshark")
+        .arg("--version")
+        .output()
+        .expect("tshark is installed");
     let dir = tempfile::tempdir().unwrap();
     let run = |program: &str, line: &str| {
         let mut command = Command::new(program);

@@ -190,6 +190,7 @@ fn media_in_datagrams_is_compared_with_both_quic_forwarders() {
 /// The shipped script measures calls and a stalled group over every transport at 2 % loss and 40 ms delay. Only lower
 /// bounds are asserted, which a busy machine cannot break; docs/reference/quic.md has the ratios.
 #[test]
+#[ignore = "needs the emulated link"]
 fn transports_are_compared_through_a_lossy_link() {
     let json = tempfile::NamedTempFile::new().unwrap();
     let done = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/benches/link"))
@@ -202,9 +203,6 @@ fn transports_are_compared_through_a_lossy_link() {
         .output()
         .unwrap();
     let stderr = String::from_utf8_lossy(&done.stderr);
-    if done.status.code() == Some(77) {
-        return eprintln!("skipped: {stderr}");
-    }
     assert!(done.status.success(), "{stderr}");
     let report = read(json.path());
     let (calls, stalls) = (rows(&report, "call"), rows(&report, "chat-beside-stall"));
@@ -236,10 +234,12 @@ impl Drop for ProcessGroup {
 }
 
 #[test]
+#[ignore = "needs chromium"]
 fn the_browser_demo_receives_the_call_over_both_transports_in_chromium() {
-    if Command::new("chromium").arg("--version").output().is_err() {
-        return eprintln!("skipped: chromium is not installed");
-    }
+    Command::new("chromium")
+        .arg("--version")
+        .output()
+        .expect("chromium is installed");
     let start = |command: &mut Command| ProcessGroup(command.process_group(0).spawn().unwrap());
     let mut demo = start(
         Command::new(program())

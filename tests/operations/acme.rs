@@ -2,7 +2,7 @@
 #![cfg(feature = "acme")]
 
 use crate::hostnames::{connect, new_workspace, request, served};
-use crate::{Process, assert_ends, lacks, until};
+use crate::{Process, assert_ends, require, until};
 use drover_client::Tls;
 use drover_test_support::http;
 use drover_test_support::relay::{Relay, free_address};
@@ -131,10 +131,9 @@ fn stored_and_served(relay: &Relay) -> CertificateDer<'static> {
 }
 
 #[test]
+#[ignore = "needs pebble, pebble-challtestsrv"]
 fn the_key_outlasts_renewals_restarts_and_outages_of_the_authority() {
-    if lacks(PROGRAMS) {
-        return;
-    }
+    require(PROGRAMS);
     let authority = Authority::new();
     let mut relay = authority.relay();
     until(|| relay.has_said("cannot obtain a certificate by ACME"));
@@ -157,10 +156,9 @@ fn the_key_outlasts_renewals_restarts_and_outages_of_the_authority() {
 }
 
 #[test]
+#[ignore = "needs pebble, pebble-challtestsrv"]
 fn workspaces_get_keys_of_their_own_and_a_restart_orders_nothing_again() {
-    if lacks(PROGRAMS) {
-        return;
-    }
+    require(PROGRAMS);
     let authority = Authority::new();
     let mut relay = authority.relay();
     let pebble = authority.run(&relay, 90 * 86_400);
@@ -192,10 +190,9 @@ fn workspaces_get_keys_of_their_own_and_a_restart_orders_nothing_again() {
 }
 
 #[test]
+#[ignore = "needs pebble, pebble-challtestsrv"]
 fn after_a_failed_validation_a_restart_brings_the_certificate_and_the_command_needs_no_token() {
-    if lacks(PROGRAMS) {
-        return;
-    }
+    require(PROGRAMS);
     let authority = Authority::new();
     let mut relay = authority.relay();
     relay.kill();

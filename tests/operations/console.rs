@@ -58,11 +58,12 @@ impl Founder {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs chromium"]
 async fn a_tenant_named_in_markup_is_managed_in_the_console() {
     let relay = start();
-    let Some(mut page) = Browser::open(&format!("http://{}/console", relay.private_address())).await else {
-        return eprintln!("skipped: chromium is not installed");
-    };
+    let mut page = Browser::open(&format!("http://{}/console", relay.private_address()))
+        .await
+        .expect("chromium is installed");
     let shown = || workspace(&relay, &["show", MARKUP]);
     sign_in(&mut page, "wrong").await;
     page.sees("#sign-in .error", "The relay does not accept that token.")
@@ -345,10 +346,12 @@ fn frames_in_a_terminal(relay: &Relay) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn the_manuals_walk_through_works_as_written() {
-    if Command::new("curl").arg("--version").output().is_err() {
-        return eprintln!("skipped: curl is not installed");
-    }
+    Command::new("curl")
+        .arg("--version")
+        .output()
+        .expect("curl is installed");
     let (relay, page) = (start(), include_str!("../../docs/operating/hosting.md"));
     let section = page.split_once("## A tenant's life").unwrap().1;
     let script = section.split("```").nth(1).unwrap().strip_prefix("sh").unwrap();

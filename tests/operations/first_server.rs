@@ -3,7 +3,7 @@
 #![cfg(feature = "acme")]
 
 use crate::machine::Machine;
-use crate::{ROOT, assert_ends, block, certificate, lacks, output, until};
+use crate::{ROOT, assert_ends, block, certificate, output, require, until};
 use std::fs;
 use std::process::Command;
 
@@ -83,11 +83,10 @@ fn the_recipe_has_at_most_five_steps_and_a_dozen_settings_with_their_defaults() 
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_SYSTEMD_ROOT, systemd-nspawn, nsenter, pgrep, dpkg-deb, pebble, pebble-challtestsrv"]
 fn the_recipe_gives_a_public_server() {
-    if lacks(&PEBBLE) {
-        return;
-    }
-    let Some(machine) = Machine::boot() else { return };
+    require(&PEBBLE);
+    let machine = Machine::boot();
     start_authority(&machine);
     machine.sh("cp /dist/new/*.deb /root");
     let run = |commands: &str| {
@@ -130,8 +129,9 @@ fn sockets(machine: &Machine) -> String {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_SYSTEMD_ROOT, systemd-nspawn, nsenter, pgrep, dpkg-deb"]
 fn the_port_is_changed_in_one_place() {
-    let Some(machine) = Machine::boot() else { return };
+    let machine = Machine::boot();
     machine.sh(FIRST_START);
     let serves = |address: &str| machine.succeeds(&format!("curl -fm 30 http://{address}/healthz"));
     let set = |address: &str| {
@@ -180,8 +180,9 @@ fn the_port_is_changed_in_one_place() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_SYSTEMD_ROOT, systemd-nspawn, nsenter, pgrep, dpkg-deb"]
 fn the_check_and_the_service_name_the_directive_that_hides_a_file() {
-    let Some(machine) = Machine::boot() else { return };
+    let machine = Machine::boot();
     certificate(machine.dist.path());
     machine.sh(FIRST_START);
     machine.sh(

@@ -2,7 +2,7 @@
 
 use crate::browser::Browser;
 use crate::operator::{READ_TOKEN, TOKEN, TOKENS, ask, envelope, eventually, session};
-use crate::{Process, assert_ends, lacks, output, until};
+use crate::{Process, assert_ends, output, require, until};
 use drover_client::Connection;
 use drover_client::wire::id::GroupId;
 use drover_test_support::relay::{Banner, Relay, free_address, program};
@@ -185,10 +185,9 @@ impl Proxy {
 }
 
 #[test]
+#[ignore = "needs nginx"]
 fn commands_work_with_only_a_url_and_a_token() {
-    if lacks(&["nginx"]) {
-        return;
-    }
+    require(&["nginx"]);
     let relay = Relay::start(&TOKENS);
     let proxy = Proxy::start(&relay);
     let (url, direct) = (
@@ -245,10 +244,9 @@ fn commands_work_with_only_a_url_and_a_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs nginx, chromium"]
 async fn the_console_works_behind_a_login_and_keeps_the_focus() {
-    if lacks(&["nginx", "chromium"]) {
-        return;
-    }
+    require(&["nginx", "chromium"]);
     let relay = Relay::start(&[&TOKENS[..], &[("WEALD_RELAY_MAX_LOG_GB", "10GiB")]].concat());
     let proxy = Proxy::start(&relay);
     create(&relay, "..", Value::Null);

@@ -1,8 +1,7 @@
 //! The Helm chart: what it renders, and its seccomp profile. No Kubernetes takes part.
 
-use crate::{Process, assert_ends, certificate, lacks, output, until};
+use crate::{Process, assert_ends, certificate, lacks, output, require, until};
 use drover_test_support::relay::{Relay, free_address, program};
-use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 pub(crate) const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/helm/drover");
@@ -42,10 +41,9 @@ fn settings(values: &str, here: &str) -> Vec<(String, String)> {
 }
 
 #[test]
+#[ignore = "needs helm"]
 fn the_rendered_settings_pass_the_check() {
-    if lacks(&["helm"]) {
-        return;
-    }
+    require(&["helm"]);
     let folder = tempfile::tempdir().unwrap();
     let here = folder.path().to_str().unwrap();
     for (made, name) in certificate(folder.path()).iter().zip(["tls.crt", "tls.key"]) {
@@ -109,10 +107,9 @@ fn the_rendered_settings_pass_the_check() {
 }
 
 #[test]
+#[ignore = "needs helm"]
 fn mistyped_and_incomplete_values_are_refused() {
-    if lacks(&["helm"]) {
-        return;
-    }
+    require(&["helm"]);
     for (values, mention) in [
         ("persistance.size=1Gi", "persistance"),
         ("cluster.enable=true", "enable"),
@@ -133,10 +130,9 @@ fn mistyped_and_incomplete_values_are_refused() {
 }
 
 #[test]
+#[ignore = "needs helm"]
 fn the_usual_values_reach_the_pod_and_labels_stay_out_of_selectors() {
-    if lacks(&["helm"]) {
-        return;
-    }
+    require(&["helm"]);
     let values = format!("{BASE},{CLUSTER},backup.place=s3://backups,{USUAL}");
     let rendered = output(&mut helm("template", &values));
     for object in rendered.split("\n---\n") {
@@ -186,10 +182,9 @@ fn the_pod_of_an_earlier_image_gets_a_probe_that_it_has() {
 }
 
 #[test]
+#[ignore = "needs helm"]
 fn the_rendered_settings_serve_trueseal_and_the_hub_and_the_job_s_command_backs_them_up() {
-    if lacks(&["helm"]) {
-        return;
-    }
+    require(&["helm"]);
     let folder = tempfile::tempdir().unwrap();
     let here = folder.path().to_str().unwrap();
     let mut files = Command::new("sh");
@@ -244,6 +239,7 @@ os.execv(sys.argv[2], sys.argv[2:])
 ";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libseccomp"]
 async fn the_relay_serves_under_the_seccomp_profile_with_its_usual_driver() {
     let confined = |arguments: &[&str]| {
         let mut python = Command::new("python3");
@@ -252,12 +248,6 @@ async fn the_relay_serves_under_the_seccomp_profile_with_its_usual_driver() {
             .args(arguments);
         python
     };
-    let can_load = "import ctypes; assert ctypes.CDLL('libseccomp.so.2').seccomp_api_get() >= 2";
-    let loaded = Command::new("python3").args(["-c", can_load]).output();
-    if !loaded.is_ok_and(|loaded| loaded.status.success()) {
-        let _ = writeln!(std::io::stderr(), "skipped: python3 cannot use libseccomp");
-        return;
-    }
     let mut relay = Relay::start(&[("WEALD_RELAY_TLS", "dev")]);
     relay.kill();
     let usual = relay.prepare(&[]);

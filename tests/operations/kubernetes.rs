@@ -1,7 +1,7 @@
 //! The chart against a Kubernetes API server without nodes: upgrades, rollbacks and refusals. No pod runs.
 
 use crate::helm::{BASE, CHART, CLUSTER, FEATURES, USUAL};
-use crate::{Process, assert_ends, block, lacks, output, released, until};
+use crate::{Process, assert_ends, block, output, released, require, until};
 use drover_test_support::relay::free_address;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -18,10 +18,8 @@ struct Kubernetes {
 }
 
 impl Kubernetes {
-    fn start() -> Option<Self> {
-        if lacks(&["kube-apiserver", "etcd", "kubectl", "helm", "jq"]) {
-            return None;
-        }
+    fn start() -> Self {
+        require(&["kube-apiserver", "etcd", "kubectl", "helm", "jq"]);
         let home = tempfile::tempdir().unwrap();
         let [store, peers, address] = [(); 3].map(|()| free_address());
         let key = rcgen::KeyPair::generate().unwrap();
@@ -80,7 +78,7 @@ impl Kubernetes {
                 .status
                 .success()
         });
-        Some(kubernetes)
+        kubernetes
     }
 
     fn command(&self, script: &str) -> Command {
@@ -178,10 +176,9 @@ fn helm(verb: &str, chart: &str, values: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs kube-apiserver, etcd, kubectl, helm, jq"]
 fn every_upgrade_ends_as_a_fresh_install_and_rolls_back() {
-    let Some(kubernetes) = Kubernetes::start() else {
-        return;
-    };
+    let kubernetes = Kubernetes::start();
     let earlier = [
         "".into(),
         FILE.into(),
@@ -219,10 +216,9 @@ fn every_upgrade_ends_as_a_fresh_install_and_rolls_back() {
 }
 
 #[test]
+#[ignore = "needs kube-apiserver, etcd, kubectl, helm, jq"]
 fn a_refused_upgrade_changes_nothing_and_the_manual_has_the_way() {
-    let Some(kubernetes) = Kubernetes::start() else {
-        return;
-    };
+    let kubernetes = Kubernetes::start();
     let manual = |mention| {
         kubernetes.sh(&block("operating/kubernetes.md", mention).replace("deploy/helm/drover", CHART))
     };

@@ -1,7 +1,7 @@
 //! A link that the relay prints leads to it, or the relay says what has to stand in front of it.
 
 use crate::hostnames::{connect, new_workspace, request};
-use crate::{ROOT, lacks, output};
+use crate::{ROOT, output, require};
 use drover_client::Tls;
 use drover_test_support::relay::Relay;
 use std::fs;
@@ -30,10 +30,9 @@ fn every_printed_link_comes_with_what_it_needs_until_a_proxy_is_declared() {
 
 /// Runs one relay with the name and the TLS settings of each compose file, on a free port in place of the published one.
 #[test]
+#[ignore = "needs openssl"]
 fn the_links_of_the_compose_files_lead_to_the_relay() {
-    if lacks(&["openssl"]) {
-        return;
-    }
+    require(&["openssl"]);
     for (name, certificate) in [("scylla", "dev-cert.pem"), ("cluster", "cert.pem")] {
         let file = fs::read_to_string(format!("{ROOT}/deploy/compose.{name}.yaml")).unwrap();
         assert!(file.contains(r#"ports: ["127.0.0.1:8443:8443""#));

@@ -1,6 +1,6 @@
 //! The package and the archive under a running systemd, in a container. docs/internals/testing.md says how to make its root.
 
-use crate::{ROOT, block, lacks, output, released, skip, until};
+use crate::{ROOT, block, output, released, require, until};
 use drover_test_support::relay::program;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -22,13 +22,9 @@ pub(crate) struct Machine {
 
 impl Machine {
     /// Boots a machine that has this checkout's release in `/dist/new`.
-    pub(crate) fn boot() -> Option<Self> {
-        let Some(root) = std::env::var_os("DROVER_TEST_SYSTEMD_ROOT") else {
-            return skip("DROVER_TEST_SYSTEMD_ROOT is not set");
-        };
-        if lacks(&["systemd-nspawn", "nsenter", "pgrep", "dpkg-deb"]) {
-            return None;
-        }
+    pub(crate) fn boot() -> Self {
+        let root = std::env::var_os("DROVER_TEST_SYSTEMD_ROOT").expect("DROVER_TEST_SYSTEMD_ROOT is set");
+        require(&["systemd-nspawn", "nsenter", "pgrep", "dpkg-deb"]);
         let dist = tempfile::tempdir().unwrap();
         let mut script = Command::new(format!("{ROOT}/tests/services/machine"));
         script.arg(root).arg(dist.path());
@@ -46,7 +42,7 @@ impl Machine {
         };
         machine.release(ROOT.as_ref(), program(), "new");
         until(|| machine.succeeds("systemctl is-system-running | grep -Ex 'running|degraded'"));
-        Some(machine)
+        machine
     }
 
     fn release(&self, source: &Path, program: &str, name: &str) {
@@ -121,8 +117,9 @@ impl Drop for Machine {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_SYSTEMD_ROOT, systemd-nspawn, nsenter, pgrep, dpkg-deb"]
 fn the_package_follows_the_policy_and_reloads() {
-    let Some(machine) = Machine::boot() else { return };
+    let machine = Machine::boot();
     const INSTALL: &str = "dpkg -i /dist/new/*.deb";
     machine.sh(&format!("rm -f /usr/sbin/policy-rc.d; {INSTALL}"));
     machine.assert_units("is-enabled", "disabled");
@@ -159,8 +156,9 @@ fn the_package_follows_the_policy_and_reloads() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_SYSTEMD_ROOT, systemd-nspawn, nsenter, pgrep, dpkg-deb"]
 fn after_an_install_from_the_archive_the_manual_s_commands_restore_the_service() {
-    let Some(machine) = Machine::boot() else { return };
+    let machine = Machine::boot();
     let install = block("operating/install.md", "/usr/local/bin");
     machine.sh(&format!(
         "cd /root; tar xf /dist/new/*.tar.gz; cd drover-*\n{install}\n{FIRST_START}"
@@ -196,13 +194,11 @@ fn after_an_install_from_the_archive_the_manual_s_commands_restore_the_service()
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_SYSTEMD_ROOT, systemd-nspawn, nsenter, pgrep, dpkg-deb, DROVER_TEST_RELEASED_PROGRAM"]
 fn an_upgrade_of_the_released_package_keeps_its_data_settings_and_address() {
-    let Ok(program) = std::env::var("DROVER_TEST_RELEASED_PROGRAM") else {
-        return skip("DROVER_TEST_RELEASED_PROGRAM is not set").unwrap_or_default();
-    };
-    let (Some(source), Some(machine)) = (released(), Machine::boot()) else {
-        return;
-    };
+    let program = std::env::var("DROVER_TEST_RELEASED_PROGRAM").expect("DROVER_TEST_RELEASED_PROGRAM is set");
+    let source = released().expect("git has the last release");
+    let machine = Machine::boot();
     machine.release(source.path(), &program, "old");
     let as_before = |words: &str| {
         machine.sh(&format!(

@@ -39,7 +39,7 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// The commit of the last release.
 const RELEASE: &str = "588bd21a";
 
-/// Whether one of the programs is not installed. If so, says that the test is skipped.
+/// Whether one of the programs is not installed. If so, says that a part of the test is skipped.
 fn lacks(programs: &[&str]) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let is_missing =
@@ -49,6 +49,12 @@ fn lacks(programs: &[&str]) -> bool {
         let _ = writeln!(std::io::stderr(), "skipped: {program} is not installed");
     }
     missing.is_some()
+}
+
+/// Fails unless all the programs are installed.
+#[track_caller]
+fn require(programs: &[&str]) {
+    assert!(!lacks(programs), "this test needs {programs:?}");
 }
 
 /// Says why a test is skipped.

@@ -210,7 +210,7 @@ impl Checker<'_> {
 
 /// Runs the generator that the manual names, which also fails on what it can only leave out.
 #[test]
-#[ignore = "needs openapi-python-client, and a python3 that has its packages"]
+#[ignore = "run by hand, with openapi-python-client and a python3 that has its packages"]
 fn a_generated_python_client_imports() {
     let folder = tempfile::tempdir().unwrap();
     let import_all = "import client, importlib, pkgutil\n\

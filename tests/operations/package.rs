@@ -1,6 +1,6 @@
 //! What `deploy/release` builds: the archive, and the Debian package installed in a private root.
 
-use crate::{ROOT, lacks, output};
+use crate::{ROOT, lacks, output, require};
 use drover_test_support::relay::{free_address, program};
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -64,10 +64,9 @@ fn assert_documented(root: &Path) {
 }
 
 #[test]
+#[ignore = "needs dpkg, dpkg-deb, strip, objdump, openssl"]
 fn the_package_installs_serves_the_quick_start_and_leaves_the_data() {
-    if lacks(&["dpkg", "dpkg-deb", "strip", "objdump", "openssl"]) {
-        return;
-    }
+    require(&["dpkg", "dpkg-deb", "strip", "objdump", "openssl"]);
     let folder = tempfile::tempdir().unwrap();
     let (out, root) = (folder.path().join("out"), folder.path().join("root"));
     let mut release = Command::new(format!("{ROOT}/deploy/release"));
@@ -155,9 +154,7 @@ fn the_package_installs_serves_the_quick_start_and_leaves_the_data() {
 #[test]
 #[ignore = "lintian reads the whole program, which takes half a minute"]
 fn lintian_finds_no_error() {
-    if lacks(&["lintian", "dpkg-deb", "strip", "objdump"]) {
-        return;
-    }
+    require(&["lintian", "dpkg-deb", "strip", "objdump"]);
     let out = tempfile::tempdir().unwrap();
     let mut release = Command::new(format!("{ROOT}/deploy/release"));
     let made = output(

@@ -11,17 +11,12 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/monitoring");
 
 fn read(name: &str) -> String {
     fs::read_to_string(format!("{FOLDER}/{name}")).unwrap()
-}
-
-fn skip(program: &str) {
-    let _ = writeln!(std::io::stderr(), "skipped: {program} is not installed");
 }
 
 #[test]
@@ -49,17 +44,20 @@ fn every_alert_is_tested_and_uses_documented_metrics() {
             "there is no metric {name}"
         );
     }
+}
+
+#[test]
+#[ignore = "needs promtool"]
+fn the_alerts_pass_their_tests_and_the_configuration_is_valid() {
     for arguments in [
         ["test", "rules", "alerts-test.yml"],
         ["check", "config", "prometheus.yml"],
     ] {
-        let Ok(done) = Command::new("promtool")
+        let done = Command::new("promtool")
             .args(arguments)
             .current_dir(FOLDER)
             .output()
-        else {
-            return skip("promtool");
-        };
+            .expect("promtool is installed");
         let [out, said] = [&done.stdout, &done.stderr].map(|bytes| String::from_utf8_lossy(bytes));
         assert!(done.status.success(), "{out}{said}");
     }
@@ -103,6 +101,7 @@ fn has_data(address: &str, query: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs prometheus"]
 async fn every_query_of_the_dashboard_has_data() {
     let folder = tempfile::tempdir().unwrap();
     // Some panels are about the embedded store.
@@ -124,9 +123,7 @@ async fn every_query_of_the_dashboard_has_data() {
         .current_dir(folder.path())
         .stderr(Stdio::null())
         .spawn();
-    let Ok(_prometheus) = spawned.map(Process) else {
-        return skip("prometheus");
-    };
+    let _prometheus = Process(spawned.expect("prometheus is installed"));
 
     let (workspace, device) = relay.found(&[]).await;
     let group = workspace.root();

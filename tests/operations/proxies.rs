@@ -1,9 +1,8 @@
-//! `drover conform` through each configuration in deploy/, where that proxy is installed.
+//! `drover conform` through each configuration in deploy/.
 
 use crate::{Process, assert_ends, certificate, tls_settings, until};
 use drover_test_support::relay::{Relay, free_address};
 use std::fs;
-use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 const HOPS: (&str, &str) = ("WEALD_RELAY_TRUSTED_PROXY_HOPS", "1");
@@ -48,10 +47,7 @@ fn conform_through(command: &str, config: &str, trust: (&str, &str), relay_has_t
         .stdout(Stdio::null())
         .stderr(fs::File::create(here.join("log")).unwrap())
         .spawn();
-    let Ok(mut proxy) = spawned.map(Process) else {
-        let _ = writeln!(std::io::stderr(), "skipped: {program} is not installed");
-        return;
-    };
+    let mut proxy = Process(spawned.expect("the proxy is installed"));
     until(|| {
         assert!(
             proxy.0.try_wait().unwrap().is_none(),
@@ -80,6 +76,7 @@ fn conform_through(command: &str, config: &str, trust: (&str, &str), relay_has_t
 }
 
 #[test]
+#[ignore = "needs nginx"]
 fn nginx() {
     let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|kind| format!("{kind}_temp_path tmp;"))
@@ -94,6 +91,7 @@ fn nginx() {
 }
 
 #[test]
+#[ignore = "needs haproxy"]
 fn haproxy() {
     let command = "haproxy -db -f config";
     for tls in [false, true] {
@@ -108,6 +106,7 @@ fn haproxy() {
 }
 
 #[test]
+#[ignore = "needs caddy"]
 fn caddy() {
     let config =
         &include_str!("../../deploy/Caddyfile").replacen("{\n", "{\nadmin off\ndefault_bind 127.0.0.1\n", 1);

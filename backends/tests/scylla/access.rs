@@ -26,8 +26,9 @@ fn through(proxy: &Proxy, keyspace: &Keyspace) -> Options {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn a_node_is_used_through_a_published_port_and_its_refusals_are_explained() {
-    let Some(keyspace) = Keyspace::new() else { return };
+    let keyspace = Keyspace::new();
     let proxy = Proxy::start_on("127.0.0.9", &keyspace.0.hosts[0]);
     let store = Scylla::open(through(&proxy, &keyspace)).unwrap();
     assert_eq!(put(&store, "a"), Ok(Outcome::Applied));
@@ -37,8 +38,9 @@ fn a_node_is_used_through_a_published_port_and_its_refusals_are_explained() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn capitals_in_a_keyspace_count_unless_only_the_folded_one_has_a_store() {
-    let Some(folded) = Keyspace::new() else { return };
+    let folded = Keyspace::new();
     let mut named = Keyspace(folded.0.clone());
     named.0.keyspace = Options::new(vec![], &folded.0.keyspace.to_uppercase()).keyspace;
     let has_record = |store: Scylla| {
@@ -55,8 +57,9 @@ fn capitals_in_a_keyspace_count_unless_only_the_folded_one_has_a_store() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn an_export_of_ten_times_the_realms_takes_ten_times_the_requests() {
-    let Some(keyspace) = Keyspace::new() else { return };
+    let keyspace = Keyspace::new();
     let (writer, proxy) = (keyspace.open(), Proxy::start(&keyspace.0.hosts[0]));
     let [few, many] = [0..20, 20..200].map(|realms| {
         realms.for_each(|n| _ = put(&writer, &format!("realm {n}")).unwrap());
@@ -72,8 +75,9 @@ fn an_export_of_ten_times_the_realms_takes_ten_times_the_requests() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn a_contact_point_that_accepts_and_never_answers_stops_no_start() {
-    let Some(keyspace) = Keyspace::new() else { return };
+    let keyspace = Keyspace::new();
     let silent = [(); 8].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
     let mut options = keyspace.0.clone();
     for listener in &silent {

@@ -14,17 +14,17 @@ use std::time::{Duration, Instant};
 /// In every control record, and in nothing else.
 const VALUE: &[u8] = b"a control value";
 
-fn proxied() -> Option<(Keyspace, Proxy, Scylla)> {
+fn proxied() -> (Keyspace, Proxy, Scylla) {
     proxied_with(|_| ())
 }
 
-fn proxied_with(adjust: impl FnOnce(&mut Options)) -> Option<(Keyspace, Proxy, Scylla)> {
-    let keyspace = Keyspace::new()?;
+fn proxied_with(adjust: impl FnOnce(&mut Options)) -> (Keyspace, Proxy, Scylla) {
+    let keyspace = Keyspace::new();
     let proxy = Proxy::start(&keyspace.0.hosts[0]);
     let mut options = keyspace.0.clone();
     options.hosts = vec![proxy.address.to_string()];
     adjust(&mut options);
-    Some((keyspace, proxy, Scylla::open(options).unwrap()))
+    (keyspace, proxy, Scylla::open(options).unwrap())
 }
 
 /// One record for a queue with a realm of its own.
@@ -107,10 +107,9 @@ fn a_silent_server_does_not_hold_up_the_start() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn writes_are_refused_during_an_outage_or_on_a_full_disk_and_work_afterwards() {
-    let Some((_keyspace, proxy, store)) = proxied() else {
-        return;
-    };
+    let (_keyspace, proxy, store) = proxied();
     for (seq, fault) in (1..).zip([None, Some(Fault::Reject), Some(Fault::Fail)]) {
         match fault {
             None => proxy.cut(),
@@ -129,11 +128,9 @@ fn writes_are_refused_during_an_outage_or_on_a_full_disk_and_work_afterwards() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn recovery_from_a_silent_outage_waits_for_no_timeout() {
-    let Some((_keyspace, proxy, store)) = proxied_with(|options| options.timeout = Duration::from_secs(600))
-    else {
-        return;
-    };
+    let (_keyspace, proxy, store) = proxied_with(|options| options.timeout = Duration::from_secs(600));
     proxy.silence();
     until(|| store.health() != Health::Ready);
     proxy.heal();
@@ -144,10 +141,9 @@ fn recovery_from_a_silent_outage_waits_for_no_timeout() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn each_realm_has_its_own_outcome_and_a_late_write_is_never_served() {
-    let Some((keyspace, proxy, store)) = proxied() else {
-        return;
-    };
+    let (keyspace, proxy, store) = proxied();
     for (key, fault, error) in [
         (2, Fault::Reject, NotCommitted),
         (3, Fault::LoseAnswer, Unknown),
@@ -183,10 +179,9 @@ fn each_realm_has_its_own_outcome_and_a_late_write_is_never_served() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn a_commit_with_an_unknown_outcome_is_decided_before_it_is_answered() {
-    let Some((_keyspace, proxy, store)) = proxied() else {
-        return;
-    };
+    let (_keyspace, proxy, store) = proxied();
     proxy.fail(VALUE, Fault::LoseAnswer);
     assert_eq!(commit(&store, 1, 1), Ok(Outcome::Applied));
     proxy.fail(VALUE, Fault::Delay);
@@ -204,11 +199,10 @@ fn a_commit_with_an_unknown_outcome_is_decided_before_it_is_answered() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn the_next_start_completes_or_undoes_an_interrupted_commit() {
     for fault in [Fault::CutBefore, Fault::CutAfter] {
-        let Some((keyspace, proxy, store)) = proxied() else {
-            return;
-        };
+        let (keyspace, proxy, store) = proxied();
         proxy.fail(VALUE, fault);
         assert_eq!(commit(&store, 1, 1), Err(Unknown));
         drop(store);
@@ -217,10 +211,9 @@ fn the_next_start_completes_or_undoes_an_interrupted_commit() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn a_slow_database_fills_a_bounded_queue() {
-    let Some((_keyspace, proxy, store)) = proxied() else {
-        return;
-    };
+    let (_keyspace, proxy, store) = proxied();
     proxy.fail(&[1; 32], Fault::Stall);
     let (large, (sender, answers)) = (one(1, 1, 1 << 20), std::sync::mpsc::channel());
     for _ in 0..300 {
@@ -241,10 +234,9 @@ fn a_slow_database_fills_a_bounded_queue() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn a_keyspace_has_one_writer_and_older_generations_are_refused() {
-    let Some((mut keyspace, proxy, first)) = proxied() else {
-        return;
-    };
+    let (mut keyspace, proxy, first) = proxied();
     assert_eq!(append(&first, 1), Ok(()));
     keyspace.0.identity = Some(2);
     assert!(matches!(
@@ -281,8 +273,9 @@ fn a_keyspace_has_one_writer_and_older_generations_are_refused() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn an_unusable_keyspace_is_refused_with_the_remedy() {
-    let Some(keyspace) = Keyspace::new() else { return };
+    let keyspace = Keyspace::new();
     let store = keyspace.open();
     assert!(keyspace.execute("ALTER TABLE $.records DROP budget"));
     assert_eq!(append(&store, 1), Err(NotCommitted));
@@ -316,10 +309,9 @@ fn an_unusable_keyspace_is_refused_with_the_remedy() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn a_replay_after_100_000_deletions_meets_no_tombstone_limit() {
-    let Some(mut keyspace) = Keyspace::new() else {
-        return;
-    };
+    let mut keyspace = Keyspace::new();
     keyspace.0.bucket_records = Options::new(vec![], "").bucket_records;
     let store = keyspace.open();
     let records = (0..120_000).map(|seq| sample(queue(1), seq, 1)).collect();
@@ -344,12 +336,11 @@ fn a_replay_after_100_000_deletions_meets_no_tombstone_limit() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn lookups_of_many_names_hold_up_no_other_request() {
     const LOOKUPS: usize = 16;
     const NAMES: usize = 256;
-    let Some((_keyspace, proxy, store)) = proxied() else {
-        return;
-    };
+    let (_keyspace, proxy, store) = proxied();
     let before = proxy.executed();
     for _ in 0..LOOKUPS {
         store.lookup((0..=u8::MAX).map(token).collect(), Box::new(drop));

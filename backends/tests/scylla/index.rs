@@ -42,10 +42,9 @@ fn assert_lists(store: &Scylla, held: &[u64]) {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn the_index_follows_gaps_deletions_and_restarts() {
-    let Some(mut keyspace) = Keyspace::new() else {
-        return;
-    };
+    let mut keyspace = Keyspace::new();
     keyspace.0.bucket_records = 300;
     let (mut store, mut held) = (keyspace.open(), Vec::new());
     // Within a pack that is still open, within a stored one, across two, across buckets, and up to the head.
@@ -67,10 +66,9 @@ fn the_index_follows_gaps_deletions_and_restarts() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn packs_and_the_rows_of_schema_version_1_each_give_the_whole_index() {
-    let Some(mut keyspace) = Keyspace::new() else {
-        return;
-    };
+    let mut keyspace = Keyspace::new();
     keyspace.0.bucket_records = 1000;
     let held: Vec<u64> = (1..=640).collect();
     for removed in ["position >= 0 AND position < 639", "position < 0"] {

@@ -1,4 +1,4 @@
-//! The CQL store on the real database at `DROVER_TEST_CQL` (see `tests/services/cassandra`). Skipped without it.
+//! The CQL store on the real database at `DROVER_TEST_CQL`. `tests/services/cql-tests` runs these tests.
 #![allow(clippy::unwrap_used)]
 
 mod access;
@@ -16,29 +16,18 @@ use drover_storage::contract::{self, Subject};
 use scylla::client::session_builder::SessionBuilder;
 use scylla::deserialize::row::DeserializeRow;
 use scylla::response::query_result::QueryResult;
-use std::io::Write as _;
-use std::sync::Once;
 
 /// A keyspace of one test.
 struct Keyspace(Options);
 
 impl Keyspace {
-    fn new() -> Option<Self> {
-        static SKIPPED: Once = Once::new();
-        let Ok(server) = std::env::var("DROVER_TEST_CQL") else {
-            SKIPPED.call_once(|| {
-                drop(writeln!(
-                    std::io::stderr(),
-                    "skipped: DROVER_TEST_CQL names no database"
-                ))
-            });
-            return None;
-        };
+    fn new() -> Self {
+        let server = std::env::var("DROVER_TEST_CQL").expect("DROVER_TEST_CQL is set");
         let mut options = Options::new(vec![server], &format!("test_{:x}", getrandom::u64().unwrap()));
         // Small, so that every rule crosses buckets.
         options.bucket_records = 100;
         options.identity = Some(1);
-        Some(Self(options))
+        Self(options)
     }
 
     /// Runs a statement as an administrator would. `$` stands for the keyspace.
@@ -98,8 +87,9 @@ impl Subject for Keyspace {
 /// Every rule but that of snapshots, which are the database's business. They share a keyspace because creating tables
 /// is slow; that also proves that `replace` leaves nothing behind.
 #[test]
-fn keeps_the_contract() {
-    let Some(keyspace) = Keyspace::new() else { return };
+#[ignore = "needs DROVER_TEST_CQL"]
+fn a_keyspace_follows_every_rule_of_the_contract() {
+    let keyspace = Keyspace::new();
     for rule in contract::rules() {
         keyspace.open().replace(|_| Ok(1)).unwrap();
         rule(&keyspace);
@@ -107,8 +97,9 @@ fn keeps_the_contract() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn empty_queues_and_inboxes_leave_no_rows() {
-    let Some(keyspace) = Keyspace::new() else { return };
+    let keyspace = Keyspace::new();
     contract::empty_transient_streams_are_removed(&keyspace);
     // Two floors, the journal, and the inbox and the queue that hold a record.
     let streams = keyspace.query("SELECT DISTINCT stream FROM $.streams").unwrap();

@@ -29,8 +29,9 @@ fn set_usage(node: &Running, realm: &RealmId, bytes: u64) -> Result<(), StoreErr
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn nodes_that_start_together_share_by_weight_and_refuse_those_that_differ() {
-    let Some(cluster) = Cluster::new() else { return };
+    let cluster = Cluster::new();
     let start = |folder, weight| {
         let adjust = |options: &mut NodeOptions| {
             options.weight = weight;
@@ -88,8 +89,9 @@ fn nodes_that_start_together_share_by_weight_and_refuse_those_that_differ() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn busy_slots_move_on_request_and_after_their_writes_have_ended() {
-    let Some(cluster) = Cluster::new() else { return };
+    let cluster = Cluster::new();
     let (a, admin) = (cluster.start(1, 8), cluster.admin());
     assert_eq!(admin.drain(a.id()), Err(AdminError::NoSuccessor));
     assert_eq!(admin.drain(NodeId(7)), Err(AdminError::UnknownNode));
@@ -145,8 +147,9 @@ fn busy_slots_move_on_request_and_after_their_writes_have_ended() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn a_node_that_is_cut_off_or_hangs_is_replaced_and_joins_again_under_a_new_id() {
-    let Some(cluster) = Cluster::new() else { return };
+    let cluster = Cluster::new();
     let (a, b) = (cluster.start(1, 8), cluster.start(2, 3));
     for hangs in [false, true] {
         await_shares([&a, &b], [512, 512]);
@@ -184,8 +187,9 @@ fn a_node_that_is_cut_off_or_hangs_is_replaced_and_joins_again_under_a_new_id() 
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn an_outage_of_the_database_fences_nobody_and_idle_realms_cost_no_requests() {
-    let Some(cluster) = Cluster::new() else { return };
+    let cluster = Cluster::new();
     let nodes = [cluster.start(1, 6), cluster.start(2, 6)];
     await_shares(nodes.each_ref(), [512, 512]);
     for name in realms_of(&nodes[0]).take(50) {
@@ -217,8 +221,9 @@ fn an_outage_of_the_database_fences_nobody_and_idle_realms_cost_no_requests() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn the_first_to_return_serves_everything_above_the_timestamps_of_the_dead() {
-    let Some(cluster) = Cluster::new() else { return };
+    let cluster = Cluster::new();
     // Its successor holds the same data folder, and does not wait for this lease.
     let first = cluster.start(1, 600);
     let (id, name) = (first.id(), realm("a"));
@@ -259,8 +264,9 @@ fn the_first_to_return_serves_everything_above_the_timestamps_of_the_dead() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn unknown_outcomes_of_beats_fences_and_map_changes_have_no_double_effect() {
-    let Some(cluster) = Cluster::new() else { return };
+    let cluster = Cluster::new();
     let a = cluster.start(1, 8);
     let version = || a.view().map.version;
     // A handover that is applied, one that arrives after its repetition, and one whose target is gone by then.
@@ -317,9 +323,10 @@ fn unknown_outcomes_of_beats_fences_and_map_changes_have_no_double_effect() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn a_new_kind_of_record_waits_until_every_member_knows_it() {
     const LATER: Formats = Formats(&[Introduced::new(5, "", b"new")]);
-    let Some(mut cluster) = Cluster::new() else { return };
+    let mut cluster = Cluster::new();
     let earlier = cluster.start(1, 8);
     cluster.keyspace.0.formats = LATER;
     let later = cluster.start(2, 8);

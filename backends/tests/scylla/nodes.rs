@@ -122,11 +122,11 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn new() -> Option<Self> {
-        Some(Self {
-            keyspace: Keyspace::new()?,
+    pub(crate) fn new() -> Self {
+        Self {
+            keyspace: Keyspace::new(),
             record: Arc::default(),
-        })
+        }
     }
 
     pub(crate) fn admin(&self) -> Admin {

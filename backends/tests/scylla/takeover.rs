@@ -191,8 +191,9 @@ fn reader(keyspace: &Keyspace) -> Scylla {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn writes_that_land_after_the_seal_are_never_served_or_acknowledged() {
-    let Some(keyspace) = Keyspace::new() else { return };
+    let keyspace = Keyspace::new();
     let (old, reader) = (Member::join(&keyspace, 1), reader(&keyspace));
     assert_eq!(old.append(1, 1..=63, 1), Ok(()));
     // The 64th record completes a pack.
@@ -238,8 +239,9 @@ fn writes_that_land_after_the_seal_are_never_served_or_acknowledged() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn a_fenced_writer_acknowledges_nothing_and_creates_no_record() {
-    let Some(keyspace) = Keyspace::new() else { return };
+    let keyspace = Keyspace::new();
     let old = Member::join(&keyspace, 1);
     assert_eq!(old.append(1, 1..=1, 1), Ok(()));
     for name in ["a", "b", "c"] {
@@ -292,8 +294,9 @@ fn a_fenced_writer_acknowledges_nothing_and_creates_no_record() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn one_read_confirms_a_whole_batch_and_does_not_wait_for_the_usage() {
-    let Some(keyspace) = Keyspace::new() else { return };
+    let keyspace = Keyspace::new();
     let member = Member::join(&keyspace, 1);
     let append = |seq| {
         let parts = (1..=8).map(|key| {
@@ -341,8 +344,9 @@ fn requests(store: &Scylla, kind: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn the_usage_costs_no_write_and_is_exact_after_a_takeover() {
-    let Some(keyspace) = Keyspace::new() else { return };
+    let keyspace = Keyspace::new();
     let (old, mut usage) = (Member::join(&keyspace, 1), 0);
     let of = |store: &Scylla| wait(|done| store.usage(realm("a"), done)).unwrap();
     counted(&old, &mut usage, &[1, 2], 0).unwrap();
@@ -371,8 +375,9 @@ fn the_usage_costs_no_write_and_is_exact_after_a_takeover() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn an_upgraded_keyspace_keeps_its_version_and_its_usage_rows_until_it_is_migrated() {
-    let Some(keyspace) = Keyspace::new() else { return };
+    let keyspace = Keyspace::new();
     Scylla::migrate(keyspace.0.clone()).unwrap();
     assert!(keyspace.execute("UPDATE $.meta SET version = 3 WHERE id = 0 IF EXISTS"));
     let (mut usage, mut row) = (0, 0);
@@ -391,8 +396,9 @@ fn an_upgraded_keyspace_keeps_its_version_and_its_usage_rows_until_it_is_migrate
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn a_keyspace_that_no_node_has_joined_can_be_migrated() {
-    let Some(keyspace) = Keyspace::new() else { return };
+    let keyspace = Keyspace::new();
     Scylla::migrate(keyspace.0.clone()).unwrap();
     assert!(keyspace.execute("UPDATE $.meta SET version = 3 WHERE id = 0 IF EXISTS"));
     let (before, after) = Scylla::internal_migrate(keyspace.0.clone()).unwrap();
@@ -401,8 +407,9 @@ fn a_keyspace_that_no_node_has_joined_can_be_migrated() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn totals_are_saved_without_a_conditional_write_and_a_late_save_loses() {
-    let Some(keyspace) = Keyspace::new() else { return };
+    let keyspace = Keyspace::new();
     let (old, reader) = (Member::join(&keyspace, 1), reader(&keyspace));
     let totals = Partition::new(realm("a"), TOTALS_PART);
     let save = |member: &Member, value: Option<&'static str>| {
@@ -447,8 +454,9 @@ fn totals_are_saved_without_a_conditional_write_and_a_late_save_loses() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn a_commit_across_a_takeover_is_whole_or_absent_and_never_acknowledged() {
-    let Some(keyspace) = Keyspace::new() else { return };
+    let keyspace = Keyspace::new();
     let (mut old, reader) = (Member::join(&keyspace, 1), reader(&keyspace));
     // What is held back, whether the successor loads the realm meanwhile, and whether a rival wants the name.
     for (name, marker, loads, has_rival) in [
@@ -512,8 +520,9 @@ fn pair(keyspace: &Keyspace, first: Member) -> [(Member, u8); 2] {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn others_list_export_and_erase_beside_a_writer_and_change_nothing_of_its() {
-    let Some(keyspace) = Keyspace::new() else { return };
+    let keyspace = Keyspace::new();
     let [(writer, key), (other, _)] = pair(&keyspace, Member::join(&keyspace, 1));
     let (name, reader) = (key.to_string(), reader(&keyspace));
     let versions = || {
@@ -575,8 +584,9 @@ fn others_list_export_and_erase_beside_a_writer_and_change_nothing_of_its() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn nothing_cached_outlives_its_generation_and_offline_commands_fit_in_between() {
-    let Some(keyspace) = Keyspace::new() else { return };
+    let keyspace = Keyspace::new();
     let first = Member::join(&keyspace, 1);
     let keys = 1..=12;
     for key in keys.clone() {
@@ -626,8 +636,9 @@ fn nothing_cached_outlives_its_generation_and_offline_commands_fit_in_between() 
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn the_upgrade_resolves_and_indexes_the_entries_of_schema_2() {
-    let Some(keyspace) = Keyspace::new() else { return };
+    let keyspace = Keyspace::new();
     drop(keyspace.open());
     // There, `pending` is the version that the commit sets.
     let entries = [

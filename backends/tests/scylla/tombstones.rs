@@ -39,8 +39,9 @@ fn assert_few_tombstones(keyspace: &Keyspace, query: &str) {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn a_deletion_replaces_the_tombstones_beside_it_and_no_record() {
-    let Some(keyspace) = Keyspace::new() else { return };
+    let keyspace = Keyspace::new();
     let (store, mut held) = (keyspace.open(), BTreeSet::new());
     let mut random = (1_u32..)
         .map(|n| {
@@ -77,10 +78,9 @@ fn a_deletion_replaces_the_tombstones_beside_it_and_no_record() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn a_dropped_bucket_replaces_the_tombstones_beside_it_and_no_bucket() {
-    let Some(mut keyspace) = Keyspace::new() else {
-        return;
-    };
+    let mut keyspace = Keyspace::new();
     keyspace.0.bucket_records = 1;
     let store = keyspace.open();
     let records = (0..20).map(|seq| sample(queue(1), seq, 1)).collect();
@@ -109,9 +109,10 @@ fn a_dropped_bucket_replaces_the_tombstones_beside_it_and_no_bucket() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn a_keyspace_full_of_the_tombstones_of_earlier_releases_opens_whole() {
     const DELETED: u32 = 101_000;
-    let Some(keyspace) = Keyspace::new() else { return };
+    let keyspace = Keyspace::new();
     let store = keyspace.open();
     let held = [
         ("front", vec![DELETED + 1, u32::MAX]),

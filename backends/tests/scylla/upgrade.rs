@@ -94,8 +94,9 @@ fn assert_whole(store: &Scylla) {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn an_old_keyspace_can_be_read_and_is_upgraded_whole_once_its_relay_has_stopped() {
-    let Some(cluster) = Cluster::new() else { return };
+    let cluster = Cluster::new();
     let keyspace = &cluster.keyspace;
     fill_as_schema_2(keyspace);
     assert_whole(&Scylla::open_read_only(keyspace.0.clone()).unwrap());

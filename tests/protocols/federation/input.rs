@@ -142,11 +142,13 @@ fn output_has_no_character_that_a_reader_takes_for_a_line_end() {
 
 #[cfg(target_os = "linux")]
 #[test]
+#[ignore = "needs script"]
 fn a_gateway_in_the_background_of_a_terminal_serves_http_and_reads_once_in_the_foreground() {
     use std::process::{Command, Stdio};
-    if Command::new("script").arg("--version").output().is_err() {
-        return eprintln!("skipped: needs script(1) for a terminal");
-    }
+    Command::new("script")
+        .arg("--version")
+        .output()
+        .expect("script is installed");
     let (home, address) = (Home::new(ALPHA, NO_HUB), free_address());
     let program = drover_test_support::relay::program();
     home.write("job", format!("set -m\n'{program}' federation edge >out &\necho $! >pid\nuntil [ -e go ]; do sleep 0.05; done\nfg"));
