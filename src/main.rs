@@ -9,6 +9,24 @@ static GLOBAL: MiMalloc = MiMalloc;
 /// How often freed memory is returned to the system. It is slightly shorter than mimalloc's own purge delay.
 const PURGE_EVERY: std::time::Duration = std::time::Duration::from_millis(900);
 
+/// The most pages of one block size that a thread takes back into its own lists when it frees a block in them.
+const RECLAIMED_PAGES_MAX: std::ffi::c_long = 64;
+
+/// Bounds the lists of partly used pages, which mimalloc walks now and then in the middle of an allocation. When ten
+/// thousand connections end at once, they leave a hole in so many pages that one walk would hold up a shard for 20 ms.
+/// Pages beyond the bound are still reused, before a new one is taken.
+fn bound_reclaimed_pages() {
+    // The bindings have no name for `mi_option_page_max_reclaim`, and its number holds only for this list of options.
+    const PAGE_MAX_RECLAIM: libmimalloc_sys::mi_option_t = 41;
+    const _: () = assert!(libmimalloc_sys::_mi_option_last == 47);
+
+    #[allow(unsafe_code)]
+    // SAFETY: the option exists, and no other thread runs yet.
+    unsafe {
+        libmimalloc_sys::mi_option_set(PAGE_MAX_RECLAIM, RECLAIMED_PAGES_MAX)
+    };
+}
+
 /// Returns freed memory to the system. mimalloc would do that on whichever thread next frees a page: not at all in a quiet
 /// relay, and in a busy one on a shard, for milliseconds.
 fn purge() {
@@ -26,6 +44,7 @@ fn purge() {
 }
 
 fn main() -> std::process::ExitCode {
+    bound_reclaimed_pages();
     let _ = std::thread::Builder::new()
         .name("drover-purge".into())
         .spawn(purge);
