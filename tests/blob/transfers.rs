@@ -174,14 +174,12 @@ async fn the_client_continues_across_a_relay_crash() {
             sender.send(done > PART as u64).unwrap();
         });
         if is_upload {
-            drop(transfer.upload(&mut client, source.path()).await.unwrap())
+            transfer.upload(&mut client, source.path()).await.unwrap();
         } else {
-            drop(
-                transfer
-                    .download(&mut client, hash(&content), &copy)
-                    .await
-                    .unwrap(),
-            )
+            transfer
+                .download(&mut client, hash(&content), &copy)
+                .await
+                .unwrap();
         }
         assert!(progress.try_iter().is_sorted(), "the first half moved only once");
     }

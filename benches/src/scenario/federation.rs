@@ -240,7 +240,7 @@ async fn exchange(mut link: Link, envelopes: Vec<String>, window: usize) -> Resu
             Frame::SubmitAck { duplicate: false, .. } => _ = in_flight.finished(1, now_ns(), &mut latencies),
             Frame::Deliver { epoch, seq, .. } if undelivered > 0 => {
                 undelivered -= 1;
-                if undelivered % ACK_EVERY == 0 {
+                if undelivered.is_multiple_of(ACK_EVERY) {
                     let acknowledgement = Frame::DeliverAck {
                         epoch,
                         up_to: seq,

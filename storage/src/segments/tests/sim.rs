@@ -149,9 +149,10 @@ impl State {
     /// Fails if growing the file to `bytes` would exceed the capacity.
     fn take(&self, number: u64, bytes: u64) -> io::Result<()> {
         let more = bytes.saturating_sub(self.files[&number].current.len() as u64);
-        match self.free().is_some_and(|free| free < more) {
-            true => Err(io::ErrorKind::StorageFull.into()),
-            false => Ok(()),
+        if self.free().is_some_and(|free| free < more) {
+            Err(io::ErrorKind::StorageFull.into())
+        } else {
+            Ok(())
         }
     }
 }
@@ -204,9 +205,10 @@ impl Sim {
                         let sectors = written.len().div_ceil(SECTOR).max(1) as u64;
                         let first = random.below(2 * sectors);
                         for (n, sector) in written.chunks(SECTOR).enumerate() {
-                            let is_there = match first < sectors {
-                                true => n as u64 <= first,
-                                false => random.below(2) == 0,
+                            let is_there = if first < sectors {
+                                n as u64 <= first
+                            } else {
+                                random.below(2) == 0
                             };
                             if is_there {
                                 Change::Write(at + (n * SECTOR) as u64, sector.to_vec()).apply(&mut bytes);
@@ -421,9 +423,10 @@ impl DiskFile for Handle {
             change.apply(&mut file.current);
             file.unsynced.push(change);
         }
-        match fails {
-            true => Err(io::ErrorKind::StorageFull.into()),
-            false => Ok(()),
+        if fails {
+            Err(io::ErrorKind::StorageFull.into())
+        } else {
+            Ok(())
         }
     }
 
@@ -465,9 +468,10 @@ impl DiskFile for Handle {
 
     fn reserve(&self, bytes: u64) -> io::Result<()> {
         self.sim.state().take(self.number, bytes)?;
-        match bytes > self.length()? {
-            true => self.set_length(bytes),
-            false => Ok(()),
+        if bytes > self.length()? {
+            self.set_length(bytes)
+        } else {
+            Ok(())
         }
     }
 }
@@ -507,9 +511,10 @@ impl ManifestStore for Sim {
             }
         }
         drop(state);
-        done(match died {
-            true => Err(StoreError::Unknown),
-            false => Ok(Outcome::Applied),
+        done(if died {
+            Err(StoreError::Unknown)
+        } else {
+            Ok(Outcome::Applied)
         });
     }
 
