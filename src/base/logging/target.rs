@@ -2,7 +2,7 @@
 //! arrange the source tree.
 
 /// Prefixes of module paths, and what a log line shows instead. The first match applies.
-const RENAMED: [(&str, &str); 11] = [
+const RENAMED: [(&str, &str); 18] = [
     ("drover::base::http::", "drover::private::"),
     ("drover::base::push_client", "drover::gateway"),
     ("drover::base::", "drover::"),
@@ -11,6 +11,31 @@ const RENAMED: [(&str, &str); 11] = [
     ("drover::server::preflight", "drover::serve::preflight"),
     ("drover::server::", "drover::"),
     ("drover::cli::", "drover::"),
+    (
+        "drover_backends::scylla::connection::",
+        "drover_backends::scylla::",
+    ),
+    (
+        "drover_backends::scylla::membership::witness",
+        "drover_backends::scylla::history",
+    ),
+    (
+        "drover_backends::scylla::operations::log::write",
+        "drover_backends::scylla::log",
+    ),
+    (
+        "drover_backends::scylla::operations::log::",
+        "drover_backends::scylla::",
+    ),
+    (
+        "drover_backends::scylla::operations::control::",
+        "drover_backends::scylla::",
+    ),
+    ("drover_backends::scylla::store", "drover_backends::scylla"),
+    (
+        "drover_storage::segments::cursor",
+        "drover_storage::segments::reader",
+    ),
     ("drover_transport::front_end::bound", "drover_transport::relay"),
     ("drover_transport::front_end::", "drover_transport::"),
     ("drover_transport::shard::", "drover_transport::"),
