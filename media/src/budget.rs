@@ -1,6 +1,7 @@
-//! MEDIA rate limits of one connection: bytes per minute, frames per second and stream, streams, and error reports
-//! (docs/protocol/calls.md). Windows start at their first frame, on the wall clock. One that starts in the future
-//! counts as expired, so a clock step blocks nothing.
+//! MEDIA rate limits of one connection: bytes per minute, frames per second in each stream, the number of streams, and
+//! how often errors are reported (docs/protocol/calls.md). Each limit counts within a time window, which starts at its
+//! first frame and is measured on the wall clock. A window that starts in the future counts as expired, so setting the
+//! clock back blocks no sender.
 
 use crate::frame::MediaFrame;
 use crate::limits::{
@@ -14,7 +15,7 @@ const fn is_open(start_ms: u64, length_ms: u64, wall_ms: u64) -> bool {
     start_ms <= wall_ms && wall_ms - start_ms < length_ms
 }
 
-/// One stream's one-second window.
+/// The number of frames that one audio stream of a call has sent in its current one-second rate-limit window.
 #[derive(Clone, Copy, Debug)]
 struct Stream {
     call_id: CallId,
@@ -23,7 +24,7 @@ struct Stream {
     frames: u32,
 }
 
-/// A connection's one-minute window.
+/// The bytes of audio that a connection has sent in its current one-minute rate-limit window.
 #[derive(Clone, Copy, Debug)]
 struct ByteWindow {
     start_ms: u64,
@@ -40,10 +41,12 @@ pub struct Sender {
 }
 
 impl Sender {
-    /// Charges one frame whose audio is no longer than [`crate::limits::CT_BYTES_MAX`].
+    /// Counts one frame against the connection's rate limits. The caller has checked that its audio is no longer than
+    /// [`crate::limits::CT_BYTES_MAX`].
     ///
     /// # Errors
-    /// The first limit that the frame exceeds: bytes, frames of its stream, or streams. A refused frame is not charged.
+    /// The first limit that the frame exceeds: bytes per minute, frames per second of its stream, or the number of
+    /// streams. A refused frame is not counted.
     pub fn charge(&mut self, wall_ms: u64, frame: &MediaFrame) -> Result<(), Refusal> {
         let limited =
             |limit: u64, retry_s: u32| Err(Refusal::number(Code::GroupIngressLimited, limit).after(retry_s));
@@ -79,7 +82,7 @@ impl Sender {
             }),
         }
 
-        // Stored last, because a refused frame is not charged.
+        // The byte count is stored only after all checks have passed, because a refused frame must not be counted.
         self.minute = Some(minute);
         Ok(())
     }
@@ -96,7 +99,7 @@ impl Sender {
         true
     }
 
-    /// The number of streams whose windows were open at the last charge.
+    /// The number of streams whose one-second rate-limit window was still running at the last call of [`Self::charge`].
     pub fn streams(&self) -> usize {
         self.streams.len()
     }

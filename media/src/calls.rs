@@ -14,20 +14,22 @@ use std::sync::Arc;
 pub struct Participant<P> {
     /// The connection. A participant is a connection, not a device.
     pub id: P,
-    /// Whether the connection receives MEDIA. One below protocol version 3 counts as a participant but receives none.
+    /// Whether the connection receives MEDIA frames. A connection whose protocol version is below 3 counts as a
+    /// participant, but receives none.
     pub hears: bool,
 }
 
 /// Why a connection may not join a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JoinRefused {
-    /// The id belongs to another group's call.
+    /// The call id is already in use by a call of another group.
     OtherGroup,
     /// The call already has [`PARTICIPANTS_MAX`] participants.
     CallFull,
     /// The process has reached its limit of open calls.
     TableFull,
-    /// The connection may not open a call, because it is already in a quarter of that limit.
+    /// The connection may not open another call, because the calls that it is in already make up a quarter of the
+    /// process's limit of open calls.
     ShareTaken,
 }
 
@@ -61,7 +63,8 @@ impl<P: Copy + PartialEq> Call<P> {
 #[derive(Debug)]
 pub struct Calls<P> {
     table: Arc<CallTable>,
-    /// Every call has a participant. A call that was dropped for being idle stays here until this shard's next join.
+    /// The calls by id. A call is removed when its last participant leaves. A call that the shared `table` has dropped
+    /// for being idle stays in this map until the next join on this shard.
     calls: HashMap<CallId, Call<P>>,
 }
 
@@ -74,9 +77,9 @@ impl<P: Copy + PartialEq> Calls<P> {
         }
     }
 
-    /// Handles an offer or an answer: joins the call, or opens it if it does not exist. The process may have `calls_max`
-    /// open calls. A connection that is in a quarter of that number (at least one) may not open another. Joining again
-    /// only resets the call's idle timer.
+    /// Handles a CALL frame that is an offer or an answer: adds `who` to the call, or opens the call if it does not
+    /// exist. The process may have `calls_max` open calls. A connection that is already in `calls_max / 4` calls (at
+    /// least one) may not open another. Joining the same call again only resets its idle timer.
     ///
     /// # Errors
     /// See [`JoinRefused`]. The connection has not joined.
@@ -103,7 +106,8 @@ impl<P: Copy + PartialEq> Calls<P> {
             }
         };
         let lookup = self.table.join(mono_ms, call_id, group, may_open);
-        // The table drops idle calls even if it refuses the join.
+        // The table drops idle calls even if it refuses the join, so this shard forgets them before it returns an
+        // error.
         self.calls.retain(|_, call| !call.life.is_dropped());
 
         match lookup? {
@@ -137,7 +141,8 @@ impl<P: Copy + PartialEq> Calls<P> {
         }
     }
 
-    /// Handles a decline or a bye: removes the connection from the call. It is no error if it was not in it.
+    /// Handles a CALL frame that is a decline or a bye: removes the connection `id` from the call. It is not an error
+    /// if the connection was not in the call.
     ///
     /// # Errors
     /// [`JoinRefused::OtherGroup`]. Nothing changes, and the frame must not be forwarded.

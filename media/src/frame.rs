@@ -3,7 +3,8 @@
 
 use drover_wire::id::CallId;
 
-/// `82 1818 84 50`: array of 2, tag 24, array of 4, a byte string of 16.
+/// The CBOR bytes with which every MEDIA frame begins: the head of an array of 2 (`82`), the frame's tag 24 (`18 18`),
+/// the head of an array of 4 (`84`), and the head of the 16-byte call id (`50`).
 const BEFORE_CALL_ID: [u8; 5] = [0x82, 0x18, 0x18, 0x84, 0x50];
 /// The CBOR head of the stream id: a byte string of 4.
 const BEFORE_STREAM: u8 = 0x44;
@@ -14,7 +15,8 @@ const STREAM_HEAD_AT: usize = CALL_ID_AT + 16;
 /// The offset of the CBOR head of `seq`. Everything before it has a fixed length.
 const SEQ_AT: usize = STREAM_HEAD_AT + 5;
 
-/// The fields of a MEDIA frame that the relay needs. It ignores `seq` and the audio.
+/// The fields of a MEDIA frame that the relay needs. The relay ignores the frame's sequence number, `seq`, and the
+/// content of its audio.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MediaFrame {
     /// The call, for routing and rate limits.

@@ -16,10 +16,11 @@ struct QueuedFrame {
 #[derive(Debug, Default)]
 pub struct Lane {
     frames: VecDeque<QueuedFrame>,
-    /// The bytes of the first frame that are already written. A partly written frame is never shed.
+    /// How many bytes of the first frame are already written to the socket. A partly written frame is never shed, that
+    /// is, dropped to keep the queue within its limits.
     written: usize,
-    /// The number of messages at the front that are never shed: those from [`Self::internal_put_first`], and a partly
-    /// written frame before them.
+    /// The number of messages at the front that must not be dropped: those that [`Self::internal_put_first`] queued,
+    /// and a partly written frame ahead of them.
     pinned: usize,
 }
 
@@ -60,7 +61,7 @@ impl Lane {
         self.pinned = place + 1;
     }
 
-    /// The unwritten bytes up to the end of the last message that was put first.
+    /// The number of unwritten bytes up to the end of the last message that [`Self::internal_put_first`] queued.
     #[doc(hidden)]
     pub fn internal_first_bytes(&self) -> usize {
         self.pieces().take(self.pinned).map(<[u8]>::len).sum()
@@ -100,7 +101,8 @@ impl Lane {
         })
     }
 
-    /// Consumes `bytes` written bytes from the front. Returns the excess over what the queue held.
+    /// Removes `bytes` bytes from the front of the queue, after they were written to the socket. If the queue held
+    /// fewer, returns how many of `bytes` are left over.
     pub fn advance(&mut self, mut bytes: usize) -> usize {
         while let Some(frame) = self.frames.front() {
             let left = frame.bytes.len() - self.written;

@@ -8,13 +8,14 @@ pub const CT_BYTES_MAX: usize = 1500;
 pub const BODY_BYTES_MAX: usize = 4096;
 /// The most encrypted audio that one connection may send in [`BYTE_WINDOW_MS`], in bytes.
 pub const BYTES_PER_WINDOW: u64 = 1_048_576;
-/// The length of the window of [`BYTES_PER_WINDOW`], in ms.
+/// The length of the time window to which the rate limit [`BYTES_PER_WINDOW`] applies, in ms.
 pub const BYTE_WINDOW_MS: u64 = 60_000;
 /// The most MEDIA frames of one stream in [`STREAM_WINDOW_MS`].
 pub const FRAMES_PER_STREAM: u32 = 60;
-/// The length of the window of [`FRAMES_PER_STREAM`], in ms.
+/// The length of the time window to which the rate limit [`FRAMES_PER_STREAM`] applies, in ms.
 pub const STREAM_WINDOW_MS: u64 = 1_000;
-/// The most streams that one connection may have with an open window.
+/// The most audio streams on which one connection may send at once. A stream counts for [`STREAM_WINDOW_MS`] from the
+/// frame that began its rate-limit window.
 pub const STREAMS_MAX: usize = 32;
 /// The shortest time between two MEDIA errors sent to one connection, in ms.
 pub const COMPLAINT_MS: u64 = 1_000;

@@ -25,7 +25,8 @@ impl LastActivity {
             return true;
         }
 
-        // Only a drop by another shard can change the value between the load and the exchange.
+        // The exchange needs no retry: between the load and the exchange, the value can change only because another
+        // shard has dropped the call for being idle.
         seen != DROPPED
             && (self.0)
                 .compare_exchange(seen, mono_ms, Ordering::Relaxed, Ordering::Relaxed)
@@ -99,8 +100,9 @@ impl CallTable {
         self.calls().len()
     }
 
-    /// Does the shared part of a join under one lock: drops idle calls and looks up the id. If the id is free and
-    /// `may_open`, given the number of open calls, allows it, opens the call.
+    /// Does the part of joining a call that concerns all shards, under one lock: drops idle calls and looks up
+    /// `call_id`. If the id is free, calls `may_open` with the number of open calls, and opens the call unless that
+    /// returns an error.
     pub(crate) fn join<R>(
         &self,
         mono_ms: u64,

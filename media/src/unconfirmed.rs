@@ -1,47 +1,61 @@
-//! Limits how long a call's bytes may stay unconfirmed, wherever they wait: in a socket, a proxy or the network. It has no
-//! I/O and no clock. The relay keeps one for each listener, and the client library one for its uplink.
+//! Limits how long the bytes of a voice call may be in flight without the peer confirming them, wherever they wait: in
+//! a socket, a proxy or the network. The module has no I/O and no clock. The relay keeps one `Unconfirmed` for each
+//! connection that receives a call, and the client library keeps one for what it sends to the relay.
 //!
-//! A ping waits in the same queues as the bytes before it, so its answer confirms them. While answers come in time, pings
-//! are rare and nothing is limited. When one is overdue, the sender waits until the path is empty, and measures the round
-//! trip with a ping that travels alone, a *probe*. From then on, only as many bytes may be unconfirmed as the path delivers
-//! in that round trip and a short queue. The sender drops the frames that this holds back for too long.
+//! A ping waits in the same queues as the bytes before it, so its answer confirms them. While answers come in time,
+//! pings are rare and nothing is limited. When an answer is overdue, the sender waits until the network path is empty,
+//! and measures the round trip with a ping that travels alone, a *probe*. From then on, only as many bytes may be
+//! unconfirmed as the path delivers in that round trip plus a short queueing delay. This limit is the *window*. The
+//! sender drops the frames that the window holds back for too long.
 
 use std::collections::VecDeque;
 
-/// The time between pings on a path that keeps up. Each answer costs the sender a read.
+/// The time between pings while answers come in time and sending is not limited. Pings are this rare because each
+/// answer costs the sender a read.
 const PING_MS: u64 = 500;
-/// While the window applies, a ping follows each quarter of the window's bytes, or fewer bytes after this time.
+/// The longest time between pings while the send window limits the bytes in flight, provided that new bytes were sent.
+/// A ping is sent sooner once a quarter of the window has been written since the last ping.
 const WINDOW_PING_MS: u64 = 100;
-/// The most unanswered pings. A peer that has this many gets no more.
+/// The most pings that may be unanswered at once. At this number, no further ping is sent until the peer answers.
 const PINGS_MAX: usize = 64;
-/// A ping that confirms at most this many bytes, which is a ping's own size, is a probe.
+/// The size of a ping. A ping that confirms at most this many bytes has travelled alone, so it counts as a *probe*: a
+/// measurement of the round trip without any queue of ours.
 const PROBE_BYTES_MAX: u64 = 16;
-/// The queueing delay that the window aims at on a short path.
+/// The queueing delay that the send window allows on top of the round trip, when the round trip is near zero.
+/// [`queue_ms`] adds to it for longer round trips.
 const QUEUE_MS_MIN: u64 = 100;
-/// The smallest window and write. With less, packet headers would take more than a tenth of a narrow path.
+/// The lower bound for the send window, and for the bytes allowed in one write. With smaller writes, packet headers
+/// would take more than a tenth of a slow path's bandwidth.
 const WINDOW_BYTES_MIN: u64 = 600;
-/// Up to this many unconfirmed bytes do not show that a path is narrow, however late they are confirmed.
+/// An overdue answer does not start the limiting of the sender while at most this many bytes are unconfirmed. So few
+/// bytes do not show that the path lacks bandwidth, however late they are confirmed.
 const HARMLESS_BYTES: u64 = 4096;
-/// How long a probe's result is used. A path's own delay can rise, and a window for the old one would starve the call.
+/// How long the send window applies before the round trip is measured again, not counting an addition for long round
+/// trips. A path's own delay can rise, and a window sized for the old delay would starve the call.
 const WINDOW_FOR_MS: u64 = 5_000;
-/// One late pong leaves at least this share of the window. A short queue loses many segments, and TCP holds the pongs up
-/// behind each, which says little about the path's rate.
+/// The percentage of the send window that is kept at least when one WebSocket pong comes late. A path with a short
+/// queue loses many TCP segments, and each loss delays the pongs behind it, so a late pong says little about the path's
+/// rate.
 const WINDOW_KEPT_PERCENT: u64 = 85;
-/// A window that has held nothing back for this long is not renewed, and a call without frames for this long has ended.
+/// The length of two kinds of inactivity. If the send window has not held back any bytes for this long, sending becomes
+/// unlimited when the window expires. If no MEDIA frame is sent for this long, the call counts as ended.
 const QUIET_MS: u64 = 2_000;
-/// A peer that answers nothing for this long after a ping was due is not waited for, so that it still hears its call.
+/// How long the sender waits for an overdue answer to a ping. If the peer answers nothing for this long, the sender
+/// stops limiting itself, so that the peer still hears its call.
 const PATIENCE_MS: u64 = 5_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
-    /// Nothing is limited.
+    /// The sender may write without limit.
     #[default]
     Free,
     /// Nothing but pings is sent until everything is confirmed.
     Draining,
-    /// The probe has just been sent. Bytes in the same packet would lengthen its round trip.
+    /// The probe, a ping that measures the round trip of the empty path, was sent at `at_ms`. Nothing else is sent in
+    /// that millisecond, because bytes in the same packet would lengthen the measured round trip.
     Probing { at_ms: u64 },
-    /// The window applies until `until_ms`. `full_ms` is when it began, or last held bytes back.
+    /// At most `Unconfirmed::window_bytes` may be unconfirmed, until the time `until_ms`. `full_ms` is when this state
+    /// began, or when the limit last held bytes back.
     Windowed { until_ms: u64, full_ms: u64 },
 }
 
@@ -62,7 +76,8 @@ struct Ping {
     confirmed_before: Confirmed,
 }
 
-/// What one sender has sent to one peer. Times are monotonic milliseconds.
+/// Flow control for a voice call: tracks the bytes that one sender has sent to one peer and that the peer has not
+/// confirmed by answering a ping, and limits them if the path is too slow. Times are monotonic milliseconds.
 ///
 /// Before each write, the sender calls [`Self::advance`], sends a ping if [`Self::wants_ping`], and then writes what
 /// [`Self::allowance`] lets it.
@@ -74,18 +89,21 @@ pub struct Unconfirmed {
     /// The unanswered pings, oldest first.
     pings: VecDeque<Ping>,
     last_ping: Option<Ping>,
-    /// The round trip of the empty path. Until the peer has answered a ping it is unknown, and nothing is limited.
+    /// The round-trip time of the network path when none of our bytes are queued on it. It is `None` until the peer has
+    /// answered a ping, and until then sending is not limited.
     round_trip_ms: Option<u64>,
     /// The most bytes that may be unconfirmed in [`State::Windowed`].
     window_bytes: u64,
     /// When the call counts as ended, unless another frame is sent.
     call_until_ms: u64,
-    /// Set if the answers are pongs, which TCP holds up behind each lost segment. QUIC's acknowledgements pass a loss.
+    /// Whether pings are answered by WebSocket pongs rather than by QUIC acknowledgements. TCP delays a pong behind
+    /// each lost segment, so one late pong may shrink the window only a little. A loss does not delay QUIC's
+    /// acknowledgements.
     has_pongs: bool,
 }
 
-/// The queueing delay that the window aims at. It grows with the round trip, because a long path's delay varies more: a
-/// lost packet or a full congestion window costs a round trip.
+/// The queueing delay that the send window allows on top of the round trip. It grows with the round trip, because a
+/// long path's delay varies more: a lost packet or a full congestion window costs a round trip.
 fn queue_ms(round_trip_ms: u64) -> u64 {
     QUEUE_MS_MIN + round_trip_ms / 2
 }
@@ -108,7 +126,8 @@ impl Unconfirmed {
         self.sent_bytes.saturating_sub(self.confirmed.bytes)
     }
 
-    /// The most bytes of the next write. A frame may exceed any allowance but 0.
+    /// How many bytes the sender may write next. At 0 it must wait. Any other allowance may be exceeded to write a
+    /// whole frame.
     #[inline]
     pub fn allowance(&self) -> usize {
         match self.state {
@@ -121,13 +140,15 @@ impl Unconfirmed {
         }
     }
 
-    /// Whether the sender has to wait for an answer.
+    /// Whether the sender must hold back its data for now, because the [allowance](Self::allowance) is 0.
     #[inline]
     pub fn is_holding(&self) -> bool {
         self.allowance() == 0
     }
 
-    /// Changes the state if an answer is overdue, the probe has left, the window has expired or the call has ended.
+    /// Starts, continues or ends the limiting of the sender as time passes. The state changes when the answer to a ping
+    /// is overdue, the probe (the ping that measures the empty path) has been sent, the send window has expired, or the
+    /// call has ended.
     #[inline]
     pub fn advance(&mut self, now_ms: u64) {
         if self.state == State::Free && self.pings.is_empty() {
@@ -146,7 +167,8 @@ impl Unconfirmed {
             State::Free if self.bytes() <= HARMLESS_BYTES => State::Free,
             _ if now_ms > due_ms => State::Draining,
             State::Probing { at_ms } if now_ms > at_ms => State::Windowed {
-                // Draining leaves the path idle for a round trip, so a long one is measured less often.
+                // Each new measurement leaves the path idle for a round trip, so a path with a long round trip is
+                // measured less often.
                 until_ms: now_ms + WINDOW_FOR_MS + 5 * round_trip_ms,
                 full_ms: now_ms,
             },
@@ -180,7 +202,8 @@ impl Unconfirmed {
             State::Free => now_ms >= last.at_ms + PING_MS,
             State::Draining => new_bytes > 0 || self.pings.is_empty(),
             State::Probing { .. } => false,
-            // If an answer is on its way, the ping can share a packet with the write that follows it.
+            // The window is full. If an earlier ping is still unanswered, the next ping waits for that answer, so that
+            // it can share a packet with the write that the answer allows.
             State::Windowed { .. } if self.is_holding() => self.pings.is_empty(),
             State::Windowed { .. } => {
                 new_bytes >= self.window_bytes / 4 || (new_bytes > 0 && now_ms >= last.at_ms + WINDOW_PING_MS)
@@ -193,10 +216,12 @@ impl Unconfirmed {
         self.last_ping.map_or(0, |last| last.number.wrapping_add(1))
     }
 
-    /// Notes a ping. Its answer also confirms the next `queued_bytes` that will be counted as [sent](Self::sent).
+    /// Records that a ping is being sent. `queued_bytes` are bytes up to the end of the ping that have not been passed
+    /// to [`Self::sent`] yet; the ping's answer confirms them too.
     pub fn pinged(&mut self, queued_bytes: usize, now_ms: u64) {
         if self.bytes() + queued_bytes as u64 <= PROBE_BYTES_MAX {
-            // The time for which the path was idle says nothing about its rate.
+            // The path is empty. Restart the interval over which its delivery rate is measured, because idle time says
+            // nothing about that rate.
             self.confirmed.at_ms = now_ms;
             if self.state == State::Draining {
                 self.state = State::Probing { at_ms: now_ms };
@@ -218,7 +243,8 @@ impl Unconfirmed {
         !self.pings.is_empty()
     }
 
-    /// Takes the answer to the ping with this number, which stands for those before it too. Other numbers are ignored.
+    /// Handles a WebSocket pong for the ping with this number. It also counts as the answer to all earlier pings. A
+    /// number that belongs to no unanswered ping is ignored.
     pub fn answer_number(&mut self, number: u8, now_ms: u64) {
         if let Some(place) = self.pings.iter().position(|ping| ping.number == number) {
             self.has_pongs = true;
@@ -228,14 +254,16 @@ impl Unconfirmed {
         }
     }
 
-    /// Takes the acknowledgement of a packet that was sent at `sent_ms`, which answers the pings until then.
+    /// Handles QUIC's acknowledgement of a packet that was sent at `sent_ms`. It counts as the answer to every ping
+    /// that was recorded at or before that time.
     pub fn answer_until(&mut self, sent_ms: u64, now_ms: u64) {
         while self.pings.front().is_some_and(|ping| ping.at_ms <= sent_ms) {
             self.answer_oldest(now_ms);
         }
     }
 
-    /// Takes the answer to the oldest ping.
+    /// Handles the answer to the oldest unanswered ping: confirms the bytes sent before it, and updates the round trip
+    /// and the send window.
     pub fn answer_oldest(&mut self, now_ms: u64) {
         let Some(ping) = self.pings.pop_front() else {
             return;
@@ -252,7 +280,8 @@ impl Unconfirmed {
             // The ping was a probe, so it has measured the empty path.
             self.round_trip_ms = Some(taken_ms);
             if taken_ms > known_ms + queue_ms(known_ms) / 2 {
-                // The delay is not our queue, so holding frames back would gain nothing.
+                // Even the empty path has become slower, so our own queued bytes did not cause the delay. Holding
+                // frames back would gain nothing.
                 self.state = State::Free;
             }
             return;
@@ -267,7 +296,8 @@ impl Unconfirmed {
             window_bytes = window_bytes.max(self.window_bytes * WINDOW_KEPT_PERCENT / 100);
         }
 
-        // An answer in time shows only that the path carries at least this much.
+        // A timely answer shows only a lower bound of the path's rate, so it may grow the window. Only a late answer
+        // may shrink it.
         if taken_ms > target_ms || window_bytes > self.window_bytes {
             self.window_bytes = window_bytes;
         }
