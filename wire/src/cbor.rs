@@ -1,8 +1,9 @@
 //! The deterministic CBOR subset (docs/protocol/frames.md): a strict reader over a borrowed message, and a writer.
 //!
-//! A "head" is an item's major type and argument (RFC 8949 §3). The reader is our own because minicbor accepts heads that
-//! are not in their shortest form. The order of the checks decides the error code of a WAKE frame. Nothing allocates:
-//! strings are slices of the message, and every length is checked against the remaining bytes.
+//! A "head" is an item's major type and argument (RFC 8949 §3). The reader is our own because minicbor accepts heads
+//! that are not in their shortest form. The order of the reader's checks matters, because a WAKE frame gets different
+//! error codes for different CBOR errors. Nothing allocates: strings are slices of the message, and every length is
+//! checked against the remaining bytes.
 //!
 //! The writer always uses the shortest head. It encodes integers, byte strings and arrays itself, and the rest with
 //! minicbor.
@@ -28,29 +29,30 @@ const NULL: u64 = 22;
 /// The whole encoding of null.
 const NULL_BYTE: u8 = 0xf6;
 
-/// Why bytes are outside the subset, in the order of docs/protocol/frames.md. Most frames and bodies map all of these to
-/// one error code.
+/// Why bytes are not valid in the deterministic CBOR subset that Weald uses. The variants are in the order of
+/// docs/protocol/frames.md. Most frames and bodies map all of them to one error code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The input ends before the item, its argument, or its declared length or count.
     #[error("truncated")]
     Truncated,
-    /// Low bits 28 to 31: reserved, or an indefinite length.
+    /// The low five bits of an item's first byte are 28 to 31, which CBOR reserves or uses for an indefinite length.
     #[error("reserved or indefinite head")]
     Reserved,
-    /// The argument has a shorter form.
+    /// An integer, length or count is encoded in more bytes than it needs.
     #[error("head is not in its shortest form")]
     NonShortest,
-    /// Major type 0, 2, 4 or 7 where another type is expected.
+    /// An unsigned integer, byte string, array or simple value (major type 0, 2, 4 or 7) stands where another type is
+    /// expected.
     #[error("wrong type")]
     WrongType,
-    /// Major type 1, 3, 5 or 6 where another type is expected.
+    /// A negative integer, text string, map or tag (major type 1, 3, 5 or 6) stands where another type is expected.
     #[error("unsupported major type")]
     UnsupportedMajor,
-    /// A fixed-width byte string of another length.
+    /// A byte string does not have the fixed length that its field requires.
     #[error("wrong length")]
     WrongLength,
-    /// A fixed-arity array with another count.
+    /// An array does not have the required number of elements, or has more than are allowed.
     #[error("wrong count")]
     WrongCount,
     /// An integer too large for its field.
@@ -209,7 +211,8 @@ impl<'a> Reader<'a> {
         Ok(ids)
     }
 
-    /// The count of a map's pairs; only the map form has maps. It is never more than the bytes left.
+    /// Reads the head of a map, and returns its number of key-value pairs, which is never more than the bytes left.
+    /// Maps occur only in the map form of frames, `weald::map`.
     ///
     /// # Errors
     /// As [`Self::bytes`].
@@ -224,7 +227,8 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// As [`Self::text`].
     pub fn skip(&mut self) -> Result<(), Error> {
-        // Counts are bounded by the bytes left at their heads, so their sum stays far below 2^64.
+        // `items` counts the items that are still to be skipped. It cannot overflow, because the count of each array or
+        // map was checked against the remaining input.
         let mut items = 1u64;
         while items > 0 {
             items -= 1;
@@ -482,7 +486,8 @@ impl Deref for HeadBuf {
     }
 }
 
-/// A sink that appends to a vector. Unlike minicbor's own it is inlined, so that a head is a store instead of two calls.
+/// A sink that appends to a vector. Unlike minicbor's own sink for `Vec`, it is inlined, so that writing a CBOR head
+/// compiles to a store instead of two function calls.
 pub(crate) struct Appender<'a>(pub(crate) &'a mut Vec<u8>);
 
 impl Write for Appender<'_> {

@@ -1,4 +1,5 @@
-//! The module paths of release 0.1. These re-exports are not `doc(hidden)`, which semver tools count as a removal.
+//! Re-exports that keep the module paths of release 0.1 working. They are not `doc(hidden)`, because semver tools count
+//! hiding an item as removing it.
 
 #[doc(no_inline)]
 pub use crate::weald::{

@@ -76,7 +76,8 @@ macro_rules! bytes_id {
 }
 
 bytes_id!(
-    /// One MLS group: an opaque read scope.
+    /// Identifies a group: a set of devices that can read the same messages, which they encrypt with MLS (Messaging
+    /// Layer Security). The id is opaque to the relay.
     GroupId, 32
 );
 bytes_id!(
@@ -88,7 +89,8 @@ bytes_id!(
     PublicKey, 32
 );
 bytes_id!(
-    /// A principal's identifier in an access set: `H(public key ‖ workspace salt)`.
+    /// The form in which a workspace's access set lists a member's key: the BLAKE3 hash of the public key followed by
+    /// the workspace's [`Salt`].
     EntryHash, 32
 );
 bytes_id!(
@@ -96,15 +98,17 @@ bytes_id!(
     Signature, 64
 );
 bytes_id!(
-    /// An invite's token.
+    /// The 16 bytes that identify an invite. They are part of the invite's link.
     Token, 16
 );
 bytes_id!(
-    /// A joiner's nonce.
+    /// A value that a device chooses when it redeems an invite. It identifies the device's reservation, so that a
+    /// repeated request does not use the invite twice.
     Nonce, 16
 );
 bytes_id!(
-    /// The storage key of a recovery wrap. Clients compute and blind it; the relay treats it as opaque.
+    /// The key under which the relay stores a *wrap*, which is a group's secret encrypted for recovery. Clients compute
+    /// and blind the tag; the relay treats it as opaque.
     WrapTag, 32
 );
 bytes_id!(
@@ -117,7 +121,8 @@ bytes_id!(
 );
 
 impl EntryHash {
-    /// `H(key ‖ salt)`, the entry of `key` in the workspace with this salt.
+    /// Computes the hash by which an access set lists `key`, in the workspace with this salt: BLAKE3 of the key
+    /// followed by the salt.
     pub fn of(key: &PublicKey, salt: &Salt) -> Self {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&key.0);

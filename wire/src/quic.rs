@@ -14,9 +14,10 @@ use crate::id::GroupId;
 use bytes::BufMut;
 use std::ops::{BitAnd, BitOr};
 
-/// The ALPN identifier of the mapping.
+/// The ALPN identifier of Weald over QUIC.
 pub const ALPN: &[u8] = b"weald-relay/1";
-/// The mapping version in the hello.
+/// The version of the framing of Weald over QUIC. Each side sends it in its hello, the first bytes of the control
+/// stream.
 pub const VERSION: u64 = 1;
 /// The largest variable-length integer.
 pub const VARINT_MAX: u64 = (1 << 62) - 1;
@@ -25,7 +26,8 @@ pub const VARINT_MAX: u64 = (1 << 62) - 1;
 const GROUP_STREAM: u64 = 1;
 const MEDIA_STREAM: u64 = 2;
 
-/// A violation of the mapping. The connection is closed with [`CloseCode::Protocol`].
+/// A way in which a peer has broken the framing rules of Weald over QUIC. The connection is closed with
+/// [`CloseCode::Protocol`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Violation {
@@ -101,7 +103,8 @@ pub fn frame(bytes: &[u8], bytes_max: usize) -> Result<Option<(&[u8], usize)>, V
 pub struct Features(u8);
 
 impl Features {
-    /// Only the control stream, which then behaves like a WebSocket.
+    /// No optional feature. All frames travel on the connection's one control stream, which then behaves like a
+    /// WebSocket.
     pub const NONE: Self = Self(0);
     /// One relay-opened stream per subscribed group.
     pub const GROUP_STREAMS: Self = Self(1);
@@ -161,7 +164,8 @@ pub fn put_hello(features: Features, out: &mut impl BufMut) {
     put_varint(features.bits().into(), out);
 }
 
-/// Decodes a hello.
+/// Decodes the hello with which the control stream begins: the version, and then the feature bits. Returns the features
+/// and the hello's length, or `None` if more bytes are needed.
 ///
 /// # Errors
 /// [`Violation::Version`] as soon as the version is complete.

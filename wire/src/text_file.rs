@@ -1,4 +1,4 @@
-//! Text files as editors and shells save them.
+//! Reads text files, such as keys and certificates, in whichever encoding an editor or a shell has saved them.
 
 /// The text of a file in UTF-8 or UTF-16. A byte order mark is removed and invalid sequences are replaced.
 pub fn decode(bytes: &[u8]) -> String {
@@ -14,7 +14,8 @@ pub fn decode(bytes: &[u8]) -> String {
     }
 }
 
-/// Puts every PEM marker on its own line, and drops indentation, byte order marks and the zero bytes of UTF-16.
+/// Cleans up the text of a PEM file for parsing: starts a new line at every `-----BEGIN`, and drops indentation, byte
+/// order marks and the zero bytes of UTF-16.
 pub fn pem(bytes: &[u8]) -> String {
     let text: String = bytes
         .iter()

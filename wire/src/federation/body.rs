@@ -3,10 +3,10 @@
 use super::json::Value;
 use super::{Code, Fault};
 
-/// The size limit of `content`, `description` and `result`.
+/// The size limit, in bytes, of the `content`, `description` and `result` members of an event's body.
 pub const CONTENT_BYTES_MAX: usize = 65_536;
 
-/// The form of a member of a body.
+/// The type of JSON value that a schema requires of one member of an event's body.
 #[derive(Clone, Copy)]
 enum Form {
     Text,
@@ -27,7 +27,7 @@ impl Form {
         }
     }
 
-    /// What this form requires, as the rest of a sentence about the member.
+    /// The requirement as text for an error message, such as "must be a string". The member's name goes in front of it.
     fn rule(self) -> String {
         match self {
             Self::Text => "must be a string".into(),

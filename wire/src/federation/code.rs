@@ -33,7 +33,7 @@ pub enum Code {
     BadSignature,
     /// The target is unknown, revoked, not allowed to receive, or the origin itself.
     UnknownTarget,
-    /// The target's outbox is at its limit.
+    /// The queue of envelopes that the hub keeps for the target edge is full.
     OutboxFull,
     /// The envelope could not be stored now.
     Unavailable,
@@ -43,17 +43,19 @@ pub enum Code {
     WrongTarget,
     /// The body does not match the schema of its type.
     BadBody,
-    /// The recipient is not a federated agent of the edge.
+    /// The envelope's recipient is not one of the agents (local senders and recipients) that the receiving edge exposes
+    /// to the federation.
     UnknownRecipient,
-    /// The sender is not a federated agent of the edge.
+    /// The envelope's sender is not one of the agents (local senders and recipients) that the sending edge exposes to
+    /// the federation.
     UnknownSender,
-    /// The edge's pending queue is at its limit.
+    /// The edge's queue of envelopes that the hub has not accepted yet is full.
     QueueFull,
     /// The handshake failed.
     AuthFailed,
     /// A malformed frame.
     BadFrame,
-    /// An acknowledgement of an entry that was not sent.
+    /// The edge acknowledged a delivery that the hub has not sent.
     BadAck,
     /// An unknown frame type.
     UnknownFrame,

@@ -29,15 +29,16 @@ const OPAQUE_PREFIX: &str = "e2e:";
 
 /// A well-formed envelope. Parsing does not check the signature; [`Envelope::verify`] does.
 pub struct Envelope<'a> {
-    /// Identifies the event, together with the origin.
+    /// The event's id. Only the pair of `origin_edge` and this id identifies an event.
     pub event_id: Uuid,
     /// The edge that signed the envelope.
     pub origin_edge: Cow<'a, str>,
     /// The receiving edge, or [`super::CONTROL_PLANE`].
     pub target_edge: Cow<'a, str>,
-    /// An agent of the origin.
+    /// The name of the sending agent, which is a participant that is local to `origin_edge`.
     pub sender_agent: Cow<'a, str>,
-    /// An agent of the target, or `*` for all of them.
+    /// The name of the receiving agent, which is a participant that is local to `target_edge`, or `*` for all agents of
+    /// that edge.
     pub recipient_agent: Cow<'a, str>,
     /// The event's type. Unknown types are valid.
     pub event_type: Cow<'a, str>,
@@ -56,15 +57,17 @@ impl<'a> Envelope<'a> {
     /// # Errors
     /// The code of the first check that fails. The order of the checks is part of the protocol.
     pub fn parse(text: &'a str) -> Result<Self, Code> {
-        // Locating a JSON fault takes a second pass, which the hub and the edges do not need.
+        // Finding where the JSON is wrong takes a second pass over the text. The hub and the edges need only the code,
+        // so that pass is left to `parse_explained`.
         let value = json::parse(text).ok_or(Code::BadJson)?;
         Self::validate(value, text.len()).map_err(|fault| fault.code)
     }
 
-    /// As [`Envelope::parse`], for input that a person can correct.
+    /// Validates an envelope's text like [`Envelope::parse`], but explains a failure. Use it for input that a person
+    /// can correct.
     ///
     /// # Errors
-    /// The same code, with the field and the form it must have.
+    /// The code that [`Envelope::parse`] would return, with the offending field and the rule that it breaks.
     pub fn parse_explained(text: &'a str) -> Result<Self, Fault> {
         let value = json::parse(text).ok_or_else(|| Fault::of_json(text))?;
         Self::validate(value, text.len())
@@ -245,7 +248,8 @@ fn decode_signature(text: &str) -> Option<[u8; 64]> {
     }
 }
 
-/// The canonical envelope without its signature, and with its body replaced by a string of the body's canonical text.
+/// Builds the bytes that an envelope's signature covers: the canonical JSON of the envelope without its `signature`
+/// member, and with its body replaced by a JSON string that holds the body's canonical text.
 fn signed_bytes(envelope: &Value, capacity: usize) -> Vec<u8> {
     let mut body = String::with_capacity(capacity);
     envelope
@@ -273,9 +277,10 @@ fn signed_bytes(envelope: &Value, capacity: usize) -> Vec<u8> {
 pub struct Draft<'a> {
     /// The receiving edge, or [`super::CONTROL_PLANE`].
     pub target_edge: &'a str,
-    /// An agent of the signing edge.
+    /// The name of the sending agent, which is a participant that is local to the edge that signs the envelope.
     pub sender_agent: &'a str,
-    /// An agent of the target, or `*`.
+    /// The name of the receiving agent, which is a participant that is local to `target_edge`, or `*` for all agents of
+    /// that edge.
     pub recipient_agent: &'a str,
     /// The event type.
     pub event_type: &'a str,

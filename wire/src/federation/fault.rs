@@ -1,4 +1,5 @@
-//! A refusal with its explanation. The protocol carries only the code; commands and the gateway show the rest.
+//! Explains why an envelope or other JSON text was refused. The protocol carries only the error code; the command line
+//! and the edge gateway also show the field and the rule that it breaks.
 
 use super::{Code, json};
 use std::borrow::Cow;
@@ -15,7 +16,7 @@ pub struct Fault {
     pub code: Code,
     /// The field's name or path, such as `event_body.tags[2]`. Empty for the text as a whole.
     pub field: String,
-    /// The rest of a sentence about the field, such as "must be a string".
+    /// The broken rule as text for an error message, such as "must be a string". The field's name goes in front of it.
     pub rule: Cow<'static, str>,
 }
 
@@ -38,7 +39,8 @@ impl Fault {
         }
     }
 
-    /// The same fault, for a value that is the member `parent` of an object.
+    /// Puts `parent` in front of the field's path. Use it when the value that was checked is the member `parent` of a
+    /// larger object.
     #[must_use]
     pub fn within(self, parent: &str) -> Self {
         let dot = if self.field.is_empty() || self.field.starts_with('[') {

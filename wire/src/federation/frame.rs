@@ -16,9 +16,9 @@ pub struct Limits {
     pub max_envelope_bytes: u64,
     /// The largest size of a frame.
     pub max_frame_bytes: u64,
-    /// The most unanswered submits per connection.
+    /// The most `submit` frames that an edge may have sent on one connection without an answer from the hub.
     pub submit_window: u64,
-    /// The most unacknowledged deliveries per connection.
+    /// The most `deliver` frames that the hub sends on one connection before the edge acknowledges them.
     pub deliver_window: u64,
 }
 
@@ -33,12 +33,12 @@ impl Default for Limits {
     }
 }
 
-/// How far an edge has processed its outbox.
+/// How far an edge has processed its outbox, which is the numbered queue of envelopes that the hub keeps for that edge.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cursor {
-    /// The outbox's epoch. Sequence numbers are comparable only within one epoch.
+    /// Identifies one numbering of the outbox's entries. Sequence numbers are comparable only within one epoch.
     pub epoch: String,
-    /// The last entry processed, or 0.
+    /// The sequence number of the last outbox entry that the edge has processed, or 0 if there is none.
     pub seq: u64,
 }
 
@@ -85,20 +85,21 @@ pub enum Frame<'a> {
         acked_seq: u64,
         next_seq: u64,
     },
-    /// Hands over an envelope. With `after`, the hub accepts it only if it has accepted that event from the same edge, so
-    /// that a pipelined envelope cannot overtake one that must be retried.
+    /// An edge hands an envelope to the hub. If `after` is set, the hub accepts the envelope only if it has accepted
+    /// the event with that id from the same edge, so that a pipelined envelope cannot overtake one that must be
+    /// retried.
     Submit {
         id: Cow<'a, str>,
         after: Option<Uuid>,
         envelope: &'a str,
     },
-    /// The envelope is durable at the hub.
+    /// The hub's answer to the `Submit` with this `id`: the envelope is stored durably.
     SubmitAck {
         id: Cow<'a, str>,
         event_id: Cow<'a, str>,
         duplicate: bool,
     },
-    /// The envelope was refused.
+    /// The hub's answer to the `Submit` with this `id`: the envelope was refused.
     SubmitErr {
         id: Cow<'a, str>,
         event_id: Option<Cow<'a, str>>,
@@ -106,13 +107,14 @@ pub enum Frame<'a> {
         retryable: bool,
         retry_after_ms: Option<u64>,
     },
-    /// The next entry of the edge's outbox.
+    /// The hub sends an edge the next envelope from the edge's outbox, the queue that the hub keeps for it.
     Deliver {
         epoch: Cow<'a, str>,
         seq: u64,
         envelope: &'a str,
     },
-    /// A cumulative acknowledgement. `rejected` holds sequence numbers and codes.
+    /// An edge acknowledges all deliveries up to the sequence number `up_to`. `rejected` lists those that it refused,
+    /// each with its sequence number and error code.
     DeliverAck {
         epoch: Cow<'a, str>,
         up_to: u64,

@@ -168,13 +168,13 @@ impl Identity {
 /// Which side signs a [`Handshake`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// The client.
+    /// The edge, which is the client of the connection.
     Edge,
-    /// The server.
+    /// The hub, which is the server of the connection.
     Hub,
 }
 
-/// The values that mutual authentication covers.
+/// The ids and nonces that a hub and an edge both sign when they connect, to prove their identities to each other.
 #[derive(Clone, Copy)]
 pub struct Handshake<'a> {
     /// The hub's id.
@@ -188,7 +188,8 @@ pub struct Handshake<'a> {
 }
 
 impl Handshake<'_> {
-    /// The message that `role` signs. Its prefix separates it from envelopes, which start with `{`.
+    /// The message that `role` signs. It begins with a fixed label, whereas the signed bytes of an envelope begin with
+    /// `{`, so a signature of one cannot pass for a signature of the other.
     pub fn transcript(&self, role: Role) -> Vec<u8> {
         let role = match role {
             Role::Edge => "edge",

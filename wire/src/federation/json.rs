@@ -45,7 +45,7 @@ impl<'a> Value<'a> {
         self.as_object()?.iter().find(|(k, _)| k == key).map(|(_, v)| v)
     }
 
-    /// A member that is a string.
+    /// The value of this object's member `key`, if it is a string.
     pub fn string(&self, key: &str) -> Option<Cow<'a, str>> {
         match self.get(key)? {
             Self::String(text) => Some(text.clone()),
@@ -53,7 +53,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// A member that is a non-negative integer.
+    /// The value of this object's member `key`, if it is a non-negative integer.
     pub fn unsigned(&self, key: &str) -> Option<u64> {
         match self.get(key)? {
             Self::Integer(n) => u64::try_from(*n).ok(),
@@ -61,7 +61,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// A member that was left unparsed.
+    /// The JSON text of this object's member `key`, if [`parse_except`] left it unparsed as a [`Value::Raw`].
     pub fn raw(&self, key: &str) -> Option<&'a str> {
         match self.get(key)? {
             Self::Raw(text) => Some(text),
@@ -235,7 +235,8 @@ pub fn parse_except<'a>(text: &'a str, key: &'static str) -> Option<Value<'a>> {
     .document()
 }
 
-/// The first top-level member `key` if it is a string, whether or not the rest obeys the strict rules.
+/// Returns the value of the first top-level member named `key`, if it is a string. The members before it need only be
+/// valid JSON, and may break this module's strict rules; those after it are not read.
 pub fn peek<'a>(text: &'a str, key: &str) -> Option<Cow<'a, str>> {
     let mut scanner = Scanner::new(text);
     scanner.token(b'{')?;
@@ -263,7 +264,7 @@ pub fn members(text: &str) -> Option<Vec<(Cow<'_, str>, &str)>> {
 pub(super) struct BrokenRule {
     /// The value's path, such as `event_body.tags[2]`. It is empty for the text as a whole.
     pub(super) path: String,
-    /// The rest of a sentence about the value, such as "must appear only once".
+    /// The broken rule as text for an error message, such as "must appear only once". The path goes in front of it.
     pub(super) rule: &'static str,
 }
 
@@ -315,7 +316,8 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Reads as [`Self::value`] does, but keeps only the current path and, on failure, the broken rule.
+    /// Checks one value by the same rules as [`Self::value`], without building it. On failure, `fault` holds the path
+    /// of the offending value and the rule that it breaks.
     fn locate(&mut self, depth: usize, fault: &mut BrokenRule) -> Option<()> {
         let open = self.lookahead()?;
         if !matches!(open, b'[' | b'{') {

@@ -37,7 +37,7 @@ pub const PATH: &str = "/federation/v1";
 pub const SUBPROTOCOL: &str = "federation-envelope.v1";
 /// The ALPN name over QUIC.
 pub const ALPN: &[u8] = b"fed-env/1";
-/// The `target_edge` that addresses the hub's control plane.
+/// The reserved `target_edge` of an envelope that is meant for the hub itself (its control plane), and not for an edge.
 pub const CONTROL_PLANE: &str = "hub";
 /// The highest frame size limit that a hub can be configured with.
 pub const FRAME_BYTES_MAX: usize = 4 << 20;

@@ -1,11 +1,12 @@
-//! The duplicate rule, which the hub and the edges share.
+//! Detects duplicate events by remembering their keys for a retention period. The hub and the edges both use it.
 
 use std::collections::{HashMap, VecDeque};
 
 /// The most keys that one call of [`SeenSet::expire`] forgets, so that a clock jump causes no long pause.
 const EXPIRED_MAX: usize = 65_536;
 
-/// Keys with the time they were first seen, by the receiver's clock. A duplicate does not renew its key.
+/// A set for duplicate detection, which holds each key with the time at which the receiver first saw it. Seeing a key
+/// again does not extend how long it is remembered.
 #[derive(Clone, Debug, Default)]
 pub struct SeenSet {
     first_ms: HashMap<[u8; 16], u64>,

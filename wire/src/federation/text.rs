@@ -65,7 +65,7 @@ impl Uuid {
         (is_canonical && version == 7 && variant == 0b10).then_some(Self(id))
     }
 
-    /// Where a digit stands in the hyphenated form.
+    /// The offset in a UUID's hyphenated text of the hex digit with this index, 0 to 31.
     fn column(digit: usize) -> usize {
         // The groups have 8, 4, 4, 4 and 12 digits.
         let hyphens_before = (digit / 4).clamp(1, 5) - 1;
@@ -130,7 +130,7 @@ pub fn parse_time(text: &str) -> Option<i64> {
         .then_some((((days * 24 + hour) * 60 + minute) * 60 + second) * 1000 + ms)
 }
 
-/// What [`normalize_time`] takes, as the rest of a sentence about a field.
+/// Describes the input that [`normalize_time`] accepts, for error messages. A field's name goes in front of it.
 pub const TIME_RULE: &str =
     "must be a time with Z or an offset, such as 2030-01-31T12:00:00Z or 2030-01-31T13:00:00+01:00";
 

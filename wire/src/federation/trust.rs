@@ -7,7 +7,7 @@ use super::{Code, FileError, Identity, PublicKey};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// The keys that a peer's record may have.
+/// The JSON member names that a peer's record in a trust file may have.
 const PEER_KEYS: [&str; 7] = [
     "edge_id",
     "public_key",
@@ -104,7 +104,7 @@ fn only_keys(object: &Value, known: &[&str]) -> Result<(), FileError> {
 pub struct Trust {
     /// The peers by id. On an edge, its hub is one of them.
     pub peers: BTreeMap<String, Peer>,
-    /// The id and the URL of the hub, on an edge.
+    /// The id and the URL of the hub to connect to. Only an edge's trust file has them.
     hub: Option<(String, String)>,
 }
 

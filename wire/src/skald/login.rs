@@ -13,7 +13,8 @@ const TOKEN_BYTES_MAX: usize = 4096;
 pub struct Device {
     /// iOS or Android.
     pub platform: Platform,
-    /// The push token. In a login, an empty token keeps the stored one.
+    /// The token for push notifications. If it is empty in a login, the relay keeps the token that it has stored for
+    /// the device.
     pub token: String,
 }
 
@@ -58,7 +59,8 @@ pub enum Role {
         device: Device,
         /// The device's X25519 public key, which the relay passes to the agent.
         x25519: [u8; 32],
-        /// The token of the pairing window.
+        /// The secret token that the agent registered when it opened a pairing window, the period in which a new device
+        /// may pair.
         token: [u8; 32],
     },
 }
@@ -66,7 +68,7 @@ pub enum Role {
 /// The content of a valid `Auth` frame.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Login {
-    /// The namespace; an agent's is derived from its key.
+    /// The namespace to log in to. An agent does not send it; it is derived from the agent's key.
     pub namespace: NamespaceId,
     /// The key that signed the challenge.
     pub key: PublicKey,

@@ -30,7 +30,8 @@ use std::fmt;
 /// The WebSocket path for agents, clients and pairing devices.
 pub const PATH: &str = "/v1/ws";
 
-/// Identifies one agent and its clients. `Debug` prints only the first eight hex digits.
+/// Identifies a Skald namespace, which consists of one agent (the program that owns it) and the client devices that are
+/// paired with that agent. `Debug` prints only the first eight hex digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NamespaceId(pub [u8; 32]);
 

@@ -1,4 +1,5 @@
-//! The handshake of the pipe endpoint: two MessagePack maps with string keys and byte-string values.
+//! The handshake of Skald's pipe endpoint. A pipe is a pair of connections that the relay joins. The handshake consists
+//! of two MessagePack maps with string keys and byte-string values: the relay's challenge, and the peer's [`Hello`].
 //!
 //! Deployed peers write byte strings as arrays of integers, so this module does too. It also reads the `bin` format.
 
@@ -29,7 +30,8 @@ pub fn dest(key: &PublicKey) -> [u8; 32] {
     Sha256::digest(key).into()
 }
 
-/// A member's answer to the challenge.
+/// The message with which one end of a pipe (two connections that the relay joins) answers the relay's challenge, and
+/// says which other end it wants to be joined with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
     /// The rendezvous id both ends agreed on.
@@ -43,7 +45,8 @@ pub struct Hello {
 }
 
 impl Hello {
-    /// The bytes to sign.
+    /// The bytes that this end signs to answer the relay's challenge: a fixed label, the challenge's `nonce`, and
+    /// `connection_id`.
     pub fn challenge_bytes(&self, nonce: &[u8; 32]) -> Vec<u8> {
         [b"skald-pipe-auth-v1\0".as_slice(), nonce, &self.connection_id].concat()
     }

@@ -11,14 +11,15 @@ const NONCE: [u8; 2] = [0x12, 12];
 const PEER: [u8; 2] = [0x1a, 32];
 const LIVE: [u8; 2] = [0x20, 1];
 
-/// A `Message` whose fields have valid lengths.
+/// Skald's `Message` frame, which carries one encrypted message, after the lengths of its fields have been checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sealed<'a> {
     /// The encrypted content, which is opaque to the relay and may be empty.
     pub ciphertext: &'a [u8],
     /// The nonce of the encryption, which is opaque to the relay.
     pub nonce: [u8; 12],
-    /// The recipient on the way to the relay, the sender on the way from it.
+    /// The key of the other party: the recipient in a frame that is sent to the relay, and the sender in a frame that
+    /// the relay delivers.
     pub peer: PublicKey,
     /// Whether the message is to be delivered immediately or not at all.
     pub live: bool,

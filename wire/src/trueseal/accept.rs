@@ -6,7 +6,7 @@ use bytes::{Buf, BytesMut};
 
 pub use super::compat::Accepted;
 
-/// What all connections of one listener share.
+/// The settings with which one listener answers the Noise handshakes of all its connections.
 #[derive(Clone, Debug)]
 pub struct Responder {
     /// The kind of session that the listener serves.
@@ -24,7 +24,7 @@ pub struct Established {
     pub channel: Channel,
     /// The variant that the device's prefix selected.
     pub variant: Variant,
-    /// The key the device proved, on the receive port.
+    /// The static key with which the device authenticated. It is `None` on the push port, where devices are anonymous.
     pub device: Option<Key>,
 }
 
@@ -55,7 +55,8 @@ impl Acceptor {
         input: &mut BytesMut,
         out: &mut Vec<u8>,
     ) -> Result<Option<Established>, Rejected> {
-        // The handshake starts once the whole prefix is there, since the prefix is its prologue.
+        // The handshake starts only once the whole version prefix has arrived, because the prefix is the Noise
+        // prologue, which both sides hash into the handshake.
         let (variant, handshake) = match &mut self.0 {
             Some(started) => started,
             state => {

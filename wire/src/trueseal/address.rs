@@ -15,9 +15,10 @@ pub struct RelayAddress {
     pub key: Key,
     /// A name, an IPv4 address, or an IPv6 address in brackets.
     pub host: String,
-    /// The TCP port of receive sessions, which is 7700 unless stated.
+    /// The TCP port on which a device reads its inbox. It is 7700 unless the address states another.
     pub receive_port: u16,
-    /// The TCP port of push sessions, which is 7701 unless stated.
+    /// The TCP port on which a device sends envelopes to other devices' inboxes. It is 7701 unless the address states
+    /// another.
     pub push_port: u16,
 }
 

@@ -4,7 +4,8 @@ use super::VERSION;
 
 pub use super::compat::{PREFIX, WRITE_STALL};
 
-/// The reply to first bytes that are no supported prefix.
+/// The plaintext reply to a connection that does not begin with a supported version prefix. It names the lowest and the
+/// highest supported version.
 pub const UNSUPPORTED: &[u8] = b"unsupported 1..1\n";
 /// The most bytes of an [`UNSUPPORTED`] reply that a client reads.
 pub const UNSUPPORTED_BYTES_MAX: usize = 64;
@@ -40,9 +41,9 @@ impl Reason {
     pub const TOO_LARGE: Self = Self(0x01);
     /// The frame is malformed, or the envelope does not name the recipient of its Push.
     pub const MALFORMED: Self = Self(0x02);
-    /// The recipient's blob or byte quota is reached.
+    /// The recipient's inbox has reached its limit of stored envelopes or of bytes.
     pub const INBOX_FULL: Self = Self(0x81);
-    /// The recipient's push rate is exceeded.
+    /// Envelopes are being pushed to the recipient faster than the relay's rate limit allows.
     pub const RATE_LIMITED: Self = Self(0x82);
     /// The store is full or refuses writes.
     pub const UNAVAILABLE: Self = Self(0x83);

@@ -1,4 +1,5 @@
-//! The interface from before [`Variant`]. It knows `TSEAL` and unversioned sessions, and behaves as it did.
+//! The API of releases that had no [`Variant`] yet, kept so that programs written for them still work. It supports only
+//! sessions with the `TSEAL` prefix or without a prefix, and behaves as it did in those releases.
 
 use super::accept::{Acceptor, Rejected, Responder};
 use super::noise::{Channel, Handshake, NoiseError, Role};
@@ -8,7 +9,8 @@ use bytes::BytesMut;
 
 /// The prefix of [`Variant::Tseal`].
 pub const PREFIX: &[u8] = Variant::Tseal.prefix();
-/// The default write deadline.
+/// The default of the setting `DROVER_TRUESEAL_WRITE_DEADLINE`, which limits how long a write to a device may make no
+/// progress. It is kept for users of the earlier API.
 pub const WRITE_STALL: &str = "30s";
 
 /// A [`Variant`] other than [`Variant::Tsp`].
@@ -59,18 +61,20 @@ impl Dialect {
     }
 }
 
-/// See [`Established`](super::accept::Established).
+/// A completed handshake, as [`Acceptor::read`] returns it. It is the earlier form of
+/// [`Established`](super::accept::Established).
 pub struct Accepted {
     /// The session's ciphers.
     pub channel: Channel,
     /// Whether the device sent a version.
     pub dialect: Dialect,
-    /// The key the device proved, on the receive port.
+    /// The static key with which the device authenticated. It is `None` on the push port, where devices are anonymous.
     pub device: Option<Key>,
 }
 
 impl Acceptor {
-    /// [`Acceptor::advance`] without [`Variant::Tsp`], which the result cannot express.
+    /// Like [`Acceptor::advance`], but rejects a connection of [`Variant::Tsp`] as unsupported, because [`Dialect`] has
+    /// no value for it.
     ///
     /// # Errors
     /// As soon as the input can no longer lead to a session.
@@ -95,10 +99,11 @@ impl Acceptor {
 }
 
 impl Handshake {
-    /// [`Handshake::new`], with a device's prefix in front of its first message.
+    /// Like [`Handshake::new`], but a device also writes the version prefix to `out`, ahead of its first handshake
+    /// message.
     ///
     /// # Errors
-    /// If a pusher's relay key is a low-order point.
+    /// If `role` is [`Role::Pusher`] and the relay's key is a low-order point.
     pub fn start(role: Role<'_>, dialect: Dialect, out: &mut Vec<u8>) -> Result<Self, NoiseError> {
         Self::start_with(role, dialect, None, out)
     }

@@ -12,7 +12,8 @@ const RECIPIENT_TAG: u64 = 3 << 3 | LENGTH_DELIMITED;
 const PAYLOAD_TAG: u64 = 6 << 3 | LENGTH_DELIMITED;
 const VERSION_TAG: u64 = 7 << 3 | VARINT;
 
-/// An envelope of end-to-end version 1 around a payload that is already sealed. It adds 38 to 40 bytes.
+/// Builds an envelope for `recipient` around a payload that is already encrypted. The envelope states version 1 of
+/// TrueSeal's end-to-end format, and adds 38 to 40 bytes to the payload.
 pub fn encode(recipient: Key, payload: &[u8]) -> Vec<u8> {
     let mut envelope = Vec::with_capacity(payload.len() + 40);
     for (tag, bytes) in [(RECIPIENT_TAG, &recipient.0[..]), (PAYLOAD_TAG, payload)] {

@@ -33,14 +33,16 @@ pub enum Response<'a> {
     Deliver(BlobId, &'a [u8]),
     /// The echo of a heartbeat.
     Heartbeat,
-    /// The oldest unanswered Push is durable.
+    /// The relay has durably stored the envelope of the device's oldest Push that had no answer yet.
     Ack,
-    /// The oldest unanswered frame is refused. Without a reason the refusal is permanent.
+    /// The relay refuses the device's oldest frame that had no answer yet. If no reason is given, the refusal is
+    /// permanent.
     Error(Option<Reason>),
 }
 
 impl<'a> Request<'a> {
-    /// Decodes a frame that arrived on `port`. The envelope is left to [`Variant::accepts_envelope`].
+    /// Decodes a frame that arrived on `port`. The envelope in a Push is not checked here;
+    /// [`Variant::accepts_envelope`] does that.
     ///
     /// # Errors
     /// The reason to pass to [`Variant::refusal`].

@@ -20,7 +20,7 @@ pub mod noise;
 mod resolver;
 pub mod variant;
 
-/// Earlier paths; see [`variant`].
+/// Re-exports that keep the paths of earlier releases working. New code should use [`variant`].
 pub mod dialect {
     pub use super::compat::Dialect;
     pub use super::variant::{Heartbeats, Refusal};
@@ -42,23 +42,25 @@ pub const VERSION: u8 = 1;
 pub const ENVELOPE_BYTES_MAX: usize = noise::PLAINTEXT_BYTES_MAX - frame::ENVELOPE_OFFSET;
 /// Time between two heartbeats.
 pub const HEARTBEAT_INTERVAL_MS: u64 = 25_000;
-/// The longest a relay may keep a blob. Devices retry for 30 days and reject messages older than 60.
+/// The longest time for which a relay may keep a blob (a stored envelope), in ms: 30 days. Devices retry sending for 30
+/// days, and reject messages that are older than 60 days.
 pub const TTL_MS_MAX: u64 = 30 * 86_400_000;
 
 /// The two kinds of session, each with its own TCP port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
-    /// Noise NK: an anonymous device leaves envelopes.
+    /// The port on which an anonymous device sends envelopes to other devices' inboxes. Its handshake is Noise NK.
     Push,
-    /// Noise XX: a device proves its key and reads its inbox.
+    /// The port on which a device authenticates with its key and reads its own inbox. Its handshake is Noise XX.
     Receive,
 }
 
-/// Identifies a blob within its inbox, for all time.
+/// Identifies a blob (a stored envelope) within its inbox. An id is never reused, even after the blob is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BlobId(pub u64);
 
-/// An X25519 public key; a device's is the address of its inbox. `Display` prints all of it, `Debug` four bytes.
+/// An X25519 public key. A device's key is also the address of its inbox. `Display` prints the whole key in hex, and
+/// `Debug` only its first four bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(pub [u8; 32]);
 

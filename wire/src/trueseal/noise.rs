@@ -1,6 +1,7 @@
 //! Noise NK and XX over 25519, ChaChaPoly and BLAKE2s. A record is a 16-bit big-endian length and one Noise message.
 //!
-//! snow runs the handshake. The transport keys are then taken out of it, so that records are decrypted in place.
+//! The `snow` crate runs the handshake. The transport keys are then taken out of its state, so that records can be
+//! decrypted in place.
 
 use super::resolver::{Resolver, aead, nonce};
 use super::{InvalidKey, Key, Port, Variant};
@@ -107,10 +108,11 @@ pub enum Role<'a> {
 pub struct Handshake(Box<snow::HandshakeState>);
 
 impl Handshake {
-    /// Starts with a random ephemeral key. A device's first message, which follows its prefix, is appended to `out`.
+    /// Starts a handshake with a random ephemeral key. For a device, the first handshake message is appended to `out`;
+    /// the caller must send the variant's prefix ahead of it.
     ///
     /// # Errors
-    /// If a pusher's relay key is a low-order point.
+    /// If `role` is [`Role::Pusher`] and the relay's key is a low-order point.
     pub fn new(role: Role<'_>, variant: Variant, out: &mut Vec<u8>) -> Result<Self, NoiseError> {
         Self::with_ephemeral(role, variant, None, out)
     }
@@ -168,7 +170,8 @@ impl Handshake {
         Channel { sending, receiving }
     }
 
-    /// The peer's static key, once known. A pusher has none.
+    /// The peer's static key, once it is known. A device on the push port is anonymous, so the relay gets `None` for
+    /// it.
     pub fn peer(&self) -> Option<Key> {
         self.0.get_remote_static()?.try_into().ok().map(Key)
     }
@@ -273,7 +276,8 @@ impl Channel {
             .map_err(|_| NoiseError)?)
     }
 
-    /// Frees the cipher contexts, over 1 KiB, until the next record needs them.
+    /// Frees the two cipher contexts, which take over 1 KiB of memory. They are rebuilt from the keys when the next
+    /// record needs them.
     pub fn shrink(&mut self) {
         self.sending.context = None;
         self.receiving.context = None;

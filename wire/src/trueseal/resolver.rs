@@ -1,4 +1,5 @@
-//! Gives snow the X25519 and ChaCha20-Poly1305 of aws-lc. BLAKE2s, which aws-lc lacks, and randomness are snow's own.
+//! Supplies the `snow` crate, which runs the Noise handshake, with X25519 and ChaCha20-Poly1305 from aws-lc. For
+//! randomness, and for BLAKE2s, which aws-lc lacks, `snow` uses its own defaults.
 
 use super::noise::{Keypair, TAG_BYTES};
 use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
@@ -7,7 +8,8 @@ use snow::params::{CipherChoice, DHChoice, HashChoice};
 use snow::resolvers::{CryptoResolver, DefaultResolver};
 use snow::types::{Cipher, Dh, Hash, Random};
 
-/// Holds the local static key, so that its public half is not derived again for every handshake.
+/// Supplies `snow` with its cryptographic primitives. It holds the local static key pair, so that the public key is not
+/// derived again for every handshake.
 pub(super) struct Resolver(pub(super) Option<Keypair>);
 
 impl CryptoResolver for Resolver {
@@ -45,7 +47,8 @@ impl Dh for X25519 {
     }
 
     fn set(&mut self, secret: &[u8]) {
-        // The resolver has already supplied the static key, whose public half need not be derived again.
+        // `Resolver` has already put the static key pair here. If `snow` sets that same secret, keep the pair, to avoid
+        // deriving its public key again.
         if self.privkey() != secret {
             self.0 = secret.try_into().ok().map(Keypair::from_secret);
         }

@@ -7,11 +7,12 @@ use super::{Key, Reason, Response, VERSION, envelope};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Variant {
-    /// TrueSeal's transport version 1.
+    /// TrueSeal's transport version 1. The connection begins with the prefix `TSP`.
     Tsp,
-    /// Drover's own prefix, which TrueSeal's devices and relay do not know. Any bytes are an envelope.
+    /// The connection begins with `TSEAL`, a prefix of Drover's own that TrueSeal's devices and relay do not know. The
+    /// relay accepts any bytes as an envelope, without checking the recipient inside it.
     Tseal,
-    /// A device from before the prefix, which begins with a Noise record.
+    /// The connection begins directly with a Noise record, because the device is older than the version prefix.
     Unversioned,
 }
 
@@ -47,7 +48,8 @@ impl Variant {
         Err(Rejected::Unsupported)
     }
 
-    /// The bytes before the first Noise record, which are also the prologue.
+    /// The version prefix that a device sends before its first Noise record. Both sides also use it as the Noise
+    /// prologue.
     pub const fn prefix(self) -> &'static [u8] {
         match self {
             Self::Tsp => &[b'T', b'S', b'P', 0, VERSION],
@@ -69,14 +71,15 @@ impl Variant {
         self != Self::Tseal
     }
 
-    /// Whether `envelope` may be pushed to `recipient`. The check catches a sender's mistake, not an attack: anybody can
-    /// write a matching field, so the variants that skip it give nothing away.
+    /// Whether `envelope` may be pushed to `recipient`. [`Variant::Tsp`] requires that the envelope itself names that
+    /// recipient; the other variants accept any bytes. The check catches a sender's mistake, not an attack: anybody can
+    /// write a matching field, so skipping it costs no security.
     pub fn accepts_envelope(self, recipient: Key, envelope: &[u8]) -> bool {
         self != Self::Tsp || envelope::recipient(envelope) == Some(recipient)
     }
 
-    /// How a refusal is sent. An unversioned device discards its message on any Error, so a temporary refusal must not
-    /// be one.
+    /// How the relay answers a frame that it refuses for `reason`. An unversioned device discards its message on any
+    /// Error frame, so after a temporary failure the relay closes that device's session instead of sending one.
     pub fn refusal(self, reason: Reason) -> Refusal {
         match (self, reason) {
             (Self::Tsp, Reason::GENERIC) => Refusal::Reply(Response::Error(Some(Reason::MALFORMED))),
@@ -101,8 +104,9 @@ impl Variant {
     }
 }
 
-/// The relay's heartbeat state for one receive session. Unversioned devices only echo heartbeats, so the relay starts
-/// them and must not echo the echoes.
+/// The relay's heartbeat state for one session on the receive port. A device with a version prefix sends heartbeats,
+/// and the relay echoes them. A device of [`Variant::Unversioned`] only echoes, so the relay sends the heartbeats
+/// itself, and counts them in order not to echo the device's echoes.
 #[derive(Clone, Copy, Debug)]
 pub struct Heartbeats {
     due_ms: u64,

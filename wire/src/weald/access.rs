@@ -6,17 +6,19 @@ use crate::cbor::{self, Reader, Writer};
 use crate::id::{EntryHash, Hash, PublicKey, Salt, Signature};
 use crate::weald::error::Code;
 
-/// The most elements of any list in a set.
+/// The most elements of any list in an access set. The lists of BLOB and DROP payloads have the same limit.
 pub const LIST_MAX: usize = 4096;
 
-/// External keys that can jointly confirm a recovery.
+/// The keys of outsiders who can jointly confirm a recovery. When a recovery key adds a new authorizer to an access
+/// set, that authorizer has restricted rights; the signatures of `threshold` of these keys lift the restriction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quorum {
     /// The number of signatures needed, from 1 to the number of keys.
     pub threshold: u8,
     /// The keys of the quorum's members, strictly ascending.
     pub keys: Vec<PublicKey>,
-    /// Confirmations, in any order. The set's signature does not cover them.
+    /// The signatures with which quorum members confirm a recovery, in any order; see [`quorum_message`]. The access
+    /// set's own signature does not cover them.
     pub sigs: Vec<(PublicKey, Signature)>,
 }
 
@@ -41,7 +43,8 @@ pub struct AccessSet {
 /// The number of fields in a set; the signer signs all but the last.
 const FIELDS: usize = 11;
 
-/// Whether an encoding has the quorum's confirmations, which the set's signature does not cover.
+/// Whether an encoding of an access set includes [`Quorum::sigs`]. They are omitted from the bytes that the set's
+/// signer signs.
 #[derive(Clone, Copy)]
 enum Confirmations {
     Included,
@@ -85,14 +88,15 @@ impl AccessSet {
         out
     }
 
-    /// What the signer signs: the first ten fields, quorum signatures emptied.
+    /// The bytes that the set's signer signs: every field but `sig`, with an empty list in place of [`Quorum::sigs`].
     pub fn signing_input(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.write(Writer::new(&mut out).array(FIELDS - 1), Confirmations::Omitted);
         out
     }
 
-    /// Writes the first ten fields, with or without the quorum's confirmations.
+    /// Writes every field but `sig`. `confirmations` says whether [`Quorum::sigs`] is written, or an empty list in its
+    /// place.
     fn write(&self, w: &mut Writer<&mut Vec<u8>>, confirmations: Confirmations) {
         w.bytes(self.workspace)
             .uint(self.version)
@@ -117,7 +121,7 @@ impl AccessSet {
         w.bytes_array(&self.pending).bytes(self.signer);
     }
 
-    /// `H(signing input)`, which the next version carries as `prev_hash`.
+    /// The BLAKE3 hash of [`Self::signing_input`]. The next version of the set carries it as `prev_hash`.
     pub fn digest(&self) -> Hash {
         Hash::of(&[&self.signing_input()])
     }
@@ -193,12 +197,14 @@ fn is_list<T: Ord>(items: &[T], least: usize) -> bool {
     (least..=LIST_MAX).contains(&items.len()) && items.is_sorted_by(|a, b| a < b)
 }
 
-/// What a quorum key signs to confirm `replacement` under the set with this digest.
+/// The message that a member of the [`Quorum`] signs to confirm a recovery. `replacement` is the entry of the
+/// authorizer that the recovery added, and `digest` identifies the access set under which it is confirmed.
 pub fn quorum_message(digest: &Hash, replacement: &EntryHash) -> Hash {
     Hash::of(&[b"weald recovery-confirm v1", &digest.0, &replacement.0])
 }
 
-/// The answer to a state query: `[salt, head]`.
+/// The relay's answer to an ACCESS frame with an empty body, by which a client asks for the workspace's salt and newest
+/// access set. Encoded as `[salt, head]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccessState {
     /// The workspace's salt.

@@ -1,8 +1,8 @@
 //! BLOB payloads (docs/protocol/retention.md): `[form, body]`, where the form is the number of one of thirteen requests
 //! or thirteen responses.
 //!
-//! Every decoding error is `reject/malformed_header`. An unknown form gets the same code, on which clients fall back to
-//! older forms.
+//! Every decoding error is `reject/malformed_header`. An unknown form gets that code too, and clients react to it by
+//! falling back to older forms.
 
 mod response;
 
@@ -14,7 +14,7 @@ use crate::weald::access::LIST_MAX;
 use crate::weald::error::Code;
 use crate::weald::retention::{Control, Destruction, Manifest, Policy, Resolution};
 
-/// The form numbers of the requests.
+/// The numbers that identify the kinds of BLOB request on the wire. A payload is `[form, body]`.
 mod form {
     pub(super) const PUT: u8 = 1;
     pub(super) const GET: u8 = 2;
@@ -37,8 +37,8 @@ pub type Part<'a> = (u32, &'a [u8]);
 /// Bytes of the smallest [`Part`].
 const PART_BYTES_MIN: usize = 3;
 
-/// A decoded request. `workspace` is ignored, because the group determines the workspace. The length of `session` is not
-/// checked.
+/// A decoded BLOB request. The relay ignores `workspace`, because the group determines the workspace. `session` is the
+/// id of a multipart upload; decoding does not check its length.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)] // docs/protocol/retention.md, by name.
 pub enum Request<'a> {
@@ -92,7 +92,7 @@ impl<'a> Request<'a> {
         Self::read(Reader::new(payload)).map_err(|_| Code::MalformedHeader)
     }
 
-    /// The form's number, 1 to 13.
+    /// The number that identifies this kind of request on the wire, 1 to 13.
     pub const fn form(&self) -> u8 {
         match self {
             Self::Put { .. } => form::PUT,

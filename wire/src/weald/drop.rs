@@ -23,19 +23,22 @@ const AGAINST: u64 = 2;
 pub struct Request {
     /// The group whose envelopes are to be deleted.
     pub group: GroupId,
-    /// Content address of the envelope that carries the checkpoint.
+    /// The hash of the stored envelope that serves as the checkpoint. The group's envelopes with lower sequence numbers
+    /// are deleted.
     pub checkpoint: Hash,
-    /// Content addresses of the envelopes that the checkpoint depends on; at most 4096.
+    /// The hashes of the envelopes that the checkpoint depends on, which are therefore kept. There are at most 4096.
     pub snapshots: Vec<Hash>,
-    /// The newest retention control's epoch.
+    /// The retention epoch, which must be that of the group's newest [`Control`](crate::weald::retention::Control)
+    /// record.
     pub epoch: u64,
     /// The version of the policy that authorizes the request, as eight bytes on the wire. If it is set,
     /// `destruction_digest` is ignored.
     pub policy_version: Option<u64>,
-    /// The target of the destruction that authorizes the request. Its length is not checked, since a wrong length simply
-    /// matches nothing.
+    /// The `target` of the [`Destruction`](crate::weald::retention::Destruction) record that authorizes the request.
+    /// Its length is not checked, since a wrong length simply matches nothing.
     pub destruction_digest: Option<Vec<u8>>,
-    /// The signature of the newest retention control's verifier.
+    /// The signature over the other fields, made with the `verifier` key of the group's newest
+    /// [`Control`](crate::weald::retention::Control) record.
     pub sig: Signature,
 }
 
@@ -109,15 +112,17 @@ impl Request {
 /// wire, and clients parse it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// A retention conflict froze the group.
+    /// The group is frozen, because it has two conflicting retention control records for one epoch. DROP is refused
+    /// until a client resolves the conflict.
     GroupFrozen,
-    /// The group has no retention control.
+    /// The group has no [`Control`](crate::weald::retention::Control) record, so no key is allowed to sign the request.
     NoRetentionChain,
     /// The request's epoch is not the newest. The value is the newest epoch.
     StaleEpoch(u64),
-    /// The request is not signed by the newest control's verifier.
+    /// The request is not signed by the `verifier` key of the group's newest
+    /// [`Control`](crate::weald::retention::Control) record.
     BadSignature,
-    /// Neither a policy nor a destruction allows the deletion.
+    /// The request names neither a retention policy nor a destruction order that allows the deletion.
     NoAuthorization,
     /// The authorizing policy or destruction has not taken effect yet.
     AuthorizationNotDue,
@@ -181,7 +186,8 @@ pub enum Response {
         deleted: u64,
         /// The bytes of ciphertext in the deleted envelopes.
         bytes: u64,
-        /// Envelopes below the checkpoint that are kept as anchors: this or an earlier DROP's checkpoint and snapshots.
+        /// The number of envelopes below the checkpoint that were kept, because this DROP or an earlier one named them
+        /// as its checkpoint or among its snapshots.
         kept: u64,
     },
     /// The request was refused, and nothing changed.

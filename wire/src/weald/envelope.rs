@@ -69,7 +69,8 @@ impl<'a> Envelope<'a> {
         Hash::of(&[&self.hashed_heads(), self.ct])
     }
 
-    /// What the content address covers before `ct`.
+    /// The first part of the input of [`Self::content_hash`]: `v`, `enc`, `group` and `epoch` in CBOR, and the CBOR
+    /// head of `ct`. The bytes of `ct` are the rest of the input.
     #[inline]
     pub(super) fn hashed_heads(&self) -> HeadBuf {
         let mut heads = HeadBuf::new();

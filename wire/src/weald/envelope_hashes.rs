@@ -1,8 +1,9 @@
-//! The content addresses of several short envelopes, computed side by side.
+//! Computes the content addresses (BLAKE3 hashes) of several short envelopes in parallel, with SIMD instructions.
 //!
-//! BLAKE3 hashes an input of up to 1 KiB as a chain of blocks, each of which waits for the last. One such chain per SIMD lane
-//! takes less than half the time. The `blake3` crate offers that only through `platform`, which is not a stable interface,
-//! so the crate's version is pinned and the result is tested against the plain hash.
+//! BLAKE3 hashes an input of up to 1 KiB as a chain of blocks, each of which depends on the one before. Hashing several
+//! inputs at once, one in each SIMD lane, takes less than half the time. The `blake3` crate offers that only through
+//! `platform`, which is not a stable interface, so the crate's version is pinned and the result is tested against the
+//! plain hash.
 
 use super::envelope::Envelope;
 use crate::id::{GroupId, Hash};
@@ -28,7 +29,7 @@ const CHUNK_START: u8 = 1;
 const CHUNK_END: u8 = 2;
 const ROOT: u8 = 8;
 
-/// What a content address covers besides `ct`.
+/// The fields of an envelope, other than the ciphertext `ct`, that go into its hash.
 #[derive(PartialEq)]
 struct Fields {
     v: u8,
@@ -47,11 +48,11 @@ fn fields(envelope: &Envelope<'_>) -> Fields {
     }
 }
 
-/// One expected envelope.
+/// The hash input of one envelope that is hashed ahead of its use. Each occupies one SIMD lane.
 struct Lane {
-    /// What is hashed, with zeros to the end of its last block.
+    /// The bytes to hash, padded with zeros to the end of their last BLAKE3 block.
     input: [u8; CHUNK_LEN],
-    /// The place of `ct`, with which the input ends.
+    /// Where the envelope's ciphertext lies in `input`. The end of this range is also the length of the bytes to hash.
     ct: Range<usize>,
     fields: Fields,
 }
@@ -85,7 +86,8 @@ impl Lane {
         Some(())
     }
 
-    /// Turns the chaining value after `done` blocks into the hash.
+    /// Hashes the rest of this lane's input. On entry, `value` is BLAKE3's chaining value after the first `done`
+    /// blocks; on return, it is the finished hash.
     fn finish(&self, platform: Platform, done: usize, value: &mut [u8; OUT_LEN]) {
         let mut words = words_from_le_bytes_32(value);
         let blocks = &self.input.as_chunks().0[..self.ct.end.div_ceil(BLOCK_LEN)];
@@ -101,13 +103,14 @@ impl Lane {
     }
 }
 
-/// Hashes of the envelopes that are expected next. An expectation that is not met costs only time: a hash is used only for
-/// the very bytes that it was computed from.
+/// Precomputed hashes of the envelopes that the caller expects to process next. [`Self::expect`] computes them
+/// together, and [`Self::take`] hands them out in order. A wrong guess costs only time, because a hash is returned only
+/// for exactly the bytes that it was computed from.
 pub struct EnvelopeHashes {
     platform: Platform,
     lanes: Box<[Lane; LANES]>,
     hashes: [[u8; OUT_LEN]; LANES],
-    /// The lanes that are not taken yet.
+    /// The indices of the `lanes` and `hashes` that [`Self::take`] has not consumed yet.
     expected: Range<usize>,
 }
 
@@ -123,7 +126,8 @@ impl Default for EnvelopeHashes {
 }
 
 impl EnvelopeHashes {
-    /// Hashes the first [`LANES`] envelopes, up to one that is too long, and forgets all earlier ones.
+    /// Precomputes the hashes of at most the first [`LANES`] `envelopes`, and discards the hashes of earlier calls. It
+    /// stops before the first envelope whose hash input exceeds one BLAKE3 chunk of 1 KiB.
     pub fn expect(&mut self, envelopes: &[Envelope<'_>]) {
         let mut filled = 0;
         for (lane, envelope) in self.lanes.iter_mut().zip(envelopes) {
@@ -165,7 +169,8 @@ impl EnvelopeHashes {
         }
     }
 
-    /// [`Envelope::content_hash`], if this is the envelope that was expected next.
+    /// Consumes the next hash that [`Self::expect`] precomputed, and returns it if it is the [`Envelope::content_hash`]
+    /// of `envelope`. On `None`, the caller has to compute the hash itself.
     #[inline]
     pub fn take(&mut self, envelope: &Envelope<'_>) -> Option<Hash> {
         let number = self.expected.next()?;

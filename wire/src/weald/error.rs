@@ -14,7 +14,7 @@ pub enum Class {
     Quota,
     /// The versions are incompatible, or the feature is disabled.
     Version,
-    /// This principal repeats one kind of write too often.
+    /// The client has made one kind of write too often.
     Limit,
 }
 
@@ -44,23 +44,23 @@ macro_rules! codes {
 codes! {
     /// The store is unavailable or failed.
     Backpressure = Retry / "backpressure",
-    /// A group's sequencer was not reached in time.
+    /// The relay could not assign the group's next sequence number in time.
     LockTimeout = Retry / "lock_timeout",
-    /// The relay is shutting down, or the workspace is changing owner.
+    /// The relay is shutting down, or the workspace is moving to another node of the cluster.
     Failover = Retry / "failover",
-    /// The store is unavailable for a WAKE registration.
+    /// The store is unavailable, so a registration for push notifications (a WAKE frame) could not be saved.
     PushBackpressure = Retry / "push_backpressure",
     /// A frame in the wrong session state, with an unknown tag or with an invalid structure.
     MalformedHeader = Reject / "malformed_header",
     /// The bytes are outside the deterministic CBOR subset.
     NoncanonicalCbor = Reject / "noncanonical_cbor",
-    /// The content address does not match.
+    /// The `hash` that an envelope states is not the hash of its contents.
     HashMismatch = Reject / "hash_mismatch",
     /// A size limit was exceeded.
     EnvelopeTooLarge = Reject / "envelope_too_large",
-    /// An envelope map with an extra or a missing key.
+    /// An envelope that is encoded as a CBOR map has an extra or a missing key.
     UnknownRequiredField = Reject / "unknown_required_field",
-    /// An invalid wake handle, category mask, expiry or URL.
+    /// A WAKE frame, which manages push notifications, has an invalid handle, category mask, expiry or URL.
     PushHandleMalformed = Reject / "push_handle_malformed",
     /// A plaintext envelope, where the relay requires encryption.
     PlaintextRefused = Denied / "plaintext_refused",
@@ -70,23 +70,25 @@ codes! {
     GroupUnknown = Denied / "group_unknown",
     /// The relay is in read-only mode and accepts no durable writes.
     ServiceReadOnly = Denied / "service_read_only",
-    /// A retention conflict froze the group.
+    /// The group is frozen, because two valid retention control records name different signing keys for one epoch. It
+    /// accepts no new envelopes until a client resolves the conflict.
     GroupFrozen = Denied / "group_frozen",
     /// No ringer (push notification service) is configured.
     PushNotConfigured = Denied / "push_not_configured",
-    /// The stored wrap has the same or a later epoch.
+    /// A WRAP (a group's secret, encrypted for recovery) is refused, because the stored one has the same or a later
+    /// epoch.
     WrapNotNewer = Denied / "wrap_not_newer",
     /// The media quota is used up.
     StorageExhausted = Quota / "storage_exhausted",
-    /// The workspace's log is full.
+    /// The workspace has used up its quota for stored messages.
     LogBudgetExhausted = Quota / "log_budget_exhausted",
     /// A limit on frame rate, byte rate or a count was exceeded, or a deadline passed.
     RateLimited = Quota / "rate_limited",
-    /// The invite has no seat left. Every other refused JOIN gets this code too, which hides the reason.
+    /// The invite has no use (seat) left. Every other refused JOIN gets this code too, which hides the reason.
     SeatsExhausted = Quota / "seats_exhausted",
     /// A limit on ingress bytes, undelivered bytes or MEDIA was exceeded.
     GroupIngressLimited = Quota / "group_ingress_limited",
-    /// Too many wake registrations.
+    /// The device has registered for push notifications too often.
     PushRegistrationRate = Limit / "push_registration_rate",
     /// There is no common protocol version, or the feature is disabled.
     ProtocolUnsupported = Version / "protocol_unsupported",
@@ -135,7 +137,7 @@ pub enum Detail {
     Number(u64),
     /// The relay's highest protocol version, 2 bytes big-endian.
     Version(u16),
-    /// A state hash.
+    /// The hash of the state that the client must catch up with, such as the digest of the current access set.
     Hash([u8; 32]),
     /// A short reason, such as `no_authorizers`.
     Word(&'static str),

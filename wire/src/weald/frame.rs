@@ -1,5 +1,5 @@
-//! The 25 frames of the array form (docs/protocol/frames.md). Decoding borrows from the message; encoding appends to the
-//! caller's buffer.
+//! Weald's 25 frames in their usual encoding as CBOR arrays, the *array form* (docs/protocol/frames.md). Decoding
+//! borrows from the message; encoding appends to the caller's buffer.
 
 mod decode;
 mod encode;
@@ -20,7 +20,7 @@ use crate::weald::error::{Code, Refusal};
 pub const FRAME_BYTES_MAX: usize = 1_052_672;
 /// The largest WAKE frame.
 pub const WAKE_BYTES_MAX: usize = 1024;
-/// The longest register URL in a WAKE capability, in bytes.
+/// The length limit, in bytes, of the URL in [`Wake::Capability`], at which a client registers for push notifications.
 pub const REGISTER_URL_BYTES_MAX: usize = 512;
 /// The newest protocol version this relay speaks.
 pub const PROTOCOL_VERSION: u16 = 4;
@@ -209,7 +209,7 @@ pub enum Frame<'a> {
     Wake(Wake<'a>),
 }
 
-/// The forms of KEYS.
+/// The requests and responses of the KEYS frame, with which devices publish and fetch MLS key packages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Keys<'a> {
@@ -220,7 +220,7 @@ pub enum Keys<'a> {
     None,
 }
 
-/// The forms of WAKE.
+/// The requests and responses of the WAKE frame, with which a device manages its registration for push notifications.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Wake<'a> {
@@ -242,7 +242,8 @@ pub enum Wake<'a> {
 }
 
 impl Wake<'_> {
-    /// Every category bit: 1 message, 2 call, 4 handshake.
+    /// The mask of all kinds of event for which a device can ask to get a push notification: 1 for messages, 2 for
+    /// calls and 4 for handshakes.
     pub const CATEGORIES_ALL: u8 = 0x07;
 }
 

@@ -11,15 +11,17 @@ use crate::id::{GroupId, Hash, PublicKey, Signature, Token};
 use crate::weald::access::sign;
 use crate::weald::error::Code;
 
-/// The number of symbols in a code.
+/// The number of Base32 symbols in an invite's one-time code.
 pub const CODE_SYMBOLS: usize = 12;
-/// The most scopes (groups) in one invite. Each scope has one bundle.
+/// The most scopes in one invite. A scope is a group that the invite admits to, and has one encrypted bundle in the
+/// invite.
 pub const SCOPES_MAX: usize = 256;
 /// The most capabilities in one invite.
 pub const CAPS_MAX: usize = 64;
 /// The most seats (redemptions) of one invite. The minimum is one.
 pub const USES_MAX: u8 = 64;
-/// The largest sealed bundle.
+/// The size limit, in bytes, of a bundle: the ciphertext that an invite carries for the joining device, one for each of
+/// its groups.
 pub const BUNDLE_BYTES_MAX: usize = 262_144;
 
 /// The number of fields in a record; the issuer signs all but the last.
@@ -48,7 +50,8 @@ pub struct Record {
 }
 
 impl Record {
-    /// Decodes a whole record. Sort order, bundle pairing and the other shape rules are checked by [`Self::judge`].
+    /// Decodes a whole record. It does not check that the lists are sorted, that each group has its bundle, or the
+    /// other rules for a record's contents; [`Self::judge`] does.
     ///
     /// # Errors
     /// `reject/noncanonical_cbor`; `reject/malformed_header` when a list or bundle is over its bound.
@@ -107,7 +110,7 @@ impl Record {
         self
     }
 
-    /// Writes the first eleven fields.
+    /// Writes the eleven fields that the issuer signs, which are all but `sig`.
     fn write(&self, w: &mut Writer<&mut Vec<u8>>) {
         w.bytes(self.token).bytes(self.workspace).bytes(self.issuer);
         w.uint(self.issued_at_ms).uint(self.expires_ms).uint(self.uses);

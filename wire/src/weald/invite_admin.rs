@@ -4,7 +4,8 @@ use crate::cbor::{Reader, Writer};
 use crate::id::Token;
 use crate::weald::error::Code;
 
-/// The tags of the requests. A body is an array that begins with a tag, and a response has that of its request.
+/// The tags of the INVITE requests. A body is an array that begins with a tag, and a response has the same tag as its
+/// request.
 mod tag {
     pub(super) const AUTHORITY: u64 = 0;
     pub(super) const CREATE: u64 = 1;
@@ -26,7 +27,8 @@ pub enum Request<'a> {
     List,
     /// Revoke this invite.
     Revoke { token: &'a [u8] },
-    /// Store a newer sealed bundle for one scope of a live invite.
+    /// Store a newer bundle for one of the groups of an invite that can still be redeemed. A bundle is the ciphertext,
+    /// `ct`, that the joining device fetches for that group.
     Refresh {
         token: &'a [u8],
         group: &'a [u8],
@@ -93,7 +95,7 @@ pub enum State {
     Live,
     /// An authorizer revoked the invite.
     Revoked,
-    /// The invite has no seat left, or has expired.
+    /// The invite has been redeemed as often as it allows, or has expired.
     Spent,
 }
 
@@ -122,9 +124,9 @@ pub struct Summary {
     /// When the relay stored the invite, not what the record claims.
     pub issued_at_ms: u64,
     pub expires_ms: u64,
-    /// The number of seats that are left.
+    /// How many more times the invite can be redeemed.
     pub remaining: u8,
-    /// The number of seats that the invite was issued with.
+    /// How many redemptions the invite allowed when it was issued.
     pub seats: u8,
     pub scope_count: u16,
     pub state: State,
@@ -147,7 +149,8 @@ pub enum Response<'a> {
     Revoked {
         token: &'a [u8],
     },
-    /// Any answer to a refresh; [`RefreshAnswer`] tells them apart. Encodes as [`RefreshAnswer::Bare`].
+    /// Any answer to [`Request::Refresh`], whether or not the relay accepted the request. Decode the body as a
+    /// [`RefreshAnswer`] to find out which. This variant is encoded as [`RefreshAnswer::Bare`].
     Refreshed,
 }
 
@@ -200,11 +203,15 @@ impl<'a> Response<'a> {
 /// The answer to [`Request::Refresh`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefreshAnswer {
-    /// `[4, 1]`: the bundle is stored, or has the epoch of the issued bundle, which is never replaced.
+    /// The relay accepted the request and stored the new bundle (the ciphertext that a joining device fetches for one
+    /// group). This is also the answer if the new bundle has the same epoch as the one that the invite was created
+    /// with; the relay then keeps the original and changes nothing. Encoded as `[4, 1]`.
     Accepted,
-    /// `[4, 0]`: the workspace has no such live invite, the group is not among its scopes, or the bundle's size is invalid.
+    /// The relay refused the request: the workspace has no redeemable invite with that token, the invite does not
+    /// include the group, or the ciphertext is empty or too large. Encoded as `[4, 0]`.
     Refused,
-    /// `[4]`: the relay does not say whether it accepted the bundle.
+    /// The relay does not say whether it accepted the request. Earlier releases of the client library understand only
+    /// this answer. Encoded as `[4]`.
     Bare,
 }
 
@@ -253,7 +260,8 @@ fn flag(r: &mut Reader<'_>) -> Result<bool, Code> {
     }
 }
 
-/// Reads a body's tag and element count, which are validated together.
+/// Reads the start of a body, and returns its tag and the number of its array's elements, the tag included. The caller
+/// checks that the number suits the tag.
 fn head(r: &mut Reader<'_>) -> Result<(u64, usize), Code> {
     match r.array()? {
         0 => Err(Code::MalformedHeader),

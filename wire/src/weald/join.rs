@@ -4,7 +4,8 @@
 use crate::cbor::{Reader, Writer};
 use crate::id::{GroupId, Hash};
 
-/// The numbers of the steps. A request or a response is an array that begins with one.
+/// The numbers of the steps of redeeming an invite. A JOIN request or response is an array that begins with such a
+/// number.
 mod step {
     pub(super) const RESERVE: u64 = 0;
     pub(super) const BUNDLES: u64 = 1;
@@ -125,7 +126,7 @@ impl<'a> Request<'a> {
     }
 }
 
-/// A sealed bundle.
+/// The ciphertext that an invite carries for the joining device, for one group at one epoch. The relay cannot read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct Bundle<'a> {
@@ -134,7 +135,7 @@ pub struct Bundle<'a> {
     pub ct: &'a [u8],
 }
 
-/// The relay's response to one step.
+/// The relay's response to a JOIN [`Request`], which is one step of redeeming an invite.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Response<'a> {
@@ -146,7 +147,8 @@ pub enum Response<'a> {
 }
 
 impl<'a> Response<'a> {
-    /// Decodes the response to a request of this step, 0 to 4. Step 4 (park) is answered in the format of step 0.
+    /// Decodes the response to a JOIN request whose step number, 0 to 4, is `step`. The caller must supply that number,
+    /// because the response to `Park` (4) has the same encoding as the response to `Reserve` (0).
     pub fn decode(step: u8, body: &'a [u8]) -> Option<Self> {
         let mut r = Reader::new(body);
         r.array_of(2).ok()?;

@@ -1,4 +1,5 @@
-//! The map form: a second encoding of frames, recognized by each message's first byte (docs/reference/map-form.md).
+//! The map form: a second encoding of Weald's frames, as CBOR maps with integer keys (docs/reference/map-form.md). The
+//! usual encoding, as CBOR arrays, is called the array form. A message's first byte shows which form it has.
 //!
 //! A map is read in two passes. The first finds non-canonical encodings and keys out of order; the second reads the
 //! values by key. So an encoding error takes precedence over an unknown key, and that over a wrong value, wherever they
@@ -29,7 +30,8 @@ use crate::weald::envelope::Envelope;
 use crate::weald::error::{Code, Refusal};
 use crate::weald::frame::{DecodeError, FRAME_BYTES_MAX, Frame, List32, offer};
 
-/// Tags of the map form. The grammar also has 7 (BLOB) and 9 (ACCESS), but those frames are sent as arrays.
+/// The tags that identify frames that are encoded as maps. The protocol's grammar also has 7 (BLOB) and 9 (ACCESS), but
+/// those frames are sent as arrays, so they have no constant here.
 mod tag {
     pub(super) const CONNECT: u64 = 1;
     pub(super) const AUTH: u64 = 2;
@@ -57,7 +59,8 @@ pub fn is_connect(message: &[u8]) -> bool {
 /// One frame; slices borrow from the message it was decoded from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MapFrame<'a> {
-    /// The client's offer, or the relay's reply, which has the selected version and no groups.
+    /// CONNECT in either direction. The client sends the protocol version that it offers, and its groups. The relay
+    /// replies with the selected version and no groups.
     Connect {
         /// The protocol version, which is at least 1.
         version: u16,
@@ -68,26 +71,28 @@ pub enum MapFrame<'a> {
     Proof {
         /// The authenticating device.
         device_key: PublicKey,
-        /// The signature over the challenge, as in the array form.
+        /// The device's signature over the relay's challenge, the same as in [`Frame::Auth`].
         signature: Signature,
     },
     /// AUTH from the relay: the challenge, or the acknowledgement of the proof.
     Auth {
-        /// The challenge, or in the acknowledgement the device's key.
+        /// The challenge for the client to sign. In the frame that acknowledges the client's proof, this is the
+        /// device's public key instead.
         key: &'a [u8],
         /// The state of the relay and the device.
         state: AuthState<'a>,
     },
-    /// Several subscriptions with one cursor.
+    /// SUB: subscribes to several groups, all from the same sequence number.
     Sub {
         /// The groups to subscribe to; at least one.
         groups: List32<'a>,
-        /// The cursor for all the groups, as in the array form; absent is 0.
+        /// The position from which the client wants each group's envelopes, like `from_seq` of [`Frame::Sub`]. `None`
+        /// means 0.
         from_seq: Option<u64>,
         /// Whether to skip stored envelopes, because the client will reconcile; absent is `false`.
         no_backfill: Option<bool>,
     },
-    /// RECON with the payload of the array form.
+    /// A RECON (reconciliation) frame that carries the same payload as [`Frame::Recon`].
     Recon {
         /// The group that is being reconciled.
         group: GroupId,
@@ -120,8 +125,10 @@ impl<'a> MapFrame<'a> {
     /// Decodes one whole message.
     ///
     /// # Errors
-    /// As the module's table says; `reject/envelope_too_large` over [`FRAME_BYTES_MAX`] and
-    /// `version/protocol_unsupported` for an offer of version 0, which both close the socket as in the array form.
+    /// `reject/noncanonical_cbor`, `reject/unknown_required_field` or `reject/malformed_header`, as the table in the
+    /// module's documentation says. Two other errors close the connection, as they do in [`Frame::decode`]:
+    /// `reject/envelope_too_large` for a message over [`FRAME_BYTES_MAX`], and `version/protocol_unsupported` for a
+    /// CONNECT that offers version 0.
     pub fn decode(message: &'a [u8]) -> Result<Self, DecodeError> {
         if message.len() > FRAME_BYTES_MAX {
             return Err(DecodeError::closing(Refusal::plain(Code::EnvelopeTooLarge)));
@@ -286,8 +293,8 @@ impl<'a> MapFrame<'a> {
         }
     }
 
-    /// Converts a client's CONNECT (with `sent_at_ms` 0), proof, or RECON with a payload to the array form. The other
-    /// frames have no exact equivalent.
+    /// Converts a client's `Connect`, `Proof` or `Recon` to the equivalent [`Frame`]. `Connect` gets a `sent_at_ms` of
+    /// 0, because a map has no such field. Returns `None` for the other frames, which have no exact equivalent.
     pub fn to_frame(&self) -> Option<Frame<'a>> {
         match *self {
             Self::Connect { version, groups } => Some(Frame::Connect {

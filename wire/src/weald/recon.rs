@@ -21,7 +21,8 @@ use crate::id::Hash;
 use crate::weald::error::Code;
 use blake3::Hasher;
 
-/// `u64be(seq) ‖ id`. Comparing the bytes orders items by seq, then id.
+/// One envelope as reconciliation sees it: its sequence number in 8 big-endian bytes, followed by its 32-byte id (its
+/// hash). Comparing the bytes orders items by sequence number, then id.
 pub type Item = [u8; 40];
 
 /// The upper bound of the last range in every message.
@@ -35,9 +36,11 @@ pub const RANGES_MAX: usize = 1024;
 /// The most ids in one range.
 pub const IDS_MAX: usize = 4096;
 
-/// The most ids per message in lists longer than [`IDLIST_ITEMS`]. Such a list is the fallback for a range that cannot be
-/// split, and 1024 of them would not fit in a frame. With this limit and 16 ids in every range, a message stays below
-/// 1024 * 556 + 12 288 * 34 = 987 136 bytes. A range over the limit keeps its fingerprint and is listed in a later round.
+/// The most ids that one message may have in lists that are longer than [`IDLIST_ITEMS`]. Such a long list is the
+/// fallback for a range that cannot be split, and a message with a long list in each of its 1024 ranges would not fit
+/// in a frame. With this limit, and 16 ids in every other range, a message stays below
+/// `1024 * 556 + 12_288 * 34 = 987_136` bytes. A range that would exceed the limit is sent as a fingerprint, and is
+/// listed in a later round.
 const LONG_LIST_IDS_MAX: usize = 3 * IDS_MAX;
 
 /// The version of the payload format.
@@ -80,7 +83,8 @@ pub enum Mode {
     Ids(Vec<Hash>),
 }
 
-/// `[previous upper, upper)` and what the sender holds in it.
+/// One range of sequence numbers in a RECON message, with a description of the sender's items in it. It begins at the
+/// previous range's `upper`, or at 0 if it is the first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Range {
     /// Exclusive upper bound over seq values.
@@ -310,9 +314,10 @@ impl Reply {
         }
     }
 
-    /// Describes a differing range as far as is possible without hashing. Returns the upper bounds of the buckets whose
-    /// fingerprints the caller must still append, or `None` if items must be loaded first. `own` is the local fingerprint
-    /// of the range, if known.
+    /// Adds to the message a range in which the two sides differ, as far as that is possible without hashing. `local`
+    /// has the positions of our items in the range, and `own` is their fingerprint, if known. Returns the upper bounds
+    /// of the sub-ranges (buckets) whose fingerprints the caller must still append; the list is empty if the range is
+    /// complete. Returns `None` if items must be loaded first.
     fn describe(
         &mut self,
         items: &mut impl Items,

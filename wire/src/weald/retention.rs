@@ -26,7 +26,8 @@ use crate::weald::error::Code;
 /// The sequence number of a group's first manifest.
 pub const FIRST_SEQUENCE: u64 = 1;
 
-/// Names the key that signs a group's retention records in one epoch (form 6).
+/// A retention control record (BLOB request 6). It names the key, called the verifier, that signs a group's retention
+/// records during one epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Control {
     /// The group that the record belongs to.
@@ -37,16 +38,17 @@ pub struct Control {
     pub verifier: PublicKey,
     /// The digest of the previous control. Its length is not checked, since a wrong length simply matches nothing.
     pub prev: Option<Vec<u8>>,
-    /// The signature of the previous control's verifier, or in epoch 0 by this control's own.
+    /// The signature over the other fields, made with the `verifier` key of the previous control record. In epoch 0 it
+    /// is made with this record's own `verifier`.
     pub sig: Signature,
 }
 
-/// Lists every blob that a group still needs (form 7). Blobs that it omits become eligible for deletion.
+/// Lists every blob that a group still needs (BLOB request 7). Blobs that it omits become eligible for deletion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
     /// The group that the record belongs to.
     pub group: GroupId,
-    /// The epoch of the newest control.
+    /// The retention epoch, which must be that of the group's newest [`Control`] record.
     pub epoch: u64,
     /// The manifest's number, which starts at [`FIRST_SEQUENCE`] and increases by one with each manifest.
     pub sequence: u64,
@@ -54,20 +56,21 @@ pub struct Manifest {
     pub prev: Option<Vec<u8>>,
     /// The blobs that are still needed: at most [`LIST_MAX`](crate::weald::access::LIST_MAX), in the signer's order.
     pub blobs: Vec<Hash>,
-    /// The signature of the newest control's verifier.
+    /// The signature over the other fields, made with the `verifier` key of the group's newest [`Control`] record.
     pub sig: Signature,
 }
 
-/// Selects the genuine one of two conflicting controls, which unfreezes the group (form 11).
+/// Selects the genuine one of two valid [`Control`] records for the same epoch (BLOB request 11). Such a conflict
+/// freezes the group, so that it accepts no new envelopes; this record ends the freeze.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Resolution {
     /// The group that the record belongs to.
     pub group: GroupId,
-    /// The epoch that both controls claim.
+    /// The retention epoch for which there are two conflicting [`Control`] records.
     pub epoch: u64,
-    /// The verifier of the selected control.
+    /// The `verifier` key of the [`Control`] record that is selected as the genuine one.
     pub verifier: PublicKey,
-    /// The signature of `verifier`.
+    /// The signature over the other fields, made with the `verifier` key.
     pub sig: Signature,
 }
 
@@ -100,7 +103,7 @@ macro_rules! signed_record {
                 out
             }
 
-            /// `H(record)`, the signature included.
+            /// The BLAKE3 hash of the record's whole encoding, the signature included.
             pub fn digest(&self) -> Hash {
                 Hash::of(&[&self.encode()])
             }
@@ -139,8 +142,9 @@ impl Control {
         self.epoch == 0 && self.prev.is_none() && self.is_signed_by(&self.verifier)
     }
 
-    /// Whether this is the control after `previous`: of the same group and the next epoch, naming its digest, signed
-    /// by its verifier. Its own verifier must not have small order, or no later record of the chain could be signed.
+    /// Whether this record validly follows `previous`: it has the same group and the next epoch, names the digest of
+    /// `previous`, and is signed by the `verifier` of `previous`. This record's own `verifier` must not be an Ed25519
+    /// key of small order, because no signature verifies under such a key and the chain could not be continued.
     pub fn succeeds(&self, previous: &Control) -> bool {
         self.group == previous.group
             && previous.epoch.checked_add(1) == Some(self.epoch)
@@ -169,13 +173,13 @@ impl Control {
 /// `reject/malformed_header`; the error's text is recorded by the relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestFault {
-    /// The group has no control.
+    /// The group has no [`Control`] record, so no key is allowed to sign its manifests.
     #[error("no_control")]
     NoControl,
-    /// The epoch is not that of the newest control.
+    /// The manifest's epoch is not that of the group's newest [`Control`] record.
     #[error("stale_epoch")]
     Epoch,
-    /// The manifest is not signed by the newest control's verifier.
+    /// The manifest is not signed by the `verifier` key of the group's newest [`Control`] record.
     #[error("bad_signature")]
     Signature,
     /// The sequence number is not the next one.
@@ -187,8 +191,9 @@ pub enum ManifestFault {
 }
 
 impl Manifest {
-    /// Checks that this is the group's next manifest, given its newest control and the sequence number and digest of its
-    /// latest manifest. The caller checks beforehand that each listed blob matches its reservation.
+    /// Checks that this is the group's next manifest. `control` is the group's newest [`Control`] record, and `latest`
+    /// has the sequence number and digest of its latest manifest. The caller checks beforehand that each listed blob
+    /// matches the reservation that was made for its upload.
     ///
     /// # Errors
     /// The first rule that is broken.

@@ -11,7 +11,8 @@ pub const CT_BYTES_MAX: usize = 262_144;
 /// The number of fields in a wrap.
 const FIELDS: usize = 4;
 
-/// A wrap that a client publishes; `ct` borrows from the message.
+/// A group's secret, encrypted for recovery, as a client sends it to the relay for storage. `ct` borrows from the
+/// message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wrap<'a> {
     /// The group whose secret is wrapped.

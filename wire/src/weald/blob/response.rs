@@ -6,7 +6,7 @@ use crate::weald::access::{LIST_MAX, list};
 use crate::weald::error::Code;
 use crate::weald::retention::write_nullable;
 
-/// The form numbers of the responses.
+/// The numbers that identify the kinds of BLOB response on the wire. A payload is `[form, body]`.
 mod form {
     pub(super) const UPLOAD: u8 = 1;
     pub(super) const EXISTS: u8 = 2;
@@ -26,12 +26,13 @@ mod form {
 /// Bytes of the smallest entry of a listing.
 const ENTRY_BYTES_MIN: usize = 3;
 
-/// The head of a group's retention chain (form 12).
+/// The newest retention records of a group, which a client needs to build the next ones (BLOB response 12). A *control*
+/// names the key that signs the group's retention records, and a *manifest* lists the blobs that the group still needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Position {
-    /// The epoch of the newest control; 0 if there is none.
+    /// The epoch of the group's newest [`Control`](crate::weald::retention::Control) record; 0 if there is none.
     pub control_epoch: u64,
-    /// The digest of the newest control, if there is one.
+    /// The digest of the group's newest [`Control`](crate::weald::retention::Control) record, if there is one.
     pub control_digest: Option<Hash>,
     /// The sequence number that the next manifest must have.
     pub next_sequence: u64,
@@ -66,7 +67,7 @@ pub enum Response<'a> {
     },
     Completed,
     Aborted,
-    /// The digest of the accepted record.
+    /// The relay has accepted the retention record of the request. Holds that record's digest.
     Ack(Hash),
     /// The names of stored blobs and their sizes in bytes; at most 4096.
     Listing(Vec<(&'a [u8], u64)>),
@@ -89,7 +90,7 @@ impl<'a> Response<'a> {
         Self::read(Reader::new(payload)).map_err(|_| Code::MalformedHeader)
     }
 
-    /// The form's number, 1 to 13.
+    /// The number that identifies this kind of response on the wire, 1 to 13.
     pub const fn form(&self) -> u8 {
         match self {
             Self::Upload { .. } => form::UPLOAD,

@@ -172,7 +172,8 @@ fn connect<'a>(r: &mut Reader<'a>) -> Result<Frame<'a>, DecodeError> {
     })
 }
 
-/// Reads the protocol version that a client offers, in the array or map form of CONNECT.
+/// Reads the protocol version that a client offers in CONNECT, and refuses version 0. Both encodings of the frame, as a
+/// CBOR array and as a map, use this.
 pub(crate) fn offer(r: &mut Reader<'_>) -> Result<u16, DecodeError> {
     match r.u16()? {
         // The detail tells the client the highest version that this relay supports.

@@ -1,13 +1,14 @@
 //! Validates an invite record before it is stored, and maps each broken rule to an error code (docs/protocol/invites.md).
 //!
-//! The caller checks the issuer's authority, the groups' owner and the token's uniqueness.
+//! The caller checks the rest: that the issuer may create invites, which workspace the groups belong to, and that the
+//! token is unique.
 
 use super::{BUNDLE_BYTES_MAX, CAPS_MAX, Record, SCOPES_MAX, USES_MAX};
 use crate::id::GroupId;
 use crate::weald::access::verify;
 use crate::weald::error::Code;
 
-/// Capabilities without a parameter, in no order.
+/// The capability names that an invite may list, in no order. Names that begin with [`TRANSITION`] are valid too.
 const CAPABILITIES: [&[u8]; 10] = [
     b"chat.read",
     b"chat.write",
@@ -20,7 +21,8 @@ const CAPABILITIES: [&[u8]; 10] = [
     b"roster.revoke",
     b"admin",
 ];
-/// The prefix of the capability for one ticket transition; `FROM->TO` follows.
+/// The prefix of a capability that allows moving a ticket of the client application from one state to another. The two
+/// states follow as `FROM->TO`.
 const TRANSITION: &str = "ticket.transition:";
 /// The only capability of a bootstrap invite, which the relay itself issues to found a workspace.
 const BOOTSTRAP_CAP: &[u8] = b"admin";
@@ -28,10 +30,10 @@ const BOOTSTRAP_CAP: &[u8] = b"admin";
 /// The first rule that a record breaks, in the order of the checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// The invite has more than [`SCOPES_MAX`] scopes.
+    /// The invite has more than [`SCOPES_MAX`] scopes, which are the groups that it admits to.
     #[error("too many scopes")]
     ScopeCount,
-    /// The scopes do not strictly ascend.
+    /// The ids of the invite's groups (its scopes) are not in strictly ascending order.
     #[error("scopes do not ascend")]
     ScopeOrder,
     /// The invite has more than [`CAPS_MAX`] capabilities.
@@ -43,28 +45,31 @@ pub enum Fault {
     /// An unknown capability.
     #[error("unknown capability")]
     UnknownCap,
-    /// The number of seats is not between 1 and [`USES_MAX`].
+    /// The number of times that the invite can be redeemed is not between 1 and [`USES_MAX`].
     #[error("seats out of range")]
     Uses,
     /// The invite expires no later than it was issued.
     #[error("expires before it is issued")]
     Lifetime,
-    /// The invite does not have exactly one bundle per scope, in the order of the scopes.
+    /// The invite does not have exactly one bundle (a ciphertext for the joining device) for each of its groups, in the
+    /// order of the groups.
     #[error("bundles do not pair with scopes")]
     BundlePairing,
-    /// A bundle without ciphertext, or over [`BUNDLE_BYTES_MAX`].
+    /// One of the invite's bundles (the ciphertexts for the joining device) is empty, or larger than
+    /// [`BUNDLE_BYTES_MAX`].
     #[error("bundle of a wrong size")]
     BundleSize,
     /// The issuer's signature is invalid.
     #[error("signature does not verify")]
     Signature,
-    /// The scopes lack the root group, whose id is the workspace's.
+    /// The invite's groups do not include the workspace's first group, whose id is the record's `workspace`.
     #[error("the workspace is no scope")]
     RootScope,
-    /// The invite has no scopes, which is allowed only for a bootstrap invite.
+    /// The invite lists no groups. That is allowed only for a bootstrap invite, which the relay itself issues to found
+    /// a workspace.
     #[error("no scope")]
     Scopeless,
-    /// A bootstrap invite whose capabilities are not exactly `admin`.
+    /// The invite is a bootstrap invite, which founds a workspace, but its capabilities are not exactly `admin`.
     #[error("bootstrap invite with other capabilities than admin")]
     BootstrapCaps,
     /// The invite has expired.
@@ -131,7 +136,7 @@ impl Record {
         Ok(())
     }
 
-    /// Checks that the issuer signed the first eleven fields.
+    /// Checks that `sig` is the issuer's signature over all other fields.
     ///
     /// # Errors
     /// [`Fault::Signature`].
@@ -142,7 +147,8 @@ impl Record {
         )
     }
 
-    /// Checks that the scopes include the workspace's root group, or that this is a bootstrap invite without scopes.
+    /// Checks that the invite's groups (`scopes`) include the workspace's first group. Only a `bootstrap` invite, which
+    /// the relay issues to found a workspace, may list no groups, and its only capability must then be `admin`.
     ///
     /// # Errors
     /// [`Fault::RootScope`], [`Fault::Scopeless`] or [`Fault::BootstrapCaps`].

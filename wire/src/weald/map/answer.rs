@@ -10,7 +10,8 @@ use crate::weald::recon::{
 pub struct ListAnswer {
     /// Ranges that differ, with the relay's fingerprints. Empty when all agree.
     pub spans: Vec<Span>,
-    /// The items to push: the first `sends` owed items, ascending. The ranges of the others are in `spans`, so that the
+    /// The items that the peer may lack and that the relay is to push, ascending. There are at most as many as the
+    /// `sends` argument of [`answer_list`] allows. The ranges of any further such items are in `spans`, so that the
     /// client asks again.
     pub owed: Vec<Item>,
 }
@@ -18,10 +19,11 @@ pub struct ListAnswer {
 /// Answers `incoming`, as returned by [`MapFrame::decode`](super::MapFrame::decode), for a relay that holds `items` and
 /// can push at most `sends` of them. Hashes each item at most twice.
 ///
-/// A range that differs is returned split into up to [`SPLIT_FACTOR`] parts. If it holds at most [`IDLIST_ITEMS`] items,
-/// all of them are also owed, since this form cannot list ids. The same applies to more items that share one seq, which
-/// no split can separate. Owed items are ordered by seq, not id, so that ranges complete one by one when not all can be
-/// pushed.
+/// A range whose fingerprints differ is returned split into up to [`SPLIT_FACTOR`] parts. If the relay has at most
+/// [`IDLIST_ITEMS`] items in it, all of them are also to be pushed, since this form of RECON cannot list ids to find
+/// out which the peer lacks. So are the items of a longer range if they all share one sequence number, because no split
+/// can separate them. The items to push are ordered by sequence number, not id, so that ranges complete one by one when
+/// not all can be pushed.
 pub fn answer_list(items: &[Item], incoming: Vec<Span>, sends: usize) -> ListAnswer {
     let mut answering = ListAnswering::new(items, incoming, sends);
     while !answering.step(items, usize::MAX) {}
@@ -36,7 +38,7 @@ pub struct ListAnswering {
     place: usize,
     stage: Stage,
     scan: ScanBudget,
-    /// The most items that the answer may owe.
+    /// The most items that the relay may push with this answer, which limits [`ListAnswer::owed`].
     sends: usize,
     answer: ListAnswer,
 }
@@ -48,9 +50,11 @@ enum Stage {
     Begin,
     /// The items are being hashed, to compare with the peer's fingerprint.
     Compare,
-    /// The fingerprints differ.
+    /// The relay's fingerprint of the range differs from the peer's. Next, the items to push are chosen and the range
+    /// is split.
     Differ,
-    /// The parts of a split are being hashed. The list has the next part's lower bound, then the remaining upper bounds.
+    /// The range was split into parts, whose fingerprints are being computed. The list has the next part's lower bound,
+    /// and then the upper bound of each remaining part.
     Split(Vec<u64>),
 }
 
@@ -89,7 +93,8 @@ impl ListAnswering {
         true
     }
 
-    /// Advances the current range by one stage. `None` ends the step.
+    /// Advances the current range by one stage. Returns `None` if the step has to end, because it has read its share of
+    /// items or because items must be loaded first.
     fn advance(&mut self, items: &mut impl Items) -> Option<()> {
         let Span {
             lower,
@@ -112,8 +117,8 @@ impl ListAnswering {
             }
             Stage::Differ => {
                 let mine = self.scan.positions(items, lower..upper);
-                // This form cannot list ids, so all items of a short range are owed. So are items that share one
-                // sequence number, which no split can separate.
+                // This form of RECON cannot list ids to find out which items the peer lacks, so all items of a short
+                // range are pushed. So are items that share one sequence number, which no split can separate.
                 if mine.len() <= IDLIST_ITEMS || items.seq(mine.start) == items.seq(mine.end - 1) {
                     let count = mine.len().min(self.sends - self.answer.owed.len());
                     let owed = copy(items, mine.start..mine.start + count)?;

@@ -28,12 +28,14 @@ impl WriteMode<'_> {
     }
 }
 
-/// The map form's subset of the fields of CONNECT_ACK and AUTH_ACK.
+/// The state that the relay reports in an AUTH frame that is encoded as a CBOR map. It is a subset of what CONNECT_ACK
+/// and AUTH_ACK carry when frames are encoded as arrays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuthState<'a> {
     /// The relay's clock, unix milliseconds.
     pub relay_time_ms: u64,
-    /// The number of key packages stored for this device; 0 before the proof.
+    /// The number of MLS key packages that the relay stores for this device. It is 0 until the device has
+    /// authenticated.
     pub key_packages_remaining: u32,
     /// Whether writes are accepted, and if not, why.
     pub write_mode: WriteMode<'a>,
@@ -41,7 +43,8 @@ pub struct AuthState<'a> {
     pub min_enc: u8,
 }
 
-/// Reads AUTH. The client's has a signature (key 2), the relay's a state (key 3); both or neither is an error.
+/// Reads an AUTH frame. One from the client has a signature under map key 2, and one from the relay has an
+/// [`AuthState`] under key 3. A frame with both or neither is an error.
 pub(super) fn read<'a>(fields: &mut Fields<'a, 4>) -> Result<MapFrame<'a>, MapError> {
     if fields.has_keys(&[0, 1, 2], &[]) {
         Ok(MapFrame::Proof {

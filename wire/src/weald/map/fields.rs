@@ -4,7 +4,8 @@ use crate::cbor::{self, Reader};
 use crate::weald::error::Code;
 use crate::weald::frame::DecodeError;
 
-/// A decoding error in the map form, where a wrong length gets a different code than in the array form.
+/// An error in decoding a frame that is encoded as a CBOR map. It has its own type because a byte string of the wrong
+/// length is `reject/malformed_header` here, but `reject/noncanonical_cbor` in a frame that is encoded as an array.
 pub(super) struct MapError(pub(super) DecodeError);
 
 impl From<DecodeError> for MapError {
@@ -28,7 +29,7 @@ impl From<cbor::Error> for MapError {
     }
 }
 
-/// The values of the keys 0 to `N` - 1, each as a reader positioned at the value.
+/// The values of a CBOR map whose keys are integers below `N`. Each value is kept as a reader that is positioned at it.
 pub(super) struct Fields<'a, const N: usize> {
     values: [Option<Reader<'a>>; N],
     /// Whether the map has a key of `N` or above.

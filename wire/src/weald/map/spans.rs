@@ -18,7 +18,8 @@ pub struct Span {
     pub lower: u64,
     /// Exclusive upper bound, above the lower; [`OPEN_END`](crate::weald::recon::OPEN_END) for no bound.
     pub upper: u64,
-    /// The fingerprint of the items, computed as in the array form.
+    /// The fingerprint of the sender's items in this range, as [`fingerprint`](crate::weald::recon::fingerprint)
+    /// computes it.
     pub fingerprint: Hash,
 }
 

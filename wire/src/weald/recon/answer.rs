@@ -8,29 +8,32 @@ use crate::id::Hash;
 /// The relay's answer to one message: the ranges to send back, and the items owed to the peer (those it lacks).
 #[derive(Debug, Default)]
 pub struct Response {
-    /// One range for each incoming one, or more where it was split.
+    /// The ranges to send back: one for each range of the peer's message, or several where the relay has split that
+    /// range.
     pub ranges: Vec<Range>,
-    /// The items to push: the first `sends` owed items in ascending id order.
+    /// The items that the peer lacks and that the relay is to push, in ascending id order. There are at most as many as
+    /// the `sends` argument of [`answer`] allows.
     pub owed: Vec<Item>,
-    /// The incoming ranges that contain owed items, ascending.
+    /// The ranges of the peer's message in which the peer lacks items, ascending. [`Self::reopen`] uses them.
     open: Vec<OwingRange>,
 }
 
-/// An incoming range that contains owed items.
+/// A range of the peer's message in which the relay holds items that the peer lacks, and so *owes* to the peer.
 #[derive(Debug)]
 struct OwingRange {
     upper: u64,
-    /// The index of the last answer range that covers it.
+    /// The index in `Response::ranges` of the last range that answers this incoming range.
     range: usize,
-    /// The relay's fingerprint for that answer range.
+    /// The fingerprint of the relay's own items in the answer's range at the index `range`.
     own: Hash,
-    /// Whether some of its owed items are not sent in this round.
+    /// Whether the peer lacks items in this range that are not pushed in this round.
     is_truncated: bool,
 }
 
 impl Response {
-    /// Records that only the first `sent` owed items are pushed. Each incoming range with unsent items gets the relay's
-    /// fingerprint as its last answer range, so that the client asks again.
+    /// Adjusts the answer for the case that only the first `sent` items of `owed` are pushed. For each incoming range
+    /// in which the peer will still lack items, the last range that answers it is set to the relay's fingerprint. The
+    /// client then sees a difference and asks again.
     pub fn reopen(&mut self, sent: usize) {
         for item in self.owed.get(sent..).unwrap_or_default() {
             mark_truncated(&mut self.open, item);
@@ -41,7 +44,8 @@ impl Response {
     }
 }
 
-/// Marks the range that contains `item` as having an owed item that is not sent in this round.
+/// Records that `item`, which the peer lacks, is not pushed in this round, by marking the range in `open` that contains
+/// it.
 fn mark_truncated(open: &mut [OwingRange], item: &Item) {
     let place = open.partition_point(|span| span.upper <= item_seq(item));
     if let Some(span) = open.get_mut(place) {
@@ -67,7 +71,7 @@ pub struct Answering {
     scan: ScanBudget,
     reply: Reply,
     missing: Missing,
-    /// Whether the current range contains owed items. If so, it is the last entry of [`Missing::open`].
+    /// Whether the peer lacks items in the current range. If so, that range is the last entry of [`Missing::open`].
     has_missing: bool,
 }
 
@@ -80,11 +84,13 @@ enum Stage {
     Compare,
     /// The items are being looked up in the peer's id list. The flags say which of the peer's ids the relay holds.
     LookUp(Vec<bool>),
-    /// The items differ from the peer's, and will be listed or split. Holds their fingerprint, if known.
+    /// The relay's items in the range differ from the peer's, so the answer will list their ids or split the range.
+    /// Holds the fingerprint of the relay's items, if it is known already.
     Describe(Option<Hash>),
-    /// The buckets of a split are being hashed. The list has the next bucket's lower bound, then the remaining upper bounds.
+    /// The range was split into smaller ranges (buckets), whose fingerprints are being computed. The list has the next
+    /// bucket's lower bound, and then the upper bound of each remaining bucket.
     Split(Vec<u64>),
-    /// The range is answered. Holds the fingerprint of its last part, if known.
+    /// The range is answered. Holds the relay's fingerprint, if known, for the last range that was added to the answer.
     Done(Option<Hash>),
 }
 
@@ -127,7 +133,8 @@ impl Answering {
         true
     }
 
-    /// Advances the current range by one stage. `None` ends the step.
+    /// Advances the current range by one stage. Returns `None` if the step has to end, because it has read its share of
+    /// items or because items must be loaded first.
     fn advance(&mut self, items: &mut impl Items) -> Option<()> {
         let Range { upper, ref mode } = self.incoming[self.place];
         let lower = self.incoming[..self.place].last().map_or(0, |range| range.upper);
@@ -176,7 +183,8 @@ impl Answering {
                     }
                 })?;
 
-                // What the peer lacks is pushed. The range needs a description only if the relay lacks something.
+                // Items that the peer lacks are pushed to it, so they need no further round. The relay describes its
+                // items in this range only if it lacks one of the peer's.
                 if held.iter().all(|held| *held) {
                     settle(None)
                 } else {
@@ -236,12 +244,13 @@ impl Answering {
     }
 }
 
-/// Collects the first `sends` owed items in id order, in bounded memory.
+/// Of the items that the peer lacks, collects the `sends` with the smallest ids, in bounded memory.
 #[derive(Debug, Default)]
 struct Missing {
     /// The most items to keep.
     sends: usize,
-    /// The candidates, unordered; at most twice `sends`.
+    /// The items that may still be among the `sends` with the smallest ids, in no order. There are at most twice
+    /// `sends`.
     items: Vec<Item>,
     /// The largest id kept by the last trim. Larger ids cannot be among the first `sends`.
     last: Option<Hash>,
@@ -259,7 +268,8 @@ impl Missing {
         });
     }
 
-    /// Keeps `item` as a candidate, unless it cannot be among the first `sends`.
+    /// Adds an item that the peer lacks. If its id is too large to be among the `sends` smallest, the item is not kept
+    /// and its range is marked as truncated.
     fn add(&mut self, item: &Item) {
         if self.sends == 0 || self.last.is_some_and(|last| last < item_id(item)) {
             mark_truncated(&mut self.open, item);

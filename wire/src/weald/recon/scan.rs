@@ -5,7 +5,8 @@ use crate::id::Hash;
 use blake3::Hasher;
 use std::ops::Range;
 
-/// The fixed cost of a range, counted in items: a short hash and the search for its end.
+/// How much of a step's budget of items each range uses up, whatever its size. It stands for a short hash and the
+/// search for the range's end.
 const RANGE_ITEMS: usize = 8;
 
 /// Items in ascending order, addressed by position. Their sequence numbers are always in memory; their ids may not be.
@@ -16,7 +17,8 @@ pub trait Items {
     /// The sequence number of the item at this position.
     fn seq(&self, at: usize) -> u64;
 
-    /// One or more items from this position on. `None` if they have to be loaded first, which ends the step.
+    /// Returns one or more consecutive items, starting at position `at`. Returns `None` if they have to be loaded
+    /// first; the current step of the answer then ends, and a later step asks again.
     fn run(&mut self, at: usize) -> Option<&[Item]>;
 
     /// The fingerprint of these positions, if it is cached.
@@ -117,7 +119,8 @@ impl ScanBudget {
         }
     }
 
-    /// Charges the fixed cost of a range; `None` if the budget is used up.
+    /// Deducts the fixed cost of starting a range, [`RANGE_ITEMS`], from this step's budget. Returns `None` if the
+    /// budget was already used up.
     pub(crate) fn begin_range(&mut self) -> Option<()> {
         if self.left == 0 {
             return None;
@@ -181,7 +184,8 @@ impl ScanBudget {
         }
 
         let fingerprint = end_fingerprint(&partial.hasher);
-        // If items were deleted between steps, the fingerprint matches nothing and the peer asks again. Do not cache it.
+        // The hash began with the number of items. If items were deleted between steps, that number is wrong, so the
+        // fingerprint matches nothing and the peer asks again. Such a fingerprint must not be cached.
         if partial.count == positions.len() {
             items.cache(positions, fingerprint);
         }

@@ -15,14 +15,16 @@ pub const SOLE_AUTHORIZER_DELAY_S: u64 = 604_800;
 /// The number of fields in a policy or a destruction; all but the last are signed.
 const FIELDS: usize = 7;
 
-/// Says when blobs that no manifest lists any more may be deleted (form 8).
+/// A group's retention policy (BLOB request 8). It says when a blob may be deleted once the group's manifest, its list
+/// of the blobs that it still needs, no longer has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
     /// The group that the record belongs to.
     pub group: GroupId,
     /// The policy's number, which starts at 1 and increases by one with each policy.
     pub version: u64,
-    /// Days after a manifest claimed a blob until the blob may be deleted.
+    /// How many days a blob is kept at least, counted from when a manifest (the group's list of needed blobs) claimed
+    /// it.
     pub media_after_days: u32,
     /// The retention period of text in days. It is for clients; the relay never evaluates it.
     pub text_after_days: u32,
@@ -34,7 +36,7 @@ pub struct Policy {
     pub sigs: Vec<(PublicKey, Signature)>,
 }
 
-/// An order to destroy one object (form 9).
+/// A signed order that permits one deletion: of a blob, or of old envelopes by a DROP (BLOB request 9).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Destruction {
     /// The group that the record belongs to.
@@ -179,7 +181,7 @@ macro_rules! threshold_record {
                 out
             }
 
-            /// `H(signing input)`, which the relay acknowledges.
+            /// The BLAKE3 hash of [`Self::signing_input`]. The relay returns it when it acknowledges the record.
             pub fn digest(&self) -> Hash {
                 Hash::of(&[&self.signing_input()])
             }
@@ -282,9 +284,10 @@ impl Policy {
 }
 
 impl Destruction {
-    /// The kind whose target is a blob's ciphertext hash.
+    /// The value of `kind` for an order to delete a blob. `target` is then the hash of the blob's ciphertext.
     pub const BLOB: &[u8] = b"blob";
-    /// The kind that authorizes a DROP.
+    /// The value of `kind` for an order that authorizes a DROP request, which deletes a group's envelopes before a
+    /// checkpoint.
     pub const DROP_BEFORE: &[u8] = b"drop_before";
 
     fn read_fields(r: &mut Reader<'_>) -> Result<Self, cbor::Error> {
