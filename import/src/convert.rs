@@ -13,7 +13,8 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// A file that has passed every check.
+/// The result of converting a file that has passed every check: the chunks of a Drover archive, the list of media
+/// objects, and a report.
 pub struct Converted {
     chunks: Chunks,
     /// The list of a backup's objects.
@@ -22,8 +23,9 @@ pub struct Converted {
     report: Report,
 }
 
-/// Checks and converts a file of a deployed relay. Returns `None` for any other file. `path` is the file's path, if it has
-/// one, since SQLite keeps a journal beside it. Neither file is changed.
+/// Checks and converts a backup, dump or database of `wealdrelay`, `skald-relay-server` or `trueseal-relay`. Returns
+/// `None` for any other file. `path` is the file's path, if it has one; it is needed to find the journal that SQLite
+/// keeps beside a database. Neither the file nor its journal is changed.
 ///
 /// # Errors
 /// See [`Error`].
@@ -45,7 +47,7 @@ pub fn convert(
         object_bytes: 0,
     };
 
-    // The limit only counts what was read.
+    // `take(u64::MAX)` limits nothing. Its remaining limit shows afterwards how many bytes were read.
     let mut content = source::content(file, progress)
         .map_err(Error::input)?
         .take(u64::MAX);
@@ -80,7 +82,7 @@ pub fn convert(
 }
 
 impl Converted {
-    /// What was taken and left out.
+    /// The report on what was imported and what was left out.
     pub fn report(&self) -> &Report {
         &self.report
     }
@@ -90,8 +92,9 @@ impl Converted {
         self.bytes
     }
 
-    /// The chunks, for [`drover_storage::archive::Loader`]. Each stream's records ascend, and a Weald workspace's control
-    /// records and names follow its streams.
+    /// The converted data as archive chunks, for [`drover_storage::archive::Loader`]. The records of each stream are in
+    /// ascending order. A Weald workspace's control records, and its entries in the relay-wide directory of names, come
+    /// after its streams.
     pub fn chunks(&self) -> impl Iterator<Item = io::Result<Vec<u8>>> {
         self.chunks.read()
     }

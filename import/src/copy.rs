@@ -104,17 +104,19 @@ pub fn ids(cell: &[u8]) -> Option<Vec<[u8; 32]>> {
     elements.split(|byte| *byte == b',').map(id).collect()
 }
 
-/// Parses a `timestamptz` in the ISO style, as Unix milliseconds, rounded down. The infinities are the ends of the range.
+/// Parses a `timestamptz` in the ISO style, as Unix milliseconds, rounded down. `infinity` gives `i64::MAX`, and
+/// `-infinity` gives `i64::MIN`.
 pub fn time_ms(cell: &[u8]) -> Option<i64> {
     later_ms(cell, 0)
 }
 
-/// As [`time_ms`], but rounded to the nearest, and half a millisecond up, as PostgreSQL casts to an integer.
+/// Like [`time_ms`], but rounds to the nearest millisecond, and exactly half a millisecond up, as PostgreSQL does when
+/// it casts to an integer.
 pub(crate) fn nearest_ms(cell: &[u8]) -> Option<i64> {
     later_ms(cell, 500)
 }
 
-/// The time `added_us` after that of the cell, rounded down.
+/// Parses a `timestamptz`, adds `added_us` microseconds, and returns the result as Unix milliseconds, rounded down.
 fn later_ms(cell: &[u8], added_us: i64) -> Option<i64> {
     let text = match str::from_utf8(cell).ok()? {
         "infinity" => return Some(i64::MAX),

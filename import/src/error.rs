@@ -8,7 +8,8 @@ pub(crate) const REPACKED: &str = "A backup's members must be in their original 
      unpacked, run this beside its manifest.json: jq -r 'if .relay == \"drover\" then .entries[].name, \"manifest.json\" \
      else \"manifest.json\", .entries[].name end' manifest.json | tar -cf ../packed.tar -T -";
 
-/// A failed conversion. No message quotes a value of the file other than the name of a workspace, table or member.
+/// Why a conversion failed. The messages quote no data from the imported file, except the name of a workspace, a table
+/// or a file in a tar archive.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {

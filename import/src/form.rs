@@ -1,6 +1,7 @@
 //! Recognises a file by its first bytes, and says why one cannot be read: it is compressed, re-encoded or packed again.
 //!
-//! An explanation is looked for only after a reader has failed, so a guess never refuses a good file.
+//! The explanations are guesses, so they are looked for only after reading the file has failed. A wrong guess therefore
+//! never refuses a good file.
 
 use crate::error::{Error, REPACKED, Result};
 use crate::source::{self, Section};
@@ -11,14 +12,16 @@ use std::io::Read;
 
 /// How much of a file is looked at. It leaves room for what `pg_dump --verbose` prints before the dump.
 const HEAD_BYTES: u64 = 64 << 10;
-/// In other binary data, the chance that this many line feeds all follow a carriage return is 2^-32.
+/// How many line feeds a binary file must have, each after a carriage return, to count as damaged by a terminal. In
+/// undamaged binary data, the chance of that is 2^-32.
 const LINE_ENDS_MIN: usize = 4;
 
-/// A compressed format.
+/// A compression format that the importer recognises, so that it can tell the operator how to decompress a file.
 pub(crate) struct Compressor {
     pub(crate) extension: &'static str,
     magic: &'static [u8],
-    /// The command that decompresses a file. It keeps the name, by which an SQLite database finds its journal.
+    /// The command that decompresses a file of this format. The result has the file's original name, which matters
+    /// because SQLite finds a database's journal by name.
     pub(crate) command: &'static str,
 }
 
@@ -63,7 +66,8 @@ pub(crate) enum Format {
     Sqlite,
 }
 
-/// Reads the start of `content`. After an error it returns what it has: the reader of the format meets that error again.
+/// Reads up to [`HEAD_BYTES`] from the start of `content`. After an error it returns the bytes read so far. The error
+/// can be ignored here, because the code that later reads the whole file meets it again.
 fn head(content: impl Read) -> Vec<u8> {
     let mut head = Vec::new();
     let _ = content.take(HEAD_BYTES).read_to_end(&mut head);
@@ -78,7 +82,8 @@ fn contains(bytes: &[u8], text: &str) -> bool {
     memmem::find(bytes, text.as_bytes()).is_some()
 }
 
-/// Whether text from a terminal can have this byte or UTF-16 unit: it is no control character but BEL to CR, or ESC.
+/// Whether this byte or UTF-16 unit can occur in text from a terminal. Of the control characters below 32, only BEL to
+/// CR (7 to 13) and ESC (27) can.
 fn is_text(unit: impl Into<u16>) -> bool {
     matches!(unit.into(), 7..=13 | 27 | 32..)
 }
@@ -91,13 +96,15 @@ fn compressor(head: &[u8]) -> Option<&'static Compressor> {
     COMPRESSORS.iter().find(|it| head.starts_with(it.magic))
 }
 
-/// Finds a file's format from its first bytes. Returns `None` for anything but a file of a deployed relay.
+/// Finds a file's format from its first bytes. Returns `None` unless the file comes from one of the relays that Drover
+/// replaces: `wealdrelay`, `skald-relay-server` or `trueseal-relay`.
 pub(crate) fn recognise(file: &File) -> Result<Option<Format>> {
     let head = decompressed_head(file);
     let starts = |prefixes: &[&[u8]]| prefixes.iter().any(|prefix| head.starts_with(prefix));
 
     if starts(&[b"manifest.json\0"]) {
-        // One of our archives begins like this if it was packed again. Its manifest names the relay in its first bytes.
+        // One of Drover's own archives also begins with `manifest.json` if it was unpacked and packed again. Its
+        // manifest, which follows the 512-byte tar header, names Drover in its first bytes.
         let is_ours = head
             .get(512..576)
             .is_some_and(|start| contains(start, r#""relay":"drover""#));
@@ -130,8 +137,8 @@ fn went_through_a_terminal(file: &File) -> bool {
         && line_ends().all(|at| head[..at].ends_with(b"\r"))
 }
 
-/// Adds advice to the refusal of a deployed relay's file, if it was damaged while it was copied or dumped. `dump_bytes` is
-/// how much of a dump had been read.
+/// Adds advice to `error`, the refusal of another relay's file, if the file was evidently damaged while it was copied
+/// or dumped. `dump_bytes` is how many bytes of a `pg_dump` had been read before the error, and 0 for other formats.
 pub(crate) fn explain_refusal(file: &File, dump_bytes: u64, error: Error) -> Error {
     let Error::Refused(refusal) = &error else {
         return error;
@@ -149,8 +156,9 @@ pub(crate) fn explain_refusal(file: &File, dump_bytes: u64, error: Error) -> Err
     }
 }
 
-/// Recognises common wrong formats of a file that could not be imported, such as a zip file, and says how to convert them.
-/// Returns `None` if the form does not tell: the file is then a damaged or encrypted archive, or a file of a deployed relay.
+/// Recognises common wrong formats of a file that could not be imported, such as a zip file, and says how to convert
+/// them. Returns `None` if the file's format does not explain the failure: it is then a damaged or encrypted Drover
+/// archive, or a file of one of the relays that Drover replaces.
 pub fn explain_form(file: &File) -> Option<String> {
     let metadata = file.metadata().ok()?;
     let head = decompressed_head(file);
@@ -212,7 +220,8 @@ fn explain_utf16(head: &[u8]) -> Option<String> {
     ))
 }
 
-/// Advice for a tar file that neither relay wrote.
+/// Advice for a tar file that was packed by another program than Drover or `wealdrelay`. Returns `None` for any other
+/// file.
 fn explain_tar(head: &[u8]) -> Option<String> {
     let header = tar::Header::from_byte_slice(head.get(..512)?);
     let mut summed = header.clone();
@@ -220,7 +229,8 @@ fn explain_tar(head: &[u8]) -> Option<String> {
 
     let name = header.path_bytes();
     let is_in_place = name.starts_with(b"database/") && name.ends_with(b".cbor");
-    // The relays write only regular files, which have no owner.
+    // Drover and `wealdrelay` write only regular files without an owner, so any other entry shows that another program
+    // packed the tar file.
     let is_by_hand = header.username_bytes().is_some_and(|owner| !owner.is_empty())
         || header.uid().is_ok_and(|uid| uid > 0)
         || !header.entry_type().is_file();

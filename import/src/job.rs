@@ -1,4 +1,4 @@
-//! What a conversion fills.
+//! The state that all steps of a conversion share: its options, its output and its report.
 
 use crate::options::Options;
 use crate::report::Report;

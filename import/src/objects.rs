@@ -1,5 +1,5 @@
-//! The objects of a backup. They are not copied: a list says where each is, and the backup is read again only as far as
-//! their contents are asked for.
+//! The objects (stored media blobs) in a `wealdrelay` backup. They are not copied to scratch space. Instead, a list
+//! records where each lies in the backup, and the backup is read again only as far as their contents are asked for.
 
 use crate::source::{self, Section, read_framed, write_framed};
 use drover_storage::blob::ObjectName;
@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{self, BufReader, BufWriter, ErrorKind, Read};
 use std::path::Path;
 
-/// A list that is being written, in the order of the backup.
+/// Writes the list of a backup's objects to a temporary file, in the order in which the backup has them.
 pub(crate) struct List(BufWriter<File>);
 
 impl List {
@@ -62,7 +62,8 @@ impl Backup<'_> {
     }
 }
 
-/// One object. Its last read fails if it differs from what was verified.
+/// Reads the content of one object from the backup. The read that reaches the end fails if the content no longer has
+/// the digest that was verified during the conversion.
 struct Content<'a, 'b> {
     backup: &'a mut Backup<'b>,
     offset: u64,

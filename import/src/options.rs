@@ -1,27 +1,31 @@
-//! What a conversion is given.
+//! The options of a conversion.
 
 use crate::scratch::Scratch;
 use std::io;
 use std::path::PathBuf;
 
-/// The settings of the relay that takes the data.
+/// The options of a conversion. Most come from the settings of the Drover relay that the data is imported into.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Options {
-    /// A folder with room for about twice the converted data, objects aside.
+    /// The folder for temporary files. It needs room for about twice the converted data, not counting media objects.
     pub scratch: PathBuf,
-    /// Whether a relay may be serving from the disk of the scratch folder. See [`Scratch`].
+    /// Whether to write and free scratch files in small, paced steps, because a running relay may be using the same
+    /// disk. See [`Scratch`].
     pub is_gentle: bool,
-    /// The workspace of this name becomes the relay's first; without one, the oldest does.
+    /// The relay's host name. The imported workspace with this name is marked as the relay's first workspace. If none
+    /// has this name, the oldest is.
     pub hostname: String,
     /// The media limit of a workspace that has none of its own.
     pub media_limit_bytes: Option<u64>,
-    /// SHA-256 of the key that bootstrap invites are sealed to. The old relay did not store it.
+    /// The SHA-256 of the public key in `WEALD_RELAY_BOOTSTRAP_HANDOFF_PUBKEY`, to which the invites that found
+    /// workspaces are encrypted. `wealdrelay` did not store it with them, so those encrypted invites are imported only
+    /// if it is given here.
     pub handoff_recipient: Option<[u8; 32]>,
 }
 
 impl Options {
-    /// Options without a hostname, a media limit or a handoff key.
+    /// Creates options that keep temporary files in the folder `scratch`, and leave all other fields unset.
     pub fn new(scratch: PathBuf) -> Self {
         Self {
             scratch,

@@ -1,11 +1,11 @@
-//! What a conversion took and what it left out.
+//! The report on what a conversion imported and what it left out.
 
 use drover_storage::blob::ObjectName;
 use std::fmt;
 
 /// The most notes that are kept. Further ones are only counted.
 const NOTES_MAX: usize = 1000;
-/// The size of the sample of claimed objects.
+/// The most object names that [`Report::some_claimed`] returns.
 const CLAIMED_MAX: usize = 100;
 
 /// The account of a conversion. It displays as lines for the operator.
@@ -33,12 +33,14 @@ impl Report {
         &self.relay_version
     }
 
-    /// Some of the objects that workspaces have stored, whether or not the file holds them.
+    /// The names of up to 100 media objects that the imported data records as stored and in use, whether or not the
+    /// imported file has their contents.
     pub fn some_claimed(&self) -> &[ObjectName] {
         &self.claimed
     }
 
-    /// Adds an object to the sample of claimed ones, while that has room.
+    /// Adds the name of a media object that is in use to the sample that [`Self::some_claimed`] returns, unless the
+    /// sample is full.
     pub(crate) fn claim(&mut self, name: Option<ObjectName>) {
         if self.claimed.len() < CLAIMED_MAX {
             self.claimed.extend(name);
@@ -52,7 +54,8 @@ impl Report {
             .any(|(what, count)| *what == "objects" && *count > 0)
     }
 
-    /// Counts things that are imported. They are listed in the order of first mention, also if there are none.
+    /// Adds `count` to the number of imported things with the label `what`. The report lists the labels in the order of
+    /// their first use, even those whose count is 0.
     pub(crate) fn take(&mut self, what: &'static str, count: u64) {
         add(&mut self.taken, what, count);
     }

@@ -1,5 +1,5 @@
-//! Generates the backup and the dump that `wealdrelay` would write. Every key follows from a workspace's number, so a test
-//! can come back as its devices. Nothing in them expires before the year 10000.
+//! Generates a backup or a dump as `wealdrelay` would write it. Every key is derived from a workspace's number, so that
+//! a test can connect as the workspace's devices after the import. Nothing in the data expires before the year 10000.
 
 use crate::weald::schema::{MIGRATIONS, TABLES, Table};
 use drover_engine::internal::workspace_id;
@@ -17,7 +17,8 @@ const PAST: &str = "2024-03-01 05:30:00.250001+05:30";
 const FUTURE: &str = "10000-01-01 00:00:00+00";
 /// When everything was created, and when it expires, in Unix milliseconds.
 pub const TIMES_MS: (u64, u64) = (1_709_251_200_250, 253_402_300_800_000);
-/// The content of each workspace's object. Its name is not its hash.
+/// The content of the one media object that each generated workspace has. Unlike a real object, it is not named by its
+/// hash, but by the [`Tenant::id`] of `object`.
 pub const OBJECT: &[u8] = b"an object";
 /// Each workspace's handshake message.
 pub const HANDSHAKE: &[u8] = b"a handshake";
@@ -33,8 +34,9 @@ impl Tenant {
         format!("t{}.example", self.0)
     }
 
-    /// The bytes of an id, or the seed of a key: `group`, `object`, `tag` (a wrap of epoch 5), `founder`, `member`, `guest`,
-    /// `removed` or `retention`.
+    /// Derives 32 bytes from the workspace's number and the label `what`. The labels `group`, `object` and `tag` give
+    /// the ids of the group, of the media object, and of a recovery wrap of epoch 5. The labels `founder`, `member`,
+    /// `guest`, `removed` and `retention` give the seeds of signing keys.
     pub fn id(self, what: &str) -> [u8; 32] {
         Hash::of(&[what.as_bytes(), &self.0.to_be_bytes()]).0
     }
@@ -44,7 +46,8 @@ impl Tenant {
         Token(self.id("token").as_chunks().0[0])
     }
 
-    /// The envelope with this number and ciphertext. Its epoch is negative in the database.
+    /// The workspace's envelope with this sequence number and ciphertext. Its epoch is above `i64::MAX`, so it appears
+    /// as a negative number in the database's signed column.
     pub fn envelope(self, seq: u64, ct: &[u8]) -> Envelope<'_> {
         let group = GroupId(self.id("group"));
         let hash = Hash([0; 32]);
@@ -242,7 +245,7 @@ fn x(bytes: &[u8]) -> String {
     format!("\\\\x{}", hex::encode(bytes))
 }
 
-/// The data of a relay.
+/// Describes the generated data of a `wealdrelay`, which can be written as a backup or as a dump.
 #[derive(Clone, Copy)]
 pub struct Sample<'a> {
     /// The number of workspaces.
@@ -251,7 +254,7 @@ pub struct Sample<'a> {
     pub envelopes: u64,
     /// The length of each ciphertext. Its bytes are the [`Tenant::id`] of `ct`, repeated.
     pub ct_bytes: usize,
-    /// The release that a backup names.
+    /// The version of `wealdrelay` that the backup's manifest states.
     pub version: &'a str,
     /// A function that is given the name of a table and one of its rows, and returns what is written instead. An empty string
     /// leaves the row out.

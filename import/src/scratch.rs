@@ -5,22 +5,25 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
-/// The bytes that a gentle file frees with one sync.
+/// When a gentle [`Scratch`] file (one that must not delay a relay on the same disk) is dropped, it is truncated in
+/// steps of this many bytes, with a sync after each.
 const FREED_BYTES: u64 = 1 << 20;
-/// A gentle file leaves the disk to others half of the time.
+/// The pace of a gentle [`Scratch`] file: after each write or truncation it pauses for as long as that took, which
+/// leaves the disk to other processes half of the time.
 const PACE: Pace = Pace::pausing(1);
 
 /// A file whose content is lost when this is dropped.
 ///
-/// Other syncs wait while the kernel writes back a large file, or frees its blocks. A *gentle* one does both in small steps,
-/// and pauses as long as each has taken.
+/// While the kernel writes back a large file, or frees its blocks, the syncs of other files on the disk have to wait. A
+/// *gentle* scratch file therefore does both in small steps, and after each step pauses for as long as the step took.
 pub struct Scratch {
     paced: PacedFile,
     is_gentle: bool,
 }
 
 impl Scratch {
-    /// The bytes that a gentle file writes with one sync. Syncing this much takes hardly longer than a small commit does.
+    /// How many bytes are written between two syncs if the file is gentle, that is, must not delay a relay on the same
+    /// disk. Syncing this much takes hardly longer than a small commit does.
     pub const SYNCED_BYTES: usize = 32 << 10;
 
     /// An unnamed file in this folder.

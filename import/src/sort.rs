@@ -11,12 +11,14 @@ use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Seek as _, Write as _};
 use std::ops::Range;
 
-/// A run ends with the entry that takes its memory past this size. The buffers of a merge share as much.
+/// The sorter's memory budget. Once the entries in memory reach this size, they are sorted and written to the scratch
+/// file as one *run*. During a merge, the read buffers of all runs together have this size too.
 const RUN_BYTES: usize = if cfg!(test) { 256 } else { 4 << 20 };
-/// The most runs that are merged at once. More take another pass.
+/// The most sorted runs that are merged at once. If there are more, an extra pass first merges them into fewer, longer
+/// runs.
 const MERGED_MAX: usize = if cfg!(test) { 4 } else { 1024 };
 
-/// Sorted runs in a file.
+/// A scratch file of runs. A run is a sorted sequence of entries, as the sorter writes it out when its memory is full.
 struct Runs {
     writer: BufWriter<Scratch>,
     /// Where each finished run lies in the file.
@@ -45,7 +47,8 @@ impl Runs {
     }
 }
 
-/// The start of a key. It decides most comparisons without a look at the key itself.
+/// The first 16 bytes of a key as a number, padded with zeros. Comparing these numbers decides most comparisons without
+/// reading the keys themselves.
 fn prefix(key: &[u8]) -> u128 {
     let padded = || std::array::from_fn(|at| key.get(at).copied().unwrap_or(0));
     u128::from_be_bytes(key.first_chunk().copied().unwrap_or_else(padded))
@@ -69,7 +72,7 @@ impl Entry {
         &buffer[self.key_end as usize + FRAME..self.value_end as usize]
     }
 
-    /// The key and the value with their lengths, as they are written to a run.
+    /// The key and the value, each preceded by its length, which is how they are written to the scratch file.
     fn framed<'a>(&self, buffer: &'a [u8]) -> &'a [u8] {
         &buffer[self.key_start as usize - FRAME..self.value_end as usize]
     }
@@ -78,7 +81,7 @@ impl Entry {
 /// Collects keys with values, and gives them back in order.
 pub(crate) struct Sorter {
     options: Options,
-    /// Framed keys and values, as they are in a run.
+    /// The keys and values that are still in memory. Each is preceded by its length, as in the scratch file.
     buffer: Vec<u8>,
     entries: Vec<Entry>,
     runs: Option<Runs>,
@@ -142,7 +145,8 @@ impl Sorter {
         runs.end_run()
     }
 
-    /// Visits the entries by ascending key; equal keys in the order they were added. `progress` is told bytes done and in all.
+    /// Visits the entries by ascending key, and those with equal keys in the order in which they were added. While
+    /// entries are merged from the scratch file, `progress` is called with the bytes visited so far and the total.
     pub(crate) fn drain(
         mut self,
         progress: impl Fn(u64, u64),

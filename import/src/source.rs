@@ -1,4 +1,4 @@
-//! Reading the operator's file and scratch files, without moving their cursors.
+//! Reads the file that is being imported, and scratch files, by offset, so that the files' cursors do not move.
 
 use flate2::bufread::MultiGzDecoder;
 use std::fs::File;
@@ -8,7 +8,8 @@ use std::os::unix::fs::FileExt as _;
 
 pub(crate) const BUFFER_BYTES: usize = 128 << 10;
 
-/// A callback that is given the name of a step, the bytes that are done, and the step's bytes in all.
+/// A callback that reports progress. Its arguments are the name of the current step, the bytes that the step has
+/// processed so far, and the step's total bytes.
 pub type Progress<'a> = &'a dyn Fn(&'static str, u64, u64);
 
 /// The part of a file that is still to be read.

@@ -1,5 +1,6 @@
-//! The converted items. They are written once, in any order, and a list of *extents* gives the order in which they are read
-//! as the chunks of an archive.
+//! The spool: a scratch file that holds the archive items which a conversion produces. Items are written once, in any
+//! order. A list of *extents*, which are byte ranges of that file, gives the order in which they are read back as the
+//! chunks of an archive.
 
 use crate::options::Options;
 use crate::scratch::Scratch;
@@ -10,23 +11,25 @@ use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Write as _};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 
-/// A chunk ends with the extent that takes it past this size.
+/// The target size of an archive chunk. A chunk consists of whole extents (byte ranges of the spool's file), and ends
+/// with the extent that takes it to this size or beyond.
 const CHUNK_BYTES: u64 = 2 << 20;
-/// An extent ends with the item that takes it past this size.
+/// The target size of an extent, which is a contiguous range of items in the spool's file. An extent ends with the item
+/// that takes it to this size or beyond.
 pub(crate) const EXTENT_BYTES: u64 = 64 << 10;
 
-/// The converted items while they are written.
+/// Collects the archive items of a conversion in a scratch file, together with the order in which they are to be read.
 pub(crate) struct Spool {
     items: BufWriter<Scratch>,
     bytes: u64,
-    /// Where each extent starts and ends.
+    /// The start and end offsets of each extent (a byte range of `items`), in the order in which they are to be read.
     extents: BufWriter<Scratch>,
-    /// The last extent, which is not written yet.
+    /// The newest byte range of `items` in the output order. It can still grow, so it is not written to `extents` yet.
     open: Range<u64>,
     chunks: u64,
     last_chunk_bytes: u64,
     encoded: Vec<u8>,
-    /// The first failure to write.
+    /// The first write error. Later writes are skipped, and [`Self::finish`] returns the error.
     failure: Option<io::Error>,
 }
 
@@ -60,7 +63,8 @@ impl Spool {
         self.list(extent);
     }
 
-    /// Writes an encoded item, and returns where it lies. The item is left out unless that range is [listed](Self::list).
+    /// Writes an encoded item to the scratch file, and returns its byte range there. The item becomes part of the
+    /// output only when that range is passed to [`Self::list`].
     pub(crate) fn keep(&mut self, item: &[u8]) -> Range<u64> {
         if self.failure.is_none() {
             self.failure = self.items.write_all(item).err();
@@ -70,7 +74,7 @@ impl Spool {
         start..self.bytes
     }
 
-    /// Adds items that were kept.
+    /// Appends to the output the items in `extent`, a byte range that was written with [`Self::keep`].
     pub(crate) fn list(&mut self, extent: Range<u64>) {
         if self.open.end != extent.start || self.open.end - self.open.start >= EXTENT_BYTES {
             self.end_extent();
@@ -109,7 +113,7 @@ impl Spool {
     }
 }
 
-/// A complete spool.
+/// A finished [`Spool`], from which the converted items are read back as the chunks of an archive.
 pub(crate) struct Chunks {
     items: Scratch,
     extents: Scratch,

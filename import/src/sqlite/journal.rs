@@ -1,5 +1,6 @@
-//! Finds and copies the rollback journal or write-ahead log of a database. SQLite ignores one that has another name or
-//! header, and the last writes would be lost without a word, so those are refused here.
+//! Finds and copies the rollback journal or write-ahead log of an SQLite database. SQLite silently ignores a journal
+//! whose name or header is not as it expects, for example after compression, and the last writes would be lost. The
+//! import is therefore refused if it finds such a file.
 
 use super::copy;
 use crate::error::{Error, Result};
@@ -10,9 +11,10 @@ use std::io::ErrorKind;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-/// Copies what lies beside the database at `path` into `folder`, for a database named `db`.
+/// Copies the rollback journal and the write-ahead log of the database at `path`, if they exist, into `folder`. The
+/// copies are named `db-journal` and `db-wal`, to match the database's copy, `db`.
 pub(super) fn copy_beside(path: &Path, folder: &Path, job: &mut Job<'_>) -> Result<()> {
-    // SQLite keeps them beside the target of a link.
+    // If `path` is a symbolic link, SQLite keeps the journal and the log beside the link's target.
     let path = path.canonicalize().map_err(Error::input)?;
     for (suffix, magic) in [("-journal", &JOURNAL_MAGIC[..]), ("-wal", &LOG_MAGIC)] {
         let beside = with_suffix(&path, suffix);
@@ -37,7 +39,8 @@ pub(super) fn copy_beside(path: &Path, folder: &Path, job: &mut Job<'_>) -> Resu
                 beside.display()
             )));
         }
-        // A journal that ends like this names a further journal, which SQLite would open and delete.
+        // A rollback journal that ends with the magic bytes names a super-journal, which SQLite would open and delete.
+        // Such a journal is refused, so that the import touches no other file.
         if suffix == "-journal" && read(bytes.saturating_sub(8)) == JOURNAL_MAGIC {
             return Err(Error::file(
                 "its journal is of a commit to several databases, which neither relay makes",
@@ -59,8 +62,9 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// Compressing the database or its journal changes their names. Such a journal is not read, because it may be that of a
-/// newer database: `relay.db.gz` may be last week's copy, beside `relay.db` and `relay.db-wal`.
+/// Fails if the database at `path` has a non-empty journal under a name that does not match, because the database or
+/// the journal was compressed. Such a journal may hold the last writes, but it cannot simply be read, because it may
+/// belong to a newer database: `relay.db.gz` may be last week's copy, beside `relay.db` and `relay.db-wal`.
 fn refuse_other_names(path: &Path, suffix: &str) -> Result<()> {
     let plain = match path.extension() {
         Some(extension) if extension == "gz" => path.with_extension(""),

@@ -35,9 +35,11 @@ pub(crate) fn convert(content: &mut dyn Read, path: Option<&Path>, job: &mut Job
     // An absolute path cannot be taken for a URI.
     let copied = std::path::absolute(folder.path().join("db"))?;
     let mut file = Scratch::of(File::create_new(&copied)?, job.options.is_gentle);
-    // The seed is not random, because an interrupted `import --add` is continued only with the same items.
+    // The names of Skald's queues are derived from this seed. It is the database's hash rather than a random value,
+    // because an interrupted `import --add` can be continued only if the conversion yields the same items again.
     let seed = copy(content, &mut file)?;
-    // Bytes that were inserted into the last page would change values, and pass SQLite's check.
+    // Bytes that were inserted into the last page would change values and still pass SQLite's own check, so the file's
+    // length is checked here.
     if !file.file().metadata()?.len().is_multiple_of(PAGE_BYTES_MIN) {
         return Err(damaged("its length is not a whole number of pages"));
     }
@@ -76,8 +78,9 @@ pub(crate) fn convert(content: &mut dyn Read, path: Option<&Path>, job: &mut Job
     }
 }
 
-/// Keeps SQLite from calling `fchown`, for which a system call filter may kill the process. When it runs as root, it gives
-/// a journal the owner of its database, and our copies have that already.
+/// Replaces SQLite's `fchown` with a function that does nothing, because a system call filter may kill the process for
+/// that call. SQLite makes the call when it runs as root, to give a journal the same owner as its database. Our copies
+/// of the two files have the same owner already.
 #[allow(unsafe_code)]
 fn keep_owners() {
     type Fchown = extern "C" fn(c_int, u32, u32) -> c_int;

@@ -23,7 +23,7 @@ pub(super) fn has_table(database: &Connection, name: &str) -> Result<bool> {
 pub(super) struct Row<'a> {
     table: &'a str,
     columns: &'a [&'a str],
-    /// The rowid, by which messages name the row.
+    /// SQLite's rowid, by which error messages identify the row.
     pub(super) id: i64,
     values: &'a rusqlite::Row<'a>,
 }

@@ -13,11 +13,14 @@ use drover_wire::skald::{Device, NamespaceId, Platform, Sealed};
 use rusqlite::Connection;
 use std::io;
 
-/// The old relay's limit on the frame of a stored message.
+/// The size limit that `skald-relay-server` puts on the frame of a stored message. A longer ciphertext fails the
+/// import.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
-/// A login with a longer push token is refused, and no gateway issues one.
+/// The longest push token that is imported; a longer one is left out. Drover refuses a login with a longer token, and
+/// no push gateway issues one.
 const TOKEN_BYTES_MAX: usize = 4096;
-/// The tables' names. [`NAMESPACE`], [`CLIENT`] and [`MESSAGE`] are their positions, which also order a member's rows.
+/// The names of the source tables. [`NAMESPACE`], [`CLIENT`] and [`MESSAGE`] are indices into this array. The index is
+/// also part of a row's sort key, so that a device's row in `clients` comes before its queued messages.
 const TABLES: [&str; 3] = ["namespaces", "clients", "queue"];
 const NAMESPACE: u8 = 0;
 const CLIENT: u8 = 1;
@@ -70,7 +73,8 @@ fn namespace_id(row: &Row<'_>) -> Result<NamespaceId> {
         .ok_or_else(|| row.refuse("namespace_id is not in hex"))
 }
 
-/// Whether the column holds the second of two words.
+/// Reads a column that must hold one of two words. Returns `false` for `first` and `true` for `second`, and refuses the
+/// row for any other value.
 fn is_second(row: &Row<'_>, column: &str, [first, second]: [&str; 2]) -> Result<bool> {
     match row.bytes(column, usize::MAX)? {
         word if word == first.as_bytes() || word == second.as_bytes() => Ok(word == second.as_bytes()),
@@ -172,12 +176,12 @@ fn sort_messages(database: &Connection, sorter: &mut Sorter) -> Result<()> {
     })
 }
 
-/// The member whose rows are being converted.
+/// The member of a namespace, either its agent or a phone, whose rows are being converted.
 struct Member {
     key: PublicKey,
     /// The member has a row in `clients`.
     has_row: bool,
-    /// The member is the agent or an authorized phone, so its messages are taken.
+    /// Whether the member is the agent or an authorized phone. Only then are its queued messages imported.
     has_queue: bool,
     messages: u64,
 }
@@ -245,7 +249,7 @@ type Decoded<T> = std::result::Result<T, cbor::Error>;
 fn namespace(values: &mut Reader<'_>, seed: [u8; 32], job: &mut Job<'_>) -> Decoded<Namespace> {
     let agent = PublicKey(*values.fixed()?);
     let created_ms = values.uint()?;
-    // The pairing window follows only if it was open.
+    // The pairing token and its expiry follow only if the namespace had an unused token.
     let window = if values.rest().is_empty() {
         None
     } else {

@@ -33,7 +33,8 @@ pub(super) fn convert(database: &Connection, job: &mut Job<'_>) -> Result<()> {
         },
     )?;
 
-    // Only the counter knows the ids of blobs that were acknowledged.
+    // Acknowledged blobs were deleted from `inbox`, so only SQLite's AUTOINCREMENT counter still knows the highest id.
+    // That id is imported, so that no id is given out again.
     if has_table(database, "sqlite_sequence")? {
         scan(database, "sqlite_sequence", &["name", "seq"], |row| {
             if row.bytes("name", usize::MAX)? == b"inbox" {

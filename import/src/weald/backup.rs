@@ -14,7 +14,8 @@ use tar::{Archive, EntryType};
 const NAME_BYTES_MAX: u64 = 4096;
 const BLOCK_BYTES: u64 = 512;
 
-/// Hashes a member, and fails if it ends before its stated length.
+/// Reads one member (file) of the tar archive and hashes it on the way. Reading fails if the member ends before the
+/// length that its header states.
 struct Member<R> {
     content: R,
     bytes: u64,
@@ -114,7 +115,8 @@ pub(super) fn read(content: &mut dyn Read, rows: &mut Rows, job: &mut Job<'_>) -
         }
     }
 
-    // The library stops after the first of the two empty blocks. Reading on also checks gzip's checksum.
+    // A tar file ends with two blocks of zeros, and the `tar` crate stops after the first. Read the rest, to check that
+    // the second is there and that only zeros follow. Reading to the end also checks gzip's checksum.
     let is_zero = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
     if skip(&mut BufReader::new(archive.into_inner()), is_zero)? < BLOCK_BYTES {
         return Err(Error::file("the file is truncated"));

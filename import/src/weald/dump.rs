@@ -58,8 +58,8 @@ pub(super) fn read(content: &mut dyn Read, rows: &mut Rows, job: &mut Job<'_>) -
     Ok(())
 }
 
-/// The number of the first line that has a message of `pg_dump` in its middle. That happens when standard error goes to
-/// the same file as the buffered output.
+/// Finds the first line of a dump that has a diagnostic message of `pg_dump` in its middle, and returns the line's
+/// number. Such lines arise when standard error is redirected to the same file as the buffered output.
 pub(crate) fn interrupted_line(content: impl Read) -> Option<u64> {
     let mut input = BufReader::with_capacity(BUFFER_BYTES, content);
     let mut line = Vec::new();
@@ -84,7 +84,8 @@ fn copy_statement(line: &str) -> Option<(&str, &str)> {
     Some((name.rsplit('.').next()?.trim_matches('"'), columns))
 }
 
-/// For each column of the table, its place in the dump's list.
+/// Returns, for each column of `table`, its index in `columns`, the column list of the dump's `COPY` statement. Fails
+/// unless both have exactly the same columns.
 fn positions(table: &Table, columns: &str) -> Result<Vec<usize>> {
     let listed = || columns.split(", ").map(|name| name.trim_matches('"'));
     let positions = table

@@ -1,5 +1,6 @@
-//! Converts envelopes as they are read. They are most of a file, so they do not pass through the sort of the other rows: a
-//! batch at a time is ordered and kept in the spool, and one [`Span`] is sorted for each stretch of consecutive numbers.
+//! Converts envelopes as they are read. They make up most of a file, so they do not pass through the external sort as
+//! the other rows do. Instead, one batch at a time is sorted in memory and written to the spool, the scratch file for
+//! the output. Only one small [`Span`] for each stretch of consecutive sequence numbers goes through the external sort.
 
 use super::schema::{Id, Place, Row};
 use crate::error::Result;
@@ -9,17 +10,19 @@ use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::envelope::{CT_BYTES_MAX, Envelope};
 use std::ops::Range;
 
-/// A batch ends with the envelope that takes it past this size.
+/// How many bytes of converted envelopes a [`Batch`] collects in memory before it is sorted and written out. The last
+/// envelope may take it past this size.
 const BATCH_BYTES: usize = 2 << 20;
 
-/// Envelopes of one group with consecutive numbers.
+/// Describes envelopes of one group that have consecutive sequence numbers and lie next to each other in the spool, the
+/// scratch file for the output.
 pub(super) struct Span {
     pub(super) first_seq: u64,
     pub(super) last_seq: u64,
-    /// The row of the last envelope.
+    /// Which row of the source table held the last envelope, for error messages.
     pub(super) last_place: Place,
     pub(super) ct_bytes: u64,
-    /// Where the envelopes' items lie in the spool.
+    /// The byte range of the spool's file that holds the converted envelopes.
     pub(super) extent: Range<u64>,
 }
 
@@ -69,7 +72,7 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// Checks and takes a row. Returns the envelope's hash.
+    /// Checks a row of the envelope table, converts it and adds it to the batch. Returns the envelope's hash.
     pub(super) fn push(&mut self, row: &Row<'_>) -> Result<Hash> {
         // The columns are read by position, since names would be looked up for each row.
         let [group, hash, v, enc, epoch, seq, ts, ct] = std::array::from_fn(|at| at);
@@ -110,7 +113,8 @@ impl Batch {
         self.items.len() >= BATCH_BYTES
     }
 
-    /// Empties the batch into the spool. Visits each span, with its group and the row of its first envelope.
+    /// Sorts the batch by group and sequence number, and moves it to `spool`. For each [`Span`] of consecutive
+    /// envelopes, calls `visit` with the group's id, the source row of the first envelope, and the span.
     pub(super) fn drain(
         &mut self,
         spool: &mut Spool,

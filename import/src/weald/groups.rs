@@ -1,4 +1,5 @@
-//! Converts the rows of one group: its streams, wraps, retention chain and checkpoints.
+//! Converts the rows of one group: its envelopes and handshake messages, its wraps (secrets encrypted for recovery),
+//! its retention records, and its DROP checkpoints.
 
 use super::envelopes::Span;
 use super::rows::Deferred;
@@ -11,7 +12,8 @@ use drover_wire::weald::frame::FRAME_BYTES_MAX;
 use drover_wire::weald::retention::{Control, Destruction, Manifest, Policy};
 use drover_wire::weald::wrap;
 
-/// A superseded wrap, which waits for the row of its successor.
+/// The previous version of a wrap (a group's secret, encrypted for recovery). It is held until the row of the current
+/// version, which sorts next, so that both are stored together.
 struct PriorWrap {
     tag: WrapTag,
     epoch: u64,
@@ -19,7 +21,7 @@ struct PriorWrap {
     expires_ms: u64,
 }
 
-/// How the report counts a row, and under which name.
+/// Whether a row was imported or left out, with the label under which the import's report counts it.
 enum Outcome {
     Taken(&'static str),
     LeftOut(&'static str),
@@ -63,7 +65,8 @@ impl Group {
         Ok(group)
     }
 
-    /// Checks the numbers of a span of envelopes, and adds it to the output. `place` is the row of its first envelope.
+    /// Checks the sequence numbers of a [`Span`] of consecutive envelopes, and adds the envelopes to the output.
+    /// `place` is the source row of the first envelope, for error messages.
     pub(super) fn envelopes(&mut self, place: Place, span: Span, out: &mut Deferred<'_, '_>) -> Result<()> {
         for (place, seq) in [(place, span.first_seq), (span.last_place, span.last_seq)] {
             place.require(
@@ -123,7 +126,8 @@ impl Group {
             Id::Wrap => {
                 let tag = WrapTag(row.fixed("tag")?);
                 let epoch = row.cast("epoch")?;
-                // A prior that is not older was superseded after this row had been read.
+                // If the previous version's epoch is not lower than this row's, the wrap was replaced during the
+                // backup, after this row had been read. That previous version is then left out.
                 let prior = self
                     .prior
                     .take()
@@ -212,7 +216,8 @@ impl Group {
                 );
                 Outcome::Taken("checkpoints")
             }
-            // Only `Id::Anchor` is left. Several checkpoints may name one anchor, and those rows are adjacent.
+            // Only `Id::Anchor` is left: an envelope that a DROP must keep. Several checkpoints may name the same
+            // envelope. Their rows are adjacent, so comparing with the last one is enough to write each anchor once.
             _ => {
                 let anchor = Hash(row.fixed("hash")?);
                 if self.last_anchor.replace(anchor) != Some(anchor) {
@@ -253,7 +258,8 @@ impl Group {
     }
 }
 
-/// The digest of a record's predecessor. The wire allows any length.
+/// Reads the nullable column in which a retention record names the digest of its predecessor. It need not have 32
+/// bytes, because the protocol allows any length there.
 fn previous(row: &Row<'_>, column: &str) -> Result<Option<Vec<u8>>> {
     row.optional(column, |row, column| row.bytes(column, FRAME_BYTES_MAX))
 }

@@ -1,4 +1,5 @@
-//! Converts the rows of one invite: its record, bundles, seats and attempts.
+//! Converts the rows of one invite: its signed record, its encrypted bundles, its seats (reservations by joining
+//! devices), and its counts of wrong codes.
 
 use super::rows::Deferred;
 use super::schema::{Id, Row};
@@ -30,7 +31,8 @@ impl Invite {
             _ => None,
         })?;
         let remaining = row.number("remaining")?;
-        // The time is rounded as the old relay lists it.
+        // The time is rounded to the nearest millisecond, as `wealdrelay` does when it lists invites, so that clients
+        // see the same value after the import.
         let stored_ms = row.nearest_ms("created_at")?;
 
         let mut invite = import::Invite::new(&record, body, remaining, row.flag("bootstrap")?, stored_ms);
@@ -49,17 +51,18 @@ impl Invite {
         let invite = &mut self.invite;
 
         match row.place.id {
-            // A tombstone can be newer than the invite's own row.
+            // A tombstone records that the invite has ended. It can be newer than the invite's own row, so it applies
+            // even if that row says `live`.
             Id::Tombstone if row.cell("terminal") == b"revoked" => invite.end(Ended::Revoked),
             Id::Tombstone => invite.end(Ended::Otherwise),
-            // A bundle that was issued with the invite is part of its record.
+            // A bundle that was issued with the invite is already in the invite's signed record, so its row is skipped.
             Id::Bundle if row.flag("issued")? => {}
             Id::Bundle => {
                 let group = GroupId(row.fixed("group_id")?);
                 let ct = row.bytes("ct", BUNDLE_BYTES_MAX)?;
                 if invite.takes_bundle(&group) {
                     let epoch = row.cast("epoch")?;
-                    // The time is rounded like the invite's, with which it is compared.
+                    // The upload time is compared with the invite's creation time, so it is rounded in the same way.
                     let uploaded_ms = row.nearest_ms("uploaded_at")?;
                     workspace.bundle(invite, group, epoch, ct, uploaded_ms);
                 } else {
@@ -83,7 +86,8 @@ impl Invite {
             ),
             // Only `Id::Attempt` is left.
             _ => {
-                // The engine adds the counts of all sources.
+                // The engine adds up the wrong codes from all sources, so each count is capped to keep that sum from
+                // overflowing.
                 let failures = row.number::<u32>("failures")?.min(u8::MAX.into());
                 let cooldown_until_ms = row.optional("cooldown_until", Row::time_ms)?.unwrap_or(0);
                 workspace.attempts(

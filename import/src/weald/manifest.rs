@@ -1,5 +1,6 @@
-//! The manifest of a backup: the schema's steps, and the length and BLAKE3 digest of every other member. The list may be
-//! long, so it is sorted together with the members that were found.
+//! Reads and checks a backup's manifest, which lists the database migrations, and the length and BLAKE3 digest of every
+//! other member (file) of the tar archive. The list may be long, so it is not kept in memory: it goes through an
+//! external sort together with the members that were actually found, and the two are compared in order.
 
 use super::schema::check_migrations;
 use crate::error::{Error, Result};
@@ -10,14 +11,17 @@ use std::cell::Cell;
 use std::fmt;
 use std::io::{self, BufReader, Read};
 
-/// The most that may be read between two entries. It bounds the parser's memory.
+/// The most bytes of the manifest that may be read between two entries of its list of members. It bounds the JSON
+/// parser's memory.
 const VALUE_BYTES_MAX: usize = 64 << 10;
-/// Ends the sort key of a member that the manifest lists. It sorts directly before the same name with [`FOUND`].
+/// The suffix of the sort key for a file that the manifest lists. Such a key sorts directly before the key for the same
+/// name with the suffix [`FOUND`], so that the two can be compared.
 const LISTED: &[u8] = b"\0a";
-/// Ends the sort key of a member that the backup has.
+/// The suffix of the sort key for a file that was actually found in the backup's tar archive.
 const FOUND: &[u8] = b"\0b";
 
-/// The members that the manifest lists, and those that the backup has.
+/// Collects the files that a backup's manifest lists, and the files that its tar archive actually has, so that they can
+/// be compared.
 pub(super) struct Members(Sorter);
 
 impl Members {
@@ -97,7 +101,8 @@ impl Members {
     }
 }
 
-/// Fails once the allowance is used up.
+/// A reader that deducts the bytes it reads from `allowance`, and fails when that is used up. The parser renews the
+/// allowance after each entry of the manifest's list.
 struct Limited<'a, R> {
     inner: R,
     allowance: &'a Cell<usize>,
@@ -132,7 +137,8 @@ struct Entry {
 struct Parser<'a> {
     members: &'a mut Members,
     allowance: &'a Cell<usize>,
-    /// A failure of the scratch file.
+    /// An error in writing the sorter's scratch file. It is kept here, so that it is not reported as a damaged
+    /// manifest.
     failure: Option<io::Error>,
 }
 

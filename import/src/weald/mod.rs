@@ -1,4 +1,5 @@
-//! `wealdrelay`'s data. Its rows come in any order, and most name only their group or invite, so they are sorted twice.
+//! Converts the data of `wealdrelay`. Its rows come in any order, and most name only their group or invite, not their
+//! workspace. They are therefore sorted twice: first by group or invite, and then by workspace.
 //!
 //! | Module | Job |
 //! | --- | --- |
@@ -46,7 +47,8 @@ pub(crate) fn from_dump(content: &mut dyn Read, job: &mut Job<'_>) -> Result<()>
 
 /// The group or invite whose rows are being converted.
 enum Owner {
-    /// The row that the others refer to is missing.
+    /// There is no current group or invite. A row that arrives in this state refers to a group or invite that the file
+    /// lacks.
     None,
     Group(Box<Group>),
     Invite(Box<Invite>),
@@ -62,8 +64,9 @@ impl Owner {
     }
 }
 
-/// Converts the rows of groups and invites, and then those of workspaces. Unless the file `is_snapshot`, its tables were read
-/// in the order of their names while the relay was serving.
+/// Converts the rows of groups and invites, and then those of workspaces. `is_snapshot` is true for a `pg_dump`, whose
+/// tables are consistent with each other. It is false for a backup, whose tables were read one after another, in the
+/// order of their names, while the relay was serving; the inconsistencies that this can cause are tolerated.
 fn convert(rows: Rows, is_snapshot: bool, job: &mut Job<'_>) -> Result<()> {
     let SortedRows {
         owned,
@@ -83,7 +86,8 @@ fn convert(rows: Rows, is_snapshot: bool, job: &mut Job<'_>) -> Result<()> {
             }
 
             match (&mut owner, place.id) {
-                // An entry that only claims a unique name.
+                // An entry without a payload exists only so that `walk` detects a duplicate of a unique value. There is
+                // nothing to convert.
                 _ if payload.is_empty() => {}
                 (_, Id::Group) => {
                     owner = Owner::Group(Group::new(&Row::split(place, payload)?, &mut out)?.into())
@@ -104,7 +108,9 @@ fn convert(rows: Rows, is_snapshot: bool, job: &mut Job<'_>) -> Result<()> {
                         Id::Invite
                     };
                     let parent = parent.table().name;
-                    // During a backup, a new parent's row is missed only if its table was read before this one.
+                    // A group or invite that was created during a backup can be missing, but only if its table was read
+                    // before this row's table. Tables are read in the order of their names. In any other case the file
+                    // is inconsistent.
                     if is_snapshot || id.table().name < parent {
                         return Err(place.refuse(format_args!("it refers to no row of {parent}")));
                     }

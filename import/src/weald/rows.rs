@@ -1,7 +1,9 @@
 //! Reads the rows of a table, and sorts each under its owner: a group, an invite or a workspace.
 //!
-//! An entry's key is the owner's length and name, the table, and the columns that order its rows. Equal keys are rows that
-//! repeat a primary key. Its value is the row's [`Place`] and its text; for envelopes, a span of them.
+//! Each row becomes an entry of an external sort. The entry's key consists of the owner (see `owner_key`), the table,
+//! and the columns that order the table's rows, so two equal keys mean that two rows repeat a primary key. The entry's
+//! value is the row's [`Place`] and its text. Envelopes are the exception: one entry stands for a span of consecutive
+//! envelopes.
 
 use super::envelopes::Batch;
 use super::schema::{Id, Place, Row, TABLES, Table, Use};
@@ -18,21 +20,25 @@ use std::io::{self, BufRead};
 
 /// The longest line. The largest row, a manifest that fills a frame, has 2.3 MiB.
 const LINE_BYTES_MAX: usize = 4 << 20;
-/// A longer cell is represented by its hash in a key.
+/// The longest cell that is copied into a sort key. A longer cell is represented there by its hash.
 const KEY_CELL_BYTES_MAX: usize = 80;
 /// The longest id of a workspace, which is `ws:` and a host name.
 const WORKSPACE_BYTES_MAX: usize = 256;
-/// Bounds the memory for the steps of an unknown schema.
+/// The most rows that are read from the table of database migrations. It bounds the memory that a file with an unknown
+/// schema can take.
 const MIGRATIONS_MAX: usize = 256;
-/// Takes the table's place in the key of a [`Part::Bytes`], so that groups and invites sort after a workspace's own rows.
+/// The byte that stands in the sort key of a [`Part::Bytes`] where a row's key has its table's number. It is above all
+/// table numbers, so that these entries sort after the workspace's own rows.
 const PART: u8 = 254;
-/// Takes the table's place in the key of a [`Part::Item`], so that the records of groups and invites sort last.
+/// The byte that stands in the sort key of a [`Part::Item`] where a row's key has its table's number. It is the highest
+/// value, so that the records of groups and invites sort last in their workspace.
 const ITEM: u8 = 255;
 
-/// How the lines begin that `pg_dump` and its library write to standard error.
+/// The prefixes of the diagnostic lines that `pg_dump` and its client library write to standard error.
 pub(super) const MESSAGES: [&str; 5] = ["pg_dump: ", "WARNING:  ", "NOTICE:  ", "DETAIL:  ", "HINT:  "];
 
-/// Whether a terminal has mixed this line into a dump. It is no row, since every table has several columns.
+/// Whether `line` is a diagnostic of `pg_dump` that a terminal has mixed into the dump. A line without a tab cannot be
+/// a row, since every table has several columns.
 pub(super) fn is_message(line: &[u8]) -> bool {
     MESSAGES.iter().any(|start| line.starts_with(start.as_bytes())) && !line.contains(&b'\t')
 }
@@ -54,14 +60,16 @@ pub(super) fn read_line(input: &mut dyn BufRead, line: &mut Vec<u8>) -> io::Resu
         input.consume(end.map_or(taken, |end| end + 1));
         if end.is_some() || taken == 0 {
             let is_read = end.is_some() || !line.is_empty();
-            // Each terminal on the way adds a carriage return. A value's own carriage returns are escaped.
+            // Each terminal that the dump passed through has added a carriage return. All can be removed, because
+            // carriage returns that belong to a value are escaped.
             while line.pop_if(|last| *last == b'\r').is_some() {}
             return Ok(is_read);
         }
     }
 }
 
-/// The row's `workspace_id`. Any other name could collide with the partitions of another realm.
+/// Reads the row's `workspace_id`, which must be `ws:` followed by a name without slashes or control characters. Any
+/// other id is refused, because it could collide with the names under which another realm's records are stored.
 pub(super) fn workspace(row: &Row<'_>) -> Result<RealmId> {
     let is_legal = |id: &String| {
         let name = workspace_name(id).unwrap_or_default();
@@ -75,7 +83,9 @@ pub(super) fn workspace(row: &Row<'_>) -> Result<RealmId> {
     Ok(RealmId(id.into()))
 }
 
-/// Replaces `key` with the part that names an owner: two bytes with that part's length, the owner's class, and its name.
+/// Replaces `key` with the start of a sort key, which identifies the workspace, group or invite that owns a row. It
+/// consists of its own length in two bytes, the byte `class`, which tells the kinds of owner apart, and the owner's
+/// `name`.
 fn owner_key(key: &mut Vec<u8>, class: u8, name: &[u8]) {
     key.clear();
     key.extend((3 + name.len() as u16).to_be_bytes());
@@ -89,19 +99,21 @@ pub(super) struct SortedRows {
     pub(super) owned: Sorter,
     /// The rows of workspaces.
     pub(super) by_workspace: Sorter,
-    /// The id of the workspace that is to be the relay's first.
+    /// The id of the workspace that is to be marked as the relay's first workspace: the one that is named after the
+    /// relay's host, or else the oldest.
     pub(super) first_workspace: Option<String>,
 }
 
 /// The rows that have been read so far.
 pub(super) struct Rows {
-    /// The rows of groups and invites, and the names that must be unique.
+    /// The rows of groups and invites, and the entries that [`Self::claim`] adds to detect duplicates of unique values.
     owned: Sorter,
     by_workspace: Sorter,
     is_read: [bool; TABLES.len()],
     pub(super) migrations: Vec<String>,
     hostname: String,
-    /// The workspace that is to be the relay's first: the least by (has another name than the host, time of creation).
+    /// The best candidate so far for the relay's first workspace, with its rank; the lowest rank wins. The rank is
+    /// whether the workspace's name differs from the relay's host name, and then its time of creation.
     first: Option<((bool, u64), RealmId)>,
     key: Vec<u8>,
 }
@@ -122,7 +134,9 @@ impl Rows {
         }
     }
 
-    /// Reads the lines of a table through its end mark. For each of the table's columns, `positions` has the cell that holds it.
+    /// Reads the rows of the table `name`, up to and including the line `\.` that ends them. If the file has the
+    /// columns in another order than the schema, `positions` gives, for each column of the schema, the index of its
+    /// cell in a line.
     pub(super) fn read(
         &mut self,
         input: &mut dyn BufRead,
@@ -187,13 +201,15 @@ impl Rows {
         self.push_spans(&mut envelopes, &mut job.spool)
     }
 
-    /// Notes a name that no other row of the table may have.
+    /// Records a value, `name`, that no other row of the same table may have. It adds a sort entry without a payload,
+    /// so that [`walk`] finds a duplicate as a repeated key.
     fn claim(&mut self, place: Place, name: &[u8]) -> Result<()> {
         owner_key(&mut self.key, place.id as u8, name);
         Ok(self.owned.push(&[&self.key], &[&place.encode()])?)
     }
 
-    /// Empties a batch of envelopes into the spool, and sorts each of its spans under its group.
+    /// Moves a batch of envelopes to `spool`, the scratch file for the output. For each span of consecutive envelopes,
+    /// adds one sort entry among the rows of their group.
     fn push_spans(&mut self, envelopes: &mut Batch, spool: &mut Spool) -> Result<()> {
         envelopes.drain(spool, |group, place, span| {
             owner_key(&mut self.key, Id::Group as u8, group);
@@ -244,7 +260,8 @@ impl Rows {
             }
         };
 
-        // A wrap directly follows the one that it superseded.
+        // A wrap is sorted as if it were in the table of superseded wraps, so that it directly follows the superseded
+        // wrap with the same tag. `Group::row` stores the two together.
         let sorted_as = if table.id == Id::Wrap {
             Id::PriorWrap
         } else {
@@ -267,7 +284,8 @@ impl Rows {
             }
         }
         key.push(table.id as u8);
-        // Nothing identifies these rows: two attempts can be in the same millisecond.
+        // Two attempts to rotate a recovery key can have the same millisecond. The row's number is added to the key, so
+        // that `walk` does not refuse them as duplicates.
         if table.id == Id::Rotation {
             key.extend(place);
         }
@@ -319,11 +337,14 @@ pub(super) fn walk(
     })
 }
 
-/// What a group or an invite leaves among the rows of its workspace. Its entries have the place of its own row.
+/// An entry that converting a group or an invite adds to the sorted rows of its workspace, to be handled when that
+/// workspace is converted. The entry carries the [`Place`] of the group's or invite's own row.
 pub(super) enum Part<'a> {
-    /// The group or invite exists, and counts this many bytes in the log budget.
+    /// Marks that the group or invite exists. Holds the bytes of its messages, which count towards the workspace's
+    /// storage quota for messages.
     Bytes(u64),
-    /// A control record or a name of the group or invite.
+    /// An encoded archive item of the group or invite: a control record, or an entry for the relay-wide directory of
+    /// names.
     Item(&'a [u8]),
 }
 
@@ -339,14 +360,15 @@ impl<'a> Part<'a> {
     }
 }
 
-/// Takes the items of groups and invites. Streams go to the output. The rest waits for its workspace, because a store
-/// commits the control records of a partition together.
+/// Receives the archive items that converting groups and invites produces. Items of message streams go straight to the
+/// output. The other items are deferred, by sorting them among the rows of their workspace, because a store commits the
+/// control records of a partition together.
 pub(super) struct Deferred<'a, 'b> {
     pub(super) job: &'a mut Job<'b>,
     by_workspace: &'a mut Sorter,
-    /// The key of the current workspace.
+    /// The start of the sort key for entries of the workspace that the current group or invite belongs to.
     owner: Vec<u8>,
-    /// The encoded place of the current group or invite.
+    /// The encoded [`Place`] (table and row number) of the current group's or invite's own row.
     place: [u8; 8],
     entries: u64,
     failure: Option<io::Error>,
@@ -364,7 +386,8 @@ impl<'a, 'b> Deferred<'a, 'b> {
         }
     }
 
-    /// Starts the group or invite of this row. Returns its workspace.
+    /// Makes the group or invite that `row` defines the current one, so that the following items are sorted under its
+    /// workspace. Returns that workspace.
     pub(super) fn begin(&mut self, row: &Row<'_>) -> Result<RealmId> {
         let realm = workspace(row)?;
         owner_key(&mut self.owner, 0, realm.0.as_bytes());
@@ -372,7 +395,8 @@ impl<'a, 'b> Deferred<'a, 'b> {
         Ok(realm)
     }
 
-    /// Ends the current group or invite. Fails if one of its items could not be kept.
+    /// Ends the current group or invite, and passes the size of its messages, `log_bytes`, on to its workspace. Fails
+    /// if one of its items could not be written to the sorter.
     pub(super) fn end(&mut self, log_bytes: u64) -> Result<()> {
         self.push(PART, &[&[PART][..], &log_bytes.to_be_bytes()].concat());
         self.failure.take().map_or(Ok(()), |error| Err(error.into()))

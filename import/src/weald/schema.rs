@@ -4,7 +4,8 @@ use crate::copy;
 use crate::error::{Error, Result};
 use std::fmt::Display;
 
-/// The steps that made the one schema that is read.
+/// The names of `wealdrelay`'s database migrations, in order. The importer reads only the schema that results from
+/// exactly these.
 pub(crate) const MIGRATIONS: [&str; 17] = [
     "0001_relay_schema",
     "0002_access_set",
@@ -25,7 +26,7 @@ pub(crate) const MIGRATIONS: [&str; 17] = [
     "0017_handshake_log_budget",
 ];
 
-/// Refuses any other list of steps than [`MIGRATIONS`].
+/// Checks that the migrations applied to the source database, `steps`, are exactly [`MIGRATIONS`].
 pub(super) fn check_migrations(steps: &[String]) -> Result<()> {
     if steps == MIGRATIONS {
         return Ok(());
@@ -57,7 +58,7 @@ pub(super) enum Use {
     Derived,
     /// The rows are left out, and the report counts them under this name.
     LeftOut(&'static str),
-    /// The rows name the schema's steps.
+    /// The rows name the database migrations that were applied, and are used only to check the schema's version.
     Migration,
 }
 
@@ -66,8 +67,8 @@ pub(crate) struct Table {
     pub(crate) name: &'static str,
     pub(crate) columns: &'static [&'static str],
     pub(super) used: Use,
-    /// The columns that order and identify the rows of one workspace, group or invite. `#` marks a number, and `<` a time
-    /// that descends.
+    /// The columns by which the table's rows are sorted within one workspace, group or invite, and which identify a row
+    /// there. A name with the prefix `#` is sorted as a number, and one with the prefix `<` as a time, latest first.
     pub(super) order: &'static [&'static str],
 }
 
@@ -76,7 +77,8 @@ macro_rules! tables {
         #[derive(Clone, Copy, PartialEq)]
         pub(super) enum Id { $($id),* }
 
-        /// All tables, in the order in which an owner's rows are converted.
+        /// All tables of `wealdrelay`'s database. The rows of one workspace, group or invite are converted in this
+        /// order of tables.
         pub(crate) const TABLES: &[Table] = &[$(Table {
             id: Id::$id,
             name: concat!("relay_", $name),
@@ -156,7 +158,8 @@ impl Id {
     }
 }
 
-/// Where a row stood in the file. Rows count from 1 in their table.
+/// Identifies a row of the imported file by its table and its number in that table, counted from 1. Error messages cite
+/// it.
 #[derive(Clone, Copy)]
 pub(super) struct Place {
     pub(super) id: Id,
@@ -292,14 +295,16 @@ impl<'a> Row<'a> {
         self.parse(column, "a boolean", copy::boolean)
     }
 
-    /// Reads a number that the old relay stored without a cast, and checks that it fits `T`.
+    /// Reads an integer that `wealdrelay` stored with its true value, and checks that it fits `T`. For a `u64` that was
+    /// cast to a signed column, use [`Self::cast`].
     pub(super) fn number<T: TryFrom<i64>>(&self, column: impl Column) -> Result<T> {
         self.parse(column, "a number in its range", |cell| {
             copy::integer(cell)?.try_into().ok()
         })
     }
 
-    /// Reads an unsigned number that the old relay cast to a signed column of 64 bits.
+    /// Reads a `u64` that `wealdrelay` cast to `i64` to store it, and undoes the cast. A negative value in the column
+    /// thus becomes a large number.
     pub(super) fn cast(&self, column: impl Column) -> Result<u64> {
         self.number(column).map(i64::cast_unsigned)
     }
@@ -333,7 +338,8 @@ impl<'a> Row<'a> {
         Ok(ms.max(0).cast_unsigned())
     }
 
-    /// Reads unsigned Unix seconds that a client signed, and that the old relay cast to a time.
+    /// Reads a time column as the `u64` of Unix seconds that a client signed. `wealdrelay` cast that number to a signed
+    /// time, so a time before 1970 becomes a large number again, rather than 0.
     pub(super) fn cast_time_s(&self, column: &str) -> Result<u64> {
         let ms = self.parse(column, "a time with a zone", copy::time_ms)?;
         Ok(ms.div_euclid(1000).cast_unsigned())

@@ -17,9 +17,11 @@ use drover_wire::weald::access::AccessSet;
 use drover_wire::weald::frame::FRAME_BYTES_MAX;
 use ed25519_dalek::{Signature, Verifier as _, VerifyingKey};
 
-/// The most key packages on one shelf, expired ones included. A shelf is one record.
+/// The most key packages that are imported for one device, expired ones included. There is a limit because the list of
+/// a device's packages, its *shelf*, is stored as a single record.
 const SHELF_PACKAGES_MAX: usize = 16_384;
-/// Up to this release, a workspace's media limit was only a copy of the setting.
+/// The last release of `wealdrelay` in which a workspace had no media limit of its own. Up to this release, the limit
+/// in the database was only a copy of the relay-wide setting, so it is not imported.
 const LAST_WITHOUT_OWN_LIMITS: [u64; 3] = [0, 1, 34];
 
 /// The workspace whose rows are being converted.
@@ -28,22 +30,26 @@ struct Workspace {
     realm: RealmId,
     /// The latest access set so far.
     head: Option<AccessSet>,
-    /// The fingerprint of a genesis key that is not redeemed.
+    /// The fingerprint of the genesis key, which signed the workspace's bootstrap invite. It is set only if that invite
+    /// has not been redeemed, so that the workspace is not founded yet.
     unredeemed: Option<Hash>,
     /// The number of the transparency log's next entry.
     next_log_seq: u64,
     /// The hash of the transparency log's last entry.
     last_log_hash: Hash,
-    /// The shelf that is being filled, with the id and expiry of each package.
+    /// The device whose key packages are being converted, by the hash of its key, with the id and expiry of each of its
+    /// packages so far.
     shelf: Option<(Hash, Vec<(u64, u64)>)>,
     last_rotation: Option<PublicKey>,
     last_object: Option<(GroupId, Hash)>,
-    /// The old relay's count of `log_bytes`, with the row that states it.
+    /// The total size of the workspace's messages as `wealdrelay` recorded it, and the row that states it.
+    /// [`Self::finish`] compares it with `log_bytes`, the total of the messages that were actually found.
     counted: Option<(Place, u64)>,
     log_bytes: u64,
 }
 
-/// Converts the `sorted` rows of all workspaces. `first` is the id of the one that becomes the relay's first.
+/// Converts the `sorted` rows of all workspaces. `first` is the id of the workspace that is to be marked as the relay's
+/// first workspace.
 pub(super) fn convert(
     sorted: Sorter,
     first: Option<&str>,
@@ -113,7 +119,8 @@ impl Workspace {
             Id::Genesis => {
                 let key = row.fixed("public_key")?;
                 let redeemed_ms = row.optional("redeemed_at", Row::time_ms)?;
-                // With a redeemed key and no access set, anybody could publish the workspace's first set.
+                // If the genesis key were marked as redeemed although there is no access set, anybody could publish the
+                // workspace's first set. Such data is refused.
                 let cause = "the key is redeemed, but the workspace has no access set. Take the backup again";
                 place.require(redeemed_ms.is_none() || self.head.is_some(), cause)?;
 
@@ -150,7 +157,8 @@ impl Workspace {
                 );
             }
             Id::Rotation => {
-                // Only a key's latest attempt is kept, and that sorts first.
+                // Only a recovery key's latest attempt to replace itself is kept. That row sorts first among the key's
+                // rows.
                 let key = PublicKey(row.fixed("recovery_key")?);
                 if self.last_rotation.replace(key) != Some(key) {
                     out.rotation(&key, row.time_ms("attempted_at")?);
@@ -194,7 +202,8 @@ impl Workspace {
             Id::KeyPackage => {
                 let shelf = Hash(row.fixed("device_hash")?);
                 let id = row.number("id")?;
-                // The rows are sorted by device, so another device's package ends the open shelf.
+                // The rows are sorted by device. A package of another device therefore means that the previous device's
+                // list of packages (its shelf) is complete and can be written.
                 if let Some((full, packages)) = self.shelf.take_if(|(open, _)| *open != shelf) {
                     out.shelf(&full, &packages);
                 }
@@ -241,7 +250,8 @@ impl Workspace {
             Id::LogBudget => self.counted = Some((place, row.cast("used_bytes")?)),
             // Only `Id::Object` is left.
             _ => {
-                // Of an object's rows, a claim sorts first, and else the latest reservation.
+                // An object may have several rows, and only the first is used. The sort puts a finalized (claimed) row
+                // first, or if there is none, the reservation that expires last.
                 let group = GroupId(row.fixed("group_id")?);
                 let hash = Hash(row.fixed("blob_hash")?);
                 let key = (group, hash);
@@ -263,7 +273,9 @@ impl Workspace {
         Ok(())
     }
 
-    /// Writes the records that depend on all of the workspace's rows, and checks its log budget.
+    /// Writes the records that depend on all of the workspace's rows, and compares the total size of its messages with
+    /// the total that `wealdrelay` recorded. A difference is an error if `is_snapshot`, and otherwise a note in the
+    /// report.
     fn finish(self, is_snapshot: bool, job: &mut Job<'_>) -> Result<()> {
         let mut out = Writer::new(&self.realm, &mut job.spool);
         if let Some(head) = &self.head {
@@ -282,7 +294,8 @@ impl Workspace {
                 "the log budget of {} counts {counted} bytes, and its messages have {}",
                 self.realm.0, self.log_bytes
             );
-            // A dump has no checksums, so only this shows a row that is missing.
+            // A dump has no checksums, so this difference is the only sign of a missing message, and the dump is
+            // refused. In a backup, writes that happened while it was taken can cause the difference.
             place.require(!is_snapshot, &cause)?;
             job.report
                 .note(format!("{cause}: the relay was writing during the backup"));
@@ -291,7 +304,8 @@ impl Workspace {
     }
 }
 
-/// Checks that a set follows `prior`. The rules for its contents have changed between releases, so they are not applied again.
+/// Decodes the access set in `body`, and checks that it follows `prior` and is signed by a key that may sign it. The
+/// rules for what a set may change have differed between releases, so they are not applied again.
 fn next_set(row: &Row<'_>, body: &[u8], prior: Option<&AccessSet>) -> Result<AccessSet> {
     let place = row.place;
     let set = AccessSet::decode(body).map_err(|_| place.refuse("body is not an access set"))?;
@@ -316,7 +330,8 @@ fn next_set(row: &Row<'_>, body: &[u8], prior: Option<&AccessSet>) -> Result<Acc
     Ok(set)
 }
 
-/// A sealed value in base64, as it is served. Its column may be of bytes or of that text.
+/// Reads an encrypted value of a bootstrap invite, and returns it in base64, the form in which the relay serves it. The
+/// column may hold either the raw bytes or the base64 text.
 fn sealed(row: &Row<'_>, column: &str) -> Result<String> {
     match copy::bytes(row.cell(column)) {
         Some(bytes) => Ok(base64::engine::general_purpose::STANDARD.encode(bytes)),
