@@ -45,7 +45,7 @@ mod tag {
 #[derive(Clone, Copy)]
 #[non_exhaustive]
 pub enum Item<'a> {
-    /// [`crate::Store::first_seq`].
+    /// The source store's [`crate::Store::first_seq`]: the lowest number that it gives to a new record.
     FirstSeq(u64),
     /// A control record.
     Control {
@@ -78,7 +78,7 @@ pub enum Item<'a> {
     },
     /// The highest number of a stream whose newest record is deleted.
     Head(Stream, u64),
-    /// A realm and the bytes that it holds.
+    /// A realm's name, and the bytes that it holds in its streams ([`crate::Store::usage`]).
     Usage(&'a str, u64),
 }
 
@@ -122,7 +122,8 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Adds a stream's record, which lies in `chunk`, or its head to a write. Ignores other items.
+    /// Adds a [`Self::Record`] or a [`Self::Head`] to `part`, for [`crate::Store::append`], and ignores other items.
+    /// `chunk` is the buffer that the item was read from; the record's payload becomes a slice of it.
     ///
     /// # Panics
     /// If a record does not lie in `chunk`.

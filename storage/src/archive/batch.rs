@@ -1,4 +1,5 @@
-//! Sends several requests to a store before waiting for any. Commits then share a sync, and reads a thread's wake-up.
+//! Sends several requests to a store before waiting for any. Commits can then share one sync, and reads can share one
+//! wake-up of a reader thread.
 
 use crate::{Done, Store, StoreError};
 use std::io;

@@ -22,17 +22,22 @@ pub(super) const PAGE_ITEMS: usize = 1024;
 const PAGE_BYTES: usize = 1 << 20;
 /// A chunk ends with the item that takes it past this size.
 const CHUNK_BYTES: usize = 2 << 20;
-/// Attempts to read a realm's control records between two of its commits.
+/// The most attempts to read a realm's control records without a commit changing them meanwhile. After that the dump
+/// fails.
 const ATTEMPTS_MAX: usize = 1000;
-/// The first page of a range of control records. It is small because it may reach beyond the range.
+/// The size of the first page that is requested when a bounded range of control records is scanned. It is small because
+/// the store does not know the range's end, and may return records beyond it.
 const FIRST_PAGE_BYTES: usize = 2 << 10;
 /// How many streams are requested from the store at once.
 const STREAMS_AHEAD: usize = 128;
-/// A stream of fewer records and bytes than this is *short*, and is read together with its neighbours.
+/// A stream with fewer records than this, and fewer bytes than [`SHORT_BYTES`], is *short*. Short streams are read
+/// whole, many at once.
 const SHORT_RECORDS: usize = 64;
 const SHORT_BYTES: usize = 32 << 10;
 
-/// The key prefixes, ascending, of a partition's records that may be newer in an archive than the rest of their realm.
+/// A function that says which control records of a partition are *independent*, as key prefixes in ascending order. An
+/// archive may hold such records from a later moment than the rest of their realm, so the dump of a live store reads
+/// them only once.
 pub type Independent = fn(&Partition) -> &'static [&'static [u8]];
 
 /// Whether a store changes while it is read.
@@ -43,7 +48,7 @@ pub enum Source {
     Live(File),
 }
 
-/// What belongs to one realm.
+/// The partitions, streams and directory entries that belong to one realm, for a dump of only that realm.
 #[derive(Default)]
 #[non_exhaustive]
 pub struct Selection {
@@ -88,7 +93,7 @@ impl<'a, 't> Chunks<'a, 't> {
         self.flush(CHUNK_BYTES)
     }
 
-    /// Adds a stream's record. Returns the bytes that it counts in its realm's usage.
+    /// Adds a stream's record to the open chunk. Returns the bytes that the record adds to its realm's usage.
     fn record(&mut self, stream: Stream, entry: &IndexEntry, record: &Record) -> io::Result<u64> {
         self.push(Item::Record {
             stream,
@@ -100,7 +105,8 @@ impl<'a, 't> Chunks<'a, 't> {
         Ok(entry.budget_bytes.into())
     }
 
-    /// Ends the open chunk if it has at least `bytes_min`. Of an increment's chunk, only what has changed reaches the sink.
+    /// Ends the open chunk if it has at least `bytes_min` bytes. In an incremental dump, only the items that earlier
+    /// archives lack are passed to the sink.
     fn flush(&mut self, bytes_min: usize) -> io::Result<()> {
         if self.chunk.len() < bytes_min {
             return Ok(());
@@ -122,8 +128,8 @@ impl<'a, 't> Chunks<'a, 't> {
 
 /// Passes everything in `store` to `sink`, in at least one chunk.
 ///
-/// Of a live store, each realm's control records are from one moment. Its streams are read afterwards and to their end,
-/// so they hold all that the control records rely on.
+/// In the dump of a live store, each realm's control records are from one moment. The streams are read afterwards and
+/// to their end, so they hold every record that the control records rely on.
 ///
 /// # Errors
 /// Those of the store and of `sink`.
@@ -155,8 +161,9 @@ pub fn dump_with(
     )
 }
 
-/// As [`dump_with`], for what `scope` has and `previous` lacks. Returns the encoding of the next [`State`]. Of a stream
-/// that `previous` knows, only the index and the new records are read.
+/// Like [`dump_with`], but writes an incremental archive: only what is within `scope` and is missing from `previous`,
+/// the state after the last archive. Returns the encoding of the next [`State`]. For a stream that `previous` knows,
+/// only the index and the new records are read.
 ///
 /// # Errors
 /// Those of the store, of `scope` and of `sink`.
@@ -192,7 +199,8 @@ fn write(
     let is_live = matches!(source, Source::Live(_));
     out.push(Item::FirstSeq(store.first_seq()))?;
 
-    // A live store is listed more than once. The selection of the last listing names the realm's streams and names.
+    // The partitions of a live store are listed more than once. For a single realm, each listing replaces `selection`,
+    // and the last one decides which streams and directory entries are written.
     let selection = RefCell::new(Selection::default());
     let list = || match scope {
         Scope::All => realms(store),
@@ -208,7 +216,8 @@ fn write(
         live::write_consistent_control(store, &list, &mut realms, independent, scratch, out)?;
     }
     for partition in realms.values().flatten() {
-        // Of a live store, only the independent records are left. Of a frozen one, the empty prefix selects all.
+        // For a live store, all control records but the independent ones were written above. For a frozen store none
+        // were, so the empty prefix selects them all.
         let prefixes = if is_live {
             independent(partition)
         } else {
@@ -226,7 +235,8 @@ fn write(
     out.flush(1)
 }
 
-/// Writes all streams, names and usages. `live` has the realms that were read from a live store.
+/// Writes all streams, directory entries and usages. If the store is live, `live` holds the realms whose control
+/// records were written; otherwise it is `None`.
 fn write_all_but_control(
     store: &dyn Store,
     live: Option<&Realms>,
@@ -253,12 +263,13 @@ fn write_all_but_control(
         out.push(item)?;
     }
 
-    // A live store's usage has moved on, so it is counted from the records that were read.
+    // A live store's saved usage may have changed since its streams were read. So each realm's usage is summed from the
+    // records that were read instead.
     let mut counted: HashMap<RealmId, u64> = HashMap::new();
     for kind in DirectoryKind::ALL {
         for entry in wait_io(store, |done| done(store.directory(kind)))? {
             if let Some(realms) = live {
-                // A name is left out if the archive has no control records of its realm.
+                // A directory entry is left out if the archive has no control records of the realm that owns it.
                 let owner = Partition::from_name(entry.realm.clone());
                 if !realms.contains_key(&owner.realm) {
                     continue;
@@ -316,7 +327,8 @@ fn name_item(entry: &DirectoryEntry) -> Item<'_> {
     }
 }
 
-/// Writes streams, and tells `counted` what each one's records count in their realm's usage.
+/// Writes the `listed` streams. Calls `counted` for each stream with the bytes that its records add to their realm's
+/// usage.
 fn write_streams(
     store: &dyn Store,
     listed: &[Listed],
@@ -324,7 +336,8 @@ fn write_streams(
     mut counted: impl FnMut(Stream, u64),
 ) -> io::Result<()> {
     for some in listed.chunks(STREAMS_AHEAD) {
-        // Read the start of each stream's index. A stream that earlier archives hold gets a larger page, to compare it.
+        // Read the start of each stream's index. For a stream that earlier archives hold, a larger page is read, since
+        // its index must be compared with what was archived.
         let before = |listed: &Listed| out.tracker.as_ref()?.before(listed.stream);
         let known: Vec<_> = some.iter().map(before).collect();
         let indexes = wait_all(store, some.iter().zip(&known), |(listed, before), done| {
@@ -353,7 +366,8 @@ fn write_streams(
             if let Some((before, tracker)) = before.zip(out.tracker.as_mut()) {
                 archived = tracker.resume(store, listed.stream, before, index)?;
             } else if index.iter().map(|it| it.seq).eq(page.iter().map(|it| it.seq)) {
-                // The page differs from the index if the stream is not short, or has changed between the two reads.
+                // The records read above are used only if they match the index. They do not if the stream is not short,
+                // or has changed between the two reads; `write_rest_of_stream` then reads it from the start.
                 for (entry, record) in index.iter().zip(&page) {
                     archived.budget_bytes += out.record(listed.stream, entry, record)?;
                     archived.last = Some(entry.seq);
@@ -472,7 +486,8 @@ fn write_rest_of_stream(
 ) -> io::Result<u64> {
     let mut written = archived.last;
     let mut budget = archived.budget_bytes;
-    // The head may have moved since the listing. The listed head is enough, because it was read after the control records.
+    // The stream may have grown since it was listed. Records up to the listed head are enough, because the listing came
+    // after the control records were read, and so covers all that they rely on.
     if written >= Some(head) {
         return Ok(budget);
     }

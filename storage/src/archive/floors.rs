@@ -8,8 +8,9 @@ use crate::stream::{Kind, Listed, Stream};
 use std::collections::BTreeMap;
 use std::io;
 
-/// Whether a stream is left out of the archive. An empty queue or inbox is, and its head raises its kind's entry in
-/// `floors`. The store's own floor streams are too, since [`items`] writes them.
+/// Returns whether a stream is left out of the archive. An empty queue or inbox is left out, and its head raises its
+/// kind's entry in `floors`. The streams in which the store keeps its own floors are left out too, since [`items`]
+/// writes them.
 pub(super) fn absorb(floors: &mut BTreeMap<Stream, u64>, listed: &Listed) -> bool {
     if listed.is_empty
         && let Some(floor) = listed.stream.kind.floor()
@@ -21,7 +22,8 @@ pub(super) fn absorb(floors: &mut BTreeMap<Stream, u64>, listed: &Listed) -> boo
     listed.stream.kind == Kind::FLOOR
 }
 
-/// The floors to write. Call it after listing the streams, since a live store may raise its own floors meanwhile.
+/// The archive items that record the [floor](Kind::floor) of queues and of inboxes: the higher of the store's own floor
+/// and the entry in `floors`. Call it after listing the streams, since a live store may raise its own floors meanwhile.
 pub(super) fn items(store: &dyn Store, floors: BTreeMap<Stream, u64>) -> io::Result<Vec<Item<'static>>> {
     let mut items = Vec::new();
     for floor in Kind::TRANSIENT.into_iter().filter_map(Kind::floor) {

@@ -1,7 +1,8 @@
 //! Increments: archives that hold only what the [`State`] before them lacks.
 //!
 //! The [`Tracker`] compares contents and needs nothing from the store's history, so it works on any store, also across a
-//! restore. Nothing records a deletion. Instead, [`Merge`] takes from a chain only what its last state lists.
+//! restore. Nothing records a deletion. Instead, [`Merge`] reads a *chain* (a full archive and the increments that
+//! follow it), and takes only what the state after the last archive lists.
 
 use super::state::{Cutter, State, StreamState};
 use super::{Independent, Item, each_item, wait_io};
@@ -12,11 +13,13 @@ use drover_wire::cbor::Writer;
 use std::collections::HashMap;
 use std::io;
 
-/// Index entries in a stream's first page, which is read ahead, and in each later one.
+/// The number of index entries in the first page that is read of an already archived stream. That page is requested for
+/// many streams at once. Later pages have [`INDEX_PAGE`] entries.
 pub(super) const FIRST_INDEX_PAGE: usize = 1024;
 const INDEX_PAGE: usize = 16_384;
 
-/// Follows a dump: leaves out what the previous state has, and notes the next state.
+/// Watches the items of a dump, to make the dump incremental. It leaves out the items that the previous [`State`]
+/// already lists, and builds the next state.
 pub struct Tracker<'a> {
     previous: &'a State,
     cutter: Cutter,
@@ -24,9 +27,10 @@ pub struct Tracker<'a> {
     kept: HashMap<Stream, StreamState>,
     /// The stream whose records are arriving.
     current: Option<(Stream, StreamState)>,
-    /// The hashes of the pieces so far, encoded for the next state.
+    /// The hashes of the pieces (short runs of control records or directory entries) seen so far, encoded for the next
+    /// state.
     pieces: Vec<u8>,
-    /// The finished streams, encoded for the next state.
+    /// Which records each completely dumped stream holds, encoded for the next state.
     streams: Vec<u8>,
 }
 
@@ -62,8 +66,11 @@ impl<'a> Tracker<'a> {
         previous.streams.get(&previous.key.stream(stream))
     }
 
-    /// Compares a stream's index, which begins with `page`, with what it held before. Nothing is kept unless the stream
-    /// still has the record that was its newest, and none below it that it lacked.
+    /// Finds the records of a stream that earlier archives already hold, by comparing its index with `before`, its
+    /// state at the previous archive. `page` is the first page of the index.
+    ///
+    /// The archived records are reused only if the stream still has the record that was its newest, and has gained no
+    /// record below that one. Otherwise the returned prefix is empty, and the whole stream is archived again.
     pub(super) fn resume(
         &mut self,
         store: &dyn Store,
@@ -103,7 +110,8 @@ impl<'a> Tracker<'a> {
         Ok(ArchivedPrefix { last, budget_bytes })
     }
 
-    /// Notes a chunk's items. For an increment, appends those that belong in it to `out`.
+    /// Adds a chunk's items to the next state. If the archive is an increment, also appends the items that earlier
+    /// archives lack to `out`.
     ///
     /// # Errors
     /// If the chunk is malformed.
@@ -116,7 +124,8 @@ impl<'a> Tracker<'a> {
             });
 
             match item {
-                // Control records and names reach `out` only as whole pieces.
+                // Control records and directory entries are not written one by one. The cutter above groups them into
+                // pieces, and `note_piece` appends a whole piece to `out` if the previous state lacks it.
                 Item::Control { .. } | Item::Name { .. } => return Ok(()),
                 Item::Record { stream, seq, id, .. } => self.held(stream).push(stream.kind, seq, &id),
                 _ => {}
@@ -143,7 +152,8 @@ impl<'a> Tracker<'a> {
         held
     }
 
-    /// Appends an increment's last items to `out`. Returns the encoding of the next state, without objects.
+    /// Ends the dump, and appends an increment's last items to `out`. Returns the encoding of the next [`State`], to
+    /// which the caller adds the media objects with [`State::note_object`].
     pub fn finish(mut self, out: &mut Vec<u8>) -> Vec<u8> {
         let previous = self.previous;
         let pieces = &mut self.pieces;
@@ -161,31 +171,35 @@ impl<'a> Tracker<'a> {
     }
 }
 
-/// Adds a piece's hash to `pieces`. For an increment, also appends the piece to `out` if the previous state lacks it.
+/// Adds the hash of a piece (a short run of control records or directory entries) to `pieces`, for the next state. For
+/// an increment, also appends the piece to `out` if the previous state lacks it.
 fn note_piece(previous: &State, pieces: &mut Vec<u8>, hash: u64, piece: &[u8], out: &mut Vec<u8>) {
     pieces.extend(hash.to_le_bytes());
     if previous.archives > 0 && !previous.pieces.contains(&hash) {
         out.extend_from_slice(piece);
-        // This item separates the piece from the next one in `out`, which need not have been its neighbour in the store.
+        // `FirstSeq(0)` serves as a separator, at which a merge ends the piece. The next piece in `out` need not have
+        // been this one's neighbour in the store.
         Item::FirstSeq(0).write(out);
     }
 }
 
-/// Turns the archives of a chain, in order, into what a full archive of the last one's moment holds.
+/// Merges a full archive and the increments that follow it (a *chain*), which must be read in order. The result is what
+/// a full archive would hold if it had been made at the time of the last increment.
 pub struct Merge {
-    /// The state after the chain's last archive. Pieces and objects are removed from it as they are found.
+    /// The state after the chain's last archive. The hashes of control records and media objects are removed from it as
+    /// the merge finds them, so those that remain are still missing.
     last: State,
     cutter: Cutter,
     /// The position in the chain of the archive that is being read.
     position: u32,
     /// The stream of the last record, and the hash of that stream's name.
     current: Option<(Stream, u64)>,
-    /// The number of wanted records that were found so far.
+    /// How many of the stream records that `last` lists have been found so far.
     records: u128,
 }
 
 impl Merge {
-    /// A merge that ends in this state.
+    /// Starts a merge. `last` is the state after the chain's last archive.
     pub fn new(last: State, independent: Independent) -> Self {
         Self {
             cutter: Cutter::new(last.key, independent),
@@ -196,7 +210,8 @@ impl Merge {
         }
     }
 
-    /// The items of a chunk that are wanted. There may be none.
+    /// Filters a chunk of the current archive. Returns the encoded items that belong in the merged result; there may be
+    /// none.
     ///
     /// # Errors
     /// If the chunk is malformed.
@@ -210,10 +225,11 @@ impl Merge {
             });
 
             let is_wanted = match item {
-                // Control records and names were taken above, as whole pieces. `FirstSeq(0)` only separates pieces.
+                // Control records and directory entries were handled above, where the cutter groups them into pieces.
+                // `FirstSeq(0)` only separates pieces.
                 Item::Control { .. } | Item::Name { .. } | Item::FirstSeq(0) => false,
                 Item::Record { stream, seq, .. } => self.has_record(stream, seq),
-                // The first number, the heads and the usage come from the last archive alone.
+                // `FirstSeq`, the streams' heads and the realms' usage are taken only from the last archive.
                 _ => self.position + 1 == self.last.archives,
             };
             if is_wanted {
@@ -224,7 +240,8 @@ impl Merge {
         Ok(out)
     }
 
-    /// Whether the last state lists this record, and the current archive's copy of it is valid. If so, it is counted.
+    /// Whether this record belongs in the merged result: the last state lists it, and no later archive holds its stream
+    /// again from the start. If so, the record is counted as found.
     fn has_record(&mut self, stream: Stream, seq: u64) -> bool {
         self.current.take_if(|(current, _)| *current != stream);
         let (_, name) = self
@@ -238,13 +255,15 @@ impl Merge {
         is_wanted
     }
 
-    /// Whether the last state lists this object. Returns `true` only the first time that the object is offered.
+    /// Whether the last state lists the media object with this name and length. Returns `true` only the first time that
+    /// the object is offered.
     pub fn object(&mut self, name: &str, bytes: u64) -> bool {
         let hash = self.last.object(name, bytes);
         self.last.objects.remove(&hash)
     }
 
-    /// Ends an archive, and returns its last wanted items.
+    /// Moves on to the chain's next archive. Returns the items of the ended archive that were still buffered and belong
+    /// in the merged result.
     pub fn end_archive(&mut self) -> Vec<u8> {
         let mut out = Vec::new();
         self.cutter.cut(&mut |hash, piece| {

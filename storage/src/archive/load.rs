@@ -12,10 +12,12 @@ use drover_wire::cbor::Reader;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 
-/// Limits of one control commit, in items and bytes of values, well below a database's. A larger value goes alone.
+/// The most items in one control commit. It and [`COMMIT_BYTES`], the most bytes of values, are well below a database's
+/// limits. A value above `COMMIT_BYTES` gets a commit of its own.
 const COMMIT_ITEMS: usize = 256;
 const COMMIT_BYTES: usize = 128 << 10;
-/// Commits in flight. The embedded store syncs them together, and a database works on them in parallel.
+/// The most commits that are in flight at once. The embedded store syncs them together, and a database works on them in
+/// parallel.
 const COMMITS_AT_ONCE: usize = 128;
 
 /// Visits the items of a chunk.

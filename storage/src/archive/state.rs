@@ -1,7 +1,8 @@
 //! What a store held when an archive was written, in a few bytes for each stream, object and KiB of control records.
 //!
-//! Control records and directory entries are cut into *pieces* at places that depend only on their keys, so that a change
-//! alters one piece. Names and pieces are known by 64-bit hashes under a key that no client knows.
+//! Control records and directory entries are cut into *pieces*, short runs of consecutive items. Where a piece ends is
+//! decided by each item alone, from its key and size, so that a change alters only its own piece. Streams, media
+//! objects and pieces are identified by 64-bit hashes under a key that no client knows.
 
 use super::{Independent, Item};
 use crate::stream::{Kind, Stream};
@@ -10,10 +11,12 @@ use drover_wire::cbor::{Reader, Writer};
 use drover_wire::id::Hash;
 use std::collections::{HashMap, HashSet};
 
-/// The mean size of a piece.
+/// The mean size of a piece: a run of control records or directory entries that an increment includes or omits as a
+/// whole.
 const PIECE_BYTES: u64 = 1024;
 
-/// The state after the newest archive of a *chain*: a full archive and the increments that follow it.
+/// A summary of what a store held when the newest archive of a *chain* was written. A chain is a full archive and the
+/// increments that follow it. The next increment is found by comparing the store with this summary.
 pub struct State {
     pub(super) key: Key,
     /// The number of archives in the chain.
@@ -88,12 +91,13 @@ impl State {
         self.pieces.len().saturating_mul(PIECE_BYTES as usize)
     }
 
-    /// Whether the chain holds any object.
+    /// Whether the state lists any media object.
     pub fn has_objects(&self) -> bool {
         !self.objects.is_empty()
     }
 
-    /// Appends an object to the encoding of the next state. Returns whether it is new.
+    /// Appends a media object, given by its name and length, to `next`, the encoding of the next state. Returns `true`
+    /// if this state does not list the object yet.
     pub fn note_object(&self, name: &str, bytes: u64, next: &mut Vec<u8>) -> bool {
         let hash = self.object(name, bytes);
         next.extend(hash.to_le_bytes());
@@ -108,9 +112,11 @@ impl State {
 /// Which records one stream held.
 #[derive(Clone, Default)]
 pub(super) struct StreamState {
-    /// The position in the chain of the archive that last held the whole stream.
+    /// The index, within the chain of archives, of the last archive that held this stream from its start. The stream's
+    /// records in earlier archives are obsolete.
     pub(super) since: u32,
-    /// A checksum of the newest record's id. For handshakes, whose numbers a restore can reuse, it covers all ids.
+    /// A checksum of the newest record's id. In a stream of handshakes it covers the ids of all records, because a
+    /// restore can reuse their numbers.
     pub(super) check: u32,
     /// The numbers of the records, ascending.
     pub(super) runs: Vec<Run>,
@@ -174,7 +180,8 @@ impl StreamState {
     }
 }
 
-/// A stretch of items that no piece may leave.
+/// The range of keys or the kind of directory entry that an item belongs to. The [`Cutter`] starts a new piece whenever
+/// the section changes.
 #[derive(Clone, Copy, PartialEq)]
 enum Section {
     /// A range of a partition's keys, as [`range_of`] numbers them.
@@ -197,8 +204,9 @@ fn range_of(key: &[u8], prefixes: &[&[u8]]) -> usize {
     range
 }
 
-/// Cuts a sequence of items into pieces. A piece stays within one partition. It also never crosses the edge of an
-/// independent prefix, because the dump of a live store writes those records in another order.
+/// Cuts a sequence of control records and directory entries into *pieces*: short runs of items that an increment
+/// includes or omits as a whole. A piece stays within one partition. It also never crosses the edge of an
+/// [`Independent`] key prefix, because the dump of a live store writes those records in another order.
 pub(super) struct Cutter {
     key: Key,
     independent: Independent,
@@ -221,7 +229,8 @@ impl Cutter {
         }
     }
 
-    /// Passes the hash and the bytes of each piece that ends to `ended`. Any other kind of item ends the open piece.
+    /// Adds a control record or directory entry to the open piece; any other kind of item only ends that piece. Calls
+    /// `ended` with the hash and the bytes of each piece that ends.
     pub(super) fn push(&mut self, item: Item<'_>, ended: &mut impl FnMut(u64, &[u8])) {
         let (key, section) = match item {
             Item::Control { partition, key, .. } => {

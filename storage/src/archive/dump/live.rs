@@ -13,7 +13,7 @@ struct ChunkDigest {
     hash: blake3::Hash,
 }
 
-/// A realm's control records in the scratch file.
+/// One realm's control records, as they were read into the scratch file.
 struct Reading {
     realm: RealmId,
     /// The offset of the first chunk.
@@ -80,7 +80,8 @@ fn kept_changing(realm: &RealmId) -> io::Error {
     ))
 }
 
-/// Reads partitions into `scratch` until two consecutive readings are equal. They then show the moment between the two.
+/// Reads partitions into `scratch` until two consecutive readings are equal. Equal readings show the records as they
+/// were at a moment between the two.
 /// Returns the chunks of the last reading, or `None` if no two readings were equal.
 fn read_until_stable(
     store: &dyn Store,
