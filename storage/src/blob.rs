@@ -9,7 +9,7 @@ pub use job::{Job, Output};
 pub use name::{ObjectName, UploadId};
 pub use signer::{Access, Grant, UrlSigner};
 
-/// Largest body of one upload request, and so the size of a part.
+/// The largest body of one upload request, and so the size of each part of a multipart upload.
 pub const PART_BYTES: u64 = 64 << 20;
 /// Lifetime of a signed URL, unless its signing credentials expire sooner.
 pub const URL_LIFETIME_S: u64 = 900;

@@ -7,21 +7,22 @@ use super::{Access, Object, ObjectName, UploadId};
 pub enum Job {
     /// Gets the length of each object; `None` for one that is known to be absent.
     Lengths(Vec<ObjectName>),
-    /// Signs a URL that is valid from this time, in Unix seconds.
+    /// Signs a URL for this access to the object. The number is the time from which the URL is valid, in Unix seconds.
     Sign(ObjectName, Access, u64),
     /// Lists up to this many objects under a prefix, in ascending order of name.
     List(String, usize),
-    /// Joins parts, given in order as (number, length), into an object.
+    /// Joins the parts of a multipart upload, given in order as (number, length), into the named object.
     Assemble(UploadId, Vec<(u32, u64)>, ObjectName),
     /// Deletes objects.
     Delete(Vec<ObjectName>),
-    /// Deletes the parts of each upload that is not receiving bytes right now. In a bucket, every upload counts as
-    /// idle.
+    /// Deletes the parts of each of these multipart uploads that is not receiving bytes right now. If the objects are
+    /// kept in an S3 bucket, every upload counts as idle.
     DeleteIdleParts(Vec<UploadId>),
     /// Deletes the parts of an upload.
     DeleteParts(UploadId),
-    /// In a directory, deletes interrupted uploads that nobody resumed for a day. In a bucket, moves finished uploads
-    /// to their object's name, or deletes them if that object exists.
+    /// Cleans up uploads that have not become objects. If the objects are kept in a local folder, deletes interrupted
+    /// uploads that nobody resumed for a day. In an S3 bucket, moves finished uploads to their object's name, or
+    /// deletes them if that object exists.
     ExpireStaged,
 }
 

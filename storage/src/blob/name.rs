@@ -24,7 +24,8 @@ impl ObjectName {
         is_legal.then(|| Self(text.into()))
     }
 
-    /// The name of an object. Never `None`, because every realm has a valid prefix.
+    /// The name `REALM/SCOPE/HASH` of an object. In Weald, `scope` is the id of the object's group. The result is never
+    /// `None`, because every realm has a valid prefix.
     pub fn new(realm: &RealmId, scope: &[u8; 32], hash: &[u8; 32]) -> Option<Self> {
         Self::parse(&format!(
             "{}/{}",
@@ -33,8 +34,8 @@ impl ObjectName {
         ))
     }
 
-    /// The component that all objects of a realm share: its name, or `ws-` and the BLAKE3 hash of a name that is too long
-    /// for a file name or would be read as a path.
+    /// The first path component of all of a realm's objects. It is the realm's name, unless that is too long for a file
+    /// name or would be read as a path. Then it is `ws-` followed by the BLAKE3 hash of the name.
     pub fn realm_prefix(realm: &RealmId) -> String {
         if is_component(&realm.0) {
             realm.0.to_string()
@@ -43,12 +44,13 @@ impl ObjectName {
         }
     }
 
-    /// The hash in a hashed result of [`ObjectName::realm_prefix`]; `None` for a plain realm name.
+    /// Extracts the hash of the realm's name from a result of [`ObjectName::realm_prefix`]. Returns `None` if the
+    /// prefix is the plain name.
     pub fn realm_hash(prefix: &str) -> Option<[u8; 32]> {
         Some(blake3::Hash::from_hex(prefix.strip_prefix(HASHED)?).ok()?.into())
     }
 
-    /// The components that all objects of a scope share.
+    /// The path `REALM/SCOPE`, which begins the names of all objects in one scope (in Weald, one group).
     pub fn prefix(realm: &RealmId, scope: &[u8; 32]) -> String {
         format!("{}/{}", Self::realm_prefix(realm), blake3::Hash::from(*scope))
     }
@@ -66,7 +68,8 @@ impl ObjectName {
         Some((realm, bytes(scope)?, bytes(hash)?))
     }
 
-    /// The inverse of [`UploadId::part`].
+    /// If this names a part of a multipart upload, returns the upload's id and the part's number. It is the inverse of
+    /// [`UploadId::part`].
     pub fn as_part(&self) -> Option<(UploadId, u32)> {
         let rest = self.as_str().strip_prefix(MULTIPART)?.strip_prefix('/')?;
         let (upload, number) = rest.split_once("/part-")?;
