@@ -109,8 +109,8 @@ struct Inner {
 }
 
 impl Embedded {
-    /// Disk space that the store keeps free. Appends that would leave less are refused. Control commits may use half of
-    /// it. Deletions, and changes of a workspace's state, may use seven eighths.
+    /// The disk space that the store keeps free. Appends that would leave less are refused. Commits of control records
+    /// may use half of this reserve. Deletions, and changes of a workspace's state, may use seven eighths.
     pub const RESERVE_BYTES: u64 = committer::RESERVE_BYTES;
 
     /// Whether `folder` is a store, an unfinished store, or inside a store.
@@ -153,7 +153,8 @@ impl Embedded {
         let control_folder = folder.join(CONTROL);
         let log_folder = folder.join(LOG);
 
-        // Half the reserve: a DROP is recorded here before it frees space in the log, so it must work on a full disk.
+        // The control store keeps only half the reserve free. A client's DROP request is recorded there before it frees
+        // space in the log, so that commit must still work when the log finds the disk full.
         let control = Arc::new(FjallControl::open(&control_folder, &store, reserve_bytes / 2)?);
         let marker = Arc::new(Marker::new(folder, entered.format));
         control.mark_with(marker.clone());
@@ -186,8 +187,9 @@ impl Embedded {
         self.inner.eraser.set_interval(interval);
     }
 
-    /// Sets the sustained rate of writes above which they bypass the page cache; the default is 1 GiB a second. That saves
-    /// CPU, but the first read of those records comes from the disk. `u64::MAX` keeps every write in the cache.
+    /// Sets the sustained write rate above which the log's writes bypass the page cache; the default is 1 GiB a second.
+    /// Bypassing the cache saves CPU, but the first read of those records comes from the disk. `u64::MAX` keeps every
+    /// write in the cache.
     pub fn set_direct_io_rate(&self, bytes_per_s: u64) {
         self.inner.log.set_direct_io_rate(bytes_per_s);
     }
@@ -208,8 +210,8 @@ impl Embedded {
         self.inner.marker.require(Formats::RELEASE.newest())
     }
 
-    /// Checks every byte of a closed store's log. The control store gets the checks of an opening, on a temporary copy,
-    /// so nothing in the folder is written.
+    /// Checks every byte of a closed store's log. The control store gets the same checks as when it is opened, but on a
+    /// temporary copy, so nothing in the folder is written.
     ///
     /// # Errors
     /// As [`Embedded::open`]; a store of an earlier format is refused.
@@ -242,8 +244,8 @@ impl Embedded {
         repair::repair(from, to, complete)
     }
 
-    /// Readiness: false while the disk is full, after a failed write until one succeeds, once [`Self::has_failed`], and
-    /// for any other [`Self::ailment`].
+    /// Whether the store is ready for traffic. It is false while the disk is full, after a failed write until one
+    /// succeeds, once [`Self::has_failed`], and whenever [`Self::ailment`] reports anything else.
     pub fn healthy(&self) -> bool {
         self.ailment().is_none()
     }
@@ -254,9 +256,9 @@ impl Embedded {
         self.inner.log.ailment().or_else(|| self.inner.control.ailment())
     }
 
-    /// Whether the store refuses writes until it is reopened: a sync, a write of `SYNCED` or fjall's background work
-    /// failed, a commit panicked, or the database was found damaged when it was reopened. A full disk does not cause
-    /// this.
+    /// Whether the store refuses writes until it is reopened. That happens when a sync, a write of a `SYNCED` file
+    /// (which records the last durable commit) or the fjall database's background work fails, when a commit panics, or
+    /// when the database is found damaged on reopening. A full disk does not cause it.
     pub fn has_failed(&self) -> bool {
         self.inner.log.has_failed() || self.inner.control.has_failed()
     }

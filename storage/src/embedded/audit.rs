@@ -39,7 +39,7 @@ const TAG_ITEM: u8 = 2;
 const TAG_END: u8 = 3;
 const TAG_CLEAR: u8 = 4;
 const TRAILER: &[u8] = b"FJL\x03";
-/// Follows the description of damage that only costs the newest commits.
+/// Advice that is appended to an error message if the damage affects only the newest commits.
 pub(super) const TRY_REPAIR: &str = " (`drover repair` can save the commits before that)";
 
 pub(super) fn damaged(file: PathBuf, what: impl std::fmt::Display) -> OpenError {
@@ -49,7 +49,8 @@ pub(super) fn damaged(file: PathBuf, what: impl std::fmt::Display) -> OpenError 
     }
 }
 
-/// Checks the database in `folder`, which has `keyspaces` keyspaces, and truncates an unacknowledged torn tail.
+/// Checks the database in `folder`, which has `keyspaces` keyspaces, and truncates an unacknowledged torn tail of its
+/// journal. `store` is the store's id, and `synced` the number of the last commit group that is known to be durable.
 pub(super) fn before_open(
     folder: &Path,
     store: &[u8; 16],
@@ -113,9 +114,9 @@ pub(super) fn before_open(
 pub(super) struct Cut {
     pub(super) journal: PathBuf,
     pub(super) offset: u64,
-    /// The last group that the journals still hold.
+    /// The number of the last commit group that the journals still hold.
     pub(super) last_kept: Option<u64>,
-    /// The last intact group behind the damage, which was cut off with it.
+    /// The number of the last intact commit group after the damage. That group was cut off too.
     pub(super) last_dropped: Option<u64>,
 }
 
@@ -130,7 +131,8 @@ pub(super) fn cut_at_damage(folder: &Path, store: &[u8; 16]) -> Result<Option<Cu
         let scan = scan(&bytes, store, u64::MAX, &mut seqno);
         last_kept = scan.last_group.or(last_kept);
 
-        // Each journal overwrites the result of the one before. Damage in an older one stays, and the opening refuses it.
+        // Only the newest journal is cut, so each journal overwrites the result of the one before. Damage in an older
+        // journal is left as it is, and makes the database fail to open.
         cut = scan.broken_at.map(|at| Cut {
             journal,
             offset: at as u64,
@@ -213,7 +215,8 @@ fn journals(db: &Path) -> Result<Vec<(u64, PathBuf)>, OpenError> {
     Ok(journals)
 }
 
-/// Whether this group is complete in the newest journal. An unreadable journal counts as true, the cautious answer.
+/// Whether the commit group with this number was completely written to the newest journal. An unreadable journal counts
+/// as true, which is the cautious answer: the caller then treats the commit's outcome as unknown.
 pub(super) fn is_written(folder: &Path, store: &[u8; 16], group: u64) -> bool {
     let newest = || {
         let journals = journals(&folder.join(DB)).ok()?;
@@ -229,27 +232,29 @@ struct Scan {
     last_group: Option<u64>,
     /// The offset at which intact batches end, if anything but preallocated zeros follows.
     broken_at: Option<usize>,
-    /// The offset of the first intact group that was not acknowledged.
+    /// The offset of the first intact commit group that was not acknowledged.
     unacknowledged_at: Option<usize>,
     /// The offset at which intact batches end.
     intact_end: usize,
 }
 
 impl Scan {
-    /// Whether the unparsable `tail` is an interrupted group that was never acknowledged.
+    /// Whether the unparsable `tail` is a commit group whose write was interrupted, and which was therefore never
+    /// acknowledged. `synced` is the number of the last group that is known to be durable.
     fn is_torn(&self, tail: &[u8], store: &[u8; 16], synced: u64) -> bool {
         let begun = match self.last_group {
             Some(last) => Some(last + 1),
-            // This is the journal's first batch, and earlier ones may all have been flushed to tables. So use the number
-            // in its first item, which no checksum confirms but which comes with the store's id.
+            // The torn batch is the journal's first, and earlier ones may all have been flushed to tables. So take the
+            // group number from its first item. No checksum confirms that number, but the store's id beside it must
+            // match.
             None => Batch::group_of_torn_batch(tail, store),
         };
         begun.is_some_and(|begun| begun > synced) && intact_groups(&tail[1..], store).next().is_none()
     }
 }
 
-/// Parses a journal. `seqno` holds the sequence number of the last batch before it, and is advanced to that of its own
-/// last.
+/// Parses a journal. On entry, `seqno` holds fjall's sequence number of the last batch in earlier journals. It is
+/// advanced to that of this journal's last intact batch.
 fn scan(bytes: &[u8], store: &[u8; 16], synced: u64, seqno: &mut Option<u64>) -> Scan {
     let mut scan = Scan {
         last_group: None,
@@ -322,7 +327,8 @@ impl Batch {
         if rest.take(TRAILER.len())? != TRAILER || checksum != hasher.digest() {
             return None;
         }
-        // The checksum does not cover the sequence number, so the group's mark has to vouch for it.
+        // The checksum does not cover the batch's sequence number, so that is checked against the lower bound in the
+        // batch's first item, which the checksum does cover.
         if group.is_some_and(|mark| seqno < mark.seqno_min) {
             return None;
         }

@@ -31,12 +31,13 @@ use std::time::{Duration, Instant};
 
 /// Capacity of the request queue; further requests fail as not committed.
 ///
-/// A workspace runs one control operation at a time, so it cannot hold more than a few places here.
+/// A workspace runs one control operation at a time, so it cannot have more than a few requests in this queue.
 pub(super) const REQUESTS_MAX: usize = 4096;
-/// A group takes no further requests at this size, so that a burst of large records does not delay the first for long.
+/// A commit group (the requests that share one sync) takes no further requests at this size, so that a burst of large
+/// records does not delay the first request for long.
 const GROUP_BYTES_MAX: usize = 8 << 20;
-/// Disk space that the log keeps free; a running control store may use [part of it](super::reserve). fjall needs space for flushes and
-/// compactions, and does not recover from running out.
+/// The disk space that the log keeps free. A running control store may use [part of this reserve](super::reserve). The
+/// reserve exists because fjall needs space for flushes and compactions, and does not recover from running out.
 pub(super) const RESERVE_BYTES: u64 = 256 << 20;
 
 /// A request to the committer.
@@ -86,9 +87,10 @@ impl Request {
 
 /// A request whose result is decided, waiting for the sync.
 pub(super) struct Decided {
-    /// Whether the request wrote anything. If the group fails it then gets the group's error, otherwise `NotCommitted`.
+    /// Whether the request added any write to its commit group. If the group fails, such a request gets the group's
+    /// error, and any other gets `NotCommitted`.
     wrote: bool,
-    /// Delivers the given error, or the request's own result for `None`.
+    /// Answers the request: with the given error, or with the request's own result if given `None`.
     answer: Box<dyn FnOnce(Option<StoreError>) + Send>,
 }
 
@@ -121,17 +123,17 @@ pub(super) struct Committer<'a> {
     pub(super) database: &'a Handle,
     pub(super) health: &'a Health,
     pub(super) marker: &'a OnceLock<Arc<Marker>>,
-    /// The number of the last group that was written or attempted.
+    /// The number of the last commit group that was written or attempted.
     pub(super) group: u64,
     pub(super) store: [u8; 16],
     pub(super) synced: Synced,
     pub(super) folder: PathBuf,
     pub(super) state: State,
-    /// For each [`Urgency`], whether its lack of space has been logged.
+    /// For each [`Urgency`], whether the last check found too little disk space for it. Only changes are logged.
     pub(super) full: [bool; 3],
 }
 
-/// The outcome of writing a group.
+/// The outcome of writing a commit group: the requests that share one fjall batch and one sync.
 pub(super) enum Written {
     /// The group is durable, or had nothing to write.
     Durable,
@@ -177,7 +179,8 @@ impl Committer<'_> {
                 taken.push(next);
             }
 
-            // A switch of the database is never part of a group, and runs after it.
+            // A request to replace the database with its rewritten copy is never part of a commit group. It runs after
+            // the other requests are committed.
             let switch = taken
                 .iter()
                 .position(|request| matches!(request, Request::Switch(..)));
@@ -213,7 +216,7 @@ impl Committer<'_> {
         self.commit_group(group);
     }
 
-    /// Writes the requests as one group, and answers each of them.
+    /// Writes the requests as one commit group, with one sync, and answers each of them.
     fn commit_group(&mut self, requests: Vec<Request>) {
         if requests.is_empty() || !matches!(self.state, State::Accepting) || !self.has_format(&requests) {
             for request in requests {
@@ -240,7 +243,8 @@ impl Committer<'_> {
         }
     }
 
-    /// Raises the store's format to the one that the requests need. Returns `false` if that fails.
+    /// Raises the store's format version, if the requests write records that need a later one. Returns `false` if that
+    /// fails.
     fn has_format(&self, requests: &[Request]) -> bool {
         for request in requests {
             if let Request::Commit(partition, batch, _) = request
@@ -281,7 +285,8 @@ impl Committer<'_> {
         has_room
     }
 
-    /// Writes one group. Fills `decided` with each request's result, which applies if the group becomes durable.
+    /// Writes the requests as one commit group. Fills `decided` with each request's result, which applies if the group
+    /// becomes durable. With no requests, an empty group is written, to test whether writes work.
     pub(super) fn write(&mut self, requests: Vec<Request>, decided: &mut Vec<Decided>) -> Written {
         // Group numbers are never reused: a failed group's remains in the journal must not pass for the next group.
         self.group += 1;
@@ -297,7 +302,8 @@ impl Committer<'_> {
                 decided.push(group.decide(request));
             }
 
-            // This lock is held until the group is visible, so a rewrite finds it in its snapshot or in the changed keys.
+            // A rewrite of the database may be copying a snapshot, and needs the keys that change afterwards. This lock
+            // is held until the group is visible, so the group is either in that snapshot or among the changed keys.
             let mut changed = tables.changed();
             if let Some(changed) = &mut *changed {
                 changed.extend(group.overlay.keys().cloned());
@@ -311,7 +317,8 @@ impl Committer<'_> {
         });
 
         match written {
-            // Nothing was written. The number is not in the database, so it must not go into `SYNCED`.
+            // Nothing was written, so the group's number is not in the database. It must not go into the `SYNCED` file,
+            // or the next start would take the group for a lost commit.
             Some(Ok(false)) => Written::Durable,
             Some(Ok(true)) => match self.synced.advance(number) {
                 Ok(()) => Written::Durable,
@@ -367,7 +374,7 @@ impl<'a> Group<'a> {
                 let (wrote, result) = self.claim(&realm, &keys);
                 Decided::new(wrote, result, done)
             }
-            // A switch is never part of a group.
+            // `Committer::run` takes a request to replace the database out of the group, so none should arrive here.
             Request::Switch(_, done) => Decided::new(false, Err(StoreError::NotCommitted), done),
         }
     }
@@ -386,7 +393,8 @@ impl<'a> Group<'a> {
             }
         }
 
-        // Validate the whole request before anything enters the overlay.
+        // Validate the whole request before adding any of its writes to the group, so that a refused request changes
+        // nothing.
         let mut changes = Vec::with_capacity(batch.writes.len() + batch.directory.len());
         for (key, value) in batch.directory {
             let key = tables::directory_key(&key);
@@ -451,7 +459,7 @@ impl<'a> Group<'a> {
         }
     }
 
-    /// Returns the batch, unless it holds only the group's number and `even_empty` is false.
+    /// Returns the group's fjall batch. Returns `None` if no request wrote anything, unless `even_empty` is set.
     fn finish(mut self, even_empty: bool) -> Option<OwnedWriteBatch> {
         for (key, value) in self.overlay {
             match value {

@@ -15,21 +15,24 @@ use std::time::{Duration, Instant};
 
 /// How often the thread looks at the disk's free space.
 const WATCH: Duration = Duration::from_secs(3);
-/// After an attempt to free space, the thread waits four times as long as that took: each reads the whole database.
+/// After an attempt to free space, the thread waits four times as long as the attempt took, because each attempt reads
+/// the whole database.
 const PACE: Pace = Pace::pausing(4);
 
-/// The handle of the erasing thread. Drop it after the log is closed, which ends a pass in progress.
+/// The handle of the thread that erases deleted data from the disk. Drop it after the log is closed, since closing the
+/// log ends an erasure pass in progress.
 pub(super) struct Eraser {
     parts: Arc<Mutex<Parts>>,
     /// The channel carries new intervals. Dropping the sender ends the thread.
     thread: Option<(mpsc::Sender<Duration>, JoinHandle<()>)>,
 }
 
-/// The two parts of the store that are erased. They are locked during a pass.
+/// The log and the control store, from which deleted data is erased. An erasure pass holds the lock on this struct.
 struct Parts {
     log: LogEraser,
     control: Arc<FjallControl>,
-    /// The last commit group that the control store had when it was last rewritten.
+    /// The number of the control store's last commit group when it was last rewritten. While that is still its last
+    /// group, there is nothing new to erase, and the rewrite is skipped.
     rewritten_at: Option<u64>,
 }
 
@@ -77,9 +80,10 @@ impl Drop for Eraser {
     }
 }
 
-/// The thread's main loop. It runs a pass at each interval, and watches the disk's free space in between.
+/// The thread's main loop. It erases deleted data at each interval, and watches the disk's free space in between.
 fn run(parts: &Mutex<Parts>, intervals: &mpsc::Receiver<Duration>) {
-    // A start counts like a failed pass: the store may have been closed for a long time, or be restarted often.
+    // The first erasure pass comes as soon as a retry would, because the store may have been closed for a long time, or
+    // be restarted more often than the interval.
     let mut is_overdue = true;
     let mut interval = ERASE_INTERVAL;
     let mut last_pass = Instant::now();

@@ -43,7 +43,8 @@ struct Shared {
     jobs: WakeQueue<Job, Parked>,
     jobs_closed: AtomicBool,
     health: Health,
-    /// The store's format marker. It is unset while a store is only being checked or copied.
+    /// The store's `FORMAT` file, through which a commit can raise the format version. It is unset while a store is
+    /// only being checked or copied.
     marker: OnceLock<Arc<Marker>>,
 }
 
@@ -92,14 +93,15 @@ impl Health {
         self.damaged.store(true, Ordering::Relaxed);
     }
 
-    /// The disk's free space. Not cached: a relay that is out of rotation for a full disk gets no writes that would show that
-    /// space is free again.
+    /// The disk's free space. It is not cached: a relay that reports a full disk is taken out of rotation, and then
+    /// gets no writes that would show that space is free again.
     pub(super) fn free_bytes(&self) -> u64 {
-        // If it is unknown, writes are attempted.
+        // If the free space is unknown, report plenty, so that writes are attempted.
         self.folder.space().map_or(u64::MAX, |space| space.free_bytes)
     }
 
-    /// Whether `bytes` can be written with this urgency, whatever a compaction may need.
+    /// Whether writing `bytes` would leave the free space that requests of this urgency must leave. No extra room for a
+    /// compaction of the database is included.
     pub(super) fn has_room(&self, urgency: Urgency, bytes: u64) -> bool {
         self.free_bytes().saturating_sub(bytes) >= urgency.reserve_bytes(self.reserve_bytes, || 0)
     }
@@ -220,7 +222,8 @@ impl FjallControl {
         Ok(control)
     }
 
-    /// From now on, a commit first raises the store's format if its records need that.
+    /// Gives the committer the store's `FORMAT` file. From now on, a commit first raises the format version if its
+    /// records need a later one.
     pub(super) fn mark_with(&self, marker: Arc<Marker>) {
         self.shared.marker.get_or_init(|| marker);
     }
@@ -270,8 +273,8 @@ impl FjallControl {
     }
 }
 
-/// Audits and opens the database, and checks that it holds every group up to `synced`. Also returns the number of its
-/// last commit group.
+/// Audits and opens the database, and checks that it holds every commit group up to the number `synced`. Also returns
+/// the number of its last commit group.
 pub(super) fn open_checked(folder: &Path, store: &[u8; 16], synced: u64) -> Result<(Tables, u64), OpenError> {
     rewrite::finish_switch(folder)?;
     open_guarded(folder, store, synced, tables::KEYSPACES)

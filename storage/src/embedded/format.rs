@@ -18,7 +18,8 @@ use std::fs::{self, File, TryLockError};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-/// The last format that takes a migration. [Later ones](super::marker) only add kinds of records.
+/// The last format version that needs a migration of the data. [Later versions](super::marker) only add kinds of
+/// records.
 pub(super) const VERSION: u32 = 2;
 /// The database's subfolder within the control store.
 pub(super) const DB: &str = "db";
@@ -40,7 +41,8 @@ const STEPS: [Step; VERSION as usize - 1] = [migrate::to_2];
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Format {
     pub(super) version: u32,
-    /// The store's random id, which each commit group repeats.
+    /// The store's random id. Each commit of the control store repeats it, so that another store's database is
+    /// recognised.
     pub(super) store: [u8; 16],
 }
 
@@ -124,7 +126,8 @@ pub(super) fn lock(folder: &Path) -> Result<Lock, OpenError> {
     let path = folder.join(LOCK);
     let mut options = File::options();
     let file = match options.create(true).truncate(false).write(true).open(&path) {
-        // The kernel remounts a failing disk read-only, and its data can still be rescued.
+        // Fall back to locking a read-only descriptor. The kernel remounts a failing disk read-only, and its data can
+        // still be rescued.
         Err(error)
             if matches!(
                 error.kind(),
@@ -202,7 +205,7 @@ fn enter_for(folder: &Path, purpose: &str) -> Result<Folder, OpenError> {
     // Fail early, with an explanation, on a file system that cannot sync folders.
     sync_folder(folder)?;
 
-    // Check only under the lock, when no other process can be creating a store here.
+    // Look for `FORMAT` only now that the lock is held, when no other process can be creating a store here.
     let format_path = folder.join(FORMAT);
     if exists(&format_path)? {
         let format = read(&format_path)?;
@@ -391,7 +394,8 @@ pub(super) fn read(path: &Path) -> Result<Format, OpenError> {
     };
     let format = parse(text).ok_or_else(|| unusable(path, DAMAGED))?;
 
-    // A later version may add lines, but keeps the first two.
+    // The version is checked before the rest of the file, because a later version may add lines, but keeps the first
+    // two.
     let newest = Formats::RELEASE.newest();
     if format.version > newest {
         return Err(unusable(

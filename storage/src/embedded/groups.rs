@@ -1,7 +1,7 @@
 //! The group ids of each realm, in memory, so that listing one realm's does not read the whole directory.
 //!
-//! An id is noted before its claim is made, and is never removed. The lists may therefore hold too many, and the
-//! directory has the last word.
+//! An id is noted before it is claimed in the directory, and is never removed. A list may therefore hold ids that its
+//! realm does not own, so callers look each one up in the directory.
 
 use crate::RealmId;
 use crate::control::{DirectoryEntry, DirectoryKey, DirectoryKind};
@@ -17,7 +17,7 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    /// Notes the groups among these names.
+    /// Adds the group ids among these directory keys to the list of `owner`.
     pub(super) fn note<'a>(&self, owner: &RealmId, keys: impl IntoIterator<Item = &'a DirectoryKey>) {
         for key in keys.into_iter().filter(|key| key.kind == DirectoryKind::Group) {
             let mut by_owner = self.by_owner.lock().unwrap_or_else(PoisonError::into_inner);
@@ -28,7 +28,8 @@ impl Groups {
         }
     }
 
-    /// Notes all groups of the directory, the first time that they are read.
+    /// Adds the group ids that the directory already holds. `all` must be all of its group entries. Only the first call
+    /// has an effect.
     pub(super) fn fill(&self, all: &[DirectoryEntry]) {
         if !self.is_filled.load(Ordering::Acquire) {
             for entry in all {

@@ -16,25 +16,27 @@ use std::io::ErrorKind::{NotFound, PermissionDenied, QuotaExceeded, StorageFull,
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The folder of links while an open is in progress.
+/// The folder that holds hard links to the database's files while the database is being opened.
 const OPENING: &str = "opening";
-/// The name of the folder of links once the open has ended, while it is being removed.
+/// The name to which [`OPENING`] is renamed once its hard links are no longer needed, while it is being removed.
 const OPENED: &str = "opened";
 
-/// What a restoration does with files that have no link, because they were created after the links.
+/// What to do, when the database's files are restored from their hard links, with files that were created after the
+/// links.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum NewFiles {
     Keep,
     Remove,
 }
 
-/// Holds the links until the open has ended.
+/// Keeps a hard link to each of the database's files while fjall opens it, so that a failed open can be undone.
 pub(super) struct Guard {
     folder: PathBuf,
 }
 
 impl Guard {
-    /// Links every file of the database in `folder`, after restoring the links of an interrupted open.
+    /// Hard-links every file of the database in `folder`. If an interrupted open has left links, the files are first
+    /// restored from them.
     pub(super) fn new(folder: &Path) -> Result<Self, OpenError> {
         let guard = Self {
             folder: folder.to_owned(),

@@ -16,7 +16,7 @@ pub(super) fn roll_back(copy: &Path, original: &Path, store: &[u8; 16]) -> Resul
     rewrite::finish_switch(copy)?;
     let cut = audit::cut_at_damage(copy, store)?;
 
-    // A new `SYNCED` expects no commit, so the copy now opens with those that it has.
+    // A new `SYNCED` file records no commit as acknowledged, so the copy now opens with whatever commits it still has.
     Synced::create(copy)?;
     let (_, last_saved) = fjall_control::open_checked(copy, store, 0)?;
 
@@ -29,10 +29,13 @@ pub(super) fn roll_back(copy: &Path, original: &Path, store: &[u8; 16]) -> Resul
     if let Some(cut) = cut {
         damage.file.extend(cut.journal.file_name());
         damage.offset = cut.offset;
-        // After a power cut, `SYNCED` may be behind the journal.
+        // After a power cut, the `SYNCED` file may be behind the journal. So the intact commits that were cut off count
+        // as acknowledged too.
         last_acknowledged = last_acknowledged.max(cut.last_dropped.unwrap_or(0));
 
-        // The keyspaces are flushed separately, so their tables would be of different moments.
+        // If the database has a later commit than the cut journal, commits after the damage were already flushed to
+        // tables. fjall flushes its keyspaces separately, so their tables would be from different moments, and the
+        // repair is refused.
         if cut.last_kept.is_some_and(|last_kept| last_saved > last_kept) {
             let what = "this journal is damaged among commits of which only a part is in the tables";
             return Err(audit::damaged(damage.file, what));

@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The format of the store in a folder.
+/// The `FORMAT` file of an open store. It holds the store's format version, and can raise it.
 pub(super) struct Marker {
     folder: PathBuf,
     format: Mutex<Format>,
@@ -47,7 +47,8 @@ impl Marker {
         Ok(())
     }
 
-    /// Writes the `FORMAT` file. An unfinished copy has none yet, and gets it from [`Self::finish`] instead.
+    /// Writes the `FORMAT` file. Does nothing in a store that is still being copied, since that file would mark it as
+    /// complete; [`Self::finish`] writes it later.
     fn write(&self, raised: &Format) -> Result<(), OpenError> {
         if format::is_unfinished(&self.folder)? {
             return Ok(());
@@ -59,7 +60,7 @@ impl Marker {
         format::write(&self.folder, raised)
     }
 
-    /// Marks a copy as complete.
+    /// Marks a store that was being copied or repaired as complete, by writing its `FORMAT` file.
     pub(super) fn finish(&self) -> Result<(), OpenError> {
         format::finish(&self.folder, &self.format())
     }

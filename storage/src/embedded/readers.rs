@@ -17,12 +17,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 pub(super) const READERS: usize = 2;
 /// Capacity of the read queue; further reads are refused.
 ///
-/// A connection has at most eight short reads here, for the key packages of one fetch, and waits for them before it asks
-/// again. So a workspace's limit on connections is also one on its part of the queue.
+/// A connection has at most eight short reads in this queue, for the key packages of one fetch, and waits for them
+/// before it asks again. So a workspace's limit on connections also limits how much of the queue it can fill.
 pub(super) const READS_MAX: usize = 4096;
 
-/// A queued read with its callback. Without tables it fails as not committed. Damage is recorded in [`Health`] before the
-/// callback runs.
+/// A queued read with its callback. If it is called with `None` for the database, it fails as not committed. Damage is
+/// recorded in [`Health`] before the callback runs.
 pub(super) type Job = Box<dyn FnOnce(Option<&Tables>, &Health) + Send>;
 
 /// Wraps a read and its callback as a [`Job`].
@@ -95,7 +95,8 @@ impl Tables {
                 .next()
         {
             let key = Bytes::from(item.key().map_err(|e| read_failed(&e))?);
-            // After its first byte, a record's key is laid out like a directory value.
+            // After its first byte, a record's key is the length of the partition's name, that name, and the rest. A
+            // directory value has the same layout, so its decoder is reused.
             let (name, _) = tables::directory_entry(&key.slice(1..))?;
             from = tables::realm_end(&name);
             if name.0.starts_with(prefix) && !own.contains(&&*name.0) {

@@ -27,7 +27,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
 
 impl Committer<'_> {
-    /// Turns the outcome of a group into the result for its callers, and updates the committer's state.
+    /// Turns the outcome of writing a commit group into the result for its callers, and updates the committer's state.
     pub(super) fn outcome(&mut self, written: Written) -> Result<(), StoreError> {
         match written {
             Written::Durable => Ok(()),
@@ -45,7 +45,7 @@ impl Committer<'_> {
         }
     }
 
-    /// Probes whether writes work again, with an empty group.
+    /// Tests whether writes work again after a failure, by writing an empty commit group.
     pub(super) fn recover(&mut self) {
         let is_open = self.database.with(|tables| tables.is_some());
         if !is_open {
@@ -91,7 +91,8 @@ impl Committer<'_> {
         outcome
     }
 
-    /// Closes and reopens the database as a restart would. Returns the outcome of the last group.
+    /// Closes and reopens the database as a restart would. Returns `Ok` if the last commit group that was attempted
+    /// turns out to be durable, and otherwise the error for its callers.
     fn reopen(&mut self) -> Result<(), StoreError> {
         let database = self.database;
         let mut opened = database.0.write().unwrap_or_else(PoisonError::into_inner);
@@ -100,7 +101,8 @@ impl Committer<'_> {
         self.open_into(&mut opened)
     }
 
-    /// Opens the closed database into `opened`. Returns the outcome of the last group.
+    /// Opens the closed database into `opened`. Returns `Ok` if the last commit group that was attempted turns out to
+    /// be durable, and otherwise the error for its callers.
     pub(super) fn open_into(&mut self, opened: &mut Option<Tables>) -> Result<(), StoreError> {
         match open_checked(&self.folder, &self.store, self.synced.group()) {
             Ok((tables, group)) => {

@@ -97,7 +97,9 @@ fn save(
     format::remove_folder(&old_control)?;
 
     let store = Embedded::open_parts(to, new, committer::RESERVE_BYTES, SEGMENT_BYTES)?;
-    // Opening cleared the mark of a copy. Set it again: the old store may run until the new one's first real start.
+    // Opening the new store cleared its mark as a copy, which makes the next opening skip the sequence numbers that the
+    // original may have used. Set the mark again, because the old store may keep running until the new one's first real
+    // start.
     let completed = complete(&store, lost_commits.is_some())
         .and_then(|()| mark_copied(store.first_seq(), &*store.inner.control));
     completed.map_err(|error| format::io(to, io::Error::other(error.explain(&store))))?;

@@ -51,8 +51,8 @@ impl Embedded {
         swapped.and(format::remove_folder(&staged))
     }
 
-    /// Creates an empty store in `staged`, with the version of the store in `folder`. A restore thereby closes the way back
-    /// to an earlier release only if the archive has a record that needs a later version.
+    /// Creates an empty store in `staged`, with the format version of the store in `folder`. After a restore, an
+    /// earlier release can therefore still open the store, unless the archive has a record that needs a later version.
     fn create_successor(folder: &Path, staged: &Path) -> Result<Self, OpenError> {
         let mut new = format::enter(staged)?;
         if let Some(version) = Self::internal_version_in(folder) {

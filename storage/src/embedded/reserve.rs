@@ -1,8 +1,8 @@
 //! Which control commits may use how much of the reserve of disk space (docs/operating/full-disk.md). Clients can fill the disk
 //! only so far that the operator can still suspend and delete a workspace.
 //!
-//! [`crate::Store`] gives a commit no priority, so its urgency is inferred from its records, as its
-//! [format](crate::internal::formats) is.
+//! [`crate::Store`] gives a commit no priority, so its urgency is inferred from the records that it writes. The
+//! [format version](crate::internal::formats) that a commit needs is inferred in the same way.
 
 use super::committer::Request;
 use crate::control::{DirectoryKind, Write};
@@ -11,11 +11,13 @@ use crate::internal::workspaces::workspace_name;
 /// The most space that is kept for a compaction of the database, which needs room for a copy of what it merges.
 const COMPACTION_BYTES_MAX: u64 = 512 << 20;
 
-/// The partitions of a workspace that no deletion and no removal of a device adds to.
+/// The name suffixes of the workspace partitions whose writes count as [`Urgency::Bulk`]. Neither a deletion nor the
+/// removal of a device adds records to these partitions, so refusing their writes blocks neither.
 const BULK_PARTS: [&str; 3] = ["/wraps", "/packages", "/invites"];
 /// The name prefixes of the store's own partitions, and of those that take over a deleted workspace's group ids.
 const OWN_PARTITIONS: [&str; 2] = ["drover:", "removed:"];
-/// The keys of a workspace's state and limits, and of the progress of its removal.
+/// The keys of a workspace's state and limits, and of the progress of its removal. A commit that writes one of them
+/// counts as [`Urgency::Relief`].
 const OPERATOR_KEYS: [&[u8]; 3] = [b"terms", b"quota", b"retiring"];
 
 /// How urgent a request is on a disk that is nearly full.
@@ -23,9 +25,9 @@ const OPERATOR_KEYS: [&[u8]; 3] = [b"terms", b"quota", b"retiring"];
 pub(super) enum Urgency {
     /// Large records that clients choose freely. They are refused before the log refuses anybody's messages.
     Bulk,
-    /// A request that is neither bulk nor relief.
+    /// Any other request. It may use half of the space that the log keeps free.
     Ordinary,
-    /// The operator's changes, and whatever leads to free space.
+    /// The operator's changes, and whatever leads to free space. They are the last to be refused.
     Relief,
 }
 

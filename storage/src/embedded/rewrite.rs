@@ -25,19 +25,21 @@ use std::{fs, io};
 
 const NEW: &str = "db.new";
 const OLD: &str = "db.old";
-/// A rewrite for the sake of space must free this much, and 1/`DEAD_DIVISOR` of what it copies.
+/// A rewrite that only serves to free disk space runs if it frees at least this many bytes, and at least
+/// 1/`DEAD_DIVISOR` of the bytes that it copies.
 const DEAD_BYTES_MIN: u64 = 4 << 20;
 const DEAD_DIVISOR: u64 = 8;
 
 /// The disk space that a copy of the database needs.
 struct SpaceNeeded {
-    /// How far the copy may use the reserve.
+    /// The urgency of the copy, which decides how much disk space it must leave free.
     urgency: Urgency,
     /// The size of the records to be copied.
     bytes: u64,
 }
 
-/// Completes a switch that has passed its commit point.
+/// Completes an interrupted replacement of the database by its copy. If `db` was already renamed to `db.old`, which is
+/// the commit point, this renames `db.new` to `db`.
 pub(super) fn finish_switch(folder: &Path) -> Result<(), OpenError> {
     let db = folder.join(DB);
     let new = folder.join(NEW);
@@ -49,7 +51,8 @@ pub(super) fn finish_switch(folder: &Path) -> Result<(), OpenError> {
     format::sync_folder(folder)
 }
 
-/// Removes a replaced database and an unfinished copy. Call it only while `db` is open, and so known to be intact.
+/// Removes what a rewrite may have left: the replaced database (`db.old`) and an unfinished copy (`db.new`). Call it
+/// only while the current database is open, and so known to be intact.
 pub(super) fn remove_leftovers(folder: &Path) -> Result<(), OpenError> {
     if folder.join(OLD).exists() {
         format::remove_folder(&folder.join(OLD))?;
@@ -60,8 +63,9 @@ pub(super) fn remove_leftovers(folder: &Path) -> Result<(), OpenError> {
 }
 
 impl FjallControl {
-    /// Rewrites the database, unless its last commit group is still `rewritten_at`. Returns the last group whose
-    /// deletions are now erased. Blocks, and must not run twice at once.
+    /// Replaces the database with a copy of its live records, unless the number of its last commit group is still
+    /// `rewritten_at`. Returns the number of the last group whose deletions are now erased. Blocks, and must not run
+    /// twice at once.
     pub(super) fn rewrite(&self, rewritten_at: Option<u64>) -> io::Result<u64> {
         self.rewrite_within(rewritten_at, |tables| SpaceNeeded {
             urgency: Urgency::Ordinary,
@@ -166,7 +170,7 @@ fn last_group(tables: &Tables, store: &[u8; 16]) -> io::Result<u64> {
     Ok(mark.ok_or_else(|| io::Error::other(StoreError::Damaged))?.group)
 }
 
-/// Fails while a store snapshot is reading the open database, because a switch would break that snapshot.
+/// Fails while a store snapshot is reading the open database, because replacing the database would break that snapshot.
 fn refuse_during_snapshot(tables: &Tables) -> io::Result<()> {
     match Arc::strong_count(&tables.opening) {
         1 => Ok(()),
@@ -194,13 +198,14 @@ fn live_bytes(tables: Option<&Tables>) -> io::Result<u64> {
 fn copy(tables: &Tables, folder: &Path, health: &Health, needs: SpaceNeeded) -> io::Result<Tables> {
     refuse_during_snapshot(tables)?;
     remove_leftovers(folder).map_err(io::Error::other)?;
-    // Each record goes to the copy's journal and to its tables.
+    // Twice the size is needed, because each record goes to the copy's journal and to its tables.
     if !health.has_room(needs.urgency, 2 * needs.bytes) {
         return Err(io::ErrorKind::StorageFull.into());
     }
 
     let snapshot = {
-        // The committer holds this lock while it writes, so each group is in the snapshot or in the set.
+        // The committer holds this lock while it writes, so each commit group is either in the snapshot or has its keys
+        // recorded in `changed`.
         let mut changed = tables.changed();
         *changed = Some(HashSet::new());
         tables.db.snapshot()
@@ -234,8 +239,8 @@ fn catch_up(tables: Option<&Tables>, copy: &Tables, store: &[u8; 16]) -> io::Res
 }
 
 impl Committer<'_> {
-    /// Brings the copy up to date and puts it in place of the database. If that cannot be opened, commits are refused
-    /// until it can, as after a failed write.
+    /// Brings the copy up to date and puts it in place of the database. If the database then cannot be opened, commits
+    /// are refused until it can, as after a failed write.
     pub(super) fn switch(&mut self, copy: Tables) -> io::Result<()> {
         if !matches!(self.state, State::Accepting) || !self.health.folder.is_in_place() {
             return Err(io::Error::other("it is refusing writes"));
@@ -255,7 +260,7 @@ impl Committer<'_> {
 
         // This rename is the commit point. Opening the database then moves the copy into its place.
         let renamed = fs::rename(self.folder.join(DB), self.folder.join(OLD));
-        // The result is the outcome of the last group, for which no caller is waiting.
+        // The result only says whether the last commit group is durable, and no caller is waiting for that.
         let _ = self.open_into(&mut opened);
         if opened.is_none() {
             if matches!(self.state, State::Accepting) {

@@ -1,7 +1,7 @@
 //! A point-in-time copy of the whole store, made while it is in use.
 //!
-//! Both parts are captured while no log commit can become visible, so the copy equals the state after a crash at that
-//! moment. It has the store's id and holds no blobs.
+//! The log and the control store are captured while no log commit can become visible, so the copy equals the state
+//! after a crash at that moment. The copy has the store's id and holds no media objects.
 
 use super::fjall_control::{FjallControl, open_tables};
 use super::format::{self, Format};
@@ -51,7 +51,8 @@ impl Snapshot for StoreSnapshot {
 }
 
 impl StoreSnapshot {
-    /// Writes the copy, and removes its parts if that fails. Returns the copy's folder, which is still locked.
+    /// Writes the copy, and removes its log and control store if that fails. Returns the copy's folder, which is still
+    /// locked.
     fn write_or_remove(&self, to: &Path) -> Result<format::Folder, OpenError> {
         let new = format::enter_new(to)?;
         if let Err(error) = self.write(to) {

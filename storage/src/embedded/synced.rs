@@ -16,7 +16,7 @@ use std::path::Path;
 pub(super) const NAME: &str = "SYNCED";
 const BYTES: usize = 16;
 
-/// The open file.
+/// The control store's open `SYNCED` file, which records the number of the last durable commit group.
 pub(super) struct Synced {
     file: File,
     group: u64,
@@ -40,7 +40,8 @@ impl Synced {
             .map_err(|e| io(&path, e))
     }
 
-    /// Opens the file and returns its group number. An empty file counts as 0, which disables the check.
+    /// Opens the file and returns the number of the last durable commit group. An empty file counts as 0, which
+    /// disables the check for lost commits.
     pub(super) fn open(folder: &Path) -> Result<(Self, u64), OpenError> {
         let path = folder.join(NAME);
         let unusable = |what: &str| OpenError::Unusable {
@@ -78,7 +79,7 @@ impl Synced {
         Ok((Self { file, group }, group))
     }
 
-    /// Records that a group is durable.
+    /// Records that the commit group with this number is durable.
     pub(super) fn advance(&mut self, group: u64) -> Result<(), StoreError> {
         self.file.write_all_at(&encode(group), 0).map_err(|error| {
             tracing::error!(%error, "writing SYNCED failed; the store refuses writes until restarted");
@@ -89,7 +90,7 @@ impl Synced {
         Ok(())
     }
 
-    /// The last group that was recorded.
+    /// The number of the last commit group that was recorded as durable.
     pub(super) fn group(&self) -> u64 {
         self.group
     }

@@ -20,13 +20,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 const MEMTABLE_BYTES: u64 = 8 << 20;
 /// Limit on the total size of the journals.
 const JOURNAL_BYTES_MAX: u64 = 64 << 20;
-/// Table files kept open, capped at an eighth of the descriptor limit. fjall's default of 900, with its other files and
-/// the sockets, exceeds the usual limit of 1024. The transport keeps up to 512 descriptors free of client sockets, for
-/// these files, the 128 that the segment log keeps open, and others.
+/// The most table files that fjall keeps open; it is also capped at an eighth of the process's descriptor limit.
+/// fjall's default of 900, with its other files and the sockets, exceeds the usual limit of 1024. The transport leaves
+/// up to 512 descriptors unused by client sockets. They are for these files, the 128 that the segment log keeps open,
+/// and others.
 const CACHED_FILES: u64 = 128;
 /// Size of the block cache.
 ///
-/// Workspaces need no shares of it: their state is in the shards' memory, and a miss costs only one read of a file.
+/// The cache is not divided between workspaces, because their state is in the shards' memory, and a miss costs only one
+/// read of a file.
 const CACHE_BYTES: u64 = 32 << 20;
 
 /// The length of the longest key. fjall panics on longer ones.
@@ -85,7 +87,8 @@ impl Tables {
         self.control.disk_space() + self.db.write_buffer_size()
     }
 
-    /// While a [copy](super::rewrite) is being made: the keys written since its snapshot.
+    /// Locks the set of keys that were written since a [rewrite](super::rewrite) took its snapshot of the database. It
+    /// is `None` unless a rewrite is in progress.
     pub(super) fn changed(&self) -> MutexGuard<'_, Option<HashSet<Vec<u8>>>> {
         self.changed.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -159,7 +162,8 @@ pub(super) fn directory_entry(stored: &Bytes) -> Result<(RealmId, Bytes), StoreE
     entry().ok_or(StoreError::Damaged)
 }
 
-/// The value of [`GROUP_KEY`]. It marks the start of a commit group in the journal.
+/// The value of [`GROUP_KEY`]. It is the first item of each commit group (the requests that share one fjall batch and
+/// one sync), and so marks the group's start in the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct GroupMark {
     /// The group's number.
