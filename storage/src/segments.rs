@@ -4,7 +4,7 @@
 //! segment is *hot* while its index is in memory only. Once its writer has moved on, usually because it is full, it is
 //! *sealed*: it gets an index file and an entry in the manifest, which is kept in the control store. Commits have
 //! log-wide numbers (`lsn`), records have sequence numbers within their stream (`seq`), and a realm's *usage* is the
-//! bytes that count against its log budget.
+//! bytes that count against its storage quota for the log.
 //!
 //! | Module | Purpose |
 //! | --- | --- |
@@ -99,18 +99,19 @@ use std::thread::{self, JoinHandle};
 pub(crate) const REQUESTS_MAX: usize = 4096;
 /// Capacity of the read queue; further reads are refused.
 ///
-/// A shard has only a few pages of history here, which it shares between workspaces. Every other read is short, and a
-/// connection waits for it before it asks again. So no workspace can fill the queue within a limit on connections below
-/// this capacity.
+/// A shard has only a few reads of message history in this queue, and divides them between its workspaces. Every other
+/// read is short, and a connection waits for it before it asks again. So a workspace cannot fill the queue if its limit
+/// on connections is below this capacity.
 const READS_MAX: usize = 4096;
 /// One preallocation takes at most 1/`PREALLOCATION_DIVISOR` of the free space above the reserve, unless the commit
 /// needs more.
 const PREALLOCATION_DIVISOR: u64 = 4;
 /// Reader threads.
 const READERS: usize = 2;
-/// Cores for each writer thread. One writer has the CPU for more than twice as many shards, but also waits for the disk.
+/// The log starts one writer thread for this many cores. A writer has enough CPU to serve more than twice as many
+/// shards, but it also spends time waiting for the disk.
 const CORES_PER_WRITER: usize = 2;
-/// The most writer threads. One thread seals the segments of all.
+/// The most writer threads. A single maintenance thread has to seal (index) the full segments of all of them.
 const WRITER_THREADS_MAX: usize = 16;
 
 /// Settings of a log.
@@ -123,7 +124,7 @@ pub(crate) struct Options {
     pub(crate) reserve_bytes: u64,
     /// Number of writer threads.
     pub(crate) writers: usize,
-    /// A writer passes batches on to the next while more than this many bytes wait for it.
+    /// While more than this many bytes are queued for a writer thread, new batches go to the next writer instead.
     pub(crate) spill_bytes: usize,
     pub(crate) direct: direct::Limits,
 }
@@ -136,7 +137,7 @@ impl Options {
             segment_bytes,
             reserve_bytes,
             writers: cores.div_ceil(CORES_PER_WRITER).min(WRITER_THREADS_MAX),
-            // The batches of about three saturated shards.
+            // This is about what three saturated shards have in flight together.
             spill_bytes: 2 << 20,
             direct: direct::Limits::default(),
         }
@@ -191,7 +192,7 @@ struct Core {
     synced: Synced,
     writers: Vec<Writer>,
     assignments: Mutex<Assignments>,
-    /// More than one writer has been used, in this run or an earlier one.
+    /// Whether any writer thread but the first has been given a batch, in this process or before a restart.
     has_spilled: AtomicBool,
     bypass: Arc<Bypass>,
     maintenance: Maintenance,
@@ -344,8 +345,9 @@ pub(crate) struct SegmentLog {
 }
 
 impl SegmentLog {
-    /// Saves memory until the log is closed: a segment ends early if it holds many streams or records, and none is compacted. Small
-    /// segments are merged after the next opening.
+    /// Switches the log to a mode that saves memory during an import, until the log is closed. A segment then ends
+    /// early if it holds many streams or records, and no segment is compacted. The resulting small segments are merged
+    /// after the next opening.
     pub(crate) fn begin_import(&self) {
         self.core.is_importing.store(true, Ordering::Relaxed);
     }
@@ -395,7 +397,7 @@ impl SegmentLog {
             jobs_closed: AtomicBool::new(false),
         });
 
-        // Each writer resumes its last segment if it can. All other hot segments are sealed now.
+        // Each writer resumes its last segment if it can. All other unsealed segments are queued for sealing now.
         let mut open = recovered.open;
         let mut opened = Vec::with_capacity(options.writers);
         for writer in 0..options.writers {

@@ -5,11 +5,11 @@ use super::format::Entry;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The kernel's own read-ahead covers pages below this size.
+/// Nothing is read ahead after a read of fewer record bytes than this, because the kernel's own read-ahead covers it.
 const PAGE_BYTES_MIN: u64 = 64 << 10;
 /// The kernel shortens a request to what the disk takes at once, so a range is requested in parts.
 const REQUEST_BYTES: u64 = 256 << 10;
-/// Limit on what is fetched for one reader.
+/// The most bytes that are read ahead after one read.
 const AHEAD_BYTES_MAX: u64 = 4 << 20;
 
 /// The part of a segment that the next read will probably want.
@@ -19,7 +19,8 @@ pub(super) struct Ahead {
 }
 
 impl Ahead {
-    /// Asks the kernel to cache the range. That allocates pages, so the reader should have its answer first.
+    /// Asks the kernel to cache the range. That takes time to allocate pages, so call it after the current read has
+    /// been answered.
     pub(super) fn request(self) {
         for at in self.range.clone().step_by(REQUEST_BYTES as usize) {
             self.file.will_read(at, REQUEST_BYTES.min(self.range.end - at));
@@ -27,8 +28,9 @@ impl Ahead {
     }
 }
 
-/// The range to read ahead after a page with these entries of one segment, which is twice as long as the page. `None` for
-/// a small page, or if most of the range would be records of other streams.
+/// The byte range of a segment to read ahead after a read that returned the records in `page`. The range follows those
+/// records and is twice as long as their span, up to [`AHEAD_BYTES_MAX`]. Returns `None` for a small read, or if most
+/// of the range would probably be records of other streams.
 pub(super) fn following<'a>(page: impl Iterator<Item = &'a Entry>) -> Option<Range<u64>> {
     let mut begin = u64::MAX;
     let mut end: u64 = 0;

@@ -1,8 +1,8 @@
 //! A writer thread. It does group commit: the requests that arrived during the last sync become one commit, of up to
-//! [`COMMIT_BYTES_MAX`], with one sync. It moves on to a new segment when the open one is full or an
-//! erasure asks for that. Below the reserve of disk space it refuses batches that append, and below an eighth of it all
-//! others too. After a failed write the requests are not committed and the next commit may succeed. After a failed sync
-//! their outcome is unknown, and all writes are refused until a restart.
+//! [`COMMIT_BYTES_MAX`], with one sync. It moves on to a new segment when the open one is full or an erasure asks for
+//! that. When free disk space is below the reserve it refuses batches that append records, and below an eighth of the
+//! reserve it refuses all batches. After a failed write the requests are not committed and the next commit may succeed.
+//! After a failed sync their outcome is unknown, and all writes are refused until a restart.
 //!
 //! A commit becomes visible only once it is durable, and starts only after the previous one is. So only a segment's
 //! last commit can be torn.
@@ -31,7 +31,8 @@ const BATCH_BYTES_MAX: usize = 1 << 30;
 const ENTRIES_MAX: usize = 1 << 19;
 /// During an import a segment also ends at this many streams. Each takes about 500 bytes in its in-memory index.
 const IMPORTED_STREAMS_MAX: usize = 8192;
-/// During an import a segment ends at this many records, once it is too large to be merged later.
+/// During an import a segment ends at this many records, provided that it is already too large for a compaction to
+/// merge it as a small segment.
 const IMPORTED_ENTRIES_MAX: usize = 1 << 15;
 /// On a full disk, a deletion ends the open segment if that holds records and has reached 1/`EARLY_END_DIVISOR` of the
 /// segment size, because only sealed segments can be compacted.
@@ -104,7 +105,8 @@ impl Committer {
         let mut batches = Vec::with_capacity(requests.len());
         let mut answers = Vec::with_capacity(requests.len());
 
-        // A full disk, and its recovery, are detected without a write. Deletions may still use most of the reserve.
+        // Free space is checked before each commit, so no write has to fail to show that the disk is full, or succeed
+        // to show that it has room again. Deletions may still use most of the reserved space.
         let is_full = !self.core.has_room(Purpose::Records);
         let mut commit_bytes = COMMIT_OVERHEAD;
         for Request {
@@ -130,7 +132,8 @@ impl Committer {
             self.core.writers[self.writer].progress.end();
             result
         } else if self.is_end_requested() {
-            // An erasure sends an empty batch to have the open segment ended.
+            // An erasure of deleted data can rewrite only sealed segments, so it sends an empty batch to make this
+            // writer end its open segment.
             self.end_segment(is_full)
         } else {
             Ok(())
@@ -142,7 +145,8 @@ impl Committer {
         }
     }
 
-    /// Whether an erasure waits for the open segment to end.
+    /// Whether an erasure of deleted data has asked this writer to end its open segment, so that it can be sealed and
+    /// rewritten.
     fn is_end_requested(&self) -> bool {
         let through = self.core.writers[self.writer].end_through.load(Ordering::Relaxed);
         self.open.as_ref().is_some_and(|open| open.of.number <= through)
@@ -330,7 +334,8 @@ impl Committer {
         core.maintenance.seal_failed.store(false, Ordering::Relaxed);
         loop {
             let full = maintenance::complete(core);
-            // An import keeps only one index waiting, unless sealing is very slow.
+            // To save memory, an import waits until all earlier segments are sealed, so that only one in-memory index
+            // waits for sealing at a time. It stops insisting on that if sealing fails or is very slow.
             let is_frugal = core.is_importing.load(Ordering::Relaxed)
                 && begun.elapsed() < MAINTENANCE_TIMEOUT
                 && !core.maintenance.seal_failed.load(Ordering::Relaxed);

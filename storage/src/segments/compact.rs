@@ -1,11 +1,12 @@
 //! Compaction frees the space of deleted records: it rewrites sealed segments that are at least half deleted (an eighth
 //! on a full disk), with their live records sorted by stream and number. Small segments are merged too, if that makes
-//! at least four inputs. A deletion is itself an entry in the log. It is carried over while another segment holds its
-//! records, or while it is what records a stream's head; for a queue or inbox, the kind's floor is raised instead. This
+//! at least four inputs. A deletion is itself an entry in the log. It is carried over into the new segments while
+//! another segment still holds the deleted records, or while it is the only evidence of the highest number that its
+//! stream has used. For a queue or inbox, that number is recorded in the kind's floor (`Kind::floor`) instead. This
 //! file also counts each segment's deleted (*dead*) bytes, by which the inputs are chosen.
 //!
-//! It works on private files, in small steps with pauses, and blocks nobody. One control commit switches to the new
-//! segments. Reads in progress keep the old files open.
+//! Compaction writes files that no reader sees yet, in small steps with pauses, and blocks nobody. One commit of the
+//! manifest switches to the new segments. Reads in progress keep the old files open.
 
 use super::cursor::{Cursor, Source};
 use super::index::{Position, Row};
@@ -27,14 +28,15 @@ use std::time::Instant;
 
 /// Bytes of records that are read and written in one step.
 const STEP_BYTES: usize = 256 * 1024;
-/// A compaction has a quarter of the time at most.
+/// A compaction pauses three times as long as each step took, up to 50 ms, so that it works about a quarter of the
+/// time.
 const PACE: Pace = Pace::pausing(3).at_most_ms(50);
 /// A segment is rewritten once 1/`DEAD_DIVISOR` of its record bytes are dead (deleted), or 1/`DEAD_DIVISOR_DISK_FULL`
 /// on a full disk.
 const DEAD_DIVISOR: u64 = 2;
 const DEAD_DIVISOR_DISK_FULL: u64 = 8;
-/// Segments with less than 1/`SMALL_DIVISOR` of the segment size live are merged, in compactions of `SMALL_COUNT` or
-/// more inputs.
+/// A segment is *small* if its live records take less than 1/`SMALL_DIVISOR` of the target segment size. Small segments
+/// are merged only in a compaction that has `SMALL_COUNT` or more inputs.
 pub(super) const SMALL_DIVISOR: u64 = 4;
 const SMALL_COUNT: usize = 4;
 /// The most segments that one compaction rewrites.
@@ -43,7 +45,7 @@ const INPUTS_MAX: usize = 16;
 /// A stream's index rows in the input segments.
 type StreamRows = Vec<(Arc<Sealed>, Row)>;
 
-/// Why a compaction ended early. The view is unchanged.
+/// Why a compaction ended early. Readers then still see the old segments.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Stopped {
     #[error("the log is being closed")]
@@ -54,8 +56,8 @@ pub(super) enum Stopped {
     Io(#[from] io::Error),
 }
 
-/// Live bytes that one compaction may copy: half of the free space above the deletions' reserve, as indexes need space
-/// too.
+/// The most bytes of live records that one compaction may copy. It is half of the free space above what even deletions
+/// must leave free, because the indexes need space too.
 pub(super) fn room(core: &Core) -> u64 {
     // If free space is unknown, attempt the write.
     let free = core.files.disk.free_bytes(&core.files.folder);
@@ -93,7 +95,7 @@ pub(super) fn candidates(core: &Core) -> Vec<Arc<Sealed>> {
         .filter(|segment| is_dead(segment) || is_small(segment))
         .cloned()
         .partition(|segment| is_dead(segment));
-    // Cached keys, because concurrent deletions must not change the order during the sort.
+    // The sort keys are cached, because concurrent deletions must not change the order during the sort.
     dead.sort_by_cached_key(|segment| live(segment));
 
     let mut take = |segments: Vec<Arc<Sealed>>| {
@@ -210,7 +212,8 @@ pub(super) fn compact(core: &Arc<Core>, inputs: &[Arc<Sealed>]) -> Result<(), St
     for output in &outputs {
         change.set(output.sealed.of.number, output.state);
     }
-    // If the commit's outcome is unknown, both the old and the new files stay, and the next start decides.
+    // If the commit's outcome is unknown, both the old and the new files stay. The next start keeps those that the
+    // manifest lists.
     if let Err(error) = change.commit(&*core.control) {
         if error == StoreError::NotCommitted {
             give_up(&outputs);
@@ -257,7 +260,8 @@ fn write_outputs(
         let route = core.reader.current_route(stream)?;
         copy(core, stream, &route, &entries, rewriter, outputs)?;
 
-        // The copying may have paused to seal another writer's segment, with records that these deletions hide.
+        // Look up the stream's segments again. While the copying paused, another writer's segment may have been sealed,
+        // with records that these deletions must go on hiding.
         let route = core.reader.current_route(stream)?;
         let dropped = keep_deletions(core, stream, &route, &deletions, inputs, rewriter)?;
         if let (Some(floor), Some(dropped)) = (kind.floor(), dropped) {
@@ -266,7 +270,9 @@ fn write_outputs(
         }
     }
 
-    // A dropped deletion may have recorded the head of a queue or inbox. The floor of its kind now does that.
+    // A dropped deletion may have been the only evidence of the highest number that a queue or inbox has used. Raise
+    // the floor of its kind to that number, so that it is not used again. A floor is stored as a deletion in a stream
+    // of its own.
     for (floor, highest) in floors {
         if Some(highest) > core.reader.own_head(floor)? {
             let mut ranges = Ranges::default();
@@ -332,8 +338,9 @@ fn copy(
     }
 }
 
-/// Keeps the deletions that other segments still need, and the one that records the stream's head unless its kind has a
-/// floor for that. Returns the highest number among those it drops.
+/// Carries over the stream's deletions that are still needed: those whose records are in a segment outside `inputs`,
+/// and the one that records the highest number the stream has used. Queues and inboxes do not need the latter, since
+/// the caller raises their kind's floor. Returns the highest number among the deletions that are dropped.
 fn keep_deletions(
     core: &Core,
     stream: Stream,

@@ -22,7 +22,8 @@ const PIECE_BYTES: u64 = 256 * 1024;
 /// Index blocks read at once during a scan.
 const BLOCKS_AHEAD: usize = 4;
 
-/// An iterator over a stream's index entries in one segment, hot or sealed (`Cold`).
+/// An iterator over a stream's index entries in one segment. The index is in memory (`Hot`), or in the index file of a
+/// sealed segment (`Cold`).
 pub(super) enum Source {
     Hot {
         /// The segment's number.
@@ -45,7 +46,7 @@ pub(super) enum Source {
 }
 
 impl Source {
-    /// A source for one row of a sealed segment.
+    /// A source for the entries that one row of a sealed segment's index points to.
     pub(super) fn cold(sealed: &Arc<Sealed>, row: Row) -> Self {
         Self::Cold {
             sealed: sealed.clone(),
@@ -242,7 +243,8 @@ impl Cursor {
 
             let source = &mut self.sources[n];
             let Some(entry) = source.peek() else {
-                // Its number may have been only a lower bound, so compare the sources again after loading.
+                // The source has no entry loaded, so its `next_seq` may have been only a lower bound. Load one, and
+                // compare the sources again.
                 source.fill()?;
                 continue;
             };

@@ -13,18 +13,20 @@ use std::time::Instant;
 
 /// The memory of a direct write begins at a multiple of this many bytes, which suits every block size in use.
 pub(super) const MEMORY_ALIGN: usize = 4096;
-/// By default, writes up to this rate are no flood. The first read of a flood comes from the disk, so the cache is given up
-/// only where it would soon be the log's limit.
+/// By default, writes up to this rate go through the page cache. A sustained higher rate is a *flood*, and bypasses it.
+/// The first read of such records comes from the disk, so the cache is given up only at rates where it would soon limit
+/// the log's throughput.
 const CACHED_BYTES_PER_S: u64 = 1 << 30;
-/// Each byte that is read lets this many into the cache, so that what readers keep up with stays there.
+/// Each byte that is read allows this many more written bytes into the page cache, so that writes stay cached as long
+/// as readers keep up with them.
 const CACHED_PER_BYTE_READ: u64 = 2;
 
 /// When writes bypass the page cache.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// Bytes above the cached rate after which a flood begins.
+    /// How many bytes may be written in excess of the allowed rate before writes begin to bypass the cache.
     pub(crate) burst_bytes: u64,
-    /// Writes below this size always use the cache, because a direct one is another wait for the disk.
+    /// Writes below this size always use the cache, because a direct write adds a wait for the disk to the commit.
     pub(crate) write_bytes_min: usize,
     /// The size of the cache's pages.
     pub(crate) page_bytes: usize,
@@ -49,7 +51,8 @@ struct Level {
     measured_at: Instant,
 }
 
-/// Detects a flood with a leaky bucket, and writes accordingly.
+/// Decides whether each write goes through the page cache or uses direct I/O. A leaky bucket detects a *flood*, a
+/// sustained high rate of writes, during which large writes bypass the cache.
 pub(super) struct Bypass {
     limits: Limits,
     /// The rate at which the bucket leaks.
@@ -76,18 +79,20 @@ impl Bypass {
         self.direct_bytes.load(Relaxed)
     }
 
-    /// Replaces [`CACHED_BYTES_PER_S`]. With `u64::MAX` nothing is a flood.
+    /// Sets the write rate above which the cache is bypassed, in place of [`CACHED_BYTES_PER_S`]. With `u64::MAX` it
+    /// never is.
     pub(super) fn set_cached_rate(&self, bytes_per_s: u64) {
         self.cached_bytes_per_s.store(bytes_per_s, Relaxed);
     }
 
-    /// Counts bytes of records that were read.
+    /// Notes that this many bytes of records were read, which lets more writes go through the page cache.
     pub(super) fn was_read(&self, bytes: usize) {
         let mut level = self.level.lock().unwrap_or_else(PoisonError::into_inner);
         level.bytes = level.bytes.saturating_sub(bytes as u64 * CACHED_PER_BYTE_READ);
     }
 
-    /// Counts a write, and returns whether it is part of a flood.
+    /// Adds a write to the leaky bucket. Returns whether writes have exceeded the allowed rate by so much that this one
+    /// should bypass the cache.
     fn is_flood(&self, bytes: usize, now: Instant) -> bool {
         let mut level = self.level.lock().unwrap_or_else(PoisonError::into_inner);
         let seconds = now.saturating_duration_since(level.measured_at).as_secs_f64();
@@ -95,7 +100,7 @@ impl Bypass {
         let leaked = (seconds * rate as f64) as u64;
         let filled = level.bytes.saturating_sub(leaked) + bytes as u64;
 
-        // The level is capped so that a flood ends soon, however large it was.
+        // The level is capped so that writes return to the cache soon after the rate drops, however long it was high.
         level.bytes = filled.min(2 * self.limits.burst_bytes);
         level.measured_at = now;
         filled > self.limits.burst_bytes && rate != u64::MAX
@@ -135,7 +140,8 @@ impl Bypass {
                 self.direct_bytes.fetch_add(direct_bytes as u64, Relaxed);
                 file.write_at(&bytes[tail_at..], at + tail_at as u64)
             }
-            // Some file systems refuse only the write, as for a block size above that of a page.
+            // Some file systems allow opening for direct I/O but refuse the write, for example if their block size
+            // exceeds the page size.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => fall_back(&error, file, bytes, at),
             Err(error) => Err(error),
         }
@@ -148,7 +154,8 @@ fn fall_back(error: &io::Error, file: &dyn DiskFile, bytes: &[u8], at: u64) -> i
     file.write_at(bytes, at)
 }
 
-/// How many bytes of `buffer` to leave unused, so that the rest can be written directly at offset `at`.
+/// How many bytes at the start of `buffer` to leave unused, so that the rest has the memory alignment that direct I/O
+/// needs for a write at file offset `at`.
 pub(super) fn skip(buffer: &[u8], at: u64) -> usize {
     (at as usize).wrapping_sub(buffer.as_ptr().addr()) % MEMORY_ALIGN
 }

@@ -138,7 +138,7 @@ impl DiskFile for File {
     }
 
     fn will_read(&self, at: u64, bytes: u64) {
-        // Only advice: the read itself reports a failure.
+        // The result is ignored, since this is only advice. The later read reports any failure itself.
         let _ = rustix::fs::fadvise(self, at, NonZero::new(bytes), rustix::fs::Advice::WillNeed);
     }
 

@@ -1,7 +1,8 @@
-//! Erasure removes every deleted record from the log's files, however little space that frees. A caller first has the
-//! open segments ended that may hold deleted records, and then waits for a pass on the maintenance thread. The pass seals the
-//! ended segments and compacts, one at a time, each segment that holds a deleted record or the deletions of a queue or
-//! inbox. That also removes emptied queues and inboxes. It fails if a segment's live records exceed [`compact::room`].
+//! Erasure removes every deleted record from the log's files, however little space that frees. The caller first makes
+//! the writers end their open segments, if those may hold deleted records, and then waits for a *pass* on the
+//! maintenance thread. The pass seals the ended segments and compacts, one at a time, each segment that holds a deleted
+//! record or the deletions of a queue or inbox. That also removes emptied queues and inboxes. The pass fails if a
+//! segment's live records exceed [`compact::room`].
 
 use super::compact::{self, Stopped};
 use super::maintenance::{self, Task};
@@ -17,7 +18,7 @@ use std::time::Duration;
 /// How often a waiting caller checks whether the log has been closed.
 const RECHECK: Duration = Duration::from_millis(20);
 
-/// Receives the result of a pass.
+/// The channel on which a caller receives the result of an erasure pass.
 pub(super) type Waiter = mpsc::Sender<Result<(), StoreError>>;
 
 /// A handle that requests erasure without keeping the log open.
@@ -34,7 +35,9 @@ impl LogEraser {
     pub(crate) fn erase(&self) -> Result<(), StoreError> {
         let core = &self.0;
 
-        // With one writer, a deleted record in a hot segment has its deletion in a hot segment too.
+        // Find the unsealed segments that may hold deleted records. If only one writer was ever used, a deleted record
+        // in an unsealed segment has its deletion in an unsealed segment too. With several, the deletion may be sealed
+        // already, so every unsealed segment with records must end.
         let has_spilled = core.has_spilled.load(Ordering::Relaxed);
         let ends = |hot: &&Hot| !hot.held.deletes.is_empty() || (has_spilled && hot.held.entries > 0);
         let ending: Vec<(u64, usize)> = {
@@ -44,7 +47,8 @@ impl LogEraser {
         };
 
         for &(number, writer) in &ending {
-            // The segments of a writer that only an earlier run had are sealed anyway.
+            // If the log had more writers before a restart, the extra writers' segments were queued for sealing when it
+            // was opened.
             let Some(writer) = core.writers.get(writer) else {
                 continue;
             };
@@ -67,7 +71,8 @@ impl LogEraser {
             core.maintenance.request(Task::Compact);
         })?;
 
-        // The pass covers only sealed segments.
+        // An erasure pass covers only sealed segments, so the erasure has failed if one of the ended segments is still
+        // unsealed.
         let view = core.view.read();
         let is_unsealed = |(number, _): &(u64, usize)| view.hot.iter().any(|hot| hot.of.number == *number);
         if ending.iter().any(is_unsealed) {
@@ -80,7 +85,8 @@ impl LogEraser {
         self.0.closed()
     }
 
-    /// Sends a request and waits for its result. Polls for closure, because the log's threads answer nothing once ended.
+    /// Sends a request and waits for its result. Checks regularly whether the log has been closed, because its threads
+    /// answer nothing once they have ended.
     fn wait(&self, ask: impl FnOnce(Waiter)) -> Result<(), StoreError> {
         let (waiter, answer) = mpsc::channel();
         ask(waiter);
@@ -124,14 +130,16 @@ pub(super) fn serve(core: &Arc<Core>) {
 fn pass(core: &Arc<Core>) -> Result<(), Stopped> {
     maintenance::seal_complete(core)?;
     let counted = compact::count_all(core);
-    // Records first: a deletion is kept for as long as its records are in another segment.
+    // Deleted records are removed first, because a deletion cannot be dropped while another segment still holds its
+    // records.
     let records = rewrite_each(core, |segment| Ok(segment.dead_bytes.load(Ordering::Relaxed) > 0));
     let streams = rewrite_each(core, has_transient_deletions);
     core.files.disk.sync_folder(&core.files.folder)?;
     counted.and(records).and(streams)
 }
 
-/// Rewrites the segments that match now. A failure of one does not stop the others.
+/// Compacts, one at a time, each sealed segment for which `matches` is true at the time of the call. A failure of one
+/// does not stop the others.
 fn rewrite_each(core: &Arc<Core>, matches: fn(&Sealed) -> Result<bool, StoreError>) -> Result<(), Stopped> {
     let mut pending = Vec::new();
     let mut result = Ok(());
@@ -146,7 +154,8 @@ fn rewrite_each(core: &Arc<Core>, matches: fn(&Sealed) -> Result<bool, StoreErro
     drop(sealed);
 
     for number in pending {
-        // A pass can be long, and a busy log must not fill the disk meanwhile. This also merges what the pass leaves small.
+        // Erasure can take long, and a busy log must not fill the disk meanwhile, so ordinary compaction runs in
+        // between. That also merges the small segments that erasure leaves.
         maintenance::run_compaction(core);
         if core.tasks_closed() {
             return Err(Stopped::Closed);

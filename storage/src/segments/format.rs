@@ -4,8 +4,8 @@
 //! trailer (the *commit record*). Every byte is covered by a checksum or has a fixed value, so any flipped bit is
 //! detected.
 //!
-//! A *run* is consecutive records of one stream. A *usage* is a realm's total bytes in its log budget after the commit. A
-//! *writer* is one of the threads that append commits, each to its own segment.
+//! A *run* is consecutive records of one stream. A *usage* is the total bytes that count against a realm's storage
+//! quota after the commit. A *writer* is one of the threads that append commits, each to its own segment.
 
 use super::direct;
 use super::ranges::Ranges;
@@ -31,9 +31,10 @@ const ALIGN: usize = 8;
 const RUN_HEAD: usize = 48;
 const RECORD_HEAD: usize = 20;
 const DELETE_HEAD: usize = 40;
-/// Special id offset: the id was not found in the record, and is stored in the metadata instead.
+/// The value that a record's metadata has in place of its id's offset within the payload, if the id was not found
+/// there. The id is then stored in the metadata itself.
 const ID_IN_METADATA: u32 = u32::MAX;
-/// The highest offset at which a record is searched for its id.
+/// How far into a record's payload the encoder searches for the record's id, to avoid storing the id twice.
 const ID_OFFSET_MAX: usize = 128;
 
 /// How a segment was produced.
@@ -95,7 +96,8 @@ pub(super) struct Contents {
     /// was none. `None` in a rewritten segment, or if the difference between the two numbers does not fit in 32 bits.
     pub(super) previous: Option<u64>,
     pub(super) entries: Vec<Entry>,
-    /// Each run's stream and its number of consecutive `entries`.
+    /// How `entries` divides into runs of consecutive records of one stream: each run's stream and its number of
+    /// entries.
     pub(super) runs: Vec<(Stream, usize)>,
     pub(super) deletes: Vec<(Stream, Ranges)>,
     pub(super) usage: Vec<(RealmId, u64)>,
@@ -220,10 +222,11 @@ pub(super) const COMMIT_OVERHEAD: usize = COMMIT_HEAD + COMMIT_END + ALIGN;
 /// Encodes commits, reusing its buffers.
 #[derive(Debug, Default)]
 pub(super) struct Encoder {
-    /// The last encoded commit, from `start` on, which aligns it for a direct write.
+    /// Holds the last encoded commit from offset `start` on. The unused bytes before it align the commit for direct
+    /// I/O.
     buffer: Vec<u8>,
     start: usize,
-    /// Offset of the id in the last record, which is tried first for the next.
+    /// The offset at which the last record's payload contained its id. The next record's id is looked for there first.
     id_at: usize,
     /// Buffers recycled from an earlier commit.
     spare: Contents,
@@ -240,7 +243,8 @@ impl Encoder {
         self.buffer.capacity()
     }
 
-    /// Makes room for a commit of up to `bytes`. A commit that outgrows the buffer loses its alignment.
+    /// Makes room for a commit of up to `bytes`. If a commit outgrew the buffer, the reallocation would break its
+    /// alignment for direct I/O.
     pub(super) fn reserve(&mut self, bytes: usize) {
         self.start = 0;
         self.buffer.clear();
@@ -258,7 +262,8 @@ impl Encoder {
         lsn: u64,
         at: u64,
     ) -> Contents {
-        // The head stores the previous commit as a distance, with 0 for one that is unknown or too far back.
+        // The commit's header stores the previous commit's number as a distance from `lsn`, or 0 if that is unknown or
+        // too far back.
         let back = previous.map_or(0, |previous| u32::try_from(lsn - previous).unwrap_or(0));
         let mut contents = std::mem::take(&mut self.spare);
         contents.lsn = lsn;
@@ -430,8 +435,8 @@ fn encode_head_and_trailer(
     trailer[8..].copy_from_slice(&contents.lsn.to_le_bytes());
 }
 
-/// Finds the offset of an id within its record. An envelope contains its id, and storing that twice would add a tenth to
-/// a small one.
+/// Finds the offset of a record's id within its payload, trying `guess` first. An envelope contains its own id, and
+/// storing the id twice would add a tenth to the size of a small envelope.
 fn find_id(bytes: &[u8], id: &Hash, guess: usize) -> Option<usize> {
     let id = id.as_bytes();
     if bytes.get(guess..guess + Hash::LEN) == Some(id) {

@@ -17,7 +17,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Records, each with the cursor that follows it.
+/// The records to import, each with the cursor from which an import resumes after that record.
 pub(crate) type Records<'a> = Box<dyn Iterator<Item = Result<(Append, Vec<u8>), OpenError>> + 'a>;
 
 /// The source of an import.
@@ -28,8 +28,9 @@ pub(crate) trait Origin {
     /// Each realm's usage in bytes.
     fn usage(&self) -> Result<Vec<(RealmId, u64)>, OpenError>;
 
-    /// The source's lowest sequence number for new envelopes, if it may have lost envelopes. The new log is then marked
-    /// as a copy, so that it skips their numbers.
+    /// The source's lowest sequence number for new envelopes, if the source may have lost envelopes. The new log is
+    /// then marked as a copy, so that it skips ahead at its first opening and does not reuse the lost envelopes'
+    /// numbers.
     fn lost_from(&self) -> Option<u64> {
         None
     }

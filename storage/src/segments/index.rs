@@ -1,8 +1,9 @@
 //! Segment indexes: each stream's records and deletions, sorted by key, kind and sequence number. A hot segment's index
 //! is in memory. A sealed segment's is a file beside it, which can be rebuilt from the segment.
 //!
-//! Of an index file, only eight bytes per page of 63 rows (the *fence*) stay in memory. A lookup reads a page of rows,
-//! then the blocks of entries that it needs. Each page and block has its own checksum, since each is read alone.
+//! An index file has a *row* for each stream's records and another for its deletions, in pages of 63 rows. Only the
+//! first eight bytes of each page's first key (its *fence*) stay in memory. A lookup reads a page of rows, then the
+//! blocks of entries that it needs. Each page and block has its own checksum, since each is read alone.
 
 use super::disk::{self, Disk, DiskFile};
 use super::format::{Contents, Entry, FieldReader, VERSION};
@@ -28,13 +29,14 @@ const RANGE_BYTES: usize = 16;
 const CRC_BYTES: usize = 4;
 /// An index file is written and synced in pieces of this size.
 pub(super) const SYNC_BYTES: usize = 1 << 20;
-/// Encoding offers to pause each time it has produced this many bytes.
+/// While an index is encoded, the caller's `throttle` is called, and may pause, after each time this many bytes are
+/// produced.
 const STEP_BYTES: usize = 256 << 10;
 const PAGE: usize = 4096;
 const ROW_BYTES: usize = 64;
 const PAGE_ROWS: usize = 63;
 
-/// A stream's place in an index and in a listing.
+/// The key by which streams are sorted in an index and in a listing: the stream's key, then its kind.
 pub(super) type Position = ([u8; 32], Kind);
 
 /// The in-memory index of a segment that is not sealed yet, or whose index file is being rebuilt or verified.
@@ -63,7 +65,8 @@ impl MemoryIndex {
             let held = self.streams.entry(*stream).or_default();
             if held.is_empty() {
                 self.order.insert((stream.key, stream.kind));
-                // Many streams have one record, and a list would start with room for four.
+                // Reserve exactly what is needed. Many streams have only one record, and a `Vec` would start with room
+                // for four.
                 held.reserve_exact(run.len());
             }
             held.extend_from_slice(run);
@@ -88,7 +91,8 @@ impl MemoryIndex {
             let is_in_use = !entries.is_empty();
             let used = entries.len();
             entries.clear();
-            // Otherwise every stream that was ever busy would keep its peak.
+            // Shrink a list that was mostly unused. Otherwise every stream that was ever busy would keep its peak
+            // capacity.
             if entries.capacity() > 2 * used {
                 entries.shrink_to(used + used / 2);
             }
@@ -113,7 +117,8 @@ pub(super) struct SegmentVersion {
     pub(super) length: u64,
 }
 
-/// One stream's entries, or its deletions, in one segment.
+/// A row of a sealed segment's index file. It locates either one stream's record entries or its deleted ranges within
+/// that file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Row {
     stream: Stream,
@@ -165,7 +170,8 @@ impl Row {
         })
     }
 
-    /// The block that holds `seq`, if the row has it and has no gaps.
+    /// The block of entries that holds record `seq`, computed without reading. Returns `None` if the row's numbers have
+    /// gaps or do not include `seq`.
     pub(super) fn block_of(&self, seq: u64) -> Option<usize> {
         let is_dense = self.last - self.first < self.count.into();
         (is_dense && (self.first..=self.last).contains(&seq))
@@ -299,7 +305,7 @@ fn encode_deletions(out: &mut Vec<u8>, held: &MemoryIndex, rows: &mut Vec<Row>) 
     }
 }
 
-/// Appends the sorted rows in pages. Returns the encoded fences, one for each page.
+/// Appends the sorted rows in pages. Returns the encoded *fences*: the first eight bytes of each page's first key.
 fn encode_pages(out: &mut Vec<u8>, rows: &[Row]) -> Vec<u8> {
     let mut fences = Vec::with_capacity(rows.len().div_ceil(PAGE_ROWS) * 8);
     for page in rows.chunks(PAGE_ROWS) {
@@ -368,7 +374,8 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    /// Reads the header and fences. Returns `None` if the file is damaged or does not match `of`.
+    /// Reads an index file's header and its fences (the start of each page's first key). Returns `None` if the file is
+    /// damaged or does not match `of`.
     pub(super) fn read(file: &dyn DiskFile, of: &SegmentVersion) -> io::Result<Option<Self>> {
         let length = file.length()?;
         let mut head = [0; HEAD];
@@ -419,7 +426,7 @@ impl Summary {
         let deletions = rest.u32()?;
         let fences_crc = rest.u32()?;
 
-        // The pages of rows and a fence of eight bytes for each must end the file.
+        // The file must end with the pages of rows, followed by eight bytes of the first key of each page.
         let pages = u64::from(rows).div_ceil(PAGE_ROWS as u64);
         if found != *of || file_length != length || rows_at + pages * (PAGE as u64 + 8) != length {
             return None;

@@ -15,7 +15,8 @@ use std::sync::Arc;
 impl Reader {
     /// [`crate::Store::head`].
     pub(super) fn head(&self, stream: Stream) -> Result<Option<u64>, StoreError> {
-        // The floor is read last: the compaction that removes a stream raises it in the same step.
+        // The stream's own head is read before its kind's floor. A compaction that removes an empty stream raises the
+        // floor in the same step, so in this order at least one of the two reads sees the number.
         let own = self.own_head(stream)?;
         let floor = stream
             .kind
@@ -37,8 +38,8 @@ impl Reader {
         })
     }
 
-    /// [`crate::Store::streams`], by key and then by kind. It merges the segments' sorted streams, so a page visits only
-    /// those between its first and its last item.
+    /// Implements [`crate::Store::streams`], in order of key and then kind. It merges the sorted streams of all
+    /// segments, so one page of the listing visits only the streams between its first and its last item.
     pub(super) fn streams(
         &self,
         kind: Option<Kind>,
@@ -81,7 +82,8 @@ impl Reader {
                 continue;
             }
 
-            // Caching the route saves a lookup in every segment, here and for a caller that reads the stream next.
+            // The merge has just found the stream's rows in all sealed segments (its route). Caching them saves a
+            // lookup in every segment, here and for a caller that reads the stream next.
             self.remember(stream, generation, Route::of(rows)?, RouteUse::Listing);
             if let Some(head) = self.own_head(stream)? {
                 listed.push(Listed {
@@ -95,15 +97,16 @@ impl Reader {
     }
 }
 
-/// A sorted merge of the rows of all sealed segments in one generation of the view.
+/// A sorted merge of the index rows of all sealed segments. It is valid until the set of sealed segments changes, which
+/// `generation` detects.
 struct Merge {
     generation: u64,
     segments: Vec<Rows>,
-    /// The next position of each segment that has one.
+    /// A min-heap of the next stream in each segment that has rows left, with that segment's index in `segments`.
     next: BinaryHeap<Reverse<(Position, usize)>>,
 }
 
-/// The rows of one segment that have not been taken.
+/// The index rows of one sealed segment that the merge has not consumed yet.
 struct Rows {
     segment: Arc<Sealed>,
     page: VecDeque<Row>,

@@ -37,11 +37,11 @@ const TRANSIENT: [ErrorKind; 4] = [
 const PROBE_BYTES: u64 = 1 << 20;
 /// An index encoding buffer larger than this is freed after use.
 const INDEX_BYTES_KEPT: usize = 32 << 20;
-/// Memory is kept for the next segment only while segments fill faster than this.
+/// Index buffers are kept for reuse by the next segment only while segments fill up in less than this time.
 const BUSY_SEGMENT: Duration = Duration::from_secs(20);
 /// Sealing does not pause when more than this many segments wait for it.
 const THROTTLED_BACKLOG_MAX: usize = 2;
-/// Sealing and preallocation have half of the time at most.
+/// Sealing pauses as long as each step took, up to 5 ms, so that it works about half of the time.
 const PACE: Pace = Pace::pausing(1).at_most_ms(5);
 
 /// A task for the maintenance thread.
@@ -49,8 +49,8 @@ const PACE: Pace = Pace::pausing(1).at_most_ms(5);
 pub(super) enum Task {
     /// Seal the full segment with this number.
     Seal(u64),
-    /// Create a spare segment for this writer: its open one is half full, or a write failed and this tests for
-    /// recovery.
+    /// Create a spare segment, to be used next, for the writer with this number. It is requested when the writer's open
+    /// segment is half full, and after a failed write, to test whether writes work again.
     NextSegment(usize),
     /// Count new deletions, compact the segments that are worth it, and run an erasure pass if one is waited for.
     Compact,
@@ -74,7 +74,7 @@ pub(super) struct Maintenance {
     seal_attempted: Condvar,
     /// The mutex for waiting on `seal_attempted`. It guards no data.
     seal_wait: Mutex<()>,
-    /// Deletions not yet counted as dead bytes.
+    /// Recent deletions that have not yet been added to the `dead_bytes` of the segments that hold their records.
     deleted: Mutex<Vec<(Stream, Ranges)>>,
     /// Emptied in-memory indexes of sealed segments, for reuse by new ones.
     held: Mutex<Vec<MemoryIndex>>,
@@ -121,7 +121,7 @@ impl Maintenance {
 
     /// Queues a task. If the queue is full the task is dropped: a later commit or the next start requests it again.
     pub(super) fn request(&self, task: Task) {
-        // A flag keeps its task from being requested twice.
+        // `NextSegment` and `Compact` have a flag that keeps them from being queued twice.
         let flag = match task {
             Task::Seal(_) => None,
             Task::NextSegment(writer) => self.next_segment_wanted.get(writer),
@@ -177,7 +177,7 @@ impl Maintenance {
         let Ok(held) = Arc::try_unwrap(held) else { return };
         let emptied = held.emptied();
         let mut kept = lock(&self.held);
-        // One per writer is enough, since each has one open segment.
+        // Keeping one spare index per writer is enough, since each writer has one open segment.
         if kept.len() < self.next_segment_wanted.len() {
             kept.push(emptied);
         }
@@ -296,7 +296,8 @@ fn create_spare_segment(core: &Core, writer: usize) {
     }
 }
 
-/// The segments that are ready to be sealed: each writer's hot segments except its last.
+/// The numbers of the segments that are ready to be sealed: each writer's unsealed segments, except the newest, which
+/// it is still writing.
 pub(super) fn complete(core: &Core) -> Vec<u64> {
     let view = core.view.read();
     let has_later = |hot: &&Hot| {
@@ -368,8 +369,8 @@ pub(super) fn report(stopped: &compact::Stopped, what: &str) {
     }
 }
 
-/// Seals a segment after its writer's earlier ones, because the manifest's entry for a writer covers all earlier
-/// segments.
+/// Seals a segment, and first any earlier unsealed segments of its writer. The order matters because the manifest
+/// records only each writer's newest sealed segment, which implies that all earlier ones are sealed.
 fn seal_up_to(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
     let mut numbers: Vec<u64> = {
         let view = core.view.read();
@@ -447,7 +448,8 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
 
     let mut view = core.view.write();
     view.switch(&[number], [sealed]);
-    // The manifest now has these usages. The view keeps those that a later commit has changed meanwhile.
+    // The manifest now has these usages, so they are dropped from memory, except those that a later commit has changed
+    // meanwhile.
     for (realm, saved) in usage {
         if view
             .usage
@@ -459,7 +461,7 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
     }
     drop(view);
 
-    // An import writes other streams to each segment, so its index is not worth recycling.
+    // An import writes different streams to each segment, so the in-memory index is not worth recycling.
     if !core.is_importing.load(Ordering::Relaxed) {
         core.maintenance.recycle_memory_index(held);
     }
@@ -500,8 +502,9 @@ fn throttle(core: &Core, began: Instant) {
     }
 }
 
-/// Bytes of the segment's records that were deleted while it was hot. A deletion that another writer's segment has taken
-/// into its index file is counted only by the next start or erasure pass.
+/// The bytes of the segment's records that were deleted before it was sealed. This counts only the deletions in
+/// unsealed segments. A deletion in a segment that another writer has already had sealed is counted only by the next
+/// start or erasure pass.
 fn dead_bytes(core: &Core, sealed: &Sealed, held: &MemoryIndex) -> u64 {
     let view = core.view.read();
     let deletes = view.hot.iter().flat_map(|hot| &hot.held.deletes);

@@ -21,9 +21,11 @@ const FIRST_SEQ: &[u8] = b"first-seq";
 /// Key that marks a repaired or copied store until it is first opened.
 const COPIED: &[u8] = b"copied";
 
-/// Sequence numbers skipped if the clock cannot be used: more records than a log can have held.
+/// How many sequence numbers a repaired or copied store skips if the clock cannot be used to pick its first number. It
+/// is more records than a log can have held.
 const SKIPPED_SEQS: u64 = 1 << 32;
-/// More sequence numbers than a stream can use in a millisecond.
+/// The factor that turns the Unix time in milliseconds into a copied store's first sequence number. It is more numbers
+/// than a stream can use in a millisecond.
 const SEQS_PER_MS: u64 = 1 << 10;
 
 /// The first sequence number for new envelopes in a repaired or copied store that is first opened at `now`.
@@ -45,7 +47,7 @@ pub fn beyond(first: u64, now: SystemTime) -> u64 {
 /// Special writer number for segments produced by an import or a compaction.
 pub(super) const REWRITTEN: u64 = u32::MAX as u64;
 
-/// A realm's usage as of one commit.
+/// A realm's usage (the bytes that count against its storage quota) as of one commit.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Usage {
     /// The number of the commit that set the usage.
@@ -190,7 +192,8 @@ impl Change {
         self.begins_with(first, Some(Bytes::new()));
     }
 
-    /// Records the first number that was picked at open, and clears the mark of a copy.
+    /// Records the lowest number for new envelopes that a copied store picked at its first opening, and clears its mark
+    /// as a copy.
     pub(super) fn resume_at(&mut self, first: u64) {
         self.begins_with(first, None);
     }
@@ -223,7 +226,8 @@ impl Change {
     }
 }
 
-/// Commits [`Change::copied`] by itself.
+/// Durably marks the store as a copy of one whose envelope numbers began at `first`, so that its next opening skips the
+/// numbers that the original may have used. See [`Change::copied`].
 pub(crate) fn mark_copied(first: u64, control: &dyn ManifestStore) -> Result<(), StoreError> {
     let mut change = Change::default();
     change.copied(first);
@@ -243,6 +247,7 @@ pub(super) struct Manifest {
     pub(super) migrated: Option<Bytes>,
     /// See [`super::SegmentLog::first_seq`]; 0 if nothing ever set it.
     pub(super) first_seq: u64,
+    /// Whether the store is a copy or a repair that has not been opened yet, and so must still pick its first number.
     /// See [`Change::copied`].
     pub(super) is_copied: bool,
 }
@@ -295,8 +300,9 @@ pub(super) fn usage(control: &dyn ManifestStore, realm: &RealmId, done: crate::D
     );
 }
 
-/// Lists the first `max` realms after `after` whose usage is not 0. `recent` holds usages that override the manifest's. It
-/// must reach at least to its own `max`th realm with a usage above 0.
+/// Lists the first `max` realms after `after` whose usage is not 0. `recent` holds the usages that are newer than the
+/// manifest's, and override them. The caller may cut `recent` short, but not before it has `max` realms with a usage
+/// above 0.
 pub(super) fn usages(
     scan: &dyn Fn(Vec<u8>, usize) -> Result<Records, StoreError>,
     recent: BTreeMap<RealmId, u64>,

@@ -12,6 +12,6 @@ pub(crate) trait ManifestStore: Send + Sync {
 
     fn commit(&self, realm: RealmId, batch: ControlBatch, done: Done<Outcome>);
 
-    /// A repair needs the owner of each group to recompute the realms' usage.
+    /// Every directory entry of a kind. A repair needs the owner of each group to recompute the realms' usage.
     fn directory(&self, kind: DirectoryKind) -> Result<Vec<DirectoryEntry>, StoreError>;
 }

@@ -17,14 +17,16 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The route cache is cleared when it exceeds this many rows, deleted ranges and streams in total.
+/// The cache of [`Route`]s is cleared when it exceeds this many rows, deleted ranges and streams in total.
 ///
-/// That refuses nothing: the next read of a stream builds its route again.
+/// Clearing it makes no read fail: the next read of a stream builds its route again.
 const ROUTE_ROWS_MAX: usize = 256 * 1024;
-/// The most routes that stay cached only because a listing has passed their streams. It exceeds any caller's page size.
+/// The most [`Route`]s that stay cached only because a listing has visited their streams. It exceeds any caller's page
+/// size, so a caller that reads the streams of a page still finds their routes.
 pub(super) const LISTED_ROUTES_MAX: usize = 8192;
 
-/// A stream's index rows and deletions in the sealed segments.
+/// Where one stream's records are in the sealed segments: its index rows there, and the numbers that those segments
+/// record as deleted.
 pub(super) struct Route {
     pub(super) rows: Vec<(Arc<Sealed>, Row)>,
     pub(super) deleted: Ranges,
@@ -47,7 +49,8 @@ impl Route {
     }
 }
 
-/// A cache of the routes of recently read streams, valid for one generation of the view.
+/// A cache of the [`Route`]s of recently read streams. It is valid until the set of sealed segments changes, which
+/// `generation` detects.
 #[derive(Default)]
 struct Routes {
     generation: u64,
@@ -58,7 +61,7 @@ struct Routes {
     listed: VecDeque<Stream>,
 }
 
-/// What a route was built for, which decides how long it stays cached.
+/// What a [`Route`] was built for, which decides how long it stays cached.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RouteUse {
     Read,
@@ -168,7 +171,8 @@ impl Reader {
         {
             page.push(entry.index_entry());
 
-            // No other source can come between consecutive numbers, so those are taken without merging.
+            // No other segment can hold a record between two consecutive numbers, so a run of consecutive entries is
+            // taken from this segment without merging.
             let source = &mut cursor.sources[source];
             let (Source::Hot { entries, at, .. } | Source::Cold { entries, at, .. }) = source;
             let rest = entries[*at..].iter().zip(1..).take(max - page.len());
@@ -183,7 +187,8 @@ impl Reader {
         Ok(page)
     }
 
-    /// [`crate::Store::read`], and what to read ahead if a limit ended the page.
+    /// Implements [`crate::Store::read`]. If a limit ended the page, also returns the file range to read ahead for the
+    /// next page.
     pub(super) fn read(
         &self,
         stream: Stream,
@@ -269,7 +274,8 @@ impl Reader {
         })
     }
 
-    /// Calls `f` with the stream's route and a view of the same generation.
+    /// Calls `f` with the stream's [`Route`] and the locked [`View`], and ensures that both describe the same set of
+    /// sealed segments.
     pub(super) fn with_route<T>(
         &self,
         stream: Stream,
@@ -282,7 +288,8 @@ impl Reader {
             };
             let route = self.route(stream, generation, &sealed)?;
             let view = self.view.read();
-            // A segment that was sealed or rewritten meanwhile may be missing from both the route and the view.
+            // If a segment was sealed or rewritten meanwhile, its records may be missing from both the route and the
+            // view's unsealed segments. In that case, try again.
             if view.generation == generation {
                 return Ok(f(&route, &view));
             }
@@ -313,8 +320,9 @@ impl Reader {
         Ok(self.remember(stream, generation, Route::of(rows)?, RouteUse::Read))
     }
 
-    /// Caches a route, unless its generation is outdated. A listing's route soon makes room for the next, so that a pass
-    /// over all streams neither fills the cache nor displaces the busy ones.
+    /// Caches a route, unless the sealed segments have changed since `generation`. A route that a listing has built is
+    /// evicted after [`LISTED_ROUTES_MAX`] more such routes, so that listing all streams neither fills the cache nor
+    /// displaces the routes of busy streams.
     pub(super) fn remember(
         &self,
         stream: Stream,
@@ -352,7 +360,7 @@ impl Reader {
         self.routes.lock().expect("not poisoned").routes.len()
     }
 
-    /// The stream's route in the current view.
+    /// The stream's [`Route`] through the segments that are sealed now.
     pub(super) fn current_route(&self, stream: Stream) -> Result<Arc<Route>, StoreError> {
         let (generation, sealed) = {
             let view = self.view.read();
@@ -413,7 +421,8 @@ impl Reader {
     }
 }
 
-/// Adds the hot segments to `sources`. Returns `deleted` together with their deletions.
+/// Adds the stream's `wanted` entries in each unsealed segment to `sources`. Returns `deleted` together with the
+/// stream's deletions in those segments.
 fn add_hot(
     view: &View,
     stream: Stream,

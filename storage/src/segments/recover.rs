@@ -69,7 +69,7 @@ pub(super) struct Scan {
     pub(super) usage: Vec<(u64, RealmId, u64)>,
     /// Number and offset of each commit.
     pub(super) commits: Vec<(u64, usize)>,
-    /// The number of the writer's commit before the first one here, if recorded.
+    /// The number of the commit that the same writer made before this segment's first commit, if that is recorded.
     pub(super) previous: Option<u64>,
     /// The offset at which the chain of intact commits ends.
     pub(super) end: usize,
@@ -193,7 +193,8 @@ impl Scanned {
         self.view.switch(&[], sealed);
         self.synced.begin()?;
 
-        // Unacknowledged commits become visible now, so rewrite and sync them first.
+        // Intact commits that were never acknowledged become visible now. They may exist only in the page cache, so
+        // write and sync them again first.
         for Unacknowledged {
             path,
             file,

@@ -24,7 +24,9 @@ pub(super) fn release(core: &Arc<Core>, inputs: Vec<Arc<Sealed>>) {
             continue;
         }
 
-        // Space must be freed as fast as the log takes it.
+        // Space must be freed as fast as the log takes it. So the gradual shrinking stops, and the rest of the file is
+        // freed at once, if new segments are created faster than old ones are released, the log is closing, or the disk
+        // is full.
         let is_urgent = || {
             core.next_number.load(Relaxed) > first_number + released + 1
                 || core.tasks_closed()

@@ -1,5 +1,6 @@
 //! Streams that were [reset](crate::Store::reset). The log can never use a number twice in a stream, so a reset stream
-//! continues under a new, random key. The two keys change places: the new one names the emptied stream in listings.
+//! continues in the log under a new, random key. The two keys are swapped: requests for the original key go to the new
+//! one, and the old, emptied stream appears in listings under the new key.
 
 use super::ManifestStore;
 use crate::control::{ControlBatch, Write};
@@ -9,13 +10,14 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{PoisonError, RwLock};
 
-/// The control partition that holds the new key under each reset stream's kind and key.
+/// The control partition that records the resets. A record's key is a reset stream's kind and original key, and its
+/// value is the key that the stream now has in the log.
 pub(crate) const PARTITION: &str = "drover:streams";
 
-/// The pairs of streams that have changed places.
+/// Maps each stream that was reset to the random key under which it continues in the log, and back.
 #[derive(Default)]
 pub(crate) struct Renames {
-    /// Each pair in both directions.
+    /// Maps each reset stream to its replacement in the log, and each replacement to the original.
     pairs: RwLock<HashMap<Stream, Stream>>,
     /// Whether any stream was reset. Most stores have no such stream, and so never lock `pairs`.
     has_any: AtomicBool,
@@ -44,7 +46,7 @@ impl Renames {
         pairs.get(&stream).copied().unwrap_or(stream)
     }
 
-    /// Gives the streams of a batch the log's names.
+    /// Replaces each reset stream in `parts` with the stream under which it continues in the log.
     #[inline]
     pub(crate) fn apply(&self, parts: &mut [Part]) {
         if !self.has_any.load(Ordering::Acquire) {

@@ -18,7 +18,8 @@ impl SegmentLog {
         self.core.append(Request::new(parts.into(), realms, done));
     }
 
-    /// Appends a batch that belongs to no realm. With several writers it may overtake an unanswered one.
+    /// Appends a batch that belongs to no realm. Order is kept only within a realm, so with several writer threads this
+    /// batch may be committed before an earlier one that is still unanswered.
     pub(crate) fn append(&self, batch: Batch, done: Done<()>) {
         self.core.append(Request::new(batch, Vec::new(), done));
     }
@@ -27,7 +28,7 @@ impl SegmentLog {
         self.ask(move |reader| reader.head(stream), done);
     }
 
-    /// The head without the floor of the stream's kind.
+    /// The highest number that the stream itself has used, without raising it to the [floor](Kind::floor) of its kind.
     pub(crate) fn own_head(&self, stream: Stream, done: Done<Option<u64>>) {
         self.ask(move |reader| reader.own_head(stream), done);
     }
@@ -55,7 +56,8 @@ impl SegmentLog {
         done: Done<Vec<(RealmId, u64)>>,
     ) {
         let list = move |reader: &Reader| {
-            // The view is read before the manifest, because sealing moves values from the one to the other.
+            // The usages in memory are read before those in the manifest. Sealing moves them from memory to the
+            // manifest, so the other order could miss one.
             let view = reader.view.read();
             let rest = (after.clone().map_or(Unbounded, Excluded), Unbounded);
             let mut recent = BTreeMap::new();
@@ -134,7 +136,8 @@ impl SegmentLog {
         }
     }
 
-    /// Like [`Self::ask`]. Counts the bytes of the records as read, and reads ahead once they are delivered.
+    /// Like [`Self::ask`], for a read that returns records. It reports their size to the logic that decides on direct
+    /// I/O, and starts any read-ahead once the records are delivered.
     fn ask_records(
         &self,
         read: impl Fn(&Reader) -> Result<(Vec<Record>, Option<Ahead>), StoreError> + Send + 'static,

@@ -13,10 +13,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Target size of a commit. Here it only bounds the memory used.
+/// The target size of a commit in a rewritten segment. It only serves to bound the memory used.
 const COMMIT_BYTES: usize = 2 << 20;
 
-/// Bytes per sync in a paced rewrite. Small, because the writers' syncs wait behind it.
+/// The bytes that a throttled rewrite writes between two syncs. The amount is small, because the writer threads' syncs
+/// wait behind each of these.
 const PIECE_BYTES: usize = 64 << 10;
 
 /// Builds segments from records, in the order given.
@@ -88,7 +89,7 @@ impl<'a> Rewriter<'a> {
         }
     }
 
-    /// Adds deletions that must outlive the input segments.
+    /// Adds deletions from a compaction's input segments that are still needed after those segments are removed.
     pub(super) fn delete(&mut self, stream: Stream, ranges: Ranges) {
         self.pending_deletes.push((stream, ranges));
     }
@@ -109,6 +110,7 @@ impl<'a> Rewriter<'a> {
             None => index::write(&*self.files.disk, &path, &bytes)?,
         }
 
+        // The index is read back from its file, for the summary that readers keep in memory.
         let index = self.files.disk.open(&path)?;
         let summary = Summary::read(&*index, &part.of)?.ok_or_else(|| {
             io::Error::new(

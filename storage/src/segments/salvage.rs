@@ -27,9 +27,11 @@ type Locations = BTreeMap<u64, (u64, Entry)>;
 /// What to do with a compaction's output that the manifest does not list.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum UnlistedRewrites {
-    /// The manifest is complete, so the compaction was interrupted, and its sources still have the records.
+    /// Ignore the segment. The manifest is complete, so the compaction was interrupted, and its inputs still have the
+    /// records.
     Skip,
-    /// The manifest has lost commits. One of them may have listed the output, after which the sources were deleted.
+    /// Search the segment for records. The manifest has lost commits, and one of them may have listed the segment,
+    /// after which the compaction's inputs were deleted.
     Search,
 }
 
@@ -91,7 +93,8 @@ impl Salvage {
                 }
                 // The manifest has the salt even if the header is damaged.
                 (_, Some(State::Sealed { salt, .. })) => *salt,
-                // Without a salt, no commit can be parsed. A file without data is only an interrupted creation.
+                // Without the salt from the header or the manifest, no commit can be parsed, so the segment is lost. A
+                // file without data is no loss, since its creation was only interrupted.
                 (None, None) if bytes.iter().skip(SEGMENT_HEAD).any(|byte| *byte != 0) => {
                     tracing::error!(file = %path.display(), "this segment's header is damaged");
                     salvage.lost += 1;
@@ -211,7 +214,8 @@ impl Origin for Salvage {
             })
         });
 
-        // A salvage is imported into an empty store in one run, so a cursor can only mean that it has finished.
+        // A repair imports these records into an empty store and is never resumed. So a cursor can only mean that the
+        // import has finished, and nothing is left.
         let skipped = if cursor.is_some() { usize::MAX } else { 0 };
         Box::new(all.skip(skipped).map(|(stream, (number, entry))| {
             let path = self.files.segment_path(*number);

@@ -21,7 +21,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A log's contents and the recovery steps that it needs. None of them has been applied.
+/// A log's contents and the recovery steps that it needs. None of those steps has been applied yet.
 pub(super) struct Scanned {
     pub(super) files: Arc<Files>,
     pub(super) store: [u8; 16],
@@ -242,7 +242,7 @@ impl Scanned {
             };
             let writer = head.writer as usize;
             if head.kind == SegmentKind::Rewritten {
-                // Left by an interrupted compaction.
+                // An interrupted compaction has left this segment: it is rewritten, but the manifest does not list it.
                 self.obsolete.push(number);
                 continue;
             }
@@ -278,7 +278,8 @@ impl Scanned {
             }
 
             let before = self.found[writer];
-            // If an earlier segment is torn, that is reported below instead of the gap.
+            // If an earlier segment of this writer ends in unparsable bytes, that damage is reported below, instead of
+            // the missing commits.
             let follows_torn_segment = torn
                 .iter()
                 .any(|other| other.writer == writer && other.number != number);

@@ -27,7 +27,7 @@ use std::time::Instant;
 const STEP_BYTES: usize = 256 << 10;
 /// Steps between syncs, so that no sync occupies the disk for long.
 const STEPS_PER_SYNC: usize = 8;
-/// A copy has a third of the time at most.
+/// Copying pauses twice as long as each step took, up to 20 ms, so that it works about a third of the time.
 const PACE: Pace = Pace::pausing(2).at_most_ms(20);
 
 /// A point-in-time view of a log.
@@ -107,7 +107,8 @@ impl LogSnapshot {
 
         let mut change = Change::default();
         let list = manifest::load(control).map_err(store_failed)?;
-        // The manifest is committed before the view changes, so it may be ahead of the snapshot.
+        // Sealing and compaction commit the manifest before readers see the change, so the manifest may be ahead of the
+        // snapshot. Its entries for segments that are not copied are dropped.
         let listed: HashMap<u64, State> = list.segments.into_iter().collect();
         let is_sealed = |number| matches!(listed.get(&number), Some(State::Sealed { .. }));
         for number in listed.keys() {
@@ -145,7 +146,8 @@ impl LogSnapshot {
             }
         }
 
-        // The copy's `SYNCED` names each writer's last commit among the unsealed segments.
+        // The copy's `SYNCED` file must record each writer's last commit in the unsealed segments, so that opening the
+        // copy treats those commits as acknowledged.
         let (synced, _) = Synced::open(&*files.disk, folder, &self.store)?;
         let mut acknowledged: HashMap<usize, u64> = HashMap::new();
         for prefix in &self.prefixes {

@@ -16,12 +16,12 @@ pub(super) const WRITERS_MAX: usize = 64;
 const ENTRY_BYTES: usize = 16;
 const BYTES: usize = WRITERS_MAX * ENTRY_BYTES;
 
-/// The open file.
+/// The log's open `SYNCED` file, which records the number of each writer's last durable commit.
 pub(super) struct Synced {
     file: Arc<dyn DiskFile>,
     path: PathBuf,
     store: [u8; 16],
-    /// An operator replaced the file with an empty one, to skip the check.
+    /// Whether the file is empty. An operator may replace it with an empty file, to skip the check for lost commits.
     is_empty: bool,
 }
 

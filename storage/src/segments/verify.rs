@@ -63,11 +63,12 @@ pub(crate) fn verify(
 struct Verification<'a> {
     files: &'a Files,
     store: [u8; 16],
-    /// The result of the scan at open, if the log can be opened.
+    /// The result of the inspection that opening the log would run. `None` if it shows that the log cannot be opened.
     scanned: Option<&'a Scanned>,
     /// Segments whose index the next opening rebuilds.
     unindexed: Vec<u64>,
-    /// Per writer: its last commit in the segments checked so far.
+    /// For each writer thread, by its number: the number of its last commit in the segments checked so far. The
+    /// writer's next segment must continue from that commit.
     last: HashMap<u32, u64>,
     findings: Findings,
 }

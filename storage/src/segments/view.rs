@@ -16,10 +16,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 
-/// Limit on cached open files of sealed segments. The transport keeps up to 512 descriptors from clients, and fjall
-/// caches up to 128.
+/// The most files of sealed segments that are kept open. The transport leaves up to 512 descriptors unused by client
+/// sockets, and fjall keeps up to 128 of those open for its own files.
 ///
-/// A segment holds the records of all workspaces, and a miss only opens the file again.
+/// The cache is not divided between workspaces, because a segment holds the records of all of them, and a miss only
+/// means opening the file again.
 const OPEN_FILES_MAX: usize = 128;
 
 /// A segment whose index is in memory: it is being written, or waits to be sealed.
@@ -28,7 +29,8 @@ pub(super) struct Hot {
     /// The writer's number.
     pub(super) writer: usize,
     pub(super) file: Arc<dyn DiskFile>,
-    /// The index. It is shared while the index file is written, when nothing is added any more.
+    /// The segment's in-memory index. The `Arc` is shared only while the index file is written, when nothing is added
+    /// any more.
     pub(super) held: Arc<MemoryIndex>,
 }
 
@@ -39,16 +41,18 @@ const DAMAGED: u8 = 1;
 /// Index state: damaged, and it cannot be rebuilt.
 const LOST: u8 = 2;
 
-/// A segment with an index file.
+/// A *sealed* segment: one that is no longer appended to, and whose index is in a file.
 pub(super) struct Sealed {
     pub(super) of: SegmentVersion,
     pub(super) summary: Summary,
     files: Arc<Files>,
-    /// The file that the segment had while it was hot. Reads and snapshots from that time may still hold it.
+    /// The file handle that the segment had before it was sealed. Reads and snapshots from that time may still hold it,
+    /// and the file must not be shrunk while they do.
     pub(super) hot_file: Option<Weak<dyn DiskFile>>,
     /// Bytes of deleted records counted so far. An empty record counts as one byte.
     pub(super) dead_bytes: AtomicU64,
-    /// The numbers counted in `dead_bytes`. Trims of a queue overlap, and must not count twice.
+    /// For each stream, the sequence numbers that are already counted in `dead_bytes`. Successive deletions from a
+    /// queue cover overlapping ranges, and no record may be counted twice.
     counted: Mutex<HashMap<Stream, Ranges>>,
     /// Set when compacting the segment has failed permanently, so that it is no longer a candidate.
     pub(super) compaction_failed: AtomicBool,
@@ -79,7 +83,8 @@ impl Sealed {
         self.summary.record_bytes.saturating_sub(dead)
     }
 
-    /// Marks the deleted numbers within `first..=last` as counted, and returns those that were not yet.
+    /// Returns the ranges of `deleted` within `first..=last` that have not been counted in `dead_bytes` yet, and marks
+    /// them as counted.
     pub(super) fn newly_dead(
         &self,
         stream: Stream,
@@ -238,7 +243,7 @@ impl Files {
 /// The segments and usages visible to readers.
 #[derive(Default)]
 pub(super) struct View {
-    /// The unsealed segments; only a few.
+    /// The segments that are not sealed yet, and so are indexed in memory. There are only a few.
     pub(super) hot: Vec<Hot>,
     /// The sealed segments, in ascending order of their numbers.
     pub(super) sealed: Arc<Vec<Arc<Sealed>>>,

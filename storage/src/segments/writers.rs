@@ -1,9 +1,10 @@
 //! The writers' queues, and the choice of a writer for each batch.
 //!
 //! The first writer takes every batch until [`super::Options::spill_bytes`] wait for it, so that all shards share one
-//! sync. Further batches spill to the second, and so on. While a realm has an unanswered batch, its next ones go to the
-//! same writer, which keeps them in order. A batch whose realms are at different writers is held until they no longer
-//! are, and so are the batches after it. A shard's batches are never held: it has one in flight for each realm.
+//! sync. Further batches spill to the second writer, and so on. While a realm has an unanswered batch, its next batches
+//! go to the same writer, which keeps them in order. If a batch covers realms that are assigned to different writers,
+//! it is held back until that is no longer so, and the batches after it wait too. A shard's batches are never held
+//! back, because a shard has only one batch in flight for each realm.
 
 use super::format::batch_bytes;
 use super::{Batch, Core, REQUESTS_MAX};
@@ -16,10 +17,12 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::PoisonError;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-/// Further requests fail as not committed while more than this many bytes wait for one writer, or are held.
+/// Further requests fail as not committed while more than this many bytes are queued for one writer, or are held back
+/// in [`Assignments`].
 ///
-/// A shard has one batch of Weald here, of at most 80 MiB, which it has already shared between its workspaces. There is a
-/// writer for every two cores, so these batches do not reach the limit on up to 32 shards.
+/// Each shard has at most one batch of Weald messages queued, of at most 80 MiB, and has already divided that batch
+/// fairly between its workspaces. There is a writer for every two cores, so these batches do not reach the limit on up
+/// to 32 shards.
 const WAITING_BYTES_MAX: usize = 256 << 20;
 
 /// A queued batch with its completion callback.
@@ -55,7 +58,8 @@ pub(super) struct Writer {
     pub(super) requests: WakeQueue<Request, Parked>,
     /// The bytes of this writer's unanswered requests.
     waiting_bytes: AtomicUsize,
-    /// An open segment with this number or a lower one ends at the next request.
+    /// If the writer's open segment has this number or a lower one, the writer ends it at the next request. An erasure
+    /// sets this, so that the segment can be sealed and rewritten.
     pub(super) end_through: AtomicU64,
     /// Tracks the writer's current commit, to tell whether it is stuck.
     pub(super) progress: Health,
@@ -91,21 +95,25 @@ impl Writer {
 /// The writer that has a realm's unanswered batches.
 struct Assignment {
     writer: usize,
-    /// The number of the realm's parts in those batches.
+    /// How many parts (entries for one realm in a batch) the realm has in its unanswered batches. The assignment ends
+    /// when this reaches 0.
     parts: usize,
 }
 
-/// Which writers have the unanswered batches. It is unused if there is only one writer.
+/// Which writer has each realm's unanswered batches, so that the realm's next batch can go to the same one and stay in
+/// order. It is unused if there is only one writer.
 #[derive(Default)]
 pub(super) struct Assignments {
     realms: HashMap<RealmId, Assignment>,
-    /// A batch whose realms are at different writers, and the batches that came after it.
+    /// The batches that are held back, in order: one whose realms have unanswered batches at different writers, and
+    /// those that came after it.
     held: VecDeque<Request>,
     held_bytes: usize,
 }
 
 impl Assignments {
-    /// The writer that the batch's realms are at, or `otherwise`. `None` if they are at several.
+    /// The writer that has the unanswered batches of the request's realms, or `otherwise` if there are none. Returns
+    /// `None` if several writers have such batches.
     fn writer_of(&self, request: &Request, otherwise: usize) -> Option<usize> {
         let mut writers = request
             .realms
@@ -157,7 +165,8 @@ impl Core {
         }
     }
 
-    /// The first writer with little to do, or else the one with the least.
+    /// Chooses a writer for a new batch: the first that has at most `spill_bytes` queued, or else the one with the
+    /// shortest queue.
     fn free_writer(&self) -> usize {
         // Each writer in use has an index in memory, so an import saves memory by using only the first.
         if self.is_importing.load(Ordering::Relaxed) {
@@ -171,7 +180,8 @@ impl Core {
             .unwrap_or_default()
     }
 
-    /// Notes that a writer has answered requests of this many bytes, with parts of these realms.
+    /// Notes that a writer has answered requests of this many bytes, and passes on any held-back batches that can now
+    /// go to a writer. `realms` has the realm of each part of the answered requests.
     pub(super) fn answered(&self, writer: usize, bytes: usize, realms: Vec<RealmId>) {
         self.writers[writer]
             .waiting_bytes
@@ -191,7 +201,8 @@ impl Core {
         }
 
         let mut refused = Vec::new();
-        // Held batches never go to an idle writer, because that may have ended if the log is closing.
+        // A held-back batch goes to this writer or to one that has unanswered batches. It never goes to an idle writer,
+        // because that thread may have ended if the log is closing.
         while let Some(next) = assignments.held.front()
             && let Some(to) = assignments.writer_of(next, writer)
             && let Some(request) = assignments.held.pop_front()
