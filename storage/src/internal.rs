@@ -10,8 +10,8 @@ pub mod workspaces;
 /// The most threads that [`threads_for`] gives.
 pub const THREADS_MAX: usize = 8;
 
-/// How many threads this many shards need for the database, and as many for the links to other nodes. With two shards the
-/// machine has no core for a second one.
+/// How many threads a relay with this many shards uses for the database. It uses the same number for the links to other
+/// nodes. With one or two shards the machine has no core to spare for a second thread.
 pub fn threads_for(shards: usize) -> usize {
     if shards <= 2 { 1 } else { shards.min(THREADS_MAX) }
 }

@@ -1,20 +1,21 @@
 //! The versions of a store, and the records that need them.
 //!
-//! Every release refuses a store whose version is above the newest that it knows. A new store has the newest version. That
-//! of an existing store rises only on `drover migrate`, or just before a record of [`Formats::RELEASE`] is written. Only an
-//! operator's request may write such a record, and its answer says that the version has risen. Whatever clients or
-//! background work write must do without a rise. The embedded store's format and a keyspace's schema version count in the
-//! same numbers.
+//! Every release refuses a store whose version is above the newest that it knows. A new store has the newest version.
+//! The version of an existing store rises only on `drover migrate`, or just before a record listed in
+//! [`Formats::RELEASE`] is written. Only an operator's request may write such a record, and its answer says that the
+//! version has risen. Whatever clients or background work write must not need a higher version. The embedded store's
+//! format and the schema version of a ScyllaDB keyspace share one sequence of numbers.
 //!
-//! To add a kind of record that the last release must not meet, give it a row in [`Formats::RELEASE`], with the next number.
-//! That is 5: only keyspaces have version 4, in which they keep usage and totals in another way.
+//! To add a kind of record that the last release must not meet, give it a row in [`Formats::RELEASE`], with the next
+//! version. The next is 5, because 4 is taken: only ScyllaDB keyspaces have it, and it changes how they keep usage and
+//! totals.
 
 use super::workspaces;
 use crate::control::ControlBatch;
 
 pub use crate::version::Version;
 
-/// The version from which a keyspace saves usage and totals with fewer writes.
+/// The schema version from which a ScyllaDB keyspace saves realms' usage and workspaces' totals with fewer writes.
 pub const PLAIN_COUNTS: u32 = 4;
 
 impl Version {
@@ -34,10 +35,10 @@ pub fn rise_notice(from: u32, to: u32) -> String {
     )
 }
 
-/// A kind of control record, and the first format that has it.
+/// A kind of control record, and the format version that introduced it.
 #[derive(Clone, Copy, Debug)]
 pub struct Introduced {
-    /// The format.
+    /// The first format version in which a store may hold such a record.
     pub format: u32,
     /// The start of the partition's name.
     pub partition: &'static str,
@@ -45,14 +46,15 @@ pub struct Introduced {
     pub key: &'static [u8],
 }
 
-/// The kinds of control record that a release knows to be new.
+/// A table of the kinds of control record that a store may hold only from a certain format version on.
 #[derive(Clone, Copy, Debug)]
 pub struct Formats(pub &'static [Introduced]);
 
 impl Formats {
-    /// The kinds of control record that this release knows to be new.
+    /// This release's table of the kinds of control record that need a certain format version.
     pub const RELEASE: Self = Self(&[
-        // A tenant's state and limits, and the marks of one that was added or replaced.
+        // A hosted workspace's state and limits, the mark of an unfinished import, and the lowest number for its new
+        // envelopes.
         Introduced::new(3, workspaces::PREFIX, b"terms"),
         Introduced::new(3, workspaces::PREFIX, b"importing"),
         Introduced::new(3, workspaces::PREFIX, b"first-seq"),

@@ -15,7 +15,7 @@ pub fn write(out: &mut impl Write, chunk: &[u8]) -> io::Result<()> {
     out.write_all(chunk)
 }
 
-/// One frame with these items.
+/// Encodes the items as one chunk, preceded by its length.
 pub fn of<'a>(items: impl IntoIterator<Item = Item<'a>>) -> Vec<u8> {
     let mut frame = vec![0; LENGTH_BYTES];
     for item in items {
@@ -32,7 +32,7 @@ pub fn invalid(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-/// Frames that can be read again and again.
+/// A sequence of length-prefixed archive chunks that can be read any number of times.
 pub enum Frames {
     /// In a buffer.
     Memory(Bytes),

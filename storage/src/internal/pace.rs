@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
-/// How long the pause after a step is.
+/// The rule for how long background work pauses after each step: in proportion to the time that the step took.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
     factor: u32,

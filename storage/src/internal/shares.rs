@@ -1,17 +1,21 @@
-//! The queue in front of something that tenants share: the tenant that holds least of it goes first (docs/reference/shares.md).
+//! A fair queue for a resource that tenants share. The tenant that currently holds least of the resource is served
+//! first (docs/reference/shares.md).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// How much of a pool may be held before requests wait. The last request that is let in may exceed either bound.
+/// How much of a shared resource may be in use before further requests wait. The last request that is let in may exceed
+/// either bound.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     /// How much all tenants may hold together.
     pub total: usize,
-    /// How much one tenant may hold. The rest of `total` lets a neighbour start without waiting for a slow request.
+    /// How much one tenant may hold. Keeping this below `total` lets another tenant start without waiting for this
+    /// one's slow requests.
     pub tenant: usize,
 }
 
-/// Requests of type `T` that wait, and how much each tenant `K` holds.
+/// A fair queue of requests `T` for a resource that tenants `K` share. It tracks how much of the resource each tenant
+/// holds, and serves the tenant that holds least first.
 ///
 /// Tenants that hold equally much take turns, and each tenant's requests keep their order. A caller that never
 /// [takes](Self::take) anything therefore gets a round robin between tenants. A tenant that neither holds nor awaits
@@ -25,7 +29,8 @@ pub struct Shares<K, T> {
     next_turn: u64,
 }
 
-/// A tenant's position in the order. The fields are compared from the top.
+/// A tenant's position in the order of service. Ranks are compared by `held` first and then by `turn`, and the lowest
+/// is served next.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     held: usize,
@@ -75,7 +80,8 @@ impl<K: Ord + Clone, T> Shares<K, T> {
         Some((key, request?))
     }
 
-    /// Like [`Self::pop`], but `None` while the pool is full, or while every waiting tenant has reached its bound.
+    /// Like [`Self::pop`], but returns `None` while all tenants together hold `bounds.total` or more, or while every
+    /// waiting tenant holds `bounds.tenant` or more.
     pub fn pop_within(&mut self, bounds: Bounds) -> Option<(K, T)> {
         let (least, _) = self.order.first()?;
         if self.held >= bounds.total || least.held >= bounds.tenant {
@@ -84,7 +90,7 @@ impl<K: Ord + Clone, T> Shares<K, T> {
         self.pop()
     }
 
-    /// Records that the tenant holds `amount` more, until [`Self::release`].
+    /// Records that the tenant holds `amount` more of the shared resource, until [`Self::release`].
     pub fn take(&mut self, tenant: &K, amount: usize) {
         self.held += amount;
         self.change(tenant, |tenant| tenant.rank.held += amount);
@@ -96,7 +102,7 @@ impl<K: Ord + Clone, T> Shares<K, T> {
         self.change(tenant, |tenant| tenant.rank.held -= amount);
     }
 
-    /// What all tenants hold together.
+    /// How much of the shared resource all tenants hold together.
     pub fn held(&self) -> usize {
         self.held
     }

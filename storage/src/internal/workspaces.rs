@@ -2,10 +2,11 @@
 
 use crate::RealmId;
 
-/// What sets a workspace's realm apart from those of other protocols.
+/// The prefix of a workspace's realm id, which sets it apart from the realms of other protocols.
 pub(crate) const PREFIX: &str = "ws:";
 
-/// The partition of a workspace's totals. No workspace's name has a control character, so it is never another's main one.
+/// The [`crate::Partition::part`] of the partition that holds a workspace's totals. It begins with a tab, which no
+/// workspace's name may contain, so the partition's full name is never that of another workspace's main partition.
 pub const TOTALS_PART: &str = "\ttotals";
 /// The key of the only record in the partition [`TOTALS_PART`].
 pub const TOTALS_KEY: &[u8] = b"totals";
