@@ -30,9 +30,11 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-/// Where a store under test lives.
+/// The store implementation that the contract tests run on, with a place for its data, so that a test can close and
+/// reopen it.
 pub trait Subject {
-    /// The implementation under test. A [`Store`] gets these two earlier traits by implementing `compat::AsStore`.
+    /// The implementation under test. It must have `LogStore` and `ControlStore`, the two traits that [`Store`]
+    /// replaced. A `Store` gets both by implementing `compat::AsStore`.
     type Store: crate::log::LogStore + crate::control::ControlStore + 'static;
 
     /// Opens the store: empty at first, later with everything that was acknowledged. The previous handle has been
@@ -40,7 +42,8 @@ pub trait Subject {
     fn open(&self) -> Self::Store;
 }
 
-/// One `#[test]` for each rule, on a subject made by the given function.
+/// Generates one `#[test]` for each rule of the store contract. The argument is a function that makes a fresh `Subject`
+/// for each test.
 #[macro_export]
 macro_rules! contract {
     (@array; $($rule:ident),* $(,)?) => {
@@ -89,7 +92,8 @@ macro_rules! contract {
     };
 }
 
-/// Every rule of both macros but that of snapshots. Each needs an empty store.
+/// The test functions that `contract!` and `store_contract!` run, except the one for snapshots. Each needs an empty
+/// store.
 pub fn rules<S: Subject>() -> Vec<fn(&S)> {
     [
         &crate::contract!(@rules @array)[..],
@@ -128,7 +132,8 @@ pub fn realm(name: &str) -> RealmId {
     RealmId(name.into())
 }
 
-/// The budget bytes of a record of this length: less than the length, as for an envelope.
+/// The `budget_bytes` (the bytes charged to the realm's usage) of a test record of this length. It is less than the
+/// length, as for a real envelope.
 pub fn budget_bytes(length: usize) -> u32 {
     length.saturating_sub(7) as u32
 }
@@ -344,7 +349,8 @@ pub fn answers_of_one_caller_come_in_order(subject: &impl Subject) {
         }
     }
 
-    // These two block until they are answered, and so until all requests before them are.
+    // These two calls block until they are answered. Answers come in order, so all earlier requests are then answered
+    // too.
     append(store, vec![]);
     commit(store, "ws:a", vec![], vec![]);
     for order in [log, control] {

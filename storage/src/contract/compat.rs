@@ -13,7 +13,8 @@ use std::sync::Arc;
 pub(super) struct Handle<S>(Joined<Arc<S>, Arc<S>>);
 
 impl<S: LogStore + ControlStore> Handle<S> {
-    /// The subject's own [`Store`], or a bridge if the subject implements only the earlier traits.
+    /// The [`Store`] behind the implementation under test, or an adapter if that has only [`LogStore`] and
+    /// [`ControlStore`].
     pub(super) fn store(&self) -> &dyn Store {
         let Joined(log, control) = &self.0;
         if let Some(store) = LogStore::backing_store(&**log)
@@ -25,13 +26,14 @@ impl<S: LogStore + ControlStore> Handle<S> {
     }
 }
 
-/// Opens the subject's store, for a rule that the earlier traits can express too.
+/// Opens the store under test, for a rule that needs no more than [`LogStore`] and [`ControlStore`] can express.
 pub(super) fn open<S: Subject>(subject: &S) -> Handle<S::Store> {
     let store = Arc::new(subject.open());
     Handle(Joined(store.clone(), store))
 }
 
-/// Opens the subject's store for the length of `run`, for a rule that needs a real [`Store`] and not a bridge.
+/// Opens the store under test while `run` runs, for a rule that needs a real [`Store`] and not an adapter around the
+/// earlier traits.
 pub(super) fn opened(subject: &impl Subject, run: impl FnOnce(&dyn Store)) {
     run(LogStore::backing_store(&subject.open()).expect("implements Store"));
 }

@@ -188,7 +188,7 @@ pub fn a_commit_changes_only_directory_entries_of_its_realm(subject: &impl Subje
     assert_eq!(claim(store, "ws:b", &["gone"]), [realm("ws:b")]);
 }
 
-/// The directory changes of a commit share its checks.
+/// If a commit's check fails, its directory changes are not applied either.
 pub fn a_refused_commit_claims_nothing(subject: &impl Subject) {
     let handle = open(subject);
     let store = handle.store();

@@ -29,7 +29,7 @@ pub fn records_come_back_as_appended_and_in_order(subject: &impl Subject) {
     assert_eq!(records, expected);
 }
 
-/// Kind and group keep streams apart.
+/// Streams that differ only in their kind, or only in their key, do not see each other's records.
 pub fn streams_do_not_mix(subject: &impl Subject) {
     let handle = open(subject);
     let store = handle.store();

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 const WRITERS: u8 = 4;
 const SNAPSHOTS: u64 = 4;
-/// Rounds of each writer between two snapshots, and again before each of them is copied.
+/// How many rounds (an append and a commit) each writer thread completes before a snapshot is taken, and again before
+/// it is copied.
 const ROUNDS: u64 = 40;
 
 /// Every fourth round deletes the record appended two rounds earlier.

@@ -52,7 +52,7 @@ pub fn append_part(store: &dyn Store, part: Part, done: Done<()>) {
     store.append(vec![part], Box::new(|outcomes| done(outcomes[0])));
 }
 
-/// A part of the first generation.
+/// A [`Part`] of an append batch for the realm `name`, under [`Generation::FIRST`].
 pub fn part(name: &str, appends: Vec<Append>, deletes: Vec<Delete>) -> Part {
     Part {
         appends,
@@ -335,8 +335,8 @@ pub fn names_follow_claims_and_commits(subject: &impl Subject) {
     opened(subject, check);
 }
 
-/// A rule for stores that implement [`Store::erase`]: emptied queues and inboxes leave the listing, however many they
-/// are, and no number comes back.
+/// A rule for stores that implement [`Store::erase`]: after an erasure, emptied queues and inboxes are no longer
+/// listed, however many they are, and none of their sequence numbers is used again.
 pub fn empty_transient_streams_are_removed(subject: &impl Subject) {
     let stream = |kind, n| Stream { kind, ..queue(n) };
     let listed = |store: &dyn Store| {
@@ -388,7 +388,8 @@ pub fn empty_transient_streams_are_removed(subject: &impl Subject) {
             1
         );
 
-        // A caller that still knows a removed stream's head continues from there, below the floor.
+        // A caller that still remembers a removed stream's highest number may continue from there, even though that is
+        // below the floor that the store now reports as the head.
         let next = sample(queue(1), used[&queue(1)] + 1, 9);
         assert_eq!(
             outcomes(store, vec![part("a", vec![next.clone()], vec![])]),
