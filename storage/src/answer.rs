@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 const RECENT: Duration = Duration::from_secs(30);
 
 impl StoreError {
-    /// The error and, unless it is [`Self::Damaged`], the store's [`Store::cause`]. For an operator.
+    /// A message for an operator: this error, followed by the store's [`Store::cause`] unless the error is
+    /// [`Self::Damaged`].
     pub fn explain(self, store: &dyn Store) -> String {
         match store.cause() {
             Some(cause) if self != Self::Damaged => format!("{self}: {cause}"),
@@ -31,7 +32,8 @@ impl LastFailure {
         Self(Mutex::new(None))
     }
 
-    /// Records a failure. Call it before the request is answered. The text must hold no content.
+    /// Records a failure. Call it before the request is answered. The text must not contain stored data, since it is
+    /// shown to operators.
     pub fn note(&self, cause: impl Display) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), cause.to_string()));
     }
@@ -43,7 +45,8 @@ impl LastFailure {
             .map(|(_, cause)| cause)
     }
 
-    /// [`Self::recent`] together with the store's [`crate::Health::problem`].
+    /// Combines `problem`, the store's [`crate::Health::problem`], and the [`Self::recent`] failure into one message.
+    /// Returns `None` if there is neither.
     pub fn beside(&self, problem: Option<&str>) -> Option<String> {
         match (problem, self.recent()) {
             (Some(problem), Some(cause)) => Some(format!("{problem} ({cause})")),

@@ -13,12 +13,13 @@ pub const MEMBERS_MAX: usize = 64;
 /// The realm of the federation hub, which is in [`Slot::FIRST`].
 pub const HUB_REALM: &str = "federation:hub";
 
-/// A share of all realms, and the unit of ownership.
+/// One of the [`SLOTS`] sets into which all realms are divided by the hash of their names. The realms of a slot belong
+/// to one node, and change their owner together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slot(u16);
 
 impl Slot {
-    /// The first slot. Its owner runs the hub, and the work that only one node may do.
+    /// The first slot. The node that owns it runs the federation hub, and the work that only one node may do.
     pub const FIRST: Self = Self(0);
 
     /// The slot with this index, if it is below [`SLOTS`].
@@ -40,7 +41,7 @@ impl Slot {
         (0..SLOTS as u16).map(Self)
     }
 
-    /// Its index, below [`SLOTS`].
+    /// The slot's index, which is below [`SLOTS`].
     pub fn index(self) -> usize {
         self.0.into()
     }
@@ -56,12 +57,12 @@ impl SlotSet {
         self.0[slot.index() / 64] |= 1 << (slot.index() % 64);
     }
 
-    /// Whether it holds the slot.
+    /// Whether the set contains the slot.
     pub fn contains(&self, slot: Slot) -> bool {
         self.0[slot.index() / 64] & (1 << (slot.index() % 64)) != 0
     }
 
-    /// Its slots, ascending.
+    /// The slots in the set, ascending.
     pub fn iter(&self) -> impl Iterator<Item = Slot> {
         Slot::all().filter(|slot| self.contains(*slot))
     }
@@ -75,7 +76,8 @@ impl Extend<Slot> for SlotSet {
     }
 }
 
-/// One membership of one process. It is random, and a process that was fenced joins again under a new one.
+/// Identifies a relay process for the length of one membership in the cluster. The id is random. A process that was
+/// fenced (expelled after falling silent) joins again under a new id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
@@ -90,13 +92,14 @@ impl fmt::Display for NodeId {
 pub struct Member {
     /// The member's id.
     pub id: NodeId,
-    /// The address that other nodes dial. `None` for a relay without a secret, which admits no other node.
+    /// The address that other nodes dial. `None` for a relay that has no cluster secret, and so admits no other node.
     pub address: Option<SocketAddr>,
-    /// The member's weight, from 0 to 100. Slots are shared in proportion to the weights; a member with 0 only forwards.
+    /// The member's weight, from 0 to 100. Slots are distributed in proportion to the weights. A member with weight 0
+    /// gets none, and only forwards its clients to other nodes.
     pub weight: u8,
 }
 
-/// Who holds a slot.
+/// Which node owns a slot, and under which generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tenure {
     /// The slot's owner, or `None` while the slot is free.
@@ -105,7 +108,7 @@ pub struct Tenure {
     pub generation: Generation,
 }
 
-/// The members, and the owner of each slot.
+/// The cluster's map: the list of member nodes, and the owner of each [`Slot`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Map {
     /// The map's version, which rises with every change.
@@ -119,7 +122,7 @@ pub struct Map {
 /// Where a slot is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owner {
-    /// On this node. Its writes carry the generation.
+    /// This node serves the slot. Its writes for the slot's realms carry this generation.
     Here(Generation),
     /// On another node.
     There(NodeId),
@@ -136,8 +139,8 @@ pub struct View {
     pub map: Arc<Map>,
     /// Slots that the map gives to this node, but that it has stopped serving.
     pub stopped: SlotSet,
-    /// Whether this node takes clients. It does not if it has drained, was fenced, or has lapsed for too long, and then it
-    /// also closes the connections that it has.
+    /// Whether this node accepts clients. It is false if the node has drained, was fenced (expelled from the cluster),
+    /// or has failed to renew its lease for too long. The node then also closes the connections that it has.
     pub has_clients: bool,
 }
 
@@ -156,26 +159,28 @@ impl View {
 /// The load on a node's shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Survey {
-    /// The slots that have a connection, from a client of this node or forwarded by another. A slot with a hand-over of
-    /// usage under way is busy too.
+    /// The slots that have a connection, from a client of this node or forwarded by another node. A slot also counts as
+    /// busy while its owner has not yet confirmed usage figures that this node has sent to it.
     pub busy: SlotSet,
     /// The clients that this node has accepted.
     pub connections: u64,
 }
 
-/// A node's shards and links, as its membership sees them. No method blocks; callbacks run on any thread.
+/// The interface through which the code that manages cluster membership drives the rest of its node: the shards, and
+/// the links to other nodes. No method blocks; callbacks run on any thread.
 pub trait Host: Send + Sync {
-    /// Makes every shard follow `view`. Calls `settled` once none has a connection or a write in flight for a slot that
-    /// is no longer served under the same generation.
+    /// Gives every shard the new `view` of the cluster. Calls `settled` once no shard has a connection or a write in
+    /// flight for a slot that this node no longer serves under the same generation.
     fn publish(&self, view: Arc<View>, settled: Box<dyn FnOnce() + Send>);
 
-    /// The node may serve until `CLOCK_BOOTTIME` reaches this many milliseconds. After that it has *lapsed*.
+    /// Extends the node's lease: it may serve until `CLOCK_BOOTTIME` reaches this many milliseconds. After that it has
+    /// *lapsed*, and serves nothing until the lease is renewed.
     fn renew(&self, until_boot_ms: u64);
 
     /// Asks every shard for its load. Calls `done` once all have answered, and so never while one hangs.
     fn survey(&self, done: Box<dyn FnOnce(Survey) + Send>);
 
-    /// As [`Host::survey`], for the slots that have a call.
+    /// Like [`Host::survey`], but collects the slots in which a voice or video call is in progress.
     #[doc(hidden)]
     fn internal_call_slots(&self, done: Box<dyn FnOnce(SlotSet) + Send>) {
         done(SlotSet::default());
@@ -185,13 +190,15 @@ pub trait Host: Send + Sync {
     fn reaches(&self, node: NodeId) -> bool;
 }
 
-/// A node's membership, as its links see it. No method blocks.
+/// The interface through which a node's links to other nodes notify the code that manages its cluster membership. No
+/// method blocks.
 pub trait Membership: Send + Sync {
-    /// Reads the map and the node's own row soon: a peer may know a newer map.
+    /// Asks for the cluster's map and this node's own row to be read from the database soon, because a peer may know a
+    /// newer map.
     fn refresh(&self);
 
-    /// Reports that the membership `me` was fenced: a peer's map lacks it and is no older than this node's. A node that
-    /// cannot reach the database learns of its fence only this way.
+    /// Reports that this node, under the id `me`, was fenced (expelled from the cluster): a peer's map lacks it and is
+    /// no older than this node's map. A node that cannot reach the database learns of its expulsion only this way.
     fn removed(&self, me: NodeId);
 }
 

@@ -39,7 +39,8 @@ impl From<log::Append> for Append {
     }
 }
 
-/// The stream's earlier name, if its kind has one.
+/// Converts a stream to the [`StreamId`] that [`LogStore`] uses. Returns `None` unless it holds envelopes or
+/// handshakes.
 pub fn old_stream(stream: Stream) -> Option<StreamId> {
     let kind = match stream.kind {
         Kind::ENVELOPES => StreamKind::Envelopes,
@@ -52,7 +53,8 @@ pub fn old_stream(stream: Stream) -> Option<StreamId> {
     })
 }
 
-/// The parts as one batch, unless they use a newer kind or a range deletion.
+/// Converts parts to one batch for [`LogStore`]. Returns `None` if they use a range deletion, or a stream that holds
+/// neither envelopes nor handshakes, since that trait has no such things.
 pub fn old_batch(parts: Vec<Part>) -> Option<AppendBatch> {
     let mut batch = AppendBatch::default();
     for part in parts {
@@ -108,13 +110,13 @@ pub fn one_outcome(outcomes: &[Result<(), StoreError>]) -> Result<(), StoreError
     }
 }
 
-/// Gives a type both earlier traits.
+/// Implementing this trait gives a type [`LogStore`] and [`ControlStore`], the two traits that [`Store`] replaced.
 pub trait AsStore: Send + Sync {
-    /// The store that serves the requests of both earlier traits.
+    /// The store to which the requests of [`LogStore`] and [`ControlStore`] are passed.
     fn as_store(&self) -> &dyn Store;
 }
 
-/// Splits a store into the earlier pair of traits. [`Joined`] reverses this without loss.
+/// Presents a store as a [`LogStore`] and a [`ControlStore`]. [`Joined`] reverses this without loss.
 pub fn split(store: Arc<dyn Store>) -> (Arc<dyn LogStore>, Arc<dyn ControlStore>) {
     struct Split(Arc<dyn Store>);
     impl AsStore for Split {
@@ -188,8 +190,9 @@ impl<T: AsStore> ControlStore for T {
     }
 }
 
-/// References to, or `Arc`s of, the earlier pair as a [`Store`]. What an implementation of only the earlier traits
-/// cannot do (newer kinds, range deletions, listings) fails with [`StoreError::NotCommitted`].
+/// Presents a [`LogStore`] and a [`ControlStore`], each behind a reference or an `Arc`, as one [`Store`]. Unless they
+/// are backed by a real `Store`, what these two traits cannot express (newer kinds of stream, range deletions,
+/// listings) fails with [`StoreError::NotCommitted`].
 pub struct Joined<L, C>(pub L, pub C);
 
 const UNSUPPORTED: StoreError = StoreError::NotCommitted;

@@ -57,9 +57,9 @@ pub enum DirectoryKind {
     Group = 2,
     /// An invite token.
     Token = 3,
-    /// A wrap tag.
+    /// The opaque tag under which a Weald client stores a recovery wrap. Each tag belongs to one group.
     WrapTag = 4,
-    /// A wake handle.
+    /// The opaque handle that a device registers in order to be woken by a push notification.
     WakeHandle = 5,
 }
 
@@ -94,7 +94,7 @@ pub struct DirectoryEntry {
     pub value: Bytes,
 }
 
-/// A part of the directory that a store can list without reading the rest.
+/// Selects a subset of the directory's entries that a store can list without reading the rest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Names {
     /// Every [`DirectoryKind::Realm`] entry.

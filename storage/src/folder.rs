@@ -14,10 +14,11 @@ pub(crate) const MOVED: &str = "its folder was moved away or replaced";
 /// Notices when a path stops naming the folder that was opened. Open files would still accept writes then, but the
 /// next start would not find them.
 ///
-/// It watches the folder itself or a permanent file in it. The latter also detects an archive unpacked over the folder.
+/// It watches either the folder itself or a permanent file in it. Watching a file also detects an archive that was
+/// unpacked over the folder.
 pub struct Anchor {
     path: PathBuf,
-    /// The folder that log lines name. They may show only configured paths.
+    /// The folder to name in log messages, which may show only paths that the operator has configured.
     shown: PathBuf,
     /// The folder, or its watched file. Kept open, so that nothing else can get its inode.
     file: File,
@@ -27,12 +28,12 @@ pub struct Anchor {
 }
 
 impl Anchor {
-    /// Watches the `SYNCED` file in a subfolder of the store, and names the store's folder in the log.
+    /// Watches the `SYNCED` file in `folder`, a subfolder of the store. Log messages name the store's own folder.
     pub(crate) fn new(folder: &Path) -> io::Result<Self> {
         Self::shown_as(&folder.join("SYNCED"), folder.parent().unwrap_or(folder))
     }
 
-    /// Watches `path`, and names `shown` in the log.
+    /// Watches `path`. Log messages name `shown` instead.
     ///
     /// # Errors
     /// If it cannot be opened.
@@ -62,7 +63,8 @@ impl Anchor {
         !is_away
     }
 
-    /// [`Space::of`] the folder that was opened, wherever it is now.
+    /// The space on the file system of the folder that was opened, even if the folder has been moved since. See
+    /// [`Space::of`].
     pub(crate) fn space(&self) -> Option<Space> {
         Space::reported(&rustix::fs::fstatvfs(&self.file).ok()?)
     }
@@ -78,8 +80,9 @@ pub struct Space {
 }
 
 impl Space {
-    /// The space on the folder's file system. `None` if that cannot be read, or if it reports no size, as ramfs or FUSE
-    /// without `statfs` does. Those are not full, so the caller should attempt its write.
+    /// The space on the folder's file system. `None` if that cannot be read, or if the file system reports no size, as
+    /// ramfs or FUSE without `statfs` does. Such a file system need not be full, so the caller should attempt its
+    /// write.
     pub fn of(folder: &Path) -> Option<Self> {
         Self::reported(&rustix::fs::statvfs(folder).ok()?)
     }

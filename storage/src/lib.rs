@@ -83,7 +83,8 @@ use std::fmt;
 use std::sync::Arc;
 pub use store::{Appended, ERASE_INTERVAL, ERASE_RETRY, Health, Partition, Records, Store};
 
-/// The name of a realm. For a workspace it is the internal id: `ws:` and a host or a chosen name.
+/// The name of a realm: a unit of state that one shard owns, such as a workspace. For a workspace it is the internal
+/// id: `ws:` followed by a host name or a chosen name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RealmId(pub Arc<str>);
 
@@ -93,13 +94,14 @@ impl fmt::Debug for RealmId {
     }
 }
 
-/// The version of the cluster's map when a realm's slot last changed hands. A store that several processes can reach
-/// refuses writes of an older generation than it has seen.
+/// A fencing token that every write carries. It is the version of the cluster's [map](cluster::Map) when the realm's
+/// [slot](cluster::Slot) last changed its owner. A store that several processes can reach refuses writes of an older
+/// generation than it has seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Generation(pub u64);
 
 impl Generation {
-    /// The generation of every realm of a single relay.
+    /// The generation of every realm on a relay that is not part of a cluster.
     pub const FIRST: Self = Self(1);
 }
 

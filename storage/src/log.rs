@@ -10,20 +10,20 @@ use std::path::Path;
 /// A record's number, content address and lengths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexEntry {
-    /// Number in the stream.
+    /// The record's sequence number in its stream.
     pub seq: u64,
-    /// Content address.
+    /// The record's id, such as its content address.
     pub id: Hash,
-    /// Stored bytes.
+    /// The length of the record's payload.
     pub bytes: u32,
-    /// Bytes charged to the log budget.
+    /// The bytes that the record adds to its realm's [usage](crate::Store::usage).
     pub budget_bytes: u32,
 }
 
 /// A stored record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Number in the stream.
+    /// The record's sequence number in its stream.
     pub seq: u64,
     /// The payload.
     pub bytes: Bytes,
@@ -41,8 +41,8 @@ pub trait Snapshot: Send {
     /// An embedded store removes its partial copy.
     fn copy(&self, to: &Path) -> Result<Findings, OpenError>;
 
-    /// As [`Self::copy`], for a caller that reads the whole copy next, which checks it. Verifying takes memory for each
-    /// stream of a segment.
+    /// Like [`Self::copy`], but may skip the verification, which takes memory for each stream of a segment. It is for a
+    /// caller that reads the whole copy next, and so checks it anyway.
     #[doc(hidden)]
     fn internal_copy_unverified(&self, to: &Path) -> Result<(), OpenError> {
         self.copy(to).map(drop)

@@ -1,7 +1,7 @@
 //! The in-memory store of the tests, the fuzz targets and the simulator.
 //!
-//! An [`Image`] holds the data. Every [`Scheduler`] is a [`Store`] on one: it only decides when each request runs and
-//! whether it fails. [`Memory`] runs requests at once.
+//! An [`Image`] holds the data. Every [`Scheduler`] implements [`Store`] on top of an image, and only decides when each
+//! request runs and whether it fails. [`Memory`] is the scheduler that runs requests at once.
 
 mod image;
 
@@ -57,8 +57,8 @@ pub trait Scheduler: Send + Sync {
     fn with_image<R>(&self, f: impl FnOnce(&mut Image) -> R) -> R;
 }
 
-/// A store that answers before the call returns, and panics at a [violation](Image::take_violations). Clones share
-/// their data.
+/// A store that answers before the call returns, and panics if a caller
+/// [breaks the store's contract](Image::take_violations). Clones share their data.
 #[derive(Clone, Debug, Default)]
 pub struct Memory(Arc<Mutex<Image>>);
 

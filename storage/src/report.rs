@@ -57,7 +57,8 @@ pub struct Findings {
 pub struct Saved {
     /// Number of log records saved.
     pub records: u64,
-    /// Partly damaged commits of the log, plus one for each unparsable stretch and each unreadable segment.
+    /// The number of losses in the log: one for each partly damaged commit, each unparsable stretch of a segment and
+    /// each unreadable segment.
     pub damaged_commits: u64,
     /// The damage found in the old store. The new store may lack the data concerned.
     pub damage: Vec<Damage>,

@@ -68,7 +68,7 @@ pub enum Health {
 }
 
 impl Health {
-    /// Why the store is not ready.
+    /// The reason why the store is not ready, or `None` if it is ready.
     pub fn problem(self) -> Option<&'static str> {
         match self {
             Self::Ready => None,
@@ -77,13 +77,15 @@ impl Health {
     }
 }
 
-/// Receives one outcome for each part of an append batch, in order. Called like [`Done`].
+/// The completion callback of [`Store::append`]. It receives one outcome for each [`Part`] of the batch, in order. Like
+/// [`Done`], it is called once, on any thread, and must not block.
 pub type Appended = Box<dyn FnOnce(Vec<Result<(), StoreError>>) + Send>;
 
 /// Control records as (key, value), ascending by key.
 pub type Records = Vec<(Vec<u8>, Bytes)>;
 
-/// Streams, control records and the directory. A method that takes `done` never blocks, except the default
+/// A relay's durable storage: streams of numbered records, key-value *control records*, and the *directory* of names
+/// that are unique across the relay. A method that takes a `done` callback never blocks, except the default
 /// [`Self::names`].
 ///
 /// A read sees every write that was answered before it was issued, and may see writes that are not answered yet.
@@ -91,28 +93,33 @@ pub type Records = Vec<(Vec<u8>, Bytes)>;
 /// Listings come in a stable order of the store's choice. Pass the last item as `after` to continue; a page with fewer than
 /// `max` items is the last.
 pub trait Store: Send + Sync {
-    /// Makes the parts durable. A realm's parts are applied and answered in the order they were handed over.
+    /// Durably writes a batch of stream changes, given as a [`Part`] for each realm. A realm's parts are applied and
+    /// answered in the order in which they were submitted.
     ///
-    /// Each part has its own outcome. After [`StoreError::NotCommitted`] nothing of it was written. After
-    /// [`StoreError::Unknown`] or a crash, each stream holds a prefix of the part's records, and what the next read
-    /// finds of them is final; on a store that several nodes share, what the next [`Self::take`] finds.
-    /// Deletions and the usage may or may not have been applied.
+    /// Each part has its own outcome. After [`StoreError::NotCommitted`] nothing of the part was written. After
+    /// [`StoreError::Unknown`] or a crash, each stream holds a prefix of the part's records, and the part's deletions
+    /// and usage may or may not have been applied. The prefix that the next read finds is final. On a store that
+    /// several nodes share, only the prefix that the next [`Self::take`] finds is final.
     fn append(&self, parts: Vec<Part>, done: Appended);
 
-    /// The highest number the stream has used, even if that record was deleted. For a transient kind it is at least the
-    /// kind's [floor](Kind::floor), so it can be a number that only another stream has used.
+    /// The highest number the stream has used, even if that record was deleted. For a queue or an inbox, which a store
+    /// may remove once it is empty, the result is at least the kind's [floor](Kind::floor). It can therefore be a
+    /// number that only another stream has used.
     fn head(&self, stream: Stream, done: Done<Option<u64>>);
 
-    /// [`Self::head`] without the floor of the stream's kind, if the store can tell them apart.
+    /// Like [`Self::head`], but the result is not raised to the [floor](Kind::floor) of the stream's kind. A store that
+    /// cannot tell a stream's own head from the floor answers as [`Self::head`] does.
     #[doc(hidden)]
     fn internal_own_head(&self, stream: Stream, done: Done<Option<u64>>) {
         self.head(stream, done);
     }
 
-    /// [`Self::head`] for the owner of the stream's realm, before its first use of the stream under this generation and
-    /// again after [`StoreError::Unknown`]. A store that several nodes share first makes the stream's end final, so that
-    /// no earlier write lands late. There, no other read changes a stream, and one that follows no `take` can end in
-    /// records that are never acknowledged. A former owner's deletion can still land afterwards.
+    /// Takes over a stream for writing, and returns its [`Self::head`]. The owner of the stream's realm calls this
+    /// before its first use of the stream under this generation, and again after [`StoreError::Unknown`].
+    ///
+    /// A store that several nodes share first makes the stream's end final, so that no earlier write lands late. On
+    /// such a store, no other read changes a stream, and a read that follows no `take` can end in records that are
+    /// never acknowledged. A former owner's deletion can still land after a `take`.
     fn take(&self, _realm: RealmId, stream: Stream, _generation: Generation, done: Done<Option<u64>>) {
         self.head(stream, done);
     }
@@ -121,7 +128,7 @@ pub trait Store: Send + Sync {
     /// that nothing else reads or writes meanwhile. Blocks.
     ///
     /// # Errors
-    /// If it may be incomplete, or the store cannot do this. It can be repeated.
+    /// If the reset may be incomplete, or the store does not support it. The call can be repeated.
     fn reset(&self, _realm: &RealmId, _stream: Stream, _generation: Generation) -> Result<(), StoreError> {
         Err(StoreError::NotCommitted)
     }
@@ -137,13 +144,13 @@ pub trait Store: Send + Sync {
     /// damaged records are left out; fails with [`StoreError::Damaged`] if damage leaves none.
     fn read_seqs(&self, stream: Stream, seqs: Vec<u64>, bytes_max: usize, done: Done<Vec<Record>>);
 
-    /// The realm's latest [`Part::usage`], or 0.
+    /// The bytes that the realm holds in its streams, as last set by [`Part::usage`]; 0 if that was never set.
     fn usage(&self, realm: RealmId, done: Done<u64>);
 
     /// Lists the streams that were written and have not been removed, of one kind or of all.
     fn streams(&self, kind: Option<Kind>, after: Option<Stream>, max: usize, done: Done<Vec<Listed>>);
 
-    /// Lists the realms whose usage is not 0.
+    /// Lists the realms whose [usage](Self::usage) is not 0, each with its usage in bytes.
     fn usages(&self, after: Option<RealmId>, max: usize, done: Done<Vec<(RealmId, u64)>>);
 
     /// The lowest number for a new record of a stream that allows gaps. Above 1 in a repaired or copied store, which
@@ -163,27 +170,29 @@ pub trait Store: Send + Sync {
     /// The value of one control record, or `None` if there is no such record.
     fn get(&self, partition: Partition, key: Vec<u8>, done: Done<Option<Bytes>>);
 
-    /// Commits atomically and durably if every check holds. A realm's commits and claims are applied and answered in
-    /// the order they were handed over.
+    /// Applies the batch atomically and durably if every check in it holds. A realm's commits and [claims](Self::claim)
+    /// are applied and answered in the order in which they were submitted.
     fn commit(&self, partition: Partition, generation: Generation, batch: ControlBatch, done: Done<Outcome>);
 
     /// Lists the partitions that hold a record and whose name starts with `prefix`.
     fn partitions(&self, prefix: String, after: Option<Partition>, max: usize, done: Done<Vec<Partition>>);
 
-    /// Claims each name that is free, durably. Answers with the [`Partition::name`] of each name's owner, in order.
+    /// Durably makes `owner` the owner of each directory name in `keys` that has none yet. Answers with the
+    /// [`Partition::name`] of each name's resulting owner, in order.
     fn claim(&self, owner: Partition, keys: Vec<DirectoryKey>, done: Done<Vec<RealmId>>);
 
     /// The directory entry of each name, in order.
     fn lookup(&self, keys: Vec<DirectoryKey>, done: Done<Vec<Option<DirectoryEntry>>>);
 
-    /// The entries of one part of the directory, in no order. The default filters [`Self::directory`], so a store that does
-    /// not keep its directory in memory must replace it.
+    /// The directory entries that `names` selects, in no order. The default filters [`Self::directory`], which blocks,
+    /// so a store that does not keep its directory in memory must override this method.
     fn names(&self, names: Names, done: Done<Vec<DirectoryEntry>>) {
         let all = self.directory(names.kind());
         done(all.map(|all| all.into_iter().filter(|entry| names.contains(entry)).collect()));
     }
 
-    /// Every directory entry of a kind, ascending by name. Blocks: it fills the cache at start.
+    /// Every directory entry of a kind, ascending by name. This call blocks, since it is meant for filling the relay's
+    /// cache of the directory at start.
     ///
     /// # Errors
     /// If the directory cannot be read.
@@ -192,25 +201,26 @@ pub trait Store: Send + Sync {
     /// Whether the store is working, and if not, why.
     fn health(&self) -> Health;
 
-    /// Why requests have just failed, for an operator; it holds no content. [`StoreError`] says only what became of a
-    /// request, and [`StoreError::explain`] joins the two.
+    /// Why requests have just failed, as text for an operator that contains no stored data. A [`StoreError`] says only
+    /// whether a request took effect, and [`StoreError::explain`] adds this cause to it.
     fn cause(&self) -> Option<String> {
         self.health().problem().map(str::to_owned)
     }
 
-    /// Waits for the background work that frees the space of deleted records. Blocks: it is for commands.
+    /// Waits for the background work that frees the space of deleted records. This call blocks, so it is for operators'
+    /// commands.
     fn reclaim(&self) {}
 
     /// Removes the empty streams of [transient](Kind::floor) kinds. A store that owns its files also erases from them
     /// everything that was deleted or overwritten before this call. Blocks.
     ///
     /// # Errors
-    /// If something is left, or the store cannot do this.
+    /// If some deleted data is still left, or the store does not support erasure.
     fn erase(&self) -> Result<(), StoreError> {
         Err(StoreError::NotCommitted)
     }
 
-    /// The store's version, if it has one. Does not ask the database.
+    /// The store's format or schema version, if it has one. Answers without a request to the database.
     #[doc(hidden)]
     fn internal_version(&self) -> Option<Version> {
         None

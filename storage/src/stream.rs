@@ -23,14 +23,17 @@ impl Kind {
     pub const INBOX: Self = Self(4);
     /// A journal from which other state is derived.
     pub const JOURNAL: Self = Self(5);
-    /// Internal to the store: the [floor](Self::floor) of another kind. It has a head and no records.
+    /// Internal to the store: a stream that records the [floor](Self::floor) of another kind. It holds no records; only
+    /// its head (its highest used number) matters.
     pub const FLOOR: Self = Self(6);
 
     /// The kinds whose streams a store may remove once they are empty.
     pub const TRANSIENT: [Self; 2] = [Self::QUEUE, Self::INBOX];
 
-    /// For a [transient](Self::TRANSIENT) kind, the stream whose head is at least that of every removed stream. No
-    /// [head](crate::Store::head) of the kind is lower, so a stream that comes back repeats no number.
+    /// The *floor* of a [transient](Self::TRANSIENT) kind, or `None` for other kinds. The floor is an internal stream
+    /// whose head is at least the highest number that any removed stream of the kind has used. The store reports no
+    /// lower [head](crate::Store::head) for any stream of the kind, so a stream that is removed and later written again
+    /// repeats no number.
     pub fn floor(self) -> Option<Stream> {
         Self::TRANSIENT.contains(&self).then_some(Stream {
             kind: Self::FLOOR,
@@ -95,15 +98,17 @@ impl Delete {
 /// One realm's share of an [append batch](crate::Store::append).
 #[derive(Clone, Debug)]
 pub struct Part {
-    /// The realm. A stream is always written by the same one.
+    /// The realm whose streams this part changes. A stream is always written by the same realm.
     pub realm: RealmId,
-    /// The generation of the realm's owner.
+    /// The generation under which this node owns the realm. A store that several nodes share refuses the part if it has
+    /// seen a newer one.
     pub generation: Generation,
     /// New records, ascending within each stream.
     pub appends: Vec<Append>,
     /// Deletions, applied after the appends.
     pub deletes: Vec<Delete>,
-    /// Bytes the realm holds afterwards, if it keeps that count in the store.
+    /// The realm's *usage*: the total bytes that it holds after this part. `None` leaves the stored value unchanged, as
+    /// for a realm that does not keep this count in the store.
     pub usage: Option<u64>,
 }
 

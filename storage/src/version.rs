@@ -1,6 +1,6 @@
 //! The version that a store reports. [`crate::internal::formats`] has the rules, and exports the type to our other crates.
 
-/// The version of a store, and how far it can rise.
+/// A store's format or schema version, and the newest version to which this release can raise it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Version {
     /// The version that the store has.

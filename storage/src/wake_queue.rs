@@ -72,7 +72,8 @@ struct Sleeper<W> {
     wake: W,
 }
 
-/// The queue. Any number of producers; as many consumers as it was given [`Wake`]s.
+/// A bounded lock-free queue whose consumers can sleep while it is empty. It has any number of producers, and one
+/// consumer for each [`Wake`] that it was given.
 pub struct WakeQueue<T, W> {
     queue: ArrayQueue<T>,
     sleepers: Box<[Sleeper<W>]>,
@@ -116,11 +117,13 @@ impl<T, W: Wake> WakeQueue<T, W> {
         &self.sleepers[consumer].wake
     }
 
-    /// Announces that `consumer` is going to sleep. True: it must now sleep until woken and then call
-    /// [`Self::sleep_end`]. False: there is something to pop, it must not sleep.
+    /// Announces that `consumer` is going to sleep. If this returns `true`, the consumer must now sleep until woken and
+    /// then call [`Self::sleep_end`]. If it returns `false`, there is something to pop, and the consumer must not
+    /// sleep.
     pub fn sleep_begin(&self, consumer: usize) -> bool {
         let asleep = &self.sleepers[consumer].asleep;
-        // Release, and the producer's exchange acquires: whoever sees the flag sees what the wake action needs.
+        // This release store pairs with the producer's acquiring exchange. A producer that sees the flag therefore also
+        // sees what the consumer has prepared for being woken, such as its thread handle.
         asleep.store(true, Ordering::Release);
         fence(Ordering::SeqCst);
         if self.queue.is_empty() {

@@ -14,7 +14,7 @@ use drover_wire::id::{GroupId, Hash};
 pub enum StreamKind {
     /// Encoded envelopes, numbered from 1 with gaps allowed.
     Envelopes = 1,
-    /// Handshake messages, dense from 0.
+    /// Handshake messages, numbered from 0 without gaps.
     Handshakes = 2,
 }
 
@@ -38,8 +38,8 @@ pub struct Append {
     pub id: Hash,
     /// The payload. For an envelope, its encoding with seq and receipt time filled in.
     pub bytes: Bytes,
-    /// Bytes charged to the log budget: an envelope's ciphertext, or a whole handshake message. Stored beside the record,
-    /// so that a deletion can refund them without reading the payload.
+    /// The bytes charged to the realm's storage quota for its log: an envelope's ciphertext, or a whole handshake
+    /// message. The amount is stored beside the record, so that a deletion can refund it without reading the payload.
     pub budget_bytes: u32,
 }
 
@@ -61,11 +61,12 @@ pub struct AppendBatch {
     /// Deletions of records that were durable before this batch was submitted. Split large deletions into batches of a
     /// few thousand records, so that other callers do not wait long.
     pub deletes: Vec<Delete>,
-    /// Each affected realm's total bytes in the log budget after this batch.
+    /// Each affected realm, with the total bytes charged to its storage quota for the log after this batch.
     pub usage: Vec<(RealmId, u64)>,
 }
 
-/// Sequenced streams. Every implementation passes `storage/src/contract.rs`.
+/// Streams of numbered records. This is one of the two traits that [`crate::Store`] replaced. Every implementation
+/// passes `storage/src/contract.rs`.
 pub trait LogStore: Send + Sync {
     /// Makes the batch durable atomically, then calls `done`. One caller's batches become durable in the order they were
     /// submitted. Batches of several callers may share a sync.
@@ -104,7 +105,7 @@ pub trait LogStore: Send + Sync {
     fn usage(&self, realm: RealmId, done: Done<u64>);
 
     /// The lowest number for a group's next envelope. It is 1, except in a repaired or copied store, which skips the
-    /// numbers that lost records or the original may have used. Handshake numbers stay dense.
+    /// numbers that lost records or the original may have used. Handshake numbers are never skipped.
     fn first_seq(&self) -> u64 {
         1
     }
@@ -123,12 +124,13 @@ pub trait LogStore: Send + Sync {
     }
 }
 
-/// Ordered records per realm. Every implementation passes `storage/src/contract.rs`.
+/// Ordered key-value records for each realm, and the directory of unique names. This is one of the two traits that
+/// [`crate::Store`] replaced. Every implementation passes `storage/src/contract.rs`.
 pub trait ControlStore: Send + Sync {
     /// Every record of the realm, ascending by key.
     fn load(&self, realm: RealmId, done: Done<Vec<(Vec<u8>, Bytes)>>);
 
-    /// One record.
+    /// The value of one record, or `None` if there is no such record.
     fn get(&self, realm: RealmId, key: Vec<u8>, done: Done<Option<Bytes>>);
 
     /// Commits atomically and durably if every check holds.

@@ -23,7 +23,7 @@ pub struct StoredRecord {
     pub id: Hash,
     /// The payload.
     pub bytes: Bytes,
-    /// Bytes charged to the log budget.
+    /// The bytes that the record adds to its realm's usage.
     pub budget_bytes: u32,
 }
 
@@ -33,7 +33,8 @@ pub struct Image {
     streams: BTreeMap<Stream, BTreeMap<u64, StoredRecord>>,
     /// The highest number deleted from each stream.
     deleted_max: BTreeMap<Stream, u64>,
-    /// The latest number of each id, in streams whose ids are content addresses.
+    /// For each stream and record id, the number under which that id was last appended. It covers envelopes and
+    /// handshakes, whose ids are content addresses, and serves to detect duplicates.
     addresses: BTreeMap<(Stream, Hash), u64>,
     violations: Vec<String>,
     usage: BTreeMap<RealmId, u64>,
@@ -53,7 +54,7 @@ impl Image {
         self.streams.get(&stream.into())?.get(&seq)
     }
 
-    /// The numbers after `above` and below `upto` with their content addresses.
+    /// The number and content address of each record that is numbered above `above` and below `upto`.
     pub fn records_between(
         &self,
         stream: impl Into<Stream>,
@@ -86,7 +87,7 @@ impl Image {
         newest.max(self.deleted_max.get(&stream).copied())
     }
 
-    /// Every stream that has a head.
+    /// Lists every stream that has used a number, including streams whose records are all deleted.
     pub fn listing(&self) -> impl Iterator<Item = Listed> {
         self.listing_from(Unbounded)
     }
@@ -112,7 +113,8 @@ impl Image {
         self.listing_from(from).take_while(wanted).take(max).collect()
     }
 
-    /// Removes the empty streams of transient kinds, and raises each kind's [floor](Kind::floor) to their heads.
+    /// Removes the empty queues and inboxes, and raises each kind's [floor](Kind::floor) to the highest number that
+    /// they have used.
     pub fn remove_empty_streams(&mut self) {
         let empty: Vec<_> = self.listing().filter(|listed| listed.is_empty).collect();
         for Listed { stream, head, .. } in empty {
@@ -132,7 +134,8 @@ impl Image {
         std::mem::take(&mut self.violations)
     }
 
-    /// Whether the directory names this realm.
+    /// Whether the realm exists as a workspace, that is, whether it owns a [`DirectoryKind::Realm`] entry in the
+    /// directory.
     pub fn is_minted(&self, realm: &RealmId) -> bool {
         let of_realm = |(key, (owner, _)): (&DirectoryKey, &(RealmId, Bytes))| {
             key.kind == DirectoryKind::Realm && owner == realm
@@ -140,7 +143,7 @@ impl Image {
         self.directory.iter().any(of_realm)
     }
 
-    /// Groups of a realm, by the directory.
+    /// The ids of the groups that the realm owns, according to the directory.
     pub fn groups_of(&self, realm: &RealmId) -> Vec<GroupId> {
         let groups = self
             .directory
