@@ -24,5 +24,6 @@ pub(super) mod partition;
 pub(super) mod ranges;
 pub(super) mod stamp;
 
-/// How often a conditional write is attempted whose condition was read just before. A late or rival write can come in between.
+/// How many times a conditional write is attempted when its condition comes from a read just before it. One attempt is
+/// not enough, because a delayed write, or one from another node, can change the row between the read and the write.
 pub(super) const ATTEMPTS: usize = 4;

@@ -3,7 +3,7 @@
 use drover_storage::stream::{Kind, Stream};
 use std::ops::RangeInclusive;
 
-/// A stream as a partition key: its kind, then its key.
+/// The 33 bytes that identify a stream in partition keys: one byte for its kind, then its 32-byte key.
 pub(crate) type Name = [u8; 33];
 
 pub(crate) fn name(stream: Stream) -> Name {
@@ -21,12 +21,13 @@ pub(crate) fn stream(name: &[u8]) -> Option<Stream> {
     })
 }
 
-/// One partition of `records`. A record's position is its number minus `first`.
+/// One partition of the table `records`. It holds a range of one stream's records, each in the row whose position is
+/// the record's sequence number minus `first`.
 #[derive(Clone, Copy)]
 pub(crate) struct Bucket {
     pub(crate) id: i64,
     pub(crate) first: u64,
-    /// The last position that counts; -1 if there is none.
+    /// The position of the bucket's last record, or -1 if it has none. Rows beyond it are not part of the stream.
     pub(crate) last: i32,
 }
 
@@ -41,7 +42,7 @@ impl Bucket {
         (self.last >= 0).then(|| self.seq(self.last))
     }
 
-    /// The positions of those of these numbers that the bucket covers, if it covers any.
+    /// The positions in this bucket of the sequence numbers `seqs`. `None` if the bucket covers none of those numbers.
     pub(crate) fn clip(&self, seqs: &RangeInclusive<u64>) -> Option<Span> {
         let from = self.first.max(*seqs.start());
         let to = self.head()?.min(*seqs.end());

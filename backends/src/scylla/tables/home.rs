@@ -1,7 +1,9 @@
-//! Where conditional writes are decided. Fences and the map are safe only if those of all nodes meet in one quorum.
+//! The keyspace's *home*: the set of replicas whose quorum decides conditional writes. Fencing a node and changing the
+//! cluster's map are safe only if all nodes use the same home, so that their quorums overlap.
 //!
-//! The keyspace records its *home* in a second row of `meta`, which earlier releases do not read. The first writer claims
-//! it at a quorum of all datacenters, so two that are cut apart cannot both succeed. Later starts need only their own.
+//! The home is recorded in a second row of `meta`, which earlier releases do not read. The first writer records it at a
+//! quorum of all datacenters, so writers in two datacenters that cannot reach each other cannot both succeed. Later
+//! starts only read the row, and need only the quorum that their own settings name.
 
 use super::ATTEMPTS;
 use crate::scylla::connection::{Cql, Query};
@@ -10,14 +12,14 @@ use crate::scylla::options::Options;
 use drover_storage::StoreError;
 use std::fmt;
 
-/// Whose replicas form the quorum.
+/// The set of replicas whose quorum decides the keyspace's conditional writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Home {
     /// The replicas of one datacenter: `local_quorum`.
     Datacenter(String),
     /// The replicas of all datacenters: `quorum`. A majority of them need not overlap the majority of any one datacenter.
     Everywhere,
-    /// No replicas, while the home moves.
+    /// `drover node move-home` has begun and not finished. No process may write until it has.
     Moving,
 }
 
@@ -38,7 +40,8 @@ impl Home {
         }
     }
 
-    /// Reads a stored home. An unknown value admits nobody, and is put right by a move.
+    /// Parses a stored home. An unknown value is read as `Moving`, which refuses every writer until the operator runs
+    /// `drover node move-home`.
     fn decode(bytes: &[u8]) -> Self {
         match bytes.strip_prefix(b"datacenter ") {
             Some(name) => Self::Datacenter(String::from_utf8_lossy(name).into()),
@@ -64,14 +67,16 @@ impl fmt::Display for Home {
     }
 }
 
-/// Why this process must make no conditional write, if its settings name another home than the keyspace's. A writer
-/// claims a keyspace that has none.
+/// Checks that this process's datacenter and consistency settings match the keyspace's [`Home`]. Returns the error to
+/// report if they do not, and the process must then make no conditional write. If the keyspace has no home yet, a
+/// writer records its own.
 pub(crate) async fn foreign_home(cql: &Cql) -> Result<Option<ConnectError>> {
     let ours = Home::of(&cql.options);
     let mut home = read_home(cql, Query::Home).await?;
     for _ in 0..ATTEMPTS {
         if home.is_none() && cql.is_writer {
-            // Nodes that start together contend, and the read tells who has won.
+            // Nodes that start together compete for this write. Its result is ignored, since the read below shows who
+            // won.
             let _ = cql.conditional(&[Query::ClaimHome.with((ours.encode(),))]).await;
             home = read_home(cql, Query::GlobalHome).await?;
         }

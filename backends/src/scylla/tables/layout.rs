@@ -17,14 +17,18 @@ pub(crate) struct Fill {
     pub(crate) bytes: usize,
 }
 
-/// Where a stream's records are.
+/// Where a stream's records are: the list of its buckets (partitions of the table `records`), with the stream's head
+/// and its last owner.
 #[derive(Clone)]
 pub(crate) struct Layout {
     pub(crate) name: Name,
-    /// Every change to the stream's row in `streams` is conditional on this, and replaces it.
+    /// A random value that guards the stream's rows in `streams`: every change is conditional on it, and replaces it.
+    /// `None` if the stream does not exist.
     pub(crate) version: Option<i64>,
     pub(crate) stamp: Stamp,
-    /// The highest generation that a caller of a store without a host has passed.
+    /// The highest generation given with a write to this stream through a store without a cluster `Host` (one from
+    /// `Scylla::open`). Such a store refuses writes with an older generation. A store with a host checks `stamp`
+    /// instead.
     pub(crate) generation: Generation,
     pub(crate) head: Option<u64>,
     /// The buckets that take no more records, by ascending numbers.
@@ -56,8 +60,11 @@ impl Layout {
     }
 }
 
-/// A stream's rows in `streams`, with the open bucket taken as empty. [`Query::Buckets`] leaves out what only
-/// writers need, and works on every schema.
+/// Reads a stream's layout from the table `streams`. That table does not say where the open bucket ends, so the result
+/// shows the bucket as empty; [`tail`] finds its end.
+///
+/// `query` is [`Query::Layout`] or [`Query::Buckets`]. The latter leaves out the generation and the stamp, which only
+/// writers need, and so works on every schema version.
 pub(crate) async fn stored_layout(cql: &Cql, query: Query, name: Name) -> Result<Layout> {
     let rows: Vec<Row> = cql.rows(query.with((name,))).await?;
     let cells = |row: &Row| -> [Option<i64>; 8] {
@@ -97,7 +104,8 @@ pub(crate) async fn stored_layout(cql: &Cql, query: Query, name: Name) -> Result
     })
 }
 
-/// The layout for anybody but the owner. It covers every write that was answered before this call.
+/// Reads a stream's layout, including the end of its open bucket, without taking the stream over. This is for readers
+/// that do not own the stream. The result covers every write that was answered before this call.
 pub(crate) async fn peek(cql: &Cql, name: Name) -> Result<Layout> {
     let before = stored_layout(cql, Query::Buckets, name).await?;
     let Some(open) = before.open_id() else {
@@ -105,7 +113,8 @@ pub(crate) async fn peek(cql: &Cql, name: Name) -> Result<Layout> {
     };
     let last = tail(cql, name, open).await?;
 
-    // If the bucket was sealed meanwhile, its tail may have held a late write, or have been dropped.
+    // The owner may have sealed the bucket meanwhile. Then `last` may count a write that arrived after the seal, or the
+    // bucket may have been dropped. So the layout is read again, and `last` is used only if the bucket is still open.
     let mut layout = stored_layout(cql, Query::Buckets, name).await?;
     if layout.open_id() == Some(open) {
         layout.end_at(last);
@@ -113,8 +122,10 @@ pub(crate) async fn peek(cql: &Cql, name: Name) -> Result<Layout> {
     Ok(layout)
 }
 
-/// The last position in an open bucket. Each write records how far the writes before it were confirmed. The rows
-/// beyond may be on too few replicas: reading all their columns makes the database repair them.
+/// Finds the position of the last record in an open bucket, or -1 if there is none.
+///
+/// Each write stores in the column `confirmed` the position up to which earlier writes had succeeded. Rows beyond it
+/// may have reached too few replicas. They are read with all their columns, which makes the database repair them.
 pub(crate) async fn tail(cql: &Cql, name: Name, bucket: i64) -> Result<i32> {
     let row: Option<(Bytes, i64, Option<i32>)> = cql.row(Query::Confirmed.with((name, bucket))).await?;
     let confirmed = row.and_then(|(_, _, confirmed)| confirmed).unwrap_or(-1);

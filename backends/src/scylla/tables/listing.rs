@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 /// Partition keys that a listing reads at once.
 const LISTING_KEYS: usize = 64;
 
-/// Passes on every row of a table whose partitions are single rows. `query` takes a window.
+/// Calls `visit` with every row of a table whose partitions are single rows. The bind markers of `query` are the two
+/// bounds of a token range.
 pub(crate) async fn each_row<R: for<'a> DeserializeRow<'a, 'a>>(
     cql: &Cql,
     query: Query,
@@ -36,8 +37,11 @@ pub(crate) async fn each_row<R: for<'a> DeserializeRow<'a, 'a>>(
     }
 }
 
-/// Walks a table's partition keys in token order until `item` has turned `max` of them into items. `keys` takes a
-/// window and a limit; `one` is any query that takes a partition key of that table.
+/// Lists a table's partition keys in token order, starting after the key `after`, until `item` has turned `max` of them
+/// into items.
+///
+/// The bind markers of `keys` are the two bounds of a token range and a row limit. `one` is any query whose only marker
+/// is a partition key of the same table. It is never sent, and only serves to compute the token of `after`.
 pub(crate) async fn list<K, T, F>(
     cql: &Cql,
     [keys, one]: [Query; 2],
@@ -64,7 +68,8 @@ where
     Ok(items)
 }
 
-/// The next partitions of a table, one row each, or `None` at the end of the ring. `keys` takes a window and a limit.
+/// Reads the next page of a table's partitions, one row each, and advances `position`. Returns `None` at the end of the
+/// token ring. The bind markers of `keys` are the two bounds of a token range and a row limit.
 pub(crate) async fn page<R: for<'a> DeserializeRow<'a, 'a>>(
     cql: &Cql,
     keys: Query,
@@ -100,7 +105,8 @@ pub(crate) async fn page<R: for<'a> DeserializeRow<'a, 'a>>(
     Ok(Some(found))
 }
 
-/// The control partitions of a window that hold a record, where one of them starts with too many tombstones.
+/// Lists the partitions of `control` in a token range that hold a record, by reading one range of record keys at a
+/// time. This is the fallback for when the usual query fails because a partition starts with too many tombstones.
 async fn partitions_by_slice<R: for<'a> DeserializeRow<'a, 'a>>(
     cql: &Cql,
     from: i64,

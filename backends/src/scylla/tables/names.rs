@@ -1,10 +1,13 @@
-//! An index of the directory: the list of workspaces, and each workspace's list of groups.
+//! The table `names`, an index of the directory (the relay-wide unique names). It holds the list of workspaces, and
+//! each workspace's list of groups.
 //!
-//! Before an owner changes such an entry it writes a row without a value, and afterwards the value. A reader looks up
-//! the rows that have none, so a failure in between only costs time. These are plain writes: each row has one owner at
-//! a time, and a later owner's timestamps are higher.
+//! Before an owner changes a listed directory entry, it writes the entry's index row without a value, and afterwards
+//! with the new value. A reader that finds no value looks the entry up in the directory, so a failure in between only
+//! costs time. The writes need no condition: each row has one owner at a time, and a later owner's timestamps are
+//! higher.
 //!
-//! The table also holds *notes*, one to a partition, which need the same kind of write.
+//! The table also holds *notes*: single values about a realm, each in a partition of its own, such as a checkpoint of
+//! its usage. They are kept here because they too are written without a condition.
 
 use super::listing;
 use crate::scylla::connection::{Cql, Query};
@@ -14,10 +17,11 @@ use drover_storage::RealmId;
 use drover_storage::control::{DirectoryKey, DirectoryKind};
 use futures_util::future::try_join_all;
 
-/// Entries that an upgrade works on at once.
+/// How many directory entries the upgrade from an old schema processes concurrently.
 pub(crate) const UPGRADE_ROWS: usize = 64;
 
-/// The key of the partition that lists an entry, if entries of its kind are listed.
+/// The key of the partition of `names` that lists the directory entries of this kind and owner. `None` for a kind that
+/// is not listed.
 pub(crate) fn list(kind: DirectoryKind, owner: &str) -> Option<(i8, &str)> {
     match kind {
         DirectoryKind::Realm => Some((kind as i8, "")),
@@ -26,12 +30,14 @@ pub(crate) fn list(kind: DirectoryKind, owner: &str) -> Option<(i8, &str)> {
     }
 }
 
-/// A kind of note. The numbers differ from those of [`DirectoryKind`].
+/// A kind of note, which is a single value about a realm, stored in the table `names`. The numbers share the column
+/// `kind` with those of [`DirectoryKind`], and so must differ from them.
 #[derive(Clone, Copy)]
 pub(crate) enum Note {
-    /// The checkpoint of a realm's usage.
+    /// A checkpoint of the number of bytes that a realm holds in the log.
     Usage = 100,
-    /// A workspace's newest totals, under their partition's name.
+    /// A workspace's newest traffic totals. The note is keyed by the name of the control partition that holds the
+    /// totals.
     Totals = 101,
 }
 
@@ -77,8 +83,9 @@ pub(crate) async fn remove_name(cql: &Cql, owner: &str, key: &DirectoryKey) -> R
         .await
 }
 
-/// Removes what an interrupted upgrade has listed, since the earlier release may have changed the directory after it.
-/// Unlike a `TRUNCATE`, these deletions have a timestamp, so a late one does no harm.
+/// Empties the table `names`. An interrupted upgrade may have left rows there, which are stale if the earlier release
+/// has changed the directory since. Unlike a `TRUNCATE`, these deletions have a timestamp, so one that arrives late
+/// cannot remove a newer row.
 pub(crate) async fn clear_names(cql: &Cql) -> Result<()> {
     let mut rows = Vec::<(i8, String, Vec<u8>, String)>::new();
     listing::each_row(cql, Query::AllNames, |row| rows.push(row)).await?;

@@ -5,7 +5,7 @@ use crate::scylla::error::Result;
 use drover_storage::StoreError;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// How far an import has come.
+/// The state of an import, which replaces all data in the keyspace with a copy of another store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Import {
     /// There was no import, or its data has been served.
@@ -13,7 +13,8 @@ pub(crate) enum Import {
     Unfinished = 1,
     /// The import is complete, and no writer has opened the keyspace since.
     Finished = 2,
-    /// No import, but a node has seen the database go back in time. Earlier releases take this for [`Self::None`].
+    /// There is no import, but a node has seen the database lose writes, as after the restore of a snapshot. Nodes
+    /// refuse to start until `drover node raise-floors` has run. Earlier releases take this value for [`Self::None`].
     WentBack = 3,
 }
 
@@ -25,7 +26,8 @@ pub(crate) struct Origin {
     pub(crate) import: Import,
 }
 
-/// The origin, and the cell that its `first_seq` is from.
+/// Reads the origin. Also returns the raw value of the column `first_seq`, which may be null, for use in the condition
+/// of a later write.
 pub(crate) async fn stored_origin(cql: &Cql) -> Result<(Origin, Option<i64>)> {
     let (first, import): (Option<i64>, Option<i8>) =
         cql.row(Query::Origin.with(())).await?.unwrap_or_default();
@@ -39,7 +41,8 @@ pub(crate) async fn stored_origin(cql: &Cql) -> Result<(Origin, Option<i64>)> {
     Ok((Origin { first_seq, import }, first))
 }
 
-/// The origin under which the keyspace is served. Imported data gets a new `first_seq` from the first writer that calls this.
+/// Reads the origin for a process that opens the keyspace. The first writer to call this after a finished import raises
+/// `first_seq` above every number that the import's source can have used.
 pub(crate) async fn load(cql: &Cql) -> Result<Origin> {
     loop {
         let (origin, first) = stored_origin(cql).await?;
@@ -54,7 +57,8 @@ pub(crate) async fn load(cql: &Cql) -> Result<Origin> {
     }
 }
 
-/// Stores the origin. The write fails once the map has changed, and so cannot apply after another process has joined.
+/// Stores the origin. The write is conditional on the version of the cluster's map that this node follows, so it cannot
+/// apply after another process has joined.
 pub(crate) async fn set_origin(cql: &Cql, first_seq: u64, import: Import) -> Result<()> {
     let version = cql.view().ok_or(StoreError::NotCommitted)?.map.version;
     let set = Query::SetOrigin.with((first_seq as i64, import as i8, version as i64));

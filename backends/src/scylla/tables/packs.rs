@@ -16,12 +16,13 @@ pub(super) const PACK_RECORDS: i32 = 64;
 pub(super) const ENTRY_BYTES: usize = Hash::LEN + 8;
 pub(super) const PACK_BYTES: usize = PACK_RECORDS as usize * ENTRY_BYTES;
 
-/// The row of the pack that covers a position.
+/// The position, always negative, of the row whose pack covers the record at `position`.
 fn pack_row(position: i32) -> i32 {
     i32::MIN + position / PACK_RECORDS
 }
 
-/// The rows of the packs that can cover these positions. A pack that ends beyond the bucket does not count.
+/// The positions of the rows whose packs can cover these record positions, if there are any. A pack that would end
+/// beyond the bucket's last record is left out.
 pub(crate) fn pack_rows(bucket: Bucket, Span { first, last }: Span) -> Option<Span> {
     let last_whole = pack_row(bucket.last + 1).checked_sub(1)?;
     (pack_row(first) <= last_whole).then(|| Span {
@@ -30,7 +31,8 @@ pub(crate) fn pack_rows(bucket: Bucket, Span { first, last }: Span) -> Option<Sp
     })
 }
 
-/// The entries so far of the open bucket's next pack.
+/// The index entries that have been collected for the open bucket's next pack. The pack is stored once it has
+/// `PACK_RECORDS` of them.
 #[derive(Clone, Default)]
 pub(crate) struct OpenPack {
     /// The id of the bucket that the entries belong to.

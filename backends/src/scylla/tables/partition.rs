@@ -10,20 +10,25 @@ use drover_wire::cbor;
 /// A partition's static columns.
 #[derive(Clone, Default)]
 pub(crate) struct Header {
-    /// `None`: the partition does not exist.
+    /// A random value on which every conditional write to the partition depends. `None` if the partition does not
+    /// exist.
     pub(crate) version: Option<i64>,
-    /// The [tenure](super::stamp::Stamp::tenure) of the partition's last owner.
+    /// The generation of the realm's slot under the partition's last owner; see
+    /// [`Stamp::tenure`](super::stamp::Stamp::tenure).
     pub(crate) tenure: i64,
-    /// The highest generation that a caller of a store without a host has passed.
+    /// The highest generation given with a commit through a store without a cluster `Host` (one from `Scylla::open`).
+    /// Such a store refuses commits with an older generation. A store with a host checks `tenure` instead.
     pub(crate) generation: i64,
     /// The version that the last commit was conditional on. It identifies that commit.
     pub(crate) committed_on: Option<i64>,
-    /// The directory entries that the last commit prepared.
+    /// The keys of the directory entries that the last commit changes. Their new values were written to `directory` as
+    /// pending before the commit, and being listed here is what makes those values count.
     pub(crate) prepared: Vec<DirectoryKey>,
 }
 
 impl Header {
-    /// The statement that sets the version and the tenure, if the partition still has this header's version.
+    /// The statement that stores the new `version` and this header's `tenure`, on the condition that the partition
+    /// still has this header's version.
     pub(crate) fn fence<'a>(&self, name: &'a RealmId, version: Option<i64>) -> Bound<'a> {
         Query::Fence.with((version, self.tenure, &*name.0, self.version))
     }
@@ -64,8 +69,8 @@ fn decode_prepared(bytes: &[u8]) -> Option<Vec<DirectoryKey>> {
     Some(keys)
 }
 
-/// A partition's header. `None` if the partition starts with too many tombstones: to read static columns, Cassandra looks for
-/// the first row.
+/// Reads a partition's header. Returns `None` if the partition starts with too many tombstones: to read static columns,
+/// Cassandra looks for the first live row, and gives up on the way.
 async fn try_header(cql: &Cql, name: &RealmId) -> Result<Option<Header>> {
     type Row = (Option<i64>, Option<i64>, Option<i64>, Option<i64>, Option<Bytes>);
     let Some(mut rows) = cql.try_rows::<Row>(Query::Header.with((&*name.0,))).await? else {
@@ -82,7 +87,8 @@ async fn try_header(cql: &Cql, name: &RealmId) -> Result<Option<Header>> {
     }))
 }
 
-/// The header of a partition that an owner has read before. Changes nothing.
+/// Reads a partition's header, and changes nothing. It fails if the partition starts with too many tombstones, so use
+/// it only after an owner has called [`first_header`], which repairs that.
 pub(crate) async fn header(cql: &Cql, name: &RealmId) -> Result<Header> {
     try_header(cql, name).await?.ok_or(StoreError::NotCommitted)
 }
@@ -93,7 +99,8 @@ pub(crate) async fn first_header(cql: &Cql, name: &RealmId) -> Result<Header> {
         return Ok(header);
     }
 
-    // A row with the empty key precedes every tombstone. It is no record, so it may also land late.
+    // Insert a row with the empty key. It sorts before every tombstone, so reading the header no longer meets them. No
+    // record has that key, so the write does no harm even if it arrives late.
     let front = Query::PutFront.with((&*name.0, Vec::<u8>::new()));
     cql.conditional(&[front])
         .await
@@ -101,15 +108,16 @@ pub(crate) async fn first_header(cql: &Cql, name: &RealmId) -> Result<Header> {
     header(cql, name).await
 }
 
-/// Makes sure that no commit on top of `header` can apply from now on. Returns the new version, or `None` if the
-/// partition had another version already.
+/// Replaces the partition's version, so that no commit that is conditional on `header`'s version can apply from now on.
+/// Returns the new version, or `None` if the partition had another version already.
 pub(crate) async fn fence(cql: &Cql, name: &RealmId, header: &Header) -> Result<Option<i64>> {
     let version = cql.unique()?;
     let is_applied = cql.conditional(&[header.fence(name, Some(version))]).await;
     Ok(is_applied.or(Err(StoreError::NotCommitted))?.then_some(version))
 }
 
-/// The value in a record's own row.
+/// Reads a record's value from the table `control`. For a workspace's totals, the table `names` may hold a newer value,
+/// which this ignores.
 pub(crate) async fn stored_value(cql: &Cql, name: &RealmId, key: &[u8]) -> Result<Option<Bytes>> {
     let row: Option<(Bytes,)> = cql.row(Query::Get.with((&*name.0, stored_key(key)))).await?;
     Ok(row.map(|(value,)| value))

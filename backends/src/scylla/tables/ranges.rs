@@ -2,14 +2,15 @@
 //!
 //! ScyllaDB ends a page after a number of tombstones. Cassandra warns at one number, and aborts the query at another.
 
-/// A window grows and shrinks by this many bits.
+/// A [`Window`] grows or shrinks by a factor of `2^STEP_BITS` at a time.
 const STEP_BITS: u32 = 4;
-/// The width of a narrow window: 1/65,536 of the ring.
+/// The narrowest [`Window`] is `2^NARROW_BITS` tokens wide, which is 1/65,536 of the token ring.
 const NARROW_BITS: u32 = 48;
-/// No key is longer, so a slice of this depth holds at most one.
+/// The longest prefix that a [`Slice`] can use, in bytes. No key is longer, so such a slice holds at most one key.
 const DEPTH_MAX: usize = 1 << 16;
 
-/// A window that moves over the token ring.
+/// The range of partition tokens that one query of a table scan covers. It moves over the token ring, and changes its
+/// width so that a query does not meet too many tombstones.
 pub(crate) struct Window {
     /// The token before the window.
     after: i64,
@@ -57,12 +58,13 @@ impl Window {
         was_wide
     }
 
-    /// Continues after a token of the window.
+    /// Moves the start of the window to just after `token`.
     pub(crate) fn skip_to(&mut self, token: i64) {
         self.after = token;
     }
 
-    /// Moves to the next window, which is wider unless this one `was_crowded`. Returns false at the end of the ring.
+    /// Moves to the next token range, and returns false at the end of the ring. The window also widens, unless it has
+    /// shrunk recently or `was_crowded` says that the database warned of tombstones in the last range.
     pub(crate) fn advance(&mut self, was_crowded: bool) -> bool {
         let (_, last) = self.bounds();
         self.after = last;
@@ -79,7 +81,8 @@ pub(crate) const KEYS_START: &[u8] = &[0];
 /// Every stored control key is less than this.
 pub(crate) const KEYS_END: &[u8] = &[1];
 
-/// A slice that moves over a control partition: the keys from `from` on that share its first `depth` bytes.
+/// The range of keys that one query reads from a control partition: the keys from `from` on that share its first
+/// `depth` bytes. A greater depth makes the range smaller, so that the query meets fewer tombstones.
 pub(crate) struct Slice {
     pub(crate) from: Vec<u8>,
     depth: usize,

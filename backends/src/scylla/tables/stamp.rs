@@ -2,16 +2,19 @@
 
 use drover_storage::cluster::Slot;
 
-/// One ownership of one slot. Streams, partitions and directory entries store the stamp of their last writer.
+/// Identifies one period in which one node owns one slot. Streams, control partitions and directory entries store the
+/// stamp of their last writer, so a former owner can see that its successor has taken them over.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stamp {
     pub(crate) slot: Slot,
-    /// The slot's generation; 0 for data of an earlier schema.
+    /// The generation that the slot got when this period of ownership began. It is 0 for data written under schema 1 or
+    /// 2, which had no slots.
     pub(crate) tenure: i64,
 }
 
 impl Stamp {
-    /// The stamp that a row's `slot` and `tenure` columns hold.
+    /// The stamp that a row's `slot` and `tenure` columns hold. Null columns, as in a row of schema 1 or 2, give the
+    /// first slot and tenure 0, which is older than any owner's.
     pub(crate) fn stored(slot: Option<i64>, tenure: Option<i64>) -> Self {
         Self {
             slot: slot
