@@ -1,14 +1,15 @@
 //! The two system clocks, and write timestamps that order the writes of successive owners whatever those clocks say.
 //!
-//! A node uses no timestamp above the *ceiling* that its last beat stored. The map keeps the *floor*: the highest
-//! timestamp that a former owner of a slot can have used. A node rises above the floor before it follows that map.
+//! A node uses no timestamp above the *ceiling* that its last beat stored in its row. The cluster's map keeps the
+//! *floor*: the highest timestamp that a former owner of any slot can have used. A node raises its own timestamps above
+//! the floor before it serves the slots of that map, so its writes win over those of former owners.
 
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Timestamps below the ceiling that a jump of the wall clock or of the floor leaves unused, for the writes until the
-/// next beat.
+/// How many timestamps (microseconds) are kept free below the ceiling when the wall clock or the floor jumps ahead.
+/// Writes can use them until the next beat raises the ceiling.
 const RESERVE_US: i64 = 1_000_000;
 
 /// Where the time comes from. Waiting is left to `tokio::time`.
@@ -40,7 +41,7 @@ pub(crate) struct Timestamps(Mutex<Range>);
 
 #[derive(Default)]
 struct Range {
-    /// The highest timestamp that was given out, or that the node has risen above.
+    /// The highest timestamp that was given out, or the floor passed to `rise_above` if that is higher.
     last: i64,
     /// The highest timestamp that may be given out.
     ceiling: i64,
@@ -68,8 +69,9 @@ impl Timestamps {
         self.range().last
     }
 
-    /// The ceiling that a beat should store, to last a lease from `from_us`. It is never below the present one, which stays
-    /// in use while the beat is on its way.
+    /// The ceiling (the highest timestamp that the node may use) that the next beat should store, so that timestamps
+    /// suffice for one lease after `from_us`. It is never below the present ceiling, which stays in use while the beat
+    /// is on its way.
     pub(crate) fn next_ceiling(&self, from_us: i64, lease: Duration) -> i64 {
         let range = self.range();
         range
@@ -82,7 +84,8 @@ impl Timestamps {
         self.range().ceiling = ceiling;
     }
 
-    /// Continues above `floor`. Returns false, and changes nothing, if that needs a higher ceiling.
+    /// Makes all later timestamps higher than `floor`. Returns false, and changes nothing, if a beat must store a
+    /// higher ceiling first.
     pub(crate) fn rise_above(&self, floor: i64) -> bool {
         let mut range = self.range();
         let fits = floor <= range.last.max(range.ceiling - RESERVE_US);

@@ -17,7 +17,8 @@ const SETTINGS_TABLES: [&str; 2] = ["system.config", "system_views.settings"];
 /// How long a node may take to answer. A start does not wait long for what is only a warning.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Asks every connected node. One that does not show its setting, perhaps for lack of a permission, causes no warning.
+/// Logs a warning if any connected database node has `commitlog_sync` set to `periodic`. A node that does not show the
+/// setting, perhaps for lack of a permission, causes no warning.
 pub(super) async fn warn_if_periodic(session: &Session) {
     let cluster = session.get_cluster_state();
     let connected = cluster.get_nodes_info().iter().filter(|node| node.is_connected());

@@ -36,6 +36,7 @@ pub(super) async fn session(options: &Options) -> Result<Session, ConnectError> 
     let builder = builder.address_translator(Arc::new(SilentNodeFilter::new(options, contact_point)));
 
     let mut session = build(&builder, options).await?;
+    // If the only node advertises an address other than the configured ones, reconnect through a configured address.
     if let [node] = advertised(&session)[..]
         && !given.contains(&node)
         && let Ok(Some(given)) = timeout(options.timeout, first_to_accept(&given)).await
@@ -85,8 +86,9 @@ fn advertised(session: &Session) -> Vec<SocketAddr> {
         .collect()
 }
 
-/// The only contact point, or of several the one that answers first. The driver would try them in turn, and wait for a silent
-/// one. `None` leaves the choice to the driver, which then also reports why none works.
+/// Chooses the contact point through which to open the session: the only one, or else the first to answer a probe. Left
+/// alone, the driver would try them in turn, and wait for a silent one. Returns `None` if none answers. The driver then
+/// tries them itself, and reports why none works.
 async fn choose_contact_point(addresses: &[SocketAddr], options: &Options) -> Option<SocketAddr> {
     if addresses.len() < 2 {
         return addresses.first().copied();

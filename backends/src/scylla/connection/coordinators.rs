@@ -16,14 +16,16 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// A node is silent once it has answered nothing for this long, or for [`LATENCIES`] usual latencies if that is longer.
+/// The shortest time without any answer after which a database node counts as silent, and is avoided. The limit rises
+/// to [`LATENCIES`] times the average latency if that is longer.
 const SILENCE_MIN: Duration = Duration::from_millis(250);
-/// How many usual latencies a node may stay silent. Between datacenters, a conditional write can take longer than
-/// [`SILENCE_MIN`].
+/// A database node counts as silent after this many times the average latency of a request. A fixed limit is not
+/// enough, because between datacenters a conditional write can take longer than [`SILENCE_MIN`].
 const LATENCIES: u32 = 4;
-/// How often a read is sent to a node that is avoided.
+/// How often an avoided database node is sent one read, to find out whether it answers again.
 const PROBE_EVERY: Duration = Duration::from_secs(2);
-/// How many nodes of the driver's plan are considered. Replicas come first.
+/// How many nodes of the driver's load-balancing plan are considered as a request's coordinator. The plan lists the
+/// replicas of the request's partition first.
 const CANDIDATES: usize = 8;
 /// How often a request is sent again to a node that does not know its statement.
 const UNPREPARED_REPEATS: usize = 4;
@@ -90,10 +92,11 @@ impl Coordinators {
         })
     }
 
-    /// Sends a request, and a copy to another node if the first falls silent and `on_silence` agrees.
+    /// Sends a request by calling `attempt`. If the chosen database node falls silent and `on_silence` returns true, a
+    /// copy of the request goes to another node.
     ///
-    /// A write that was sent twice succeeds if either attempt `has_effect`. Otherwise it counts as timed out, even if a
-    /// condition has failed: the other attempt may be the reason.
+    /// A write that was sent twice succeeds if `has_effect` returns true for either result. Otherwise it counts as
+    /// timed out, even if its condition has failed, because the other attempt may be what made the condition fail.
     #[allow(clippy::result_large_err, reason = "the driver's error type")]
     pub(super) async fn send<T, F>(
         self: &Arc<Self>,
@@ -187,7 +190,7 @@ impl State {
 pub(super) struct Route {
     coordinators: Arc<Coordinators>,
     access: Access,
-    /// The silent node that has the first attempt, if this is the copy.
+    /// If this attempt is the copy of a request, the silent node that got the original. That node is chosen last.
     except: Option<Id>,
     choice: OnceLock<Choice>,
 }
@@ -201,7 +204,8 @@ struct Choice {
 }
 
 impl Route {
-    /// The position of the first candidate that is not avoided. If all are, the first will do.
+    /// Chooses the node for this attempt, and returns its index in `candidates`. It is the first one that is not being
+    /// avoided after a failure or silence, or simply the first one if all are.
     pub(super) fn choose(&self, candidates: &[Id]) -> Option<usize> {
         let mut state = self.coordinators.state();
         let now = Instant::now();
@@ -254,7 +258,8 @@ impl LoadBalancingPolicy for Route {
     ) -> Option<(NodeRef<'a>, Option<Shard>)> {
         let mut request = request.clone();
         request.is_confirmed_lwt = self.access == Access::Conditional;
-        // The key of the map's row is a literal, from which the driver derives no token.
+        // Statements on `meta` have their partition key as a literal, from which the driver derives no token. The token
+        // of the row that holds the cluster's map is computed here, so that the request goes to a replica of that row.
         if let Some(table) = request.table.filter(|table| table.table_name() == "meta") {
             request.token = cluster.compute_token(table.ks_name(), "meta", &(0_i32,)).ok();
         }

@@ -5,16 +5,17 @@ use scylla::value::Row;
 
 /// The most statements in one plain batch.
 pub(crate) const BATCH_ROWS: usize = 512;
-/// Payload of one plain batch. The databases' batch thresholds differ, but both exempt a batch within one partition of
-/// one table, which only has to fit half a commit log segment.
+/// The most payload bytes in one unconditional batch. The databases' limits on a batch's size differ, but both exempt a
+/// batch within one partition of one table, which only has to fit half a commit log segment.
 const BATCH_BYTES: usize = 1 << 20;
 /// The most values of one `IN`, which is ScyllaDB's default limit.
 pub(crate) const IN_VALUES: usize = 100;
 /// The keyspace option that turns tablets off. Before release 2025.4, ScyllaDB has no lightweight transactions on tablets.
 /// Cassandra rejects the option.
 pub(crate) const WITHOUT_TABLETS: &str = " AND tablets = {'enabled': false}";
-/// The table option that keeps tombstones for a time, since a tombstone has to outlive delayed writes. ScyllaDB's `repair`
-/// mode drops it at once if there is one replica. Cassandra has only the mode that is chosen here.
+/// The table option that keeps tombstones for a fixed time, since a tombstone has to outlive delayed writes. In
+/// ScyllaDB's other mode, `repair`, a keyspace with one replica drops tombstones at once. Cassandra always keeps them
+/// for a fixed time.
 pub(crate) const KEEP_TOMBSTONES: &str = " WITH tombstone_gc = {'mode': 'timeout'}";
 
 /// How many records of these sizes go into the next batch. A large one goes alone.

@@ -20,7 +20,8 @@ impl Failed {
         self.fault == Some(Fault::Tombstones)
     }
 
-    /// Whether a smaller range may succeed. Cassandra does not count deleted partitions, which only cost time.
+    /// Whether the query may succeed over a smaller token range. A timeout counts too: Cassandra does not count deleted
+    /// partitions against its tombstone limit, so too many of them only make the query slow.
     pub(crate) fn may_be_too_wide(&self) -> bool {
         matches!(self.fault, Some(Fault::Tombstones | Fault::Timeout))
     }

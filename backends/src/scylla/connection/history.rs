@@ -1,10 +1,12 @@
 //! Noticing that the database has gone back in time, as it does when its own snapshot is restored.
 //!
-//! The map's version and a node's beat only rise. A node remembers both, and stops for good if a read that began afterwards
-//! finds less. Beats are conditional on the last one, so none covers the evidence, and every confirmation reads the beat.
-//! The node then marks the keyspace, which stops and refuses the others until the floors have been raised.
+//! The version of the cluster's map and the beat number in a node's row only ever rise. A node remembers both, and
+//! stops for good if a later read finds a lower value. Each beat is conditional on the previous one, so it cannot
+//! overwrite that evidence, and the check after every write reads the beat number too. The node then marks the
+//! keyspace. The mark stops the other nodes and refuses new ones until `drover node raise-floors` has run.
 //!
-//! A *witness* file carries the same knowledge over a restart. It may lag, which only makes it notice less.
+//! The *witness* is a local file that keeps these numbers over a restart. It may be slightly out of date, which can
+//! make the node miss a small step back, but never report a false one.
 
 use drover_storage::cluster::NodeId;
 use std::fs::OpenOptions;
@@ -18,30 +20,32 @@ use tokio::sync::watch;
 pub(crate) const WENT_BACK: &str = "the database has gone back in time, as after the restore of a snapshot: stop all nodes, \
                                     finish the restore, and run drover node raise-floors";
 
-/// The last successful beat of one membership.
+/// The number of the last successful beat that this process made under one node id. A process gets a new id each time
+/// it joins the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LastBeat {
-    /// The membership's node id.
+    /// The node id under which the beat was made.
     pub(crate) id: u64,
     number: u64,
 }
 
-/// What the database is known to have held.
+/// The highest values that this process has seen in the database. If a later read finds lower ones, the database has
+/// lost writes, as after the restore of a snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Seen {
     /// The keyspace's first sequence number. It is 0 until the node has passed the checks of its start.
     pub(crate) first_seq: u64,
     pub(crate) map_version: u64,
-    /// The last beat of this process's newest membership.
+    /// The last beat under this process's newest node id.
     pub(crate) newest: LastBeat,
-    /// The last beat of the membership before that, whose row may still be there.
+    /// The last beat under the node id that the process had before it last rejoined. That id's row may still exist.
     previous: LastBeat,
-    /// The database went back under the running node.
+    /// Whether the running node has found that the database lost writes that it had seen there.
     pub(crate) went_back: bool,
 }
 
 impl Seen {
-    /// The last successful beat of this membership; 0 for another node's.
+    /// The number of this process's last successful beat under the id `node`. It is 0 for any other node's id.
     pub(crate) fn beat_of(&self, node: NodeId) -> i64 {
         let own = [self.newest, self.previous]
             .into_iter()
@@ -54,14 +58,16 @@ impl Seen {
         beat.is_some_and(|beat| (0..self.beat_of(node)).contains(&beat))
     }
 
-    /// The text of the witness. It always has the same length, so that it can be overwritten in place, also on a full disk.
+    /// The text of the witness file, which keeps these values over a restart. It always has the same length, so that it
+    /// can be overwritten in place, also on a full disk.
     fn encode(&self) -> String {
         let LastBeat { id, number: beat } = self.newest;
         let numbers = [self.first_seq, self.map_version, id, beat, self.went_back.into()];
         numbers.map(|number| format!("{number:016x}\n")).concat()
     }
 
-    /// Reads the text of a witness. `None` if it is cut off or absurd.
+    /// Parses the text that `encode` produces. Returns `None` if it is truncated or malformed, or a number is too
+    /// large.
     pub(crate) fn decode(text: &str) -> Option<Self> {
         let numbers = text.lines().map(|line| u64::from_str_radix(line, 16).ok());
         let [first_seq, map_version, id, beat, went_back] = numbers.collect::<Option<Vec<_>>>()?[..] else {
@@ -80,11 +86,12 @@ impl Seen {
     }
 }
 
-/// What this process has seen.
+/// Tracks the highest values that this process has seen in the database, in order to notice a restored snapshot.
 #[derive(Default)]
 pub(crate) struct History {
     seen: watch::Sender<Seen>,
-    /// What the witness holds. Locked during a write, so that an abandoned one cannot follow a later one.
+    /// The values last written to the witness file. The lock is held during a write, so that a write whose caller has
+    /// stopped waiting cannot overwrite a later one.
     written: Arc<Mutex<Seen>>,
 }
 
@@ -123,7 +130,8 @@ impl History {
         let _ = self.seen.subscribe().wait_for(|seen| seen.went_back).await;
     }
 
-    /// Writes what has been seen to the witness at `path`, unless that holds it already.
+    /// Saves what has been seen to the file at `path` (the witness, which the next start reads), unless the file is up
+    /// to date.
     pub(crate) async fn write_witness(&self, path: &Path) -> io::Result<()> {
         let seen = self.seen.subscribe();
         let path = path.to_owned();

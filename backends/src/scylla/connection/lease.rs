@@ -25,11 +25,11 @@ const LOST: Health = Health::Failed("another process has taken over the keyspace
 #[derive(Default)]
 pub(crate) struct Lease {
     state: Mutex<State>,
-    /// The last view that was published.
+    /// The view of the cluster (its map, and the slots that this node serves) that the membership published last.
     pub(crate) view: ArcSwapOption<View>,
-    /// Asks for a beat now.
+    /// Wakes the membership's beat loop, so that it renews the node's row ahead of schedule.
     pub(crate) beat_now: Notify,
-    /// Asks for the map and the node rows to be read now.
+    /// Wakes the membership, so that it reads the cluster's map and the nodes' rows ahead of schedule.
     pub(crate) read_now: Notify,
     /// Wakes the requests that may hang on a session that has been replaced.
     pub(crate) reconnected: Notify,
@@ -40,7 +40,7 @@ pub(crate) struct Lease {
 struct State {
     /// When the right to serve ends. It is 0 while the node is not a member.
     valid_until_ms: u64,
-    /// When the lack of a successful beat suggests an outage.
+    /// When the next beat counts as overdue. If none has succeeded by then, the connection is checked for an outage.
     overdue_ms: Option<u64>,
     /// The last beat has failed.
     is_down: bool,
@@ -50,7 +50,7 @@ struct State {
     is_lost: bool,
     /// The database has gone back in time.
     went_back: bool,
-    /// The next beat is waiting for the shards' answer to a survey.
+    /// The next beat is held up because not every shard has reported its load yet.
     is_waiting_for_shards: bool,
     /// A statement was rejected, so the schema may have changed.
     check_schema: bool,
@@ -93,7 +93,8 @@ impl Lease {
         }
     }
 
-    /// The store's health. `has_lease` is told when the right to serve ends, and says whether that suffices.
+    /// The store's health. `has_lease` receives the time at which this node's right to serve ends, and returns whether
+    /// the store may still be used.
     pub(super) fn health(&self, has_lease: impl FnOnce(u64) -> bool) -> Health {
         let state = self.state();
         match state.health() {

@@ -7,7 +7,8 @@ use futures_util::future::select_ok;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How often the schema is read while a statement's rejection is unexplained or a column is missing.
+/// How often the schema is read again after the database has rejected a statement, until no table or column is found
+/// missing.
 const SCHEMA_EVERY: Duration = Duration::from_millis(500);
 /// How long a contact point may take to accept a connection. TCP would repeat a lost SYN at ever longer intervals.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
@@ -32,7 +33,8 @@ pub(crate) async fn maintain(cql: &Cql) {
     }
 }
 
-/// Reads the schema for as long as a rejected statement is unexplained or a column is missing. Never ends.
+/// After the database has rejected a statement, checks whether a table or a column is missing, and keeps checking until
+/// none is. Never ends.
 async fn watch_schema(cql: &Cql) {
     loop {
         sleep(SCHEMA_EVERY).await;
@@ -47,7 +49,8 @@ async fn watch_schema(cql: &Cql) {
     }
 }
 
-/// Returns when it has replaced the session. After a silent outage the old connections still look open.
+/// Waits for an outage of the database to end, replaces the driver's session, and returns. The session is replaced even
+/// if it looks connected, because after an outage that only dropped packets its dead connections still look open.
 async fn reconnect_after_outage(cql: &Cql) {
     let mut was_unreachable = false;
     loop {

@@ -36,8 +36,8 @@ impl Connection {
     }
 }
 
-/// Prepares every statement but the last, in the order of [`Query`]. On an old schema, those that the database rejects are
-/// left out.
+/// Prepares the statements in the order of [`Query`], except for the last, `PartitionsInSlice`, which is prepared only
+/// when needed. On an old schema, a statement that the database rejects is `None`.
 async fn prepare(
     session: &Session,
     options: &Options,

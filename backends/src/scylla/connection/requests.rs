@@ -115,7 +115,7 @@ impl Cql {
         self.batch(Access::Conditional, statements).await
     }
 
-    /// Empties every table but those of the membership.
+    /// Empties every table except `meta` and `nodes`, which hold the cluster's membership.
     pub(crate) async fn truncate(&self) -> Result<()> {
         if !self.has_lease() {
             return Err(StoreError::NotCommitted);
@@ -205,7 +205,8 @@ impl Cql {
     where
         F: Future<Output = Result<T, ExecutionError>>,
     {
-        // The membership does not queue behind the load, and is what finds out that the database is back.
+        // The membership's requests skip the limit on requests in flight, so that load cannot delay a beat. They also
+        // skip the health check below, because they are how the node finds out that the database is back.
         let is_membership = query.is_membership();
         let _permit = if is_membership {
             None
@@ -265,7 +266,8 @@ impl Cql {
 
             let may_have_happened = match fault {
                 Fault::Timeout | Fault::Interrupted => access != Access::Read,
-                // Replicas can go missing between the rounds of a transaction.
+                // A conditional write takes several Paxos rounds. The quorum may have been lost after an earlier round
+                // had accepted the write.
                 Fault::NoQuorum => access == Access::Conditional,
                 Fault::NotSent | Fault::Rejected => false,
                 Fault::Tombstones => access != Access::Read,

@@ -14,13 +14,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long a start repeats its requests for the version. Nodes that start together contend for it, and the table that one
-/// has just created may not be known everywhere yet.
+/// How long a starting node retries reading or initializing the keyspace's schema version. Nodes that start together
+/// compete for that write, and a table that one of them has just created may not be known on all database nodes yet.
 const VERSION_PATIENCE: Duration = Duration::from_secs(2);
 /// Schema changes and `TRUNCATE` are much slower than other requests.
 const DDL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What exists of a keyspace. Of two keyspaces, the one that compares as greater is the better choice.
+/// Whether a keyspace exists, and whether it has Drover's tables. When two spellings of the keyspace's name are
+/// possible, the one whose state compares as greater is used.
 #[derive(PartialEq, PartialOrd)]
 struct KeyspaceState {
     exists: bool,
@@ -38,8 +39,9 @@ impl<'a> Schema<'a> {
         Self { session, options }
     }
 
-    /// The keyspace to use: the one that is named. Earlier releases folded capitals, as CQL does without quotes, so the
-    /// lower-case keyspace is used if it alone exists, or alone holds a store.
+    /// Returns the name of the keyspace to use, which is normally the configured one. Earlier releases turned capitals
+    /// into lower case, as CQL does without quotes. So the lower-case name is used if only that keyspace exists, or
+    /// only that one holds a store.
     pub(crate) async fn resolve_keyspace_name(&self) -> Result<String, ConnectError> {
         let named = &self.options.keyspace;
         let folded = named.to_ascii_lowercase();
@@ -110,7 +112,7 @@ impl<'a> Schema<'a> {
         }
 
         if version.is_none() && mode != Mode::Read {
-            // Also shows whether conditional writes work here.
+            // This is a conditional write, so it also shows at the start whether the keyspace supports those.
             version = self.version(IfMissing::Initialize).await?;
         }
         Ok(version.unwrap_or(VERSION))
@@ -288,8 +290,8 @@ impl<'a> Schema<'a> {
             .map_err(|error| startup_error(&error, self.options))
     }
 
-    /// Sends the statement to the node of the database that every relay picks. Two nodes of Cassandra that each create a table
-    /// give it different ids.
+    /// Directs the statement to the connected database node with the lowest host id, so that all relays pick the same
+    /// one. If two Cassandra nodes each created the same table, they would give it different ids.
     fn send_to_first_node(&self, statement: &mut Statement) {
         let cluster = self.session.get_cluster_state();
         let connected = cluster.get_nodes_info().iter().filter(|node| node.is_connected());

@@ -23,18 +23,22 @@ use tokio::sync::Semaphore;
 
 /// The most requests that are in flight at once, for each thread.
 ///
-/// Further ones wait and are never refused. The store's queue bounds what a workspace can have among them.
+/// Further requests wait for a permit and are never refused here. The store's `Queue` limits how many of the waiting
+/// ones can come from one workspace.
 const IN_FLIGHT_MAX: usize = 512;
 
 /// The connection to the database, which all threads share. Its reads and writes are in [`super::requests`].
 pub(crate) struct Cql {
     pub(crate) options: Options,
     pub(crate) is_writer: bool,
-    /// Whether shards follow this node's view. Otherwise the callers know nothing of slots and generations.
+    /// Whether the store has a cluster `Host`, that is, shards that are told which slots this node owns. It is true
+    /// after `Scylla::open_node`. Without a host, a writer owns the whole keyspace, and its callers know nothing of
+    /// slots.
     pub(crate) has_host: bool,
     /// Whether the keyspace had schema 1 or 2 when it was opened. A writer has upgraded it since.
     pub(crate) is_old_schema: bool,
-    /// A version that the keyspace is known to have reached.
+    /// The highest schema version that this process knows the keyspace to have. Another process may have raised it
+    /// since.
     pub(crate) version: AtomicI32,
     /// The session of the first thread. `None` in the simulator.
     connection: ArcSwapOption<Connection>,
@@ -75,7 +79,8 @@ impl Cql {
             (Some(connection), _) => connect::datacenters(&connection.session).into_keys().collect(),
             (None, simulated) => simulated.as_ref().map_or(Vec::new(), |it| it.datacenters()),
         };
-        // A datacenter that is added later must get no request with a local level.
+        // Fix the datacenter now. If another were added later, a `LOCAL_QUORUM` request sent to it would use its
+        // replicas.
         if !options.global_quorum && options.datacenter.is_none() {
             options.datacenter = datacenters.first().cloned();
         }
@@ -135,8 +140,9 @@ impl Cql {
         Ok(())
     }
 
-    /// Open and busy connections. The driver does not publish its pools, so this derives both: a thread keeps one connection per
-    /// shard of each connected node, and each request in flight is taken to occupy one of them.
+    /// Estimates the numbers of open and of busy connections, since the driver does not expose its pools. Each thread
+    /// keeps one connection per ScyllaDB shard (CPU core) of each connected database node, and each request in flight
+    /// is taken to occupy one of them.
     pub(crate) fn connections(&self) -> (usize, usize) {
         let cluster = self.connection().session.get_cluster_state();
         let connected = cluster.get_nodes_info().iter().filter(|node| node.is_connected());
@@ -162,12 +168,14 @@ impl Cql {
         }
     }
 
-    /// Whether the columns and tables of schema 3 may be missing. A writer has upgraded the keyspace that it found.
+    /// Whether the columns and tables of schema 3 may be missing. That is so only for a reader, because a writer
+    /// upgrades an old keyspace when it opens it.
     pub(crate) fn reads_old_schema(&self) -> bool {
         self.is_old_schema && !self.is_writer
     }
 
-    /// This node's view. `None` for a reader, and before the node has joined. After a fence it serves no slot.
+    /// This node's view of the cluster: the map, and which slots it serves. `None` for a reader, and before the node
+    /// has joined. Once the node has been fenced, its view serves no slot.
     pub(crate) fn view(&self) -> Option<Arc<View>> {
         self.lease.view.load_full()
     }
@@ -197,7 +205,9 @@ impl Cql {
         self.last_failure.beside(problem.and_then(Health::problem))
     }
 
-    /// Fails if the database `is_behind`, or has been. The store accepts nothing from then on.
+    /// Fails if the database has lost writes that this process had seen, as after the restore of a snapshot.
+    /// `is_behind` says whether the caller's read has just shown that. The finding is remembered, and the store accepts
+    /// nothing from then on.
     pub(crate) fn check_history(&self, is_behind: bool) -> Result<()> {
         if is_behind {
             self.history.note_went_back();

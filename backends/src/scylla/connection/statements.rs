@@ -9,11 +9,12 @@ use scylla::serialize::row::{RowSerializationContext, SerializeRow};
 use scylla::serialize::writers::RowWriter;
 use scylla::statement::{Consistency, Statement};
 
-/// The last version that changed the tables: 2 added index packs, and 3 the cluster. Later ones only
-/// add [kinds of records](drover_storage::internal::formats).
+/// The last schema version that changed the tables. Version 2 added the rows that repeat a stream's index entries, and
+/// version 3 what a cluster needs. Later versions only add [kinds of records](drover_storage::internal::formats).
 pub(crate) const VERSION: i32 = 3;
-/// The version of a new keyspace. From it on, notes in `names` can be newer than the table `usage` and than the record of a
-/// workspace's totals.
+/// The schema version of a new keyspace. From this version on, a realm's byte count and a workspace's traffic totals
+/// are saved by unconditional writes to the table `names`. Those values can be newer than the ones in `usage` and
+/// `control`.
 pub(crate) const PLAIN_COUNTS: i32 = drover_storage::internal::formats::PLAIN_COUNTS as i32;
 
 /// Each table's name, columns and primary key. `meta` is created last, so it marks a complete schema.
@@ -60,7 +61,8 @@ statements! {
     Home "SELECT map_data FROM $.meta WHERE id = 1"
     GlobalHome "SELECT map_data FROM $.meta WHERE id = 1"
     ClaimHome "UPDATE $.meta SET map_data = ? WHERE id = 1 IF map_data = null"
-    // The condition always holds.
+    // The condition always holds, since this row has no `version`. It is there because `meta` takes only conditional
+    // writes.
     SetHome "UPDATE $.meta SET map_data = ? WHERE id = 1 IF version = null"
     MapVersion "SELECT map_version, origin FROM $.meta WHERE id = 0"
     Map "SELECT map_version, map_data, beat FROM $.meta WHERE id = 0"
@@ -75,7 +77,7 @@ statements! {
     FenceNode "UPDATE $.nodes SET fenced = true WHERE id = ? IF fenced = false AND beat = ?"
     Resign "UPDATE $.nodes SET fenced = true, ceiling = ? WHERE id = ? IF fenced = false"
     RemoveNode "DELETE FROM $.nodes WHERE id = ? IF fenced = true"
-    // The membership's statements end with this one.
+    // `Query::is_membership` is true for all statements up to and including this one, so their order matters.
     IsFenced "SELECT fenced, beat FROM $.nodes WHERE id = ?"
 
     Buckets "SELECT bucket, first_seq, last_seq, version, head FROM $.streams WHERE stream = ?"

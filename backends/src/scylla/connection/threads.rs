@@ -14,12 +14,12 @@ use tokio::sync::oneshot;
 
 pub(crate) const NAME: &str = "drover-cql";
 
-/// With this many requests in flight, a thread pauses before it looks for answers, because a wake-up costs more than the answer
-/// that causes it.
+/// With at least this many requests in flight, an idle thread sleeps briefly before it polls its sockets. It then
+/// handles several answers in one wake-up, which matters because a wake-up costs more CPU than handling an answer.
 const GATHER_FROM: usize = 32;
-/// The pause for gathering answers is the last request's latency divided by this.
+/// An idle thread that lets answers accumulate sleeps for the last request's latency divided by this.
 const GATHER_SHARE: u32 = 8;
-/// The longest pause for gathering answers.
+/// The longest that an idle thread sleeps to let answers accumulate.
 const GATHER_MAX: Duration = Duration::from_millis(1);
 
 thread_local! {
@@ -29,7 +29,7 @@ thread_local! {
     static OWN: OnceCell<Arc<OwnSession>> = const { OnceCell::new() };
 }
 
-/// The session of a further thread.
+/// The driver session of a database thread other than the first. It is opened in the background at first use.
 #[derive(Default)]
 struct OwnSession {
     opened: ArcSwapOption<OpenedSession>,
@@ -37,12 +37,14 @@ struct OwnSession {
 }
 
 struct OpenedSession {
-    /// The first thread's session when this one was opened. When that is replaced after an outage, this one is too.
+    /// The session that the first thread had when `own` was opened. Once the first thread has replaced its session
+    /// after an outage, the two no longer match, and `own` is replaced too.
     first: Arc<Connection>,
     own: Arc<Connection>,
 }
 
-/// The calling thread's session. Until `open` has made one, it uses the `first` thread's. `open` may take any time.
+/// Returns the calling thread's driver session. If the thread has no current one, this runs `open` in the background
+/// and returns `first`, the first thread's session, so no request waits for `open`.
 pub(crate) fn session<F>(first: Arc<Connection>, open: impl FnOnce() -> F) -> Arc<Connection>
 where
     F: Future<Output = Option<Connection>> + Send + 'static,
@@ -93,7 +95,8 @@ pub(crate) fn note_latency(latency: Duration) {
     LAST_LATENCY.set(latency);
 }
 
-/// A runtime for one thread. When that has nothing to do but many requests in flight, it lets their answers gather.
+/// Builds the runtime of one database thread. When the thread is idle and has many requests in flight, it sleeps
+/// briefly, so that one wake-up handles several answers.
 pub(crate) fn runtime() -> io::Result<Runtime> {
     let gather = || {
         if IN_FLIGHT.get() >= GATHER_FROM {
@@ -106,7 +109,7 @@ pub(crate) fn runtime() -> io::Result<Runtime> {
         .build()
 }
 
-/// A further thread. It ends when this is dropped.
+/// A database thread other than the first. The thread ends when this value is dropped.
 pub(crate) struct Thread {
     pub(crate) runtime: Handle,
     _stop: oneshot::Sender<()>,
