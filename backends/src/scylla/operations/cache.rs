@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Entries that are added between two sweeps. A sweep drops what was not used since the one before.
+/// How many entries are added between two sweeps of the cache. A sweep drops the entries that nobody holds and that
+/// were not used since the previous sweep.
 ///
 /// The cache grows with what is in use, so one workspace's entries cannot push out those that another is using.
 const SWEEP_EVERY: usize = 32_768;

@@ -43,11 +43,12 @@ const SCAN_ROWS_MAX: usize = 2048;
 /// What one request of a scan aims to return at most.
 const SCAN_BYTES: usize = 1 << 20;
 
-/// The owner's copy of a partition's header, whose prepared entries are resolved. It is locked during each request.
-/// `None`: the partition must be stamped.
+/// The owner's cached copy of a partition's header, kept only once the last commit's directory changes have been
+/// applied. It is locked during each request. With `None`, the owner must first take the partition over with
+/// [`Control::stamp`].
 type CachedHeader = Mutex<Option<Header>>;
 
-/// What stamping does with a partition that does not exist.
+/// What [`Control::stamp`] does with a partition that does not exist.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum IfMissing {
     Leave,
@@ -77,10 +78,12 @@ impl Control {
         self.partitions.clear();
     }
 
-    /// Stamps a partition and resolves what its last commit prepared.
+    /// Takes a partition over for the owner `stamp`, and returns its new header. This replaces the partition's version,
+    /// so that no commit still on its way can apply, and then finishes the directory changes of the last commit that
+    /// did.
     ///
-    /// A partition is created empty, and its first commit is sent only once that is confirmed. So a former owner puts no
-    /// record into a partition that its successor has found missing.
+    /// A partition is created empty, and its first commit is sent only after the node has confirmed that it still owns
+    /// the realm. So a former owner cannot put a record into a partition that its successor has found missing.
     async fn stamp(&self, name: &RealmId, stamp: Stamp, if_missing: IfMissing) -> Result<Header> {
         for _ in 0..ATTEMPTS {
             let mut header = partition::first_header(&self.cql, name).await?;
@@ -101,7 +104,8 @@ impl Control {
         Err(StoreError::NotCommitted)
     }
 
-    /// Completes a write of the header: confirms it, and resolves the directory entries that it names.
+    /// Follows a successful write of `header`: confirms that this node still owns the realm, and applies the pending
+    /// values of the directory entries that the header lists. Returns the header with that list emptied.
     async fn complete(&self, name: &RealmId, stamp: Stamp, mut header: Header) -> Result<Header> {
         let writer = Writer::new(name, stamp, &header);
         let (confirmed, resolved) = join(
@@ -114,7 +118,8 @@ impl Control {
         Ok(header)
     }
 
-    /// The header for the owner: from the cache if it is of this generation, otherwise by stamping.
+    /// Returns the partition's header for its owner. The cached header is used if it dates from the slot's current
+    /// generation. Otherwise the partition is first taken over with [`Self::stamp`].
     async fn owned(&self, name: &RealmId, stamp: Stamp, cached: &mut Option<Header>) -> Result<Header> {
         let header = match cached.take().filter(|header| header.tenure == stamp.tenure) {
             Some(header) => header,
@@ -139,7 +144,8 @@ impl Control {
         let cached = &mut *state.lock().await;
         let mut old = self.owned(name, stamp, cached).await?;
 
-        // With a host, the stamp has checked the generation already.
+        // With a cluster `Host`, `Ownership::writing` has already checked the caller's generation against the slot's,
+        // so the stored one is kept. Without a host, the caller's generation is compared with the stored one below.
         let generation = if self.cql.has_host {
             old.generation
         } else {
@@ -155,7 +161,9 @@ impl Control {
             return self.ownership.confirm(stamp).await.and(Ok(Outcome::Applied));
         }
 
-        // Only success puts the header back. So no two attempts share a version, and the next stamp voids a failed one.
+        // Only a successful commit puts the header back into the cache. After a failure, the next request takes the
+        // partition over again and so replaces its version. The failed commit then cannot apply late, and no two
+        // attempts are conditional on the same version.
         *cached = None;
         if old.version.is_none() {
             old = Box::pin(self.stamp(name, stamp, IfMissing::Create)).await?;
@@ -192,7 +200,8 @@ impl Control {
             Ok(true) => self.complete(name, stamp, new.clone()).await,
             Ok(false) => Err(self.ownership.superseded()),
             Err(StoreError::NotCommitted) => Ok(old.clone()),
-            // The outcome is unknown. A stamp decides it, and returns the header that tells.
+            // The commit may or may not have applied, or may still be on its way. Replacing the version settles that,
+            // and the header then shows which commit was the last.
             Err(_) => Box::pin(self.stamp(name, stamp, IfMissing::Leave)).await,
         };
         let now = now.or(Err(StoreError::Unknown))?;
@@ -205,13 +214,15 @@ impl Control {
                 .iter()
                 .any(|write| write.value.is_none() && is_totals(name, &write.key));
             if deletes_totals {
-                // The commit has made the note void already.
+                // The copy of the totals in `names` refers to the previous commit, so it is ignored already. A failure
+                // to remove it does no harm.
                 let _ = names::remove_note(&self.cql, Note::Totals, name).await;
             }
             return Ok(Outcome::Applied);
         }
 
-        // If this fails too, the entries are void from the next stamp on.
+        // The commit did not apply, so release the names that it reserved. If this fails too, the reservations lose
+        // their effect when the partition's version is next replaced.
         let _ = self.directory.resolve(writer, &new.prepared).await;
         Err(StoreError::NotCommitted)
     }
@@ -239,7 +250,7 @@ impl Control {
         })
     }
 
-    /// A record's value. For a workspace's totals, a note may stand for the record.
+    /// Reads a record's value. For a workspace's traffic totals, a newer value in the table `names` takes precedence.
     async fn value(&self, name: &RealmId, key: &[u8]) -> Result<Option<Bytes>> {
         if is_totals(name, key)
             && let Some(value) = Box::pin(totals::noted_totals(&self.cql, name)).await?
@@ -249,7 +260,8 @@ impl Control {
         partition::stored_value(&self.cql, name, key).await
     }
 
-    /// Carries out [`drover_storage::Store::get`]. The owner stamps the partition first.
+    /// Carries out [`drover_storage::Store::get`]. If this node owns the realm, it first takes the partition over, so
+    /// that no earlier commit can apply after the read.
     pub(crate) async fn get(&self, partition: &Partition, key: &[u8]) -> Result<Option<Bytes>> {
         let name = &partition.name();
         if let Some(stamp) = self.ownership.serving(Slot::of(&partition.realm)) {
@@ -259,7 +271,8 @@ impl Control {
         self.value(name, key).await
     }
 
-    /// Carries out [`drover_storage::Store::scan`]. The owner stamps the partition first.
+    /// Carries out [`drover_storage::Store::scan`]. If this node owns the realm, it first takes the partition over, so
+    /// that no earlier commit can apply after the read.
     pub(crate) async fn scan(&self, partition: &Partition, from: &[u8], bytes_max: usize) -> Result<Records> {
         let name = &partition.name();
         let Some(stamp) = self.ownership.serving(Slot::of(&partition.realm)) else {
@@ -272,7 +285,8 @@ impl Control {
         self.records(name, Some(&header), from, bytes_max).await
     }
 
-    /// Reads a page. The owner passes its header, and merges tombstones that are in the way; others read around them.
+    /// Reads records from the key `from` on, until they amount to `bytes_max`. If tombstones make a query fail, the
+    /// owner, which passes its `header`, merges them. Other readers may not write, and retry with smaller key ranges.
     async fn records(
         &self,
         name: &RealmId,
@@ -341,7 +355,8 @@ impl Control {
     }
 }
 
-/// The batch of a commit: the `new` header, on the condition of the version that it is committed on, and then the records.
+/// The statements of a commit. The first stores the `new` header, on the condition that the partition's version is
+/// still `new.committed_on`. The others delete and write the records.
 fn commit_statements<'a>(
     name: &'a RealmId,
     new: &Header,

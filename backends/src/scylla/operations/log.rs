@@ -24,7 +24,8 @@ use drover_storage::{Health, RealmId, StoreError};
 use futures_util::future::{join, join_all};
 use std::sync::Arc;
 
-/// Appends batches, by writing their records, saving their realms' usages, and confirming both.
+/// Appends batches to the log. It writes their records, saves each realm's byte count, and then confirms that this node
+/// still owned the realms.
 pub(crate) struct Log {
     cql: Arc<Cql>,
     ownership: Arc<Ownership>,
@@ -32,15 +33,17 @@ pub(crate) struct Log {
     pub(crate) usage: Usage,
 }
 
-/// A part whose records and deletions are written, but not confirmed yet.
+/// A [`Part`] (one realm's share of a batch) whose records and deletions are written. It has not been confirmed yet
+/// that this node still owns the realm.
 #[derive(Clone, Copy)]
 struct WrittenPart {
     stamp: Stamp,
-    /// Whether the part's usage follows from its records, and so needs no write of its own.
+    /// Whether the realm's new byte count can be derived from its checkpoint and the appended records, and so needs no
+    /// write of its own.
     is_counted: bool,
 }
 
-/// What has become of one realm's parts, before the confirmation.
+/// The results of writing one realm's [`Part`]s of a batch, before this node's ownership of the realm is confirmed.
 struct WrittenRealm<'a> {
     /// For each part, the stamp that it was written under.
     stamps: Vec<Result<Stamp>>,
@@ -72,7 +75,9 @@ impl Log {
         self.usage.clear_cache();
     }
 
-    /// Writes the records of all parts. Then it confirms them all at once, beside the usages that need a write of their own.
+    /// Writes the records of all parts, and returns the outcome of each part. After the writes, one read confirms for
+    /// all parts that this node has not been fenced. Byte counts that need a write of their own are saved concurrently
+    /// with that read.
     pub(crate) async fn append(&self, parts: &[Part]) -> Vec<Result<()>> {
         let mut positions = Vec::from_iter(0..parts.len());
         positions.sort_by_key(|at| &parts[*at].realm);
@@ -140,7 +145,8 @@ impl Log {
         WrittenRealm { stamps, unsaved }
     }
 
-    /// Writes a part's records and deletions. They can also count as its usage only if it `is_alone` in its realm.
+    /// Writes a part's records and deletions. `is_alone` says that the batch has no other part for this realm. Only
+    /// then can the realm's byte count be derived from the records, which saves a write.
     async fn append_part(&self, part: &Part, is_alone: bool) -> Result<WrittenPart> {
         if self.cql.health() != Health::Ready {
             return Err(StoreError::NotCommitted);

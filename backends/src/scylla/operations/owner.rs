@@ -1,7 +1,8 @@
 //! Which realms this node may write to, and whether it still could when a write ended.
 //!
-//! A writer writes, then reads its own node row. A taker fences that row, then reads the data. So either the writer sees
-//! the fence and acknowledges nothing, or the taker sees the write. No clock is involved.
+//! A node that writes data reads its own row in `nodes` afterwards, which is called *confirming* the write. A node that
+//! takes over its slots first fences that row, and then reads the data. So either the writer sees the fence and
+//! acknowledges nothing, or the new owner sees the write. No clock is involved.
 
 use crate::scylla::connection::{Cql, Query};
 use crate::scylla::error::Result;
@@ -11,8 +12,8 @@ use drover_storage::{Generation, RealmId, StoreError};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{OnceCell, Semaphore};
 
-/// The most reads of the node row that run at once. With only one, most writes would first wait for a read that began too
-/// early for them.
+/// The most reads of this node's own row, which confirm writes, that run at once. A write can use only a read that
+/// begins after it has ended. With a limit of one, most writes would first have to wait for an earlier read to finish.
 ///
 /// All waiting writes share the next read, so a workspace's writes cannot crowd out another's.
 const READS_MAX: usize = 4;
@@ -61,8 +62,9 @@ impl Ownership {
         }
     }
 
-    /// This node's stamp for a slot, if it serves the slot. A store without a host serves everything as the first slot,
-    /// because its callers name no realm when they read a stream.
+    /// This node's stamp (the slot and its current generation), if the node serves the slot. A store without a cluster
+    /// `Host` treats all data as belonging to the first slot, because its callers name no realm when they read a
+    /// stream.
     pub(crate) fn serving(&self, slot: Slot) -> Option<Stamp> {
         let slot = if self.cql.has_host { slot } else { Slot::FIRST };
         match self.cql.view()?.owner(slot) {
@@ -74,7 +76,8 @@ impl Ownership {
         }
     }
 
-    /// The stamp for a write to this realm. With a host, a caller that names a generation must name the slot's.
+    /// The stamp under which to write to this realm. Fails if this node does not serve the realm's slot. In a store
+    /// with a cluster `Host`, it also fails if `generation` is given and is not the slot's current one.
     pub(crate) fn writing(&self, realm: &RealmId, generation: Option<Generation>) -> Result<Stamp> {
         let named = if self.cql.has_host { generation } else { None };
         if let Some(stamp) = self.serving(Slot::of(realm))
@@ -97,7 +100,8 @@ impl Ownership {
         view.is_some_and(|view| view.map.slots[stamp.slot.index()].generation.0 > stamp.tenure as u64)
     }
 
-    /// The error for data that somebody else has changed. It makes the realm drop its memory.
+    /// Records that another writer has changed a realm's data, and returns the error for that. The error is `Unknown`,
+    /// which makes the engine drop the realm's state in memory.
     pub(crate) fn superseded(&self) -> StoreError {
         self.cql
             .last_failure
@@ -115,8 +119,9 @@ impl Ownership {
         self.confirmations.share(read).await
     }
 
-    /// Whether the membership `me` still stands, by one read at quorum. Whoever takes its slots fences it first and reads
-    /// afterwards, and so finds every write that had succeeded before this returned true.
+    /// Whether the row of node `me` is still not fenced, by one read at quorum. A node that takes over its slots fences
+    /// the row first and reads the data afterwards, and so finds every write that had succeeded before this returned
+    /// true.
     async fn is_unfenced(&self, me: NodeId) -> Result<bool> {
         let seen = self.cql.history.seen();
         let row = self.cql.row(Query::IsFenced.with((me.0 as i64,))).await?;
@@ -130,8 +135,9 @@ impl Ownership {
         Ok(is_unfenced)
     }
 
-    /// Checks that the node which [`Self::unfenced`] found is the one that wrote under `stamp`: a fenced process joins
-    /// again under another id. A stopped slot still counts, since it is handed over only after its writes have ended.
+    /// As [`Self::confirm`], with a result of [`Self::unfenced`] that the caller already has. The map must give the
+    /// stamp's slot and generation to that very id, because a fenced process joins again under another one. A slot that
+    /// this node has stopped serving still passes, since it is handed over only after its writes have ended.
     pub(crate) fn confirm_with(&self, unfenced: Option<NodeId>, stamp: Stamp) -> Result<()> {
         let held = self.cql.view().map(|view| view.map.slots[stamp.slot.index()]);
         let is_held =

@@ -1,8 +1,9 @@
 //! Names that are unique in the whole store, one partition each. Every write is conditional on the entry's version.
 //!
-//! A control commit cannot include them, so it *prepares* each entry first: it reserves the name and notes the new value,
-//! with the partition version that the commit is conditional on. The commit records that version and the names in its own
-//! partition. So that partition's header says what a pending value is worth:
+//! A conditional batch covers only one partition, so a control commit cannot include these entries. It *prepares* each
+//! entry first: it reserves the name and stores the new value as pending, with the partition version that the commit is
+//! conditional on. The commit then records that version and the names in its own partition's header. So that header
+//! says whether a pending value counts:
 //!
 //! | The header | The value is |
 //! | --- | --- |
@@ -25,8 +26,11 @@ use futures_util::future::{join_all, try_join_all};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A row of `directory`. The row of a free name is not deleted, but has only null cells. Cassandra counts those and warns of
-/// them, which is what sizes the windows of a listing; it would pass over deleted partitions without a bound.
+/// A row of the table `directory`.
+///
+/// When a name is freed, its row is not deleted, but has all its cells set to null. Cassandra counts null cells as
+/// tombstones and warns when a query meets many, and a table scan uses those warnings to size its token ranges. Deleted
+/// partitions would not be counted, so nothing would bound how many of them one query passes over.
 #[derive(Clone, Default, PartialEq, scylla::DeserializeRow)]
 struct Entry {
     owner: Option<String>,
@@ -67,7 +71,7 @@ struct Listed {
     pending: Option<i64>,
 }
 
-/// The owner of a partition, as it changes entries.
+/// The control partition on whose behalf directory entries are changed, and this node's ownership of it.
 #[derive(Clone, Copy)]
 pub(crate) struct Writer<'a> {
     name: &'a RealmId,
@@ -98,7 +102,10 @@ impl Directory {
         Ok(self.cql.row(query).await?.unwrap_or_default())
     }
 
-    /// Resolves the pending value of another partition's entry, in memory, unless its commit is still under way.
+    /// For an entry that belongs to another partition, `owner`, finds out whether its pending value was committed, and
+    /// applies or drops the value in `entry` only. The value stays pending while its commit may still succeed. If the
+    /// node that prepared it has lost its slot since, the commit is first made impossible by replacing the partition's
+    /// version.
     async fn decide(&self, key: &DirectoryKey, owner: &RealmId, entry: &mut Entry) -> Result<()> {
         let mut header = partition::header(&self.cql, owner).await?;
         if header.version == entry.pending
@@ -113,8 +120,9 @@ impl Directory {
         Ok(())
     }
 
-    /// Resolves an entry and applies an idempotent change, unless somebody else owns the name. Returns that other owner.
-    /// A write that is refused or has an unknown outcome is followed by another read.
+    /// Applies or drops an entry's pending value, applies the idempotent `change`, and stores the result. If another
+    /// partition owns the name, this changes nothing and returns that owner. If the write is refused or has an unknown
+    /// outcome, it starts over with another read.
     async fn update(
         &self,
         writer: Writer<'_>,
@@ -147,6 +155,8 @@ impl Directory {
                 return Ok(None);
             }
 
+            // The index row loses its value before the entry changes, so that readers of the index ask the directory
+            // meanwhile.
             names::put_name(&self.cql, name, key, None)
                 .await
                 .or(Err(failure))?;
@@ -233,9 +243,12 @@ impl Directory {
         Ok(rows)
     }
 
-    /// Upgrades the directory of an earlier schema: fills its index, and resolves what was left prepared. There,
-    /// `pending` is the version that the commit sets, so this must succeed before any partition is stamped. It can be
-    /// repeated.
+    /// Upgrades the directory of schema 1 or 2: fills the index in `names`, and applies or drops the pending values
+    /// that interrupted commits have left. It can be repeated.
+    ///
+    /// In those schemas, `pending` is the version that the commit gives its partition, so the partition's current
+    /// version is the only evidence that the commit applied. Taking a partition over (`Control::stamp`) replaces that
+    /// version. This function must therefore succeed before any partition is taken over.
     pub(crate) async fn recover(&self) -> Result<()> {
         names::clear_names(&self.cql).await?;
 
@@ -257,6 +270,9 @@ impl Directory {
 
         for (owner, entries) in owners {
             let (keys, versions): (Vec<_>, Vec<_>) = entries.into_iter().unzip();
+            // Make up the header that a commit of the current schema would have left, so that `resolve` applies the
+            // committed values and drops the others. No slot has an owner during the upgrade, so the writer gets the
+            // stamp of old data, with tenure 0.
             let header = Header {
                 committed_on: self.final_version(&owner, &versions).await?,
                 prepared: keys,
@@ -290,7 +306,9 @@ impl Directory {
         Ok(None)
     }
 
-    /// Returns the partition's version if that is among `versions`. Otherwise it makes sure that the partition gets none of them.
+    /// Finds out which of the interrupted commits that would give the partition one of `versions` has applied, and
+    /// returns that version. If none has, it replaces the partition's version, so that none can apply later, and
+    /// returns `None`.
     async fn final_version(&self, name: &RealmId, versions: &[i64]) -> Result<Option<i64>> {
         for _ in 0..ATTEMPTS {
             let header = partition::first_header(&self.cql, name).await?;
@@ -302,7 +320,8 @@ impl Directory {
         Err(StoreError::NotCommitted)
     }
 
-    /// A row as readers see it: a committed value counts even if its writer did not live to resolve it.
+    /// Converts a row to the entry that readers see. A pending value counts if its commit has applied, even if the
+    /// writer died before it could update the row.
     async fn visible(&self, row: Listed) -> Result<Option<DirectoryEntry>> {
         let Listed {
             kind,
@@ -371,7 +390,8 @@ impl Directory {
             let key = DirectoryKey { kind, name };
             let realm = RealmId(owner.into());
             entries.extend(match value {
-                // A copy, because a caller may keep the value, and with a slice the whole page.
+                // The value is copied, because a caller may keep it, and a slice would keep the driver's whole page in
+                // memory.
                 Some(value) => Some(DirectoryEntry {
                     key,
                     realm,

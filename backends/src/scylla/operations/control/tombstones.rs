@@ -47,7 +47,8 @@ async fn gaps(cql: &Cql, name: &RealmId, writes: &Writes<'_>) -> Result<Option<V
         return Ok(Some(Vec::new()));
     };
 
-    // Deleted keys are often adjacent, and then this finds all their neighbours but one.
+    // Read one more key than is deleted, starting at the first deleted one. Deleted keys are often adjacent, and then
+    // this one query finds all their neighbours except the key before the first.
     let limit = deleted.len() + 1;
     let Some(run) = keys(cql, name, first, KEYS_END, limit).await? else {
         return Ok(None);
@@ -56,7 +57,8 @@ async fn gaps(cql: &Cql, name: &RealmId, writes: &Writes<'_>) -> Result<Option<V
     let run = &run;
     let put = &put;
 
-    // Each gap reaches to the nearest key on either side. That key is taken from the run if the run shows it, and else read.
+    // Each gap reaches to the nearest stored key on either side. That key is taken from `run` if `run` reaches far
+    // enough, and otherwise needs a query of its own.
     let around = deleted.iter().map(|&key| async move {
         let below = run.partition_point(|it| it < key);
         let above = run.partition_point(|it| it <= key);

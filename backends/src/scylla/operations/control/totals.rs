@@ -1,8 +1,10 @@
-//! A workspace's totals. They are saved so often that a Paxos round for each save would be a large part of the database's load.
+//! Saving a workspace's totals, which are its counters of messages, traffic and call time. They are saved so often that
+//! a Paxos round for each save would be a large part of the database's load.
 //!
-//! They are the only record of their partition. Once that record exists, a commit that replaces it is a plain write of a note.
-//! The note names the partition's last real commit, and stands for the record until the next one. A former owner's note
-//! has a lower timestamp than any of its successor's, so it cannot replace one.
+//! The totals are the only record of their control partition. Once that record exists, a commit that replaces it is
+//! carried out as an unconditional write of a *note*, a row in the table `names`. The note names the partition's last
+//! real commit, and readers use it in place of the record until the next real commit. A former owner's note has a lower
+//! timestamp than any of its successor's, so it cannot replace one of them.
 
 use crate::scylla::connection::Cql;
 use crate::scylla::connection::statements::PLAIN_COUNTS;
@@ -14,7 +16,7 @@ use drover_storage::RealmId;
 use drover_storage::control::{ControlBatch, Write};
 use drover_storage::internal::workspaces::{TOTALS_KEY, TOTALS_PART};
 
-/// Whether this is a workspace's totals, given its partition's name.
+/// Whether `key`, in the control partition `name`, is the record with a workspace's traffic totals.
 pub(super) fn is_totals(name: &RealmId, key: &[u8]) -> bool {
     key == TOTALS_KEY
         && name
@@ -23,7 +25,8 @@ pub(super) fn is_totals(name: &RealmId, key: &[u8]) -> bool {
             .is_some_and(|realm| realm.ends_with('/'))
 }
 
-/// Writes the batch as a note if it only replaces the totals. Returns whether it did.
+/// If the batch only replaces a workspace's existing traffic totals, writes the new value to the table `names`, which
+/// needs no Paxos round, and returns true. Otherwise it writes nothing, and the caller must commit the batch as usual.
 pub(super) async fn note_totals(
     cql: &Cql,
     name: &RealmId,
@@ -49,7 +52,8 @@ pub(super) async fn note_totals(
         .and(Ok(true))
 }
 
-/// The totals, if a note stands for their record. Otherwise the record must be read after this call.
+/// Reads a workspace's traffic totals from the table `names`, if they were saved there since the partition's last
+/// commit. On `None` the caller must read the control record, and must do so after this call.
 pub(super) async fn noted_totals(cql: &Cql, name: &RealmId) -> Result<Option<Bytes>> {
     let Some(note) = names::note(cql, Note::Totals, name).await? else {
         return Ok(None);

@@ -1,7 +1,10 @@
-//! Removing the empty streams of transient kinds. The database itself decides when deleted rows leave its files.
+//! Removing empty queues and inboxes, the kinds of stream that a store need not keep. The database itself decides when
+//! deleted rows leave its files.
 //!
-//! Each node removes the streams that carry the stamp of one of its slots, since only there does it know that no write is
-//! under way. The floors belong to no slot: any node raises them, and none caches them.
+//! Each node removes only the streams that were last written under one of its own slots, since only for those does it
+//! know that no write is under way. Each kind has a *floor*: a stream without records whose head is at least that of
+//! every removed stream, so that a stream that is created again repeats no number. Floors belong to no slot: any node
+//! raises them, and none caches them.
 
 use super::streams::Streams;
 use crate::scylla::connection::{Cql, Query};
@@ -56,7 +59,8 @@ pub(crate) async fn erase(streams: &Streams) -> Result<()> {
     result
 }
 
-/// Removes a stream of this node that has no records, after raising `floor` to its head.
+/// Removes a stream that this node owns, if it has no records. First it raises the head of `floor`, which remembers the
+/// highest number of all removed streams of the kind, so that no number is used again.
 async fn remove_if_empty(streams: &Streams, stream: Stream, floor: Stream, stamp: Stamp) -> Result<()> {
     let first = index::entries(&streams.cql, &streams.observe(stream).await?.layout, 0, 1).await?;
     if !first.is_empty() {
@@ -68,8 +72,11 @@ async fn remove_if_empty(streams: &Streams, stream: Stream, floor: Stream, stamp
     let mut cached = state.layout.lock().await;
     let mut layout = layout::stored_layout(&streams.cql, Query::Layout, bucket::name(stream)).await?;
 
-    // The stamp stays as it is: what a store without a host wrote may belong to any slot. If a caller of such a store has
-    // given the stream a later generation, the stream is kept, because its row is what refuses the earlier generations.
+    // Unlike `take_layout`, this does not put our own stamp on the stream. A store without a cluster `Host` (one from
+    // `Scylla::open`) stamps all streams with the first slot, so the stream's realm may really belong to another slot.
+    //
+    // If a write through such a store has given the stream a later generation, the stream is kept, because its row is
+    // what refuses writes with earlier generations.
     let is_ours =
         streams.ownership.serving(layout.stamp.slot) == Some(stamp) && layout.stamp.tenure <= stamp.tenure;
     if !is_ours || layout.version.is_none() || layout.generation > Generation::FIRST {

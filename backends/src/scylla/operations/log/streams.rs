@@ -25,7 +25,8 @@ use tokio::sync::{Mutex, OwnedRwLockReadGuard, RwLock};
 /// What is cached of a stream.
 #[derive(Default)]
 pub(crate) struct CachedStream {
-    /// The owner's layout, valid while its stamp is. Locked during a write. `None`: it must be loaded.
+    /// The layout as the stream's owner knows it, or `None` if it must be loaded. It is valid only while this node
+    /// still serves the slot under the generation in the layout's stamp. It is locked during a write.
     pub(crate) layout: Mutex<Option<Layout>>,
     /// The lock that reads share and that a deletion holds alone, since it takes several requests. Appends do not wait for
     /// reads.
@@ -41,7 +42,7 @@ pub(crate) struct View {
     _reading: OwnedRwLockReadGuard<()>,
 }
 
-/// Takes streams over, keeps their layouts, and changes their lists of buckets.
+/// Takes streams over from their former owners, caches their layouts, and changes their lists of buckets.
 pub(crate) struct Streams {
     pub(super) cql: Arc<Cql>,
     pub(super) ownership: Arc<Ownership>,
@@ -57,7 +58,8 @@ impl Streams {
         }
     }
 
-    /// Carries out [`drover_storage::Store::take`]. A cached layout can end in a write that is not confirmed, so this confirms.
+    /// Carries out [`drover_storage::Store::take`]. A cached layout can include a write after which this node's
+    /// ownership has not been confirmed yet, so it is confirmed here before the head is returned.
     pub(crate) async fn take(
         &self,
         realm: &RealmId,
@@ -85,7 +87,7 @@ impl Streams {
         if layout.open.is_some() {
             self.seal(&mut layout).await?;
         }
-        // A bucket that is passed as empty is dropped without a look at its records.
+        // With `last: -1` the bucket looks empty, so it is dropped whatever records it holds.
         for bucket in layout.sealed.clone().iter() {
             self.drop_if_empty(&mut layout, Bucket { last: -1, ..*bucket })
                 .await?;
@@ -96,14 +98,16 @@ impl Streams {
         self.ownership.confirm(stamp).await
     }
 
-    /// The highest number of a stream, or of its kind's floor if that is higher.
+    /// The stream's highest sequence number. For a queue or an inbox, it is at least the highest number of any removed
+    /// stream of that kind.
     pub(crate) async fn head(&self, stream: Stream) -> Result<Option<u64>> {
         let own = self.view(stream).await?.layout.head;
         self.above_floor(stream, own).await
     }
 
-    /// The higher of a stream's `own` head and its kind's floor. The floor is read after the head, because it is raised before
-    /// a stream is removed.
+    /// The higher of a stream's `own` head and its kind's floor, which is the highest number of any removed stream of
+    /// the kind. The floor must be read after the head: it is raised before a stream is removed, so one of the two
+    /// reads sees the number.
     async fn above_floor(&self, stream: Stream, own: Option<u64>) -> Result<Option<u64>> {
         match stream.kind.floor() {
             Some(floor) => Ok(own.max(layout::peek(&self.cql, bucket::name(floor)).await?.head)),
@@ -111,7 +115,8 @@ impl Streams {
         }
     }
 
-    /// Raises the stream that is a kind's floor to at least `head`.
+    /// Raises the head of `floor` to at least `head`. `floor` is the stream without records that remembers the highest
+    /// number of the removed streams of one kind.
     pub(super) async fn raise_floor(&self, floor: Stream, head: Option<u64>) -> Result<()> {
         for _ in 0..ATTEMPTS {
             let mut layout = layout::stored_layout(&self.cql, Query::Layout, bucket::name(floor)).await?;
@@ -127,7 +132,8 @@ impl Streams {
         Err(StoreError::NotCommitted)
     }
 
-    /// A view for a read. Callers of a store without a host do not take streams, so in such a store the read takes the stream.
+    /// Returns the stream's layout for a read. Callers of a store without a cluster `Host` (one from `Scylla::open`)
+    /// never call `Store::take`, so in such a store the read itself takes the stream over.
     pub(crate) async fn view(&self, stream: Stream) -> Result<View> {
         let takes = !self.cql.has_host && stream.kind != Kind::FLOOR;
         let stamp = if takes {
@@ -138,7 +144,8 @@ impl Streams {
         self.view_of(stream, self.cache.get(stream), stamp).await
     }
 
-    /// A view for the owner, with an end that is final.
+    /// Returns the stream's layout for its owner. It takes the stream over if necessary, so no delayed write can extend
+    /// the stream afterwards.
     pub(crate) async fn owned_view(&self, stream: Stream, stamp: Stamp) -> Result<View> {
         self.view_of(stream, self.cache.get(stream), Some(stamp)).await
     }
@@ -149,7 +156,8 @@ impl Streams {
             .await
     }
 
-    /// A view of the owner's layout, or else of the stored one. With a stamp in `takes`, this node takes the stream first.
+    /// Returns the cached layout if this node owns the stream, and otherwise reads the stored one. With a stamp in
+    /// `takes`, this node first takes the stream over under that stamp.
     async fn view_of(&self, stream: Stream, state: Arc<CachedStream>, takes: Option<Stamp>) -> Result<View> {
         let _reading = state.deleting.clone().read_owned().await;
         let mut cached = state.layout.lock().await;
@@ -173,8 +181,9 @@ impl Streams {
         })
     }
 
-    /// Takes the owner's layout out of the cache, or loads, seals and stamps it. Whoever fails while changing it does
-    /// not put it back.
+    /// Takes the owner's layout out of `cached`. If there is none for `stamp`, this loads the layout and takes the
+    /// stream over: it seals the open bucket and stores `stamp`. The caller puts the layout back only if its own change
+    /// succeeds, so that after a failure the layout is loaded again.
     pub(crate) async fn take_layout(
         &self,
         stream: Stream,
@@ -202,7 +211,7 @@ impl Streams {
             }
 
             match Box::pin(self.seal(&mut layout)).await {
-                // A late write of the layout came first.
+                // A delayed write changed the stream's rows after they were read, so read them again.
                 Err(StoreError::Unknown) => {}
                 sealed => return sealed.and(Ok(layout)),
             }
@@ -210,7 +219,8 @@ impl Streams {
         Err(StoreError::NotCommitted)
     }
 
-    /// Saves a layout that was just loaded, with its open bucket sealed at the tail. Fails as [`Self::save_layout`].
+    /// Finds the last record of the open bucket, closes the bucket there for good, and saves the layout, which must
+    /// just have been loaded. Fails as [`Self::save_layout`] does.
     pub(crate) async fn seal(&self, layout: &mut Layout) -> Result<()> {
         let name = layout.name;
         let open = layout.open_id();
@@ -224,7 +234,8 @@ impl Streams {
         self.cql.metrics.stamps.add(1);
 
         let Some(bucket) = open else { return Ok(()) };
-        // Late writes have older timestamps, so this also covers those that have not arrived yet.
+        // Delete the rows beyond the sealed end. Delayed writes have older timestamps than this tombstone, so it also
+        // covers those that have not arrived yet.
         let beyond = Query::DeleteRange.with((name, bucket, last + 1, i32::MAX));
         self.cql.write(&[beyond]).await.or(Err(StoreError::NotCommitted))
     }

@@ -27,16 +27,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-/// A checkpoint is renewed after this many records, which bounds what a reader has to count.
+/// A realm's checkpoint (its stored byte count) is rewritten after this many appended records. That bounds how many
+/// records a reader has to add to the checkpoint to get the current count.
 const RECORDS_MAX: usize = 4096;
-/// The most marks in a checkpoint.
+/// The most streams that one checkpoint of a realm's byte count can list, each as a [`Mark`].
 const MARKS_MAX: usize = 256;
 /// The length of a stored mark: the stream's name and its next number.
 const MARK_BYTES: usize = size_of::<Name>() + 8;
-/// A realm that has been idle this long loses its marks, so that a listing reads one row of it.
+/// After a realm has been idle this long, its checkpoint is rewritten with the exact byte count and no marked streams.
+/// Reading the realm's usage then takes one row, and no stream's index.
 const IDLE: Duration = Duration::from_secs(300);
 
-/// A stream whose records from the number `next` on count in addition to the checkpoint's bytes.
+/// An entry in the checkpoint of a realm's byte count. It names a stream whose records from the number `next` on must
+/// be added to the checkpoint's bytes.
 #[derive(Clone, Copy)]
 struct Mark {
     stream: Stream,
@@ -49,15 +52,17 @@ struct Mark {
 struct Count {
     stamp: Stamp,
     bytes: u64,
-    /// Streams that this owner has marked. It trusts no earlier owner's marks, since a late checkpoint can replace those.
+    /// The streams that this owner has listed in the checkpoint. An earlier owner's marks are not reused, because a
+    /// delayed checkpoint of that owner can still replace them.
     marks: Vec<Mark>,
     /// Records that were appended since the checkpoint.
     records: usize,
-    /// When the count was last used, on `CLOCK_BOOTTIME`. `None` if the stored checkpoint has no marks.
+    /// When the count was last loaded or appended to, on `CLOCK_BOOTTIME`, for finding idle realms. `None` if the
+    /// stored checkpoint marks no streams, and so needs no rewrite when the realm is idle.
     marked_ms: Option<u64>,
     /// Whether the table `usage` has a row for the realm.
     is_listed: bool,
-    /// A checkpoint is stored, or may still arrive.
+    /// Whether the database may hold a checkpoint for the realm, or a delayed write may still store one.
     may_have_checkpoint: bool,
 }
 
@@ -149,7 +154,9 @@ impl Usage {
         Ok(self.read_count(realm, None).await?.bytes.unwrap_or(0))
     }
 
-    /// Reads the checkpoint and counts the records after its marks. An owner passes its stamp, and so makes the streams' ends final.
+    /// Reads a realm's byte count: that of its checkpoint, plus the records appended since to the streams that the
+    /// checkpoint marks. An owner passes its stamp in `takes`, which takes those streams over, so that no delayed write
+    /// can add to them.
     async fn read_count(&self, realm: &RealmId, takes: Option<Stamp>) -> Result<StoredUsage> {
         let Some(checkpoint) = names::note(&self.cql, Note::Usage, realm).await? else {
             let row: Option<(i64,)> = self.cql.row(Query::Usage.with((&*realm.0,))).await?;
@@ -174,7 +181,8 @@ impl Usage {
         })
     }
 
-    /// The sum of the budgets of a stream's records from the number `next` on.
+    /// The sum of `budget_bytes`, the bytes charged to the realm's usage, over a stream's records from the number
+    /// `next` on.
     async fn budget_from(&self, view: &View, mut next: u64) -> Result<u64> {
         let mut bytes = 0;
         loop {
@@ -192,7 +200,8 @@ impl Usage {
         }
     }
 
-    /// Takes the owner's count out of the cache, or loads it. Whoever fails while changing it does not put it back.
+    /// Takes the owner's count out of `cached`, or loads it. The caller puts the count back only if its own change
+    /// succeeds, so that after a failure the count is loaded again.
     async fn take_count(&self, realm: &RealmId, stamp: Stamp, cached: &mut Option<Count>) -> Result<Count> {
         if let Some(count) = cached.take().filter(|count| count.stamp == stamp) {
             return Ok(count);
@@ -200,7 +209,8 @@ impl Usage {
 
         let StoredUsage { bytes, has_marks } = Box::pin(self.read_count(realm, Some(stamp))).await?;
         if has_marks {
-            // Without a confirmation, the count may include records beyond a successor's seal.
+            // If another node has taken over meanwhile, the count may include records beyond the point at which that
+            // node sealed their stream. So it is used only if this node still owns the realm.
             Box::pin(self.ownership.confirm(stamp)).await?;
         }
         Ok(Count {
@@ -210,8 +220,9 @@ impl Usage {
         })
     }
 
-    /// Writes a part whose usage follows from its records. `None` if it is another kind of part, of which nothing was
-    /// written.
+    /// Writes a part without a separate write of the realm's byte count. That works if the part only appends, and its
+    /// `usage` is the current count plus the bytes of its records. Otherwise, or if the schema is too old or the
+    /// checkpoint is full, this returns `None` and has written nothing.
     pub(crate) async fn append_counted(&self, part: &Part, stamp: Stamp) -> Option<Result<()>> {
         let usage = part.usage?;
         let only_appends = part.deletes.is_empty() && !part.appends.is_empty();
@@ -256,7 +267,8 @@ impl Usage {
         let written = if count.records < RECORDS_MAX {
             write_part(&self.streams, part, stamp).await
         } else {
-            // Both checkpoints mark the part's streams, so it does not matter which of them is stored.
+            // The checkpoint is renewed concurrently with the write. The old and the new one both mark the part's
+            // streams, so the count is right with either, and a failed renewal is ignored.
             count.marks.retain_mut(|mark| std::mem::take(&mut mark.is_used));
             let renewed = self.put_checkpoint(&part.realm, &mut count);
             let (written, _) = Box::pin(join(write_part(&self.streams, part, stamp), renewed)).await;
@@ -277,7 +289,8 @@ impl Usage {
         Some(written)
     }
 
-    /// Marks these streams at their next numbers. Succeeds only if every later owner will find the marks.
+    /// Stores a checkpoint that also marks these streams, each at its next sequence number, so that records appended to
+    /// them count towards the realm's usage. Succeeds only if every later owner will find the marks.
     async fn add_marks(&self, realm: &RealmId, count: &mut Count, streams: Vec<Stream>) -> Result<()> {
         let stamp = count.stamp;
         let marks = streams.into_iter().map(|stream| async move {
@@ -294,7 +307,8 @@ impl Usage {
         self.ownership.confirm(stamp).await
     }
 
-    /// Stores a usage that does not follow from the records alone.
+    /// Overwrites the number of bytes that the realm holds. This is needed when the stored checkpoint plus the records
+    /// appended since would not give that number, as after a deletion.
     pub(crate) async fn set_usage(&self, realm: &RealmId, stamp: Stamp, bytes: u64) -> Result<()> {
         let state = self.counts.get(realm.clone());
         let cached = &mut *state.lock().await;
@@ -335,7 +349,8 @@ impl Usage {
         count.records = 0;
         count.may_have_checkpoint = true;
         let written = names::put_note(&self.cql, Note::Usage, realm, &count.checkpoint()).await;
-        // If the row was written just now, the failure has left something behind.
+        // `NotCommitted` would promise that nothing has changed, which is untrue if the row in `usage` was just
+        // written.
         written.map_err(|error| if is_new { StoreError::Unknown } else { error })
     }
 
@@ -346,9 +361,11 @@ impl Usage {
         }
     }
 
-    /// Removes the marks of idle realms, one realm at a time. Never ends.
+    /// Rewrites the checkpoints of idle realms with their exact byte count and no marked streams, one realm at a time,
+    /// which makes them cheaper to read. Never ends.
     ///
-    /// It must share the membership's thread: no slot may be handed over between the check of its stamp and the write's timestamp.
+    /// This must run on the membership's thread. Otherwise a slot could be handed to another node between the check
+    /// that this node owns it and the moment at which the write gets its timestamp.
     pub(crate) async fn unmark_idle_realms(&self) {
         loop {
             tokio::time::sleep(IDLE / 5).await;

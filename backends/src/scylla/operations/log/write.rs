@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// A bucket is rotated once it holds this many bytes.
+/// Once a stream's open bucket holds this many bytes, it is sealed, and further records go to a new one.
 const BUCKET_BYTES: usize = 32 << 20;
 
 const OUTDATED: &str = "refused a write from an outdated owner of a stream";
@@ -26,7 +26,8 @@ struct Change<'a> {
     deletes: Vec<RangeInclusive<u64>>,
 }
 
-/// Writes a part's records and deletions under `stamp`. The caller has to confirm them.
+/// Writes a part's records and deletions as the owner `stamp`. Before the caller acknowledges them, it must confirm
+/// that this node still owns the realm.
 pub(super) async fn write_part(streams: &Streams, part: &Part, stamp: Stamp) -> Result<()> {
     let mut changes = BTreeMap::<Stream, Change<'_>>::new();
     for run in part.appends.chunk_by(|a, b| a.stream == b.stream) {
@@ -56,7 +57,8 @@ async fn change_stream(
     generation: Generation,
     change: &Change<'_>,
 ) -> Result<()> {
-    // A floor belongs to no slot, so it gets no stamp.
+    // A floor stream only remembers the highest number of the removed streams of a kind. It belongs to no slot, so it
+    // is raised without being taken over.
     if stream.kind == Kind::FLOOR && change.appends.is_empty() {
         let highest = change.deletes.iter().map(|range| *range.end()).max();
         return Box::pin(streams.raise_floor(stream, highest))
@@ -73,7 +75,8 @@ async fn change_stream(
     let mut cached = state.layout.lock().await;
     let mut layout = streams.take_layout(stream, stamp, &mut cached).await?;
 
-    // With a host, the stamp has checked the generation already.
+    // With a cluster `Host`, `Ownership::writing` has already checked the caller's generation against the slot's, so
+    // the stored one is kept. Without a host, the caller's generation is compared with the stored one below.
     let generation = if streams.cql.has_host {
         layout.generation
     } else {
@@ -87,7 +90,8 @@ async fn change_stream(
     if generation < layout.generation || !ascends {
         tracing::error!(ascends, "{OUTDATED}");
         streams.cql.last_failure.note(OUTDATED);
-        // With a host, the realm's memory is behind and must be dropped.
+        // With a cluster `Host`, this means that the realm's state in memory is behind the database. `Unknown` makes
+        // the engine drop that state.
         return Err(if streams.cql.has_host {
             StoreError::Unknown
         } else {
@@ -110,7 +114,7 @@ async fn change_stream(
             .or(Err(StoreError::Unknown))?;
     }
 
-    // Any node may raise a floor, so none caches it.
+    // Any node may raise the head of a floor stream, so a cached layout of one could be stale.
     *cached = (stream.kind != Kind::FLOOR).then_some(layout);
     Ok(())
 }
@@ -131,7 +135,8 @@ async fn write_batch(
     if !has_room || generation > layout.generation {
         layout.generation = generation;
         Box::pin(streams.rotate(layout, Some(records[0].seq))).await?;
-        // A successor stamps nothing if it finds the stream missing, so no record may follow a late creation.
+        // The rotation may have created the stream. A successor that found the stream missing has not sealed it, and
+        // would not expect records there. So this node confirms that it is still the owner before it writes any.
         Box::pin(streams.ownership.confirm(layout.stamp))
             .await
             .or(Err(StoreError::NotCommitted))?;
@@ -173,7 +178,8 @@ async fn write_batch(
 /// Deletes records by range tombstones. A read covers one bucket, so it cannot meet enough of them to fail.
 async fn delete(streams: &Streams, layout: &mut Layout, ranges: &[RangeInclusive<u64>]) -> Result<()> {
     let name = layout.name;
-    // The open pack may list a deleted record, and now cannot become whole.
+    // The index entries collected for the next pack may include a deleted record. They are discarded, so that pack is
+    // never stored, and readers use the records' own rows.
     layout.pack = OpenPack::default();
 
     for bucket in layout.clone().buckets() {
@@ -190,7 +196,8 @@ async fn delete(streams: &Streams, layout: &mut Layout, ranges: &[RangeInclusive
                 .chain(&packs)
                 .map(|span| Query::DeleteRange.with((name, bucket.id, span.first, span.last)))
                 .collect();
-            // Keeps the head if the newest record goes.
+            // Store the bucket's last position, so that the stream's head survives even if its newest record is
+            // deleted.
             statements.push(Query::Confirm.with((bucket.last, name, bucket.id)));
             streams.cql.write(&statements).await?;
         }
