@@ -57,12 +57,13 @@ impl Scylla {
         Self::start(options, Mode::Write, None)
     }
 
-    /// Connects, creates or upgrades the schema, and checks that the node can run beside the members. The store can be read
-    /// at once, and written after [`Node::join`]. Blocks, for up to the lease of a member that differs and has died.
+    /// Connects, creates or upgrades the schema, and checks that this node's settings let it run beside the cluster's
+    /// members. The store can be read at once, and written after [`Node::join`]. Blocks. If a member with conflicting
+    /// settings has died, the call waits until that member's lease has run out.
     ///
     /// # Errors
-    /// [`ConnectError::Unusable`] names a setting that differs from that of a running member. [`ConnectError::InUse`] if
-    /// either is a cluster of one.
+    /// [`ConnectError::Unusable`] names a setting that differs from that of a running member. [`ConnectError::InUse`]
+    /// if another relay is running, and either it or this one is not configured for a cluster.
     pub fn open_node(options: Options, node: NodeOptions) -> Result<(Self, Arc<Node>), ConnectError> {
         let store = Self::start(options, Mode::Write, Some(node))?;
         let node = store.db.node.clone().expect("a writer has a node");
@@ -109,7 +110,8 @@ impl Scylla {
         Self::open(options)
     }
 
-    /// Makes the datacenter and the consistency of `options` the keyspace's home, and describes that. Blocks.
+    /// Changes the keyspace's home, the replicas whose quorum decides conditional writes, to what the datacenter and
+    /// the consistency of `options` imply. Returns a description of the new home. Blocks.
     ///
     /// # Errors
     /// [`ConnectError::InUse`] while a node runs, and [`ConnectError::Unavailable`] while any replica is down.
@@ -124,7 +126,8 @@ impl Scylla {
     /// [`Self::open`] continues above every number that the source can have used. Blocks.
     ///
     /// # Errors
-    /// That of `fill`, or if a node of the database is down. See [`Self::was_interrupted`].
+    /// Returns the error of `fill`, or fails if a node of the database is down. [`Self::was_interrupted`] then tells
+    /// the next process that the data is incomplete.
     pub fn replace(self, fill: impl FnOnce(&dyn Store) -> io::Result<u64>) -> io::Result<()> {
         self.refill(fill)
     }
@@ -214,7 +217,7 @@ impl Scylla {
                 }
             });
 
-            // A name lookup may still be blocked.
+            // Do not wait for the runtime's blocking threads, because one may be stuck in a DNS lookup.
             runtime.shutdown_background();
         };
 
@@ -230,7 +233,7 @@ impl Scylla {
         })
     }
 
-    /// Runs a request that waits for no other.
+    /// Runs a request as a read, which is not ordered behind any realm's writes, and passes its result to `done`.
     pub(super) fn query<T: Send + 'static, F>(&self, done: Done<T>, run: impl FnOnce(Arc<Database>) -> F)
     where
         F: Future<Output = Result<T>> + Send + 'static,

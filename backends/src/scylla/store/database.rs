@@ -24,7 +24,8 @@ pub(crate) struct Database {
 }
 
 impl Database {
-    /// Connects, and for a writer also starts its node. A writer without `node` options is a cluster of one that has no host.
+    /// Connects, and in write mode also starts this process's cluster membership. A writer without `node` options is a
+    /// cluster of one: it owns every slot, and has no `Host` (shards to tell about them).
     pub(crate) async fn open(
         options: Options,
         mode: Mode,
@@ -93,7 +94,8 @@ impl Database {
         }
     }
 
-    /// Makes the home of the options the keyspace's, and describes it.
+    /// Stores the home (the replicas whose quorum decides conditional writes) that this process's options imply, and
+    /// returns its description.
     pub(crate) async fn move_home(&self) -> Result<String, ConnectError> {
         if self.cql.is_old_schema {
             let advice =

@@ -12,21 +12,23 @@ use tokio::sync::{Semaphore, watch};
 
 /// The most reads that may wait, and the most writes. Further requests are refused.
 ///
-/// A shard has only a few pages of history here, and one batch of Weald, and it shares both between workspaces. Beyond
-/// that, a workspace has one control operation, and each of its connections waits for at most eight short reads. So it
-/// cannot fill the queue within its limits on connections and ingress. A database that is too slow for all of them
-/// together fills it, and then the largest batches are refused first.
+/// One workspace cannot reach this bound within its limits on connections and ingress. A shard has only a few reads of
+/// history pages and one append batch of Weald in the queue, and shares both between its workspaces. Beyond that, a
+/// workspace has one control operation, and each of its connections waits for at most eight short reads. The queue
+/// fills only if the database is too slow for all workspaces together, and then the largest batches are refused first.
 const REQUESTS_MAX: u32 = 16_384;
-/// A write counts as one more request for each time that its payload has this size. That bounds waiting payloads at 256 MiB.
+/// A write counts against `REQUESTS_MAX` as one request, plus one for every this many bytes of payload. That bounds
+/// waiting payloads at 256 MiB.
 const REQUEST_BYTES: usize = 16 << 10;
 /// Reads that run at once. The rest of the session's capacity stays free for writes.
 ///
-/// A read waits here behind what [`REQUESTS_MAX`] describes.
+/// Further reads wait for their turn. [`REQUESTS_MAX`] explains why one workspace can have only a few of them.
 const READERS: usize = 32;
-/// Streams that are taken at once. They have their own limit, so that a takeover does not hold up other realms' reads.
+/// How many `Store::take` requests run at once. They have their own limit, so that taking over another node's realms
+/// does not hold up other realms' reads.
 const TAKERS: usize = 32;
-/// Lookups that run at once, and names that all of them read at once. A stranger's AUTH can name hundreds of groups, and
-/// must hold up neither writes nor other reads.
+/// How many directory lookups run at once, and also how many names all of them together read at once. The AUTH of a
+/// client that is not yet authenticated can name hundreds of groups, and must hold up neither writes nor other reads.
 const LOOKUPS: usize = 32;
 
 /// Which limit a read counts against.
@@ -37,7 +39,8 @@ pub(super) enum Pool {
     Lookups,
 }
 
-/// Writes that share a lane run one after the other.
+/// An ordering key for writes: those with the same key run one after the other. Each realm has one for its log and one
+/// for its control records.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) enum Lane {
     Log(RealmId),
@@ -49,7 +52,7 @@ pub(super) struct Queue {
     runtime: Handle,
     /// The threads other than the first.
     further: Vec<Thread>,
-    /// How many requests were started.
+    /// How many requests were started. The count picks the next request's thread, round robin.
     started: AtomicUsize,
     reads: Arc<Semaphore>,
     writes: Arc<Semaphore>,
@@ -58,7 +61,8 @@ pub(super) struct Queue {
     /// A permit for each name that a lookup is reading.
     pub(super) names: Semaphore,
     pub(super) last_failure: LastFailure,
-    /// The newest write of each busy lane. Its channel closes once it is answered.
+    /// The newest unanswered write of each [`Lane`], which the lane's next write waits for. The channel closes once the
+    /// write is answered.
     newest: Mutex<HashMap<Lane, watch::Receiver<()>>>,
 }
 

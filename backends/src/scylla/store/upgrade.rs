@@ -1,7 +1,7 @@
 //! The upgrade from schema 1 or 2, whose one writer held a lease in the `meta` row.
 //!
-//! The upgrade takes that lease by the old rules, so it cannot run beside an old relay. No record is rewritten, and every
-//! step can be repeated after a crash.
+//! The upgrade takes that lease by the rules of the old release, so it cannot run beside an old relay. No record is
+//! rewritten, and every step can be repeated after a crash.
 
 use crate::scylla::connection::schema::Schema;
 use crate::scylla::connection::statements::VERSION;
@@ -22,13 +22,16 @@ const POLL_EVERY: Duration = Duration::from_millis(200);
 /// How long the lease is renewed after the upgrade. An old relay that read the schema version just before then sees a
 /// live holder, and exits.
 const AFTERWARDS: Duration = Duration::from_secs(60);
-/// The upper half of a holder that is upgrading. Other new nodes wait for it, where an old relay makes them exit.
+/// The upper 32 bits of the lease's `holder` while an upgrade holds the lease. Another node that wants to upgrade waits
+/// for such a holder, whereas it exits if the holder is a running relay of the old release.
 const UPGRADING: i64 = 0x7570_6772;
 
-/// The old lease, held by this process.
+/// The single-writer lease of schemas 1 and 2, which this process holds during the upgrade.
 struct OldLease {
     holder: i64,
-    /// The ceiling of the upgrade's write timestamps, which are above the old relay's. It becomes the first map's floor.
+    /// The value of the lease's `beat` column: the highest write timestamp that the upgrade may use. The upgrade's
+    /// timestamps are above the old relay's. The first map of the cluster takes this value as its floor, so all nodes
+    /// write with later timestamps.
     beat: i64,
     is_upgrading: bool,
 }
