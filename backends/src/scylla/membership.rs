@@ -69,7 +69,7 @@ const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeState {
-    /// The node has not been a member yet, or waits for the slots of a read-only one.
+    /// The node has not been a member yet, or is waiting for a read-only member to hand over its slots.
     Joining,
     /// The node is a member with a valid lease.
     Live,
@@ -91,21 +91,24 @@ enum Request {
     Leave,
 }
 
-/// How far the node has come.
+/// The membership's state, which its task publishes and the methods of [`Node`] read or wait for.
 #[derive(Clone, Default)]
 struct Progress {
-    /// The keyspace's origin. It is known once no running member stands in the way.
+    /// Where the keyspace's sequence numbers start, and the state of any import. It is set once the node has found that
+    /// it conflicts with no running member.
     origin: Option<Origin>,
     has_joined: bool,
-    /// Whether the map lists the node as draining. This outlasts a fence.
+    /// Whether the map lists the node as draining. The flag is kept if the node is fenced and joins again.
     is_draining: bool,
-    /// Whether the node has been outside the [core](reach) for a lease. This outlasts a fence.
+    /// Whether the node has been outside the [core](reach), the set of members that all have links to each other, for a
+    /// whole lease. The flag is kept if the node is fenced and joins again.
     is_cut_off: bool,
-    /// A read-only member still has slots, and would refuse the writes of this node's clients.
+    /// Whether a read-only member still owns slots. It would refuse the writes of this node's clients, so this node
+    /// reports that it is still joining.
     awaits_slots: bool,
     /// The number of settings of the node's policy in which some member differs.
     settings_differing: usize,
-    /// [`Node::drain`] can do no more.
+    /// Whether [`Node::drain`] should return, because nothing is left to hand over or its time is up.
     has_drained: bool,
     /// Why the node's task has ended.
     end: Option<ConnectError>,
@@ -121,13 +124,15 @@ pub struct Node {
     host: OnceLock<Arc<dyn Host>>,
     request: watch::Sender<Request>,
     progress: watch::Sender<Progress>,
-    /// The membership that was reported to [`Membership::removed`] last.
+    /// The node id that was last passed to [`Membership::removed`]. If it is the current id, the node treats itself as
+    /// fenced.
     removed: watch::Sender<Option<NodeId>>,
     metrics: Metrics,
 }
 
 impl Node {
-    /// Starts the node's task, and returns once no running member stands in its way. A store without a host also joins.
+    /// Starts the node's task, and returns once the node has found that it conflicts with no running member. If the
+    /// store has no `Host`, nobody will call [`Self::join`], so this joins too.
     pub(super) async fn start(
         cql: Arc<Cql>,
         options: NodeOptions,
@@ -153,7 +158,8 @@ impl Node {
         Ok((node, origin))
     }
 
-    /// Becomes a member, and returns when `host` has its first view and lease. Call it once.
+    /// Joins the cluster. `host` stands for the node's shards, and this returns once they have been told which slots
+    /// they serve and until when. Call it once.
     ///
     /// # Errors
     /// As [`Scylla::open_node`](super::Scylla::open_node), whose checks are repeated.
@@ -163,8 +169,9 @@ impl Node {
         self.until(|progress| progress.has_joined.then_some(())).await
     }
 
-    /// Hands over the slots that other members can take, for at most 7 s, and closes the clients if none is left. The host's
-    /// shards must still run. A node that has no successor serves on, and returns once no other member is handing over.
+    /// Hands over the slots that other members can take, for at most 7 s, and closes the client connections if no slot
+    /// is left. The shards must still be running. If no other member can take slots, this node goes on serving, and
+    /// returns once no other member is handing slots over to it.
     pub async fn drain(&self) {
         self.ask(Request::Drain);
         if self.cql.has_lease() {
@@ -199,7 +206,8 @@ impl Node {
         }
     }
 
-    /// The view that the host was given last.
+    /// The view of the cluster (its map, and the slots that this node serves) that the shards were given last. `None`
+    /// before the node has joined.
     pub fn view(&self) -> Option<Arc<View>> {
         self.cql.view()
     }
@@ -230,7 +238,8 @@ impl Node {
         ids.filter(|id| *id != me && self.has_link(*id)).collect()
     }
 
-    /// The value of the column `settings` in the row of `me`: the fingerprints, and then the report.
+    /// The value of the column `settings` in the row of `me`: the hashes of the settings on which all members must
+    /// agree, followed by the node's [`Report`].
     fn settings(&self, me: NodeId) -> String {
         let policy = self.policy.load();
         let is_cut_off = self.progress.borrow().is_cut_off;
@@ -277,7 +286,8 @@ impl Node {
         }
     }
 
-    /// Runs one membership after the other, until the node leaves or cannot join. Returns why it could not.
+    /// Joins the cluster, and joins again under a new id each time the node is fenced. Returns `None` when the node
+    /// leaves on request, or else the reason why it cannot join.
     async fn serve(&self) -> Option<ConnectError> {
         loop {
             let beats = match self.unless_leaving(self.register()).await? {
@@ -316,14 +326,15 @@ impl Node {
             }
 
             self.metrics.rejoins.add(1);
-            // No write of the old membership may get a timestamp of the new one.
+            // Wait for the writes that began under the old node id, so that none of them gets a timestamp after the
+            // node has joined again.
             if let Some(settled) = stopped {
                 let _ = self.unless_leaving(settled).await?;
             }
         }
     }
 
-    /// Creates the row of a new membership, and repeats that for as long as [`Self::may_retry`] allows.
+    /// Creates this node's row under a new id, and retries for as long as [`Self::may_retry`] allows.
     async fn register(&self) -> Result<Beats<'_>> {
         let began_ms = self.cql.time.boot_ms();
         loop {
@@ -334,7 +345,8 @@ impl Node {
         }
     }
 
-    /// Whether to go on although every request has failed since `since_ms`. Only a start gives up.
+    /// Whether to keep trying although every request has failed since `since_ms`. A node that has never joined gives up
+    /// after one lease. A node that has been a member never does.
     fn may_retry(&self, since_ms: u64) -> bool {
         self.progress.borrow().has_joined || self.cql.time.boot_ms() < since_ms + self.options.lease_ms()
     }
@@ -363,7 +375,8 @@ impl Node {
         self.bounded(self.cql.conditional(&[statement])).await
     }
 
-    /// Gives the view to the store and then to the shards. The receiver tells when they have settled.
+    /// Gives the view to the store and then to the shards. The returned channel fires once the shards follow the view,
+    /// and their writes to slots that they no longer serve have ended.
     fn publish(&self, view: View) -> oneshot::Receiver<()> {
         let view = Arc::new(view);
         let (done, settled) = oneshot::channel();
@@ -382,7 +395,8 @@ impl Node {
         }
     }
 
-    /// Asks every shard what it is doing, and waits for all answers. `None` if the shards have ended.
+    /// Asks every shard for its busy slots and its number of connections, and waits for all answers. `None` if the
+    /// shards have ended.
     async fn survey(&self) -> Option<Survey> {
         let Some(host) = self.host.get() else {
             return Some(Survey::default());
@@ -392,7 +406,7 @@ impl Node {
         survey.await.ok()
     }
 
-    /// The slots that have a call. Waits as [`Self::survey`] does.
+    /// The slots in which a realm has a call in progress. Waits for every shard, as [`Self::survey`] does.
     async fn call_slots(&self) -> Option<SlotSet> {
         let (done, slots) = oneshot::channel();
         let host = self.host.get()?;
@@ -454,7 +468,7 @@ impl Drop for Task {
     }
 }
 
-/// The host of a store that no shards follow.
+/// A [`Host`] that does nothing, for a store that is opened without shards, as by `Scylla::open`.
 struct NoHost;
 
 impl Host for NoHost {

@@ -12,7 +12,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long a request may take, beyond the longest lease: a member that has just died holds it up until it is fenced.
+/// How long a drain or a balance may take, in addition to the longest lease of any member. The lease is added because a
+/// member that has just died holds up the command until it is fenced.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A member, as [`Admin::list`](crate::scylla::Admin::list) shows it.
@@ -95,7 +96,8 @@ pub(crate) enum Task {
 }
 
 impl Task {
-    /// Keeps the request in the map until it is fulfilled, and takes it back if it fails.
+    /// Sets the flag in the cluster's map that asks the members for this task, and waits until they have carried it
+    /// out. If they cannot, the flag is cleared again.
     pub(crate) async fn pursue(self, cql: &Cql) -> Result<(), AdminError> {
         let began = Instant::now();
         if !cql.is_old_schema

@@ -9,7 +9,7 @@ use drover_storage::cluster::{NodeId, SlotSet, Survey};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-/// The beats of one membership.
+/// Renews this node's row, and with it its lease, under one node id. A node that joins again gets a new `Beats`.
 pub(super) struct Beats<'a> {
     node: &'a Node,
     pub(super) id: NodeId,
@@ -23,7 +23,8 @@ struct State {
     streak: Streak,
     /// Whether beats renew the right to serve.
     is_member: bool,
-    /// The next ceiling must leave room above this timestamp.
+    /// The write timestamp that this node has to rise above, from the cluster's map. The next beat stores a ceiling
+    /// (the highest timestamp that the node may use) that leaves room above it.
     floor: i64,
 }
 
@@ -75,7 +76,9 @@ impl<'a> Beats<'a> {
             };
             lease.set_waiting_for_shards(false);
 
-            // A slot stays busy until its new owner has the unsaved totals. The last node of a cluster waits for that.
+            // After a hand-over, a slot stays busy until its new owner has received the workspaces' unsaved traffic
+            // totals. When all nodes stop, the last one waits for the others to report that they are drained, so it
+            // gets those totals.
             let is_drained = refuses_clients && survey.busy == SlotSet::default();
 
             // A single failure may be that of a single database node, so each round has numbers for two attempts.
@@ -94,8 +97,9 @@ impl<'a> Beats<'a> {
 
     /// Renews the row once, and returns false if its conditions refuse that.
     ///
-    /// The conditions on the number keep a late beat from replacing the ceiling of a newer one, and any beat from hiding
-    /// that the row has gone back in time.
+    /// The write requires the stored beat number to be at most `number`, so a delayed beat cannot replace the timestamp
+    /// ceiling of a newer one. It also requires it to be at least that of the last successful beat, so no beat can hide
+    /// that the row was restored from a snapshot.
     async fn beat(&self, number: i64, survey: &Survey, is_drained: bool) -> Result<bool> {
         let cql = &self.node.cql;
         let sent_ms = cql.time.boot_ms();
@@ -125,7 +129,8 @@ impl<'a> Beats<'a> {
         Ok(is_renewed)
     }
 
-    /// Puts a beat into effect that was sent at `sent_ms` and has stored `ceiling`.
+    /// Puts a successful beat into effect, which was sent at `sent_ms`: allows write timestamps up to `ceiling`, marks
+    /// the database as healthy, and extends the right to serve.
     fn note_success(&self, sent_ms: u64, ceiling: i64) {
         let cql = &self.node.cql;
         let lease_ms = self.node.options.lease_ms();
@@ -159,7 +164,8 @@ impl<'a> Beats<'a> {
         self.state.borrow().streak
     }
 
-    /// Makes this node's timestamps continue above `floor`, after a beat if the ceiling is too low.
+    /// Makes this node's later write timestamps higher than `floor`. If the ceiling stored in its row does not allow
+    /// that, this asks for a beat that stores a higher one, and waits for it.
     pub(super) async fn rise_above(&self, floor: i64) -> Result<()> {
         let cql = &self.node.cql;
         if cql.timestamps.rise_above(floor) {
@@ -175,7 +181,8 @@ impl<'a> Beats<'a> {
         has_risen.then_some(()).ok_or(StoreError::NotCommitted)
     }
 
-    /// Fences the own row, with the last timestamp in use as its ceiling. [`Self::run`] must have ended.
+    /// Fences this node's own row, and stores there the highest write timestamp that the node has used. [`Self::run`]
+    /// must have ended.
     pub(super) async fn resign(&self) -> Result<()> {
         let last = self.node.cql.timestamps.close();
         self.node

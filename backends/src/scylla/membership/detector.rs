@@ -55,7 +55,9 @@ impl Detector {
                 has_changed: false,
             });
 
-            // A late read may hide an outage that is short for this node's lease, but not for that one's.
+            // Time in which this node may have been unable to reach the database does not count as the other node's
+            // silence. That is so if its own beats have failed, or if this read is late. A late read may hide an outage
+            // that is too short to break this node's series of beats, but long for the other node's lease.
             let is_blind = now_ms >= own.until_ms || late_ms > seen.lease_ms / 4;
             seen.has_changed |= seen.beat != row.beat;
             seen.since_ms = if seen.beat != row.beat || is_blind {

@@ -17,7 +17,8 @@ pub(crate) struct StoredMap {
     pub(super) map: Arc<Map>,
     /// Members that give up all their slots and get no others.
     pub(super) draining: BTreeSet<NodeId>,
-    /// Busy slots move too, until the shares are even.
+    /// Whether an operator has asked for a balance. Slots with connections then move quickly too, until every member
+    /// has its share.
     pub(super) is_balancing: bool,
     /// The highest write timestamp that a former owner of any slot can have used.
     pub(super) floor: i64,
@@ -46,7 +47,8 @@ impl StoredMap {
         self.map.version
     }
 
-    /// The cell that a change of this map is conditional on. The initial map has none.
+    /// The value of the column `map_version` that a change of this map is conditional on. `None` for the initial map,
+    /// which is not stored.
     pub(super) fn stored_version(&self) -> Option<i64> {
         (self.version() > Generation::FIRST.0).then_some(self.version() as i64)
     }
@@ -66,7 +68,7 @@ impl StoredMap {
         self.ids().any(|id| id == node)
     }
 
-    /// The members that take slots.
+    /// The members that may be given slots: those that have a weight above 0 and are not draining.
     pub(super) fn takers(&self) -> impl Iterator<Item = NodeId> {
         let members = self.map.members.iter();
         members.filter(|it| self.weight(it) > 0).map(|it| it.id)
@@ -92,7 +94,8 @@ impl StoredMap {
             .collect()
     }
 
-    /// Starts a new generation of the slot, even if its owner stays the same.
+    /// Gives the slot to `node`, or frees it. This starts a new generation of the slot, even if its owner stays the
+    /// same.
     pub(super) fn give(&mut self, slot: Slot, node: Option<NodeId>) {
         let generation = Generation(self.version());
         Arc::make_mut(&mut self.map).slots[slot.index()] = Tenure { node, generation };
@@ -110,7 +113,8 @@ impl StoredMap {
         }
     }
 
-    /// Frees the slots of a fenced member, which has used no timestamp above `ceiling`.
+    /// Removes a fenced member and frees its slots. `ceiling` is the highest write timestamp that it can have used, and
+    /// the map's `floor` rises to that.
     pub(super) fn remove(&mut self, node: NodeId, ceiling: i64) {
         for slot in self.slots_of(Some(node)) {
             self.give(slot, None);

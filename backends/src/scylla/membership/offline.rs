@@ -1,4 +1,6 @@
-//! Changes that need every node to be stopped: raising the floors after a restore, and moving the home.
+//! Changes that need every node to be stopped. *Raising the floors*, after a restore, makes sequence numbers,
+//! generations and write timestamps continue above all that were used before. *Moving the home* changes which replicas
+//! decide conditional writes.
 //!
 //! Members that the map still lists are watched for their lease and then fenced, as a node would do it. Each change writes
 //! the map, so a node that is about to join repeats its checks.
@@ -17,11 +19,12 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::{Instant, sleep};
 
-/// How far the map's version rises at least. The tables of a snapshot are not from one moment, so its data can carry later
-/// generations than its map.
+/// The least amount by which `raise_floors` raises the map's version. A snapshot's tables are not from one moment, so
+/// its data can carry later generations than its map.
 const VERSIONS_SKIPPED: u64 = 1 << 24;
 
-/// The next map without any member. Fails with [`ConnectError::InUse`] if one of them runs.
+/// Waits until every member is fenced, and returns the next map, without members and not yet stored. It fences each
+/// member whose row stays unchanged for its lease. Fails with [`ConnectError::InUse`] if a member is running.
 async fn vacate(cql: &Cql) -> Result<StoredMap, ConnectError> {
     let mut first_seen = BTreeMap::new();
     loop {
@@ -51,7 +54,8 @@ async fn vacate(cql: &Cql) -> Result<StoredMap, ConnectError> {
 }
 
 /// Makes sequence numbers, generations and write timestamps continue above all that the keyspace can have used before
-/// it went back in time. With a `witness`, it does nothing if somebody else has done that meanwhile.
+/// it was restored from a snapshot. `witness` is what this node had seen before it stopped. If it is given, and shows
+/// that another process has raised the numbers since, nothing is done.
 pub(crate) async fn raise_floors(cql: &Cql, witness: Option<Seen>) -> Result<(), ConnectError> {
     let known = witness::read_witness(cql).unwrap_or_default();
     loop {
@@ -65,7 +69,8 @@ pub(crate) async fn raise_floors(cql: &Cql, witness: Option<Seen>) -> Result<(),
         let mut next = next?;
         let now_us = cql.time.wall_us();
         let previous = next.version() - 1;
-        // The time exceeds every version that the lost history has reached, also by an earlier run of this.
+        // The Unix time in milliseconds exceeds every version that the lost writes can have reached, even if they
+        // include an earlier run of this function.
         let version = (previous.max(known.map_version) + VERSIONS_SKIPPED).max(now_us as u64 / 1000);
         Arc::make_mut(&mut next.map).version = version;
         next.floor = next.floor.max(now_us);
@@ -88,8 +93,11 @@ pub(crate) async fn raise_floors(cql: &Cql, witness: Option<Seen>) -> Result<(),
     }
 }
 
-/// Refuses a marked keyspace at a start, and compares it with the witness. If it went back while every node was stopped, this
-/// raises the floors. If it did so under this node, the restore may still be under way, so the operator has to.
+/// Checks at a start whether the database has gone back in time. A keyspace that a node has marked as such is refused.
+/// Otherwise the keyspace is compared with the witness, the file in which this node recorded what it had seen.
+///
+/// If the database went back while every node was stopped, this calls [`raise_floors`]. If it went back while this node
+/// was running, the restore may still be under way, so the start fails and the operator has to raise the floors.
 pub(crate) async fn check_witness(cql: &Cql) -> Result<(), ConnectError> {
     let (origin, _) = origin::stored_origin(cql).await?;
     if origin.import == Import::WentBack {
@@ -129,12 +137,14 @@ pub(crate) async fn check_witness(cql: &Cql) -> Result<(), ConnectError> {
     }
 }
 
-/// Makes `home` the keyspace's. The session must wait for all replicas, so that no datacenter keeps the old one.
+/// Stores `home` as the set of replicas whose quorum decides the keyspace's conditional writes. The driver's session
+/// must wait for all replicas, so that no datacenter keeps the old value.
 pub(crate) async fn move_home(cql: &Cql, home: &Home) -> Result<(), ConnectError> {
     let set = async |home: &Home| cql.conditional(&[Query::SetHome.with((home.encode(),))]).await;
     vacate(cql).await?;
 
-    // If a write fails, some datacenters may have it and others not. No two of them may name different homes then.
+    // A failed write may reach some datacenters and not others. Going through `Moving` ensures that the old and the new
+    // home are never both stored, which would let nodes use either.
     set(&Home::Moving).await?;
     while !rows::write_map(cql, &vacate(cql).await?).await? {}
     set(home).await?;

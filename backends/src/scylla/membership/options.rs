@@ -10,11 +10,13 @@ use std::time::Duration;
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct NodeOptions {
-    /// What other nodes dial. With `None` the relay admits nobody and joins nobody.
+    /// The address at which other nodes connect to this one. With `None` the relay is a cluster of one: it joins no
+    /// other node, and none can join it.
     pub address: Option<SocketAddr>,
     /// How long the node may be silent before others take its slots.
     pub lease: Duration,
-    /// The node's share of the slots, up to 100. With 0 it only forwards.
+    /// The node's weight, up to 100. Members own slots in proportion to their weights. With 0 the node owns none, and
+    /// only forwards its clients to the others.
     pub weight: u8,
     /// The node's release, which [`Admin::list`](crate::scylla::Admin::list) shows.
     pub release: String,
@@ -54,7 +56,8 @@ impl NodeOptions {
         self.policy = policy;
     }
 
-    /// Sets the advice that ends a refusal for one of these settings.
+    /// Sets pairs of a setting's name and advice for the operator. If the node cannot join because that setting
+    /// differs, the advice is appended to the error.
     #[doc(hidden)]
     pub fn internal_set_advice(&mut self, advice: &[(&'static str, &'static str)]) {
         self.advice = advice.into();
@@ -73,8 +76,9 @@ impl NodeOptions {
         self.settings.iter().map(line).collect()
     }
 
-    /// The first setting on which this node disagrees with `node`, whose row holds `fingerprints`. One that is also a rule
-    /// of the policy is compared only with a node that reports no policy.
+    /// The name of the first required setting on which this node disagrees with `node`, whose row holds the hashed
+    /// values `fingerprints`. A setting that is also a rule of the [`Policy`] is skipped if `node` reports a policy,
+    /// because rules are then compared separately.
     pub(super) fn difference(&self, node: NodeId, fingerprints: &str) -> Option<&str> {
         let has_policy = Report::decode(fingerprints).is_some();
         let differs = |(name, values): &&(String, Vec<Vec<u8>>)| {

@@ -4,8 +4,8 @@ use super::map::StoredMap;
 use drover_storage::cluster::{NodeId, SLOTS, Slot, SlotSet};
 use std::cmp::Reverse;
 
-/// The number of slots for each weight. Slots that rounding leaves over go to the largest remainders, and among equal ones to
-/// the first.
+/// Divides all slots in proportion to `weights`, and returns the number for each weight. Slots that rounding leaves
+/// over go to the largest remainders, and among equal remainders to the first.
 fn shares(weights: &[usize]) -> Vec<usize> {
     let total: usize = weights.iter().sum();
     if total == 0 {
@@ -29,7 +29,7 @@ fn deficits(map: &StoredMap) -> Vec<(NodeId, isize)> {
     map.ids().zip(shares(&weights)).map(deficit).collect()
 }
 
-/// The deficits of the members that take slots and are `eligible`.
+/// The members that may be given slots and are `eligible`, each with the number of slots that it lacks for its share.
 fn targets(map: &StoredMap, eligible: impl Fn(NodeId) -> bool) -> Vec<(NodeId, isize)> {
     let mut deficits = deficits(map);
     deficits.retain(|(id, _)| map.takers().any(|taker| taker == *id) && eligible(*id));
@@ -73,8 +73,9 @@ pub(super) fn surplus(map: &StoredMap, me: NodeId, reaches: impl Fn(NodeId) -> b
     surplus.min(room) as usize
 }
 
-/// At most `count` slots of `me` to give away, none of them `spared`: idle ones, then at most `busy_max` others. High ones go
-/// first, so that [`Slot::FIRST`] moves as seldom as possible.
+/// Chooses at most `count` slots of `me` to give away, leaving out those in `spared`. Idle slots come first, then at
+/// most `busy_max` of those in `busy`. Within each group high numbers go first, so that [`Slot::FIRST`] moves as seldom
+/// as possible.
 pub(super) fn choose(
     map: &StoredMap,
     me: NodeId,
@@ -92,8 +93,8 @@ pub(super) fn choose(
         .collect()
 }
 
-/// Gives the slots that `me` has stopped to members that it `reaches`. What they cannot take returns to `me`, also under
-/// a new generation.
+/// Gives the slots that `me` has stopped serving to members that it `reaches`. Slots that those cannot take return to
+/// `me`, and get a new generation too.
 pub(super) fn hand_over(map: &mut StoredMap, me: NodeId, stopped: &[Slot], reaches: impl Fn(NodeId) -> bool) {
     for slot in stopped {
         map.give(*slot, None);

@@ -1,11 +1,13 @@
-//! What a node admits and accepts. An owner decides for the clients of all nodes, so the members compare their policies.
+//! A node's policy: the settings that decide which clients and requests it accepts. A realm's owner applies its own
+//! policy to the clients of all nodes, so the members compare their policies.
 
 use super::report::Report;
 
 /// The number of hexadecimal digits that are kept of the hash of a setting's name, and again of its value.
 const DIGITS: usize = 6;
 
-/// The settings by which an owner decides. Names are stored, so later releases must keep them. They hold no white space.
+/// The settings that a node applies to all clients of the realms that it owns, whichever node they are connected to.
+/// Their names are stored in the database, so later releases must keep them. A name must hold no white space.
 #[derive(Clone, Default)]
 pub struct Policy {
     /// The node refuses writes, so it owns slots only while no other can.

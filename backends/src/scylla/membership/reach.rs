@@ -1,18 +1,19 @@
-//! Which members reach each other, by their reports. Nothing here does I/O.
+//! Which members have links to each other, according to the lists that they store with their beats. Nothing here does
+//! I/O.
 //!
-//! The *core* is a set of members that all have links to each other, in both directions, and of which one takes slots. It
-//! must be a majority, unless it has all owned slots already. Nodes that read the same rows find the same core. They need
-//! not agree for safety, since only its owner moves a slot.
+//! The *core* is a set of members that all have links to each other, in both directions, and of which at least one
+//! takes slots. It must be a majority, unless its members already hold all slots that have an owner. Nodes that read
+//! the same rows find the same core. Safety does not depend on their agreeing, since only its owner moves a slot.
 
 use drover_storage::cluster::NodeId;
 use std::cmp::Reverse;
 
-/// A member that beats.
+/// A member that has renewed its row recently, as an input to the search for the members that all reach each other.
 pub(super) struct Peer<'a> {
     pub(super) id: NodeId,
     /// The members that this one has links to. `None` if it makes no report, and it then counts as having all links.
     pub(super) links: Option<&'a [NodeId]>,
-    /// Whether the member would take slots if it were reached.
+    /// Whether the member wants slots: its configured weight is above 0, and it is not draining.
     pub(super) is_taker: bool,
     pub(super) slots: usize,
 }
@@ -27,7 +28,8 @@ impl Peer<'_> {
 #[derive(Default)]
 pub(super) struct Reach {
     pub(super) has_core: bool,
-    /// The core or, without one, the members that all others reach.
+    /// The members of the core, which all have links to each other. If there is no core, the members to which all
+    /// others have a link.
     pub(super) reached: Vec<NodeId>,
 }
 
@@ -37,15 +39,18 @@ impl Reach {
         let links_of = |a: &Peer<'_>| Vec::from_iter(peers.iter().map(|b| a.reaches(b) && b.reaches(a)));
         let linked = Vec::from_iter(peers.iter().map(links_of));
 
-        // Of two members that lack only their link with each other, one must stand back. The order puts that one last: it is
-        // one that makes reports and so can stand back, then the one with fewer slots, and then the younger.
+        // If two members lack only their link with each other, one of them must stay out of the core and give up its
+        // slots. The one that sorts last here stays out. That is preferably one that reports its links (an older
+        // release neither reports them nor gives up slots), then the one with fewer slots, and then the one that joined
+        // later.
         let mut order = Vec::from_iter(0..peers.len());
         order.sort_by_cached_key(|at| {
             let missing = linked[*at].iter().filter(|is_linked| !**is_linked).count();
             (missing, peers[*at].links.is_some(), Reverse(peers[*at].slots))
         });
 
-        // The exact search takes exponential time. A greedy one from each taker misses only in rare patterns of many cuts.
+        // Finding the largest fully linked set takes exponential time. Growing a set greedily from each member that
+        // wants slots misses it only in rare patterns of many broken links.
         let grow = |first: &usize| {
             let mut set = vec![*first];
             for at in &order {

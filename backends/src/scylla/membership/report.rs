@@ -13,13 +13,14 @@ const CUT_OFF: &str = "cut_off";
 pub(super) struct Report<'a> {
     /// The members that the node has dialled with success.
     pub(super) links: Vec<NodeId>,
-    /// The weight that the node's settings give it. The map says 0 while the node stands back.
+    /// The weight that the node's settings give it. The map says 0 instead while the node gives up its slots because it
+    /// is cut off or read-only.
     pub(super) weight: u8,
     pub(super) is_read_only: bool,
     pub(super) is_cut_off: bool,
     /// The names of the rules that the node enforces.
     pub(super) enforced: Vec<&'a str>,
-    /// A word for each limit, which stands for its name and its value.
+    /// One word for each setting of the node's policy: a short hash of its name, followed by a short hash of its value.
     pub(super) limits: Vec<&'a str>,
 }
 

@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 const NO_BEAT: i64 = i64::MIN;
 /// The longest lease that a node can have.
 const LEASE_MS_MAX: i64 = 600_000;
-/// The highest ceiling that is believed. No clock shows a later time in microseconds, and timestamps must have room to rise
-/// above a ceiling.
+/// The highest timestamp ceiling that is accepted from a node's row. A higher one counts as damage: no clock shows such
+/// a time in microseconds, and later timestamps must have room to rise above it.
 const CEILING_MAX: i64 = 1 << 60;
 
 /// A row of `nodes`.
@@ -28,7 +28,8 @@ pub(super) struct Row {
     pub(super) ceiling: Option<i64>,
     /// The node's [`crate::scylla::Options::identity`].
     pub(super) identity: Option<i64>,
-    /// [`super::NodeOptions::fingerprints`], and the node's [report](super::report).
+    /// The hashes of the settings on which members must agree ([`super::NodeOptions::fingerprints`]), followed by the
+    /// node's [report](super::report) of its links, weight and policy.
     pub(super) settings: String,
     pub(super) release: String,
     pub(super) connections: i64,
@@ -60,7 +61,7 @@ impl StoredRow {
     fn complete(self) -> (NodeId, Row) {
         let lease_ms = self.lease_ms.filter(|ms| (1..=LEASE_MS_MAX).contains(ms));
         let row = Row {
-            // Without this cell, the node can neither beat nor confirm a write.
+            // Without this cell, the node can neither beat nor confirm a write, so it counts as fenced.
             fenced: self.fenced.unwrap_or(true),
             beat: self.beat.unwrap_or(NO_BEAT),
             lease_ms: lease_ms.unwrap_or_else(|| NodeOptions::default().lease_ms() as i64),
@@ -77,7 +78,7 @@ impl StoredRow {
 }
 
 impl Row {
-    /// The cell that a fence is conditional on.
+    /// The value of the column `beat`, which may be null. A write that fences the node is conditional on it.
     pub(super) fn stored_beat(&self) -> Option<i64> {
         Some(self.beat).filter(|beat| *beat != NO_BEAT)
     }
@@ -93,8 +94,9 @@ impl Rows {
         self.0.get(&node).filter(|row| !row.fenced)
     }
 
-    /// A timestamp that a fenced member of `map` has not exceeded. If its row no longer says, this is the ceiling that it would
-    /// store now: its timestamps began at the map's floor, and have followed a clock that should be close to `now_us`.
+    /// The highest write timestamp that a fenced member of `map` can have used. If its row is missing or damaged, this
+    /// estimates the limit that it would store now: its timestamps began at the map's `floor`, and have followed a
+    /// clock that should be close to `now_us`.
     pub(super) fn ceiling(&self, node: NodeId, map: &StoredMap, now_us: i64) -> i64 {
         let stored = self.0.get(&node).and_then(|row| row.ceiling);
         stored.unwrap_or_else(|| map.floor.max(now_us) + NodeOptions::default().lease.as_micros() as i64)
@@ -123,7 +125,8 @@ pub(super) async fn read_map(cql: &Cql, known: Option<&StoredMap>) -> Result<Sto
             cql.history.note_map(version as u64);
             StoredMap::decode(version as u64, &bytes).ok_or(StoreError::Damaged)
         }
-        // No node has joined yet. The last beat of an upgrade's lease becomes the first floor.
+        // No node has joined yet. If the keyspace was upgraded from schema 1 or 2, `old_beat` bounds the write
+        // timestamps used so far, and the first node has to continue above it.
         (None, None) => Ok(StoredMap::initial(old_beat.unwrap_or(0))),
         _ => Err(StoreError::Damaged),
     }

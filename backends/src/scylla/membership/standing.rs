@@ -11,14 +11,17 @@ use super::rows::Rows;
 use drover_storage::cluster::{Member, NodeId, SLOTS};
 use std::collections::BTreeSet;
 
-/// Busy slots move by themselves once the members and their weights have been the same for this long.
+/// Once the members and their weights have been unchanged for this long, slots with connections are moved to even out
+/// the shares, without an operator's request.
 const STEADY_MS: u64 = 30_000;
 
-/// What one membership has concluded from the reports.
+/// What this node has concluded from the members' reports of their links and policies: whether it should own slots, and
+/// which others may be given some.
 #[derive(Default)]
 pub(super) struct Standing {
     reach: Reach,
-    /// Since when there has been a core without this node.
+    /// Since when this node has been outside the core, the set of members that all have links to each other. `None` if
+    /// it is inside, or if there is no core.
     outside_since_ms: Option<u64>,
     pub(super) is_cut_off: bool,
     /// Whether this node is read-only, and a writable member takes slots.
@@ -26,7 +29,7 @@ pub(super) struct Standing {
     /// The members and their weights, as they have been since `steady_since_ms`.
     weights: Vec<(NodeId, u8)>,
     steady_since_ms: u64,
-    /// The differences that were logged, with the member that has the other value.
+    /// The differing settings that were logged already, each as the other member's id and the setting's name.
     differences: BTreeSet<(NodeId, String)>,
 }
 
@@ -42,7 +45,8 @@ impl ReportingMember<'_> {
     }
 
     fn wants_slots(&self, map: &StoredMap) -> bool {
-        // The map says 0 while a member stands back, so its own report counts first.
+        // The map shows weight 0 for a member that is cut off or read-only, so the configured weight from its report is
+        // preferred.
         let weight = match &self.report {
             Some(report) => report.weight,
             None => self.member.weight,
@@ -52,7 +56,8 @@ impl ReportingMember<'_> {
 }
 
 impl Standing {
-    /// Judges the rows, and sets the weight of `me` in `next`, which lists it and no fenced member.
+    /// Decides from the members' rows whether this node should own slots, and sets its weight in `next` to 0 if it
+    /// should not. `next` must list `me` and no fenced member.
     pub(super) fn assess(
         &mut self,
         node: &Node,
@@ -79,11 +84,13 @@ impl Standing {
         }));
         self.reach = Reach::of(&peers, SLOTS - next.slots_of(None).len());
 
-        // A writer that the others do not reach cannot take their slots.
+        // A writable member that the others do not reach cannot take their slots, so a read-only node does not yield to
+        // it.
         let is_usable = |id| !self.reach.has_core || self.is_reached(id);
         let has_writer = members.iter().any(|it| is_writer(it) && is_usable(it.member.id));
 
-        // A node that cannot beat has an old report, and the fence deals with it.
+        // If this node cannot beat, the links in its row are out of date, so it does not judge itself by them. The
+        // others will fence it if that lasts.
         let is_judged = self.reach.has_core && node.cql.has_lease() && !is_suspect(me);
         let is_outside = is_judged && !self.is_reached(me);
         self.outside_since_ms = is_outside.then(|| self.outside_since_ms.unwrap_or(now_ms));
@@ -120,7 +127,8 @@ impl Standing {
 
     /// Decides whether this node is cut off, and logs a change.
     fn judge_cut_off(&mut self, node: &Node, me: NodeId, next: &StoredMap, rows: &Rows, now_ms: u64) {
-        // The slowest member must have had the time to report a new link.
+        // The node counts as cut off only after the longest lease of any member, so that even the member that beats
+        // least often has had time to report a new link.
         let leases = next.ids().filter_map(|id| rows.unfenced(id));
         let lease_ms = leases.map(|row| row.lease_ms as u64).max().unwrap_or(0);
 
@@ -143,7 +151,8 @@ impl Standing {
         }
     }
 
-    /// Logs each new difference, and counts the settings that have one.
+    /// Compares this node's policy with each other member's. Logs each difference once, and updates the count of
+    /// differing settings for the metrics.
     fn compare_policies(&mut self, node: &Node, me: NodeId, members: &[ReportingMember<'_>]) {
         let policy = node.policy.load();
         let mut differences = BTreeSet::new();
@@ -171,7 +180,8 @@ impl Standing {
         self.is_cut_off || self.yields_to_writers
     }
 
-    /// Whether busy slots may move by themselves.
+    /// Whether the members and their weights have been unchanged for so long that slots with connections may move
+    /// without an operator's request.
     pub(super) fn is_steady(&self, now_ms: u64) -> bool {
         now_ms >= self.steady_since_ms + STEADY_MS
     }

@@ -1,4 +1,5 @@
-//! One membership's part in keeping the map: joining, fencing, taking, handing over and leaving.
+//! The loop by which a node maintains the cluster's map: joining, fencing silent nodes, assigning free slots, handing
+//! slots over and leaving.
 //!
 //! Each round reads the map and the node rows, and derives at most one change from what it read. A change that fails or
 //! has an unknown outcome is therefore not remembered: the next round sees whether it is still needed.
@@ -26,17 +27,19 @@ use tokio::time::{sleep, timeout};
 const ROUND_EVERY_MAX: Duration = Duration::from_secs(1);
 /// The shortest time between two rounds, however often peers ask for one.
 const ROUND_EVERY_MIN: Duration = Duration::from_millis(10);
-/// The pace for `drain` and `balance`: all slots move within 4 s.
+/// How fast slots with connections move during an operator's `drain` or `balance`: all slots move within 4 s.
 const ON_REQUEST: Moves = Moves {
     slots: 64,
     every_ms: 250,
 };
-/// The pace when nobody has asked: the second node of a cluster gets half its share in 64 s.
+/// How fast slots with connections move when no operator has asked: the second node of a cluster gets half its share in
+/// 64 s.
 const UNASKED: Moves = Moves {
     slots: 4,
     every_ms: 1000,
 };
-/// The pace of a node that stands back, whose slots fail the other nodes' clients until they have moved.
+/// A node that is cut off, or is read-only beside a writable one, gives up all slots at once, because the other nodes'
+/// clients get errors from those slots until they have moved.
 const AT_ONCE: Moves = Moves {
     slots: SLOTS,
     every_ms: 0,
@@ -47,14 +50,15 @@ const DRAIN_NOTICE_MIN_MS: u64 = 3_000;
 /// A node that has lapsed for this long closes its clients.
 const LAPSE_MAX_MS: u64 = 60_000;
 
-/// How fast busy slots move. The clients of one step all reconnect at once.
+/// How fast busy slots (those with connections) move: at most `slots` of them every `every_ms`. The clients of all
+/// slots in one step reconnect at once.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Moves {
     slots: usize,
     every_ms: u64,
 }
 
-/// Why a round ended early.
+/// Why a round of reading and changing the cluster's map ended early.
 pub(super) enum Stop {
     /// A request failed. The next round may succeed.
     Failed(StoreError),
@@ -70,17 +74,20 @@ impl From<StoreError> for Stop {
     }
 }
 
-/// The rounds of one membership, and what they have read.
+/// The loop that maintains the cluster's map under one node id. Each *round* reads the map and the nodes' rows, and
+/// makes at most one change.
 pub(super) struct Steering<'a> {
     node: &'a Node,
     beats: &'a Beats<'a>,
     me: NodeId,
-    /// The map that was followed last. If it lists this node, the node's timestamps are above its floor.
+    /// The map that this node adopted last. If it lists this node, the node's write timestamps are above the map's
+    /// `floor`, and so above those of all former owners.
     map: StoredMap,
     rows: Rows,
     detector: Detector,
     standing: Standing,
-    /// Own slots that are not served again until the map gives them a new generation.
+    /// This node's slots that it has stopped serving in order to hand them over. They are not served again until the
+    /// map gives them a new generation.
     stopped: Vec<Slot>,
     /// When the next busy slots may move.
     next_busy_ms: u64,
@@ -176,8 +183,8 @@ impl<'a> Steering<'a> {
             return self.surplus() == 0;
         }
 
-        // When all nodes stop at once, this is the one without a successor. It goes last, because the others hand it their
-        // slots together with the totals that they have not saved.
+        // No other member can take this node's slots, as happens to one node when all stop at once. That node must stop
+        // last, because the others hand it their slots together with the workspaces' unsaved traffic totals.
         let now_ms = self.now_ms();
         self.map.draining.iter().all(|id| {
             let row = self.rows.unfenced(*id);
@@ -190,7 +197,7 @@ impl<'a> Steering<'a> {
         let node = self.node;
         let me = self.me;
         let map = node.bounded(rows::read_map(&node.cql, Some(&self.map))).await?;
-        // A rise of the keyspace's version also changes the map's.
+        // Whoever raises the keyspace's schema version also changes the map's version, so the former is read only then.
         if map.version() != self.map.version() {
             node.bounded(version::refresh_version(&node.cql)).await?;
         }
@@ -207,6 +214,8 @@ impl<'a> Steering<'a> {
             return Ok(());
         }
 
+        // Raise this node's write timestamps before it serves any slot of the map, so that its writes win over those of
+        // former owners.
         self.beats.rise_above(map.floor).await?;
         let old = std::mem::replace(&mut self.map, map);
         self.stopped
@@ -229,7 +238,8 @@ impl<'a> Steering<'a> {
         Ok(())
     }
 
-    /// Asks for a beat if the own row is out of date, so that the others need not wait for the next.
+    /// Asks for an early beat if the links or the cut-off flag in this node's row are out of date, so that the other
+    /// members learn of the change sooner.
     fn report_changes(&self) {
         let stored = self
             .rows
@@ -241,8 +251,8 @@ impl<'a> Steering<'a> {
         }
     }
 
-    /// Fences the members whose lease had run out at `read_ms`, and the predecessor of a node that is about to join.
-    /// Returns whether the rows must be read again.
+    /// Fences the members whose lease had run out at `read_ms`. A node that is about to join also fences the earlier
+    /// process that had its data folder, without waiting for its lease. Returns whether the rows must be read again.
     async fn fence(&self, read_ms: u64) -> Result<bool> {
         let is_joining = !self.map.has(self.me) && self.node.host.get().is_some();
         let mut has_tried = false;
@@ -274,7 +284,8 @@ impl<'a> Steering<'a> {
         next
     }
 
-    /// Assigns the free slots, if possible to members that the others reach, or that are not about to be fenced.
+    /// Assigns the free slots. It prefers members that the others reach, then members that are not about to be fenced,
+    /// and finally uses any member that takes slots.
     fn spread(&self, next: &mut StoredMap) {
         let now_ms = self.now_ms();
         placement::spread(next, |id| self.standing.is_reached(id));
@@ -283,8 +294,9 @@ impl<'a> Steering<'a> {
         next.is_balancing = next.is_balancing && !placement::is_even(next);
     }
 
-    /// Adds this node to `next`, unless it has to wait for its host or for the lease of a member that it cannot run beside.
-    /// The write is conditional on the map's version, so nobody can join or import between these checks and it.
+    /// Adds this node to `next`, and returns true. Returns false if it has to wait, either for [`Node::join`] to be
+    /// called or for the lease of a conflicting member to run out. The map's write is conditional on its version, so
+    /// nobody can join or import between these checks and that write.
     async fn join(&self, next: &mut StoredMap) -> Result<bool, Stop> {
         let node = self.node;
         let others = self
@@ -294,7 +306,8 @@ impl<'a> Steering<'a> {
             .filter(|(id, row)| next.has(**id) && !self.is_predecessor(row));
         let others: Vec<_> = others.collect();
 
-        // A member in the way refuses this node only if it is seen to run. One that is silent may be fenced soon.
+        // A conflicting member makes the join fail only if it has been seen to beat. A silent one may be fenced soon,
+        // so this node waits.
         let mut must_wait = false;
         for (id, row) in &others {
             match self.conflict(**id, row) {
@@ -312,7 +325,8 @@ impl<'a> Steering<'a> {
         }
 
         self.check_keyspace().await?;
-        // A host that has only just arrived finds the predecessor still a member.
+        // Wait until `Node::join` has supplied the host. If that happened only during this round, the earlier process
+        // with this data folder is still a member, and the next round fences it.
         if node.host.get().is_none() || others.len() < next.ids().count() {
             return Ok(false);
         }
@@ -355,7 +369,8 @@ impl<'a> Steering<'a> {
         Some(ConnectError::Unusable(reason))
     }
 
-    /// Refuses a keyspace that was moved, upgraded or imported into since this process first came here.
+    /// Refuses to join if, since this process opened the keyspace, the keyspace has got another home (the replicas that
+    /// decide conditional writes), a schema version that this release does not know, or imported data.
     async fn check_keyspace(&self) -> Result<(), Stop> {
         let node = self.node;
         let cql = &node.cql;
@@ -377,8 +392,11 @@ impl<'a> Steering<'a> {
         Ok(())
     }
 
-    /// The members that this node may hand slots to: those that it and the others reach. One that is cut off cannot ask for
-    /// a link of its own. One that must get rid of its slots does not wait for the reports of a member that has just joined.
+    /// The members that this node may hand slots to: normally those that both it and the other members have links to.
+    ///
+    /// A node that is cut off lacks links, so it does not require one of its own. A node that must get rid of its
+    /// slots, because it is read-only or draining, falls back to members that the others do not reach yet, such as one
+    /// that has just joined.
     fn receivers(&self) -> Vec<NodeId> {
         let standing = &self.standing;
         let now_ms = self.now_ms();
@@ -424,7 +442,8 @@ impl<'a> Steering<'a> {
     async fn choose(&mut self, count: usize) -> Option<Vec<Slot>> {
         let busy = self.node.survey().await?.busy;
         let pace = self.pace();
-        // A slot with a call moves only if somebody has asked, or if this node stands back.
+        // A slot with a call in progress moves only during a drain or a balance, or if this node is cut off or
+        // read-only.
         let spared = match pace {
             Some(UNASKED) => self.node.call_slots().await?,
             _ => SlotSet::default(),
@@ -471,7 +490,8 @@ impl<'a> Steering<'a> {
         Ok(true)
     }
 
-    /// Writes the map, and then deletes the rows of the members that it removes: their ceilings are in its floor now.
+    /// Writes the map, and then deletes the rows of the members that it removes. Those rows are no longer needed, since
+    /// the map's `floor` now covers the highest write timestamps that they record.
     async fn write(&self, next: &StoredMap) -> Result<bool> {
         let is_written = self.node.bounded(rows::write_map(&self.node.cql, next)).await?;
         if !is_written {
@@ -526,7 +546,8 @@ impl<'a> Steering<'a> {
         self.map.has(self.me).then(|| self.node.publish(view))
     }
 
-    /// Fences this membership, removes it from the map as a taker would, and deletes its row. Retries until that is done.
+    /// Fences this node's own row, removes the node from the map as another member would, and deletes the row. The
+    /// first two steps are retried until they succeed.
     pub(super) async fn withdraw(&mut self) {
         while self.beats.resign().await.is_err() {
             sleep(RETRY_EVERY).await;

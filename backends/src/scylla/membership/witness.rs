@@ -9,9 +9,10 @@ use std::fs;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How often the witness is brought up to date.
+/// How often the witness file, which records what this node has seen of the database, is brought up to date.
 const WITNESS_EVERY: Duration = Duration::from_secs(1);
-/// How long a node that ends tries to write its witness, and then to mark the keyspace.
+/// How long a stopping node tries to write its witness file, and how long it then tries to mark a keyspace that has
+/// gone back in time.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What an earlier process with this data folder has seen.
@@ -34,7 +35,8 @@ pub(super) async fn keep_witness(cql: &Cql) {
     std::future::pending().await
 }
 
-/// Records what an ending node knows. Returns the cause if the database has gone back.
+/// Writes the witness file a last time when the node stops. If the database has gone back in time, this also marks the
+/// keyspace so that other nodes stop, and returns the error to report.
 pub(super) async fn close_history(cql: &Cql) -> Option<ConnectError> {
     if let Some(path) = &cql.options.witness {
         let _ = timeout(CLOSE_TIMEOUT, cql.history.write_witness(path)).await;
@@ -54,7 +56,8 @@ pub(super) async fn close_history(cql: &Cql) -> Option<ConnectError> {
     Some(ConnectError::Unusable(WENT_BACK.into()))
 }
 
-/// Marks the keyspace, unless its floors have been raised since or an import will raise them.
+/// Marks the keyspace as having gone back in time, which stops all nodes. No mark is needed if `first_seq` has been
+/// raised since `seen`, or if an import will raise it.
 async fn mark(cql: &Cql, seen: Seen) -> Result<()> {
     let (origin, first_cell) = origin::stored_origin(cql).await?;
     if origin.import == Import::None && origin.first_seq <= seen.first_seq {
