@@ -1,4 +1,5 @@
-//! Gives the stores the earlier pair of traits, which old callers use and the contract's `Subject` still requires.
+//! Implements the older traits `LogStore` and `ControlStore` for the ScyllaDB store. Old callers use them, and so does
+//! `drover_storage::contract::Subject`, through which the stores' shared tests run.
 
 use crate::scylla::Scylla;
 use drover_storage::Store;

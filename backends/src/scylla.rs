@@ -1,5 +1,9 @@
 //! The store on ScyllaDB or Apache Cassandra. docs/internals/scylladb.md describes the tables and the guarantees.
 //!
+//! In a relay, the store has a *host*: the node's shards and links, behind the trait `drover_storage::cluster::Host`,
+//! which are told what slots they may serve. A store opened with `Scylla::open` has none. It owns the whole keyspace,
+//! and its callers know nothing of slots.
+//!
 //! A module imports only those below it in this table, and a test enforces that. Each folder's header lists its files.
 //!
 //! | Module | Job |

@@ -50,7 +50,8 @@ impl Admin {
         self.run(|cql| async move { Ok(Task::Drain(node).pursue(&cql).await) })?
     }
 
-    /// Moves slots, busy ones too, and returns when the shares follow the weights.
+    /// Moves slots, including those with connections, and returns when each member owns slots in proportion to its
+    /// weight.
     ///
     /// # Errors
     /// See [`AdminError`].

@@ -18,7 +18,7 @@ pub struct Columns {
 
 /// One query, or one batch of changes.
 pub struct Request {
-    /// The number and the values of each statement.
+    /// Each statement as its index in `simulated::statements()`, with its encoded bind values.
     pub statements: Vec<(usize, Bytes)>,
     /// The timestamp of a plain write.
     pub timestamp: Option<i64>,
@@ -36,7 +36,7 @@ pub struct Response {
     pub rows: Vec<Bytes>,
 }
 
-/// What surrounds one process. Its keyspace has the current schema.
+/// The simulated database, clocks and randomness of one process. The simulated keyspace has the current schema.
 pub trait Environment: Send + Sync {
     /// `CLOCK_BOOTTIME`.
     fn boot_ms(&self) -> u64;

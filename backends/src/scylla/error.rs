@@ -14,7 +14,7 @@ pub enum ConnectError {
     /// The keyspace or the settings cannot be used. The text says what to change.
     #[error("{0}")]
     Unusable(String),
-    /// A running process uses the keyspace, and one of the two does not share it.
+    /// Another running process uses the keyspace, and either it or this process needs the keyspace for itself.
     #[error(
         "another process is using this keyspace: stop it first, or all nodes of a cluster. To join a cluster, a relay needs its DROVER_NODE_SECRET"
     )]

@@ -29,10 +29,11 @@ pub struct Options {
     pub replicas_min: usize,
     /// How long one request may take.
     pub timeout: Duration,
-    /// A value that no two running processes can have at once. A member with the same value is fenced at once; any other
-    /// only when its lease has run out.
+    /// Identifies this relay across restarts. No two running processes may have the same value, so a member with this
+    /// value must have ended, and is fenced at once. Any other member is fenced only when its lease has run out.
     pub identity: Option<i64>,
-    /// A bucket is rotated at this many records.
+    /// The most records in one bucket, which is a partition of the table `records`. A stream then continues in a new
+    /// bucket.
     pub bucket_records: usize,
     /// The kinds of records that raise the keyspace's version. Changed only to test a later release beside this one.
     #[doc(hidden)]
@@ -40,11 +41,13 @@ pub struct Options {
     /// Has no effect: the version does not rise with time. The field remains for programs that set it.
     #[doc(hidden)]
     pub raise_after: Duration,
-    /// The file in which a writer remembers how far the keyspace has come.
+    /// The file in which a writer records the highest version and beat numbers that it has seen in the keyspace, so
+    /// that its next start can notice a restored snapshot.
     pub(crate) witness: Option<PathBuf>,
     /// How many threads run requests.
     pub(crate) threads: usize,
-    /// Whether the database was restored from a snapshot, so that a writer must raise the floors before it joins.
+    /// Whether the database was restored from a snapshot. Before it joins, a writer must then raise sequence numbers,
+    /// generations and write timestamps above all that were used before the restore.
     pub(crate) is_restored: bool,
     /// Whether every request waits for all replicas in all datacenters.
     pub(crate) needs_all_replicas: bool,
@@ -83,7 +86,7 @@ impl Options {
         self.witness = Some(file);
     }
 
-    /// Starts as many threads as this many shards can keep busy.
+    /// Sets the number of database threads to what this many shards can keep busy.
     #[doc(hidden)]
     pub fn internal_set_shards(&mut self, shards: usize) {
         self.threads = drover_storage::internal::threads_for(shards);

@@ -58,8 +58,8 @@ impl Replication {
         }
     }
 
-    /// What an existing keyspace has to be raised to; `None` if it suffices. Each datacenter that has replicas, and the `local`
-    /// one, needs at least `min`.
+    /// The replication that an existing keyspace, which has `self`, must be raised to. `None` if it suffices. It must
+    /// be at least `wanted`, and each datacenter that has replicas, and the `local` one, needs at least `min`.
     pub(crate) fn required_increase(
         &self,
         wanted: Option<&Self>,

@@ -44,7 +44,8 @@ pub async fn open_node(options: Options, node: NodeOptions) -> Result<(Scylla, A
     Ok((Scylla::on_current_runtime(db), node))
 }
 
-/// As [`Scylla::internal_open_restored`], but it leaves again.
+/// Raises the keyspace's sequence numbers after a restore, as [`Scylla::internal_open_restored`] does, and then leaves
+/// the cluster again.
 ///
 /// # Errors
 /// As [`Scylla::open`].
