@@ -47,7 +47,8 @@ static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
         .thread_name("drover-objects")
         .enable_all();
 
-    // The collector deletes on many threads at once, which must not preempt the shards.
+    // The garbage collector of media objects deletes on many threads at once. They get a lower priority, so that they
+    // do not preempt the shards.
     #[cfg(target_os = "linux")]
     if drover_storage::internal::priority::may_set_priority() && !KEEPS_PRIORITY.load(Relaxed) {
         builder
@@ -120,8 +121,9 @@ impl BlobStore {
         Ok(self)
     }
 
-    /// For commands: once a bucket has answered, each request that it throttles or fails is retried for about 50 s.
-    /// `on_retry` is told why.
+    /// Makes the store retry for longer, as suits a command-line tool such as a backup. Once a bucket has answered,
+    /// each request that it throttles or fails is retried for about 50 s. `on_retry` receives the reason for each
+    /// retry.
     #[must_use]
     pub fn patient(self, on_retry: impl Fn(&str) + Send + Sync + 'static) -> Self {
         if let Some(bucket) = self.as_bucket() {
@@ -130,8 +132,9 @@ impl BlobStore {
         self
     }
 
-    /// For a command, before its first request: the thread that drives all stores keeps the command's priority. With the
-    /// lower one that it has in a relay, it would hold up a backup on a busy machine.
+    /// Keeps the threads that drive all object stores at the process's own scheduling priority. In a relay they get a
+    /// lower one, which would hold up a backup on a busy machine. A command-line tool calls this before its first
+    /// request.
     #[doc(hidden)]
     pub fn internal_keep_priority() {
         KEEPS_PRIORITY.store(true, Relaxed);
@@ -144,8 +147,9 @@ impl BlobStore {
         self
     }
 
-    /// For a node of a cluster: `is_own` says whether it serves an object's workspace. [`Job::ExpireStaged`] then leaves a
-    /// bucket's other uploads to their nodes, since only one process at a time may move or delete an object.
+    /// Tells the store that other nodes of a cluster share its bucket. `is_own` says whether this node serves an
+    /// object's workspace. [`Job::ExpireStaged`] then leaves the uploads of other workspaces to their nodes, since only
+    /// one process at a time may move or delete an object.
     #[must_use]
     pub fn shared(self, is_own: impl Fn(&ObjectName) -> bool + Send + Sync + 'static) -> Self {
         if let Some(bucket) = self.as_bucket() {
@@ -185,11 +189,13 @@ impl BlobStore {
         }
     }
 
-    /// The length of each object; `None` for one that is known to be absent. In a bucket, this moves uploads to their
-    /// names and waits for that, so no upload URL can replace what it has found.
+    /// The length of each object; `None` for one that is known to be absent.
+    ///
+    /// In a bucket, clients upload to a staging key. This call moves such uploads to their final keys and waits for
+    /// that, so no upload URL can replace an object that it has reported.
     ///
     /// # Errors
-    /// If any of them is unknown, or cannot be moved.
+    /// If the state of any of the objects is unknown, or an upload cannot be moved.
     pub fn lengths(&self, names: &[ObjectName]) -> io::Result<Vec<Option<u64>>> {
         if let Some(bucket) = self.as_bucket() {
             return RUNTIME.block_on(async { Found::moved(&bucket.find_all(names.to_vec()).await?).await });

@@ -26,16 +26,19 @@ const INCOMING: &str = ".incoming";
 const RESUMABLE: Duration = Duration::from_secs(86_400);
 /// Writeback starts after this many bytes, so the disk works while the rest arrives.
 const WRITEBACK_BYTES: u64 = 1 << 20;
-/// Uploads that give way sync at least this much at a time. A commit of the log waits for at most one such piece.
+/// The fewest bytes that a paced upload syncs at a time. A paced upload (see [`Upload::write`]) syncs in small pieces,
+/// so that a commit of the message log on the same disk waits for at most one piece.
 const PIECE_BYTES_MIN: u64 = 128 << 10;
-/// Where even the fastest sync is slow, pieces grow by this much per microsecond of it, to keep the throughput.
+/// On a slow disk, paced uploads sync larger pieces to keep their throughput: this many bytes for each microsecond that
+/// the fastest sync so far has taken.
 const PIECE_BYTES_PER_US: u64 = 256;
 /// The least space that uploads leave free. The embedded store may be on the same volume, and refuses messages below 256 MiB.
 const RESERVE_BYTES_MIN: u64 = 272 << 20;
 /// The most space that uploads leave free.
 const RESERVE_BYTES_MAX: u64 = 512 << 20;
 
-/// An upload's state. Whoever ends the upload takes it.
+/// An open upload's state, which other requests can reach too. Whoever finishes, suspends or discards the upload takes
+/// the value out, and leaves `None`.
 type Shared = Arc<Mutex<Option<Staged>>>;
 
 /// An entry of the list of uploads, through which another request can end the upload.
@@ -54,10 +57,11 @@ pub struct Directory {
     /// Why nothing can be stored durably on this file system.
     unsupported: Option<String>,
     active: Mutex<Vec<ActiveUpload>>,
-    /// The sum of all [`Room`]s.
+    /// The disk space that is reserved for writes in progress: the sum of all [`Room`]s.
     promised_bytes: AtomicU64,
-    /// Uploads that give way take turns at the disk. Otherwise they fill its queue, and the log's syncs wait behind them.
-    /// Holds the duration of the fastest sync so far.
+    /// Held during each sync of a paced upload (see [`Upload::write`]), so that only one runs at a time. Otherwise
+    /// uploads would fill the disk's queue, and the message log's syncs would wait behind them. The value is the
+    /// duration of the fastest sync so far.
     disk: Mutex<Option<Duration>>,
     /// Held between looking for an object and renaming another file to its name.
     publishing: Mutex<()>,
@@ -68,7 +72,7 @@ struct Staged {
     /// The path of `file`, relative to the root.
     key: String,
     file: File,
-    /// For a part: the file that takes the bytes, and the part's offset in it.
+    /// For a part of a multipart upload: the upload's `.data` file, which takes the bytes, and the part's offset in it.
     data: Option<(File, u64)>,
     /// The declared length of the object or part.
     total: u64,
@@ -193,7 +197,8 @@ impl Directory {
             fs::rename(self.root.join(suspended), &path)?;
         }
 
-        // A part's bytes go into the `.data` of its upload. They overwrite an earlier copy, whose own file must go.
+        // A part's bytes go into the `.data` file of its multipart upload, where they overwrite any earlier copy of the
+        // part. The file that records that earlier copy as complete is therefore deleted.
         let mut data = None;
         if let Some((upload, number)) = name.as_part() {
             fs::create_dir_all(self.root.join(upload.prefix()))?;
@@ -243,7 +248,8 @@ impl Directory {
         Ok((format!("{INCOMING}/.{random:016x}"), room))
     }
 
-    /// Syncs an upload's file if `dirty` bytes make a piece. Returns whether they did.
+    /// Syncs a paced upload's file if it has enough unsynced (`dirty`) bytes, and returns whether it did. The threshold
+    /// rises with the time that the disk needs for a sync.
     fn sync_if_due(&self, file: &File, dirty: u64) -> io::Result<bool> {
         let mut fastest = lock(&self.disk);
         let piece = fastest.unwrap_or_default().as_micros() as u64 * PIECE_BYTES_PER_US;
@@ -257,8 +263,9 @@ impl Directory {
         Ok(true)
     }
 
-    /// Renames a synced file and syncs the directories. An object that exists stays, because an upload URL is still
-    /// valid after its use; the file is deleted then.
+    /// Renames the synced file `key` to the object's name, and syncs the directories. If the object exists already, it
+    /// is kept and the new file is deleted, because an upload URL stays valid after its use and must not replace the
+    /// object.
     fn publish(&self, key: &str, name: &ObjectName) -> io::Result<()> {
         let staged = self.root.join(key);
         let path = self.root.join(name.as_str());
@@ -343,7 +350,8 @@ impl Directory {
     ) -> io::Result<()> {
         let total = parts.iter().map(|&(_, bytes)| bytes).sum();
         if self.length(target.as_str())?.is_some() {
-            // An earlier attempt may have got as far as the rename.
+            // An earlier attempt may have renamed the file and then failed to sync the directories, so that step is
+            // repeated.
             return self.publish(target.as_str(), target);
         }
 
@@ -419,7 +427,8 @@ pub struct Upload<'a> {
 }
 
 impl Upload<'_> {
-    /// Appends bytes. If it `gives_way` to the log, they are synced in small pieces.
+    /// Appends bytes. With `gives_way`, the upload is paced: it is synced in small pieces as it arrives, so that it
+    /// does not delay the syncs of a message log on the same disk.
     ///
     /// # Errors
     /// `InvalidInput` beyond the declared length, `ResourceBusy` if another request ended this upload; disk errors.
@@ -500,9 +509,9 @@ impl Drop for Upload<'_> {
     }
 }
 
-/// Space that is promised to one write until this is dropped.
+/// A reservation of disk space for one write. It is released when this value is dropped.
 struct Room<'a> {
-    /// The directory's sum of all promises.
+    /// The directory's total of reserved bytes, which includes `bytes`.
     promised_bytes: &'a AtomicU64,
     bytes: u64,
 }
@@ -533,10 +542,12 @@ fn create(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Opens an upload's `.data`, with a shared lock. Fails if another process is making an object of it, or just has.
+/// Opens a multipart upload's `.data` file, with a shared lock. Fails if another process is renaming the file to the
+/// finished object, or has just done so.
 fn open_for_part(path: &Path) -> io::Result<File> {
     let file = create(path)?;
-    // On a file system without locks, assembly always copies.
+    // On a file system without locks this fails with another error, which is ignored. `assemble` then gets no lock
+    // either, and copies the file instead of renaming it.
     let is_assembling = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
 
     // Another process may have linked or renamed the file to the object's name before the lock was taken.
@@ -549,7 +560,8 @@ fn open_for_part(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Gives `from` the name `to`, unless another process has just taken that. `from` may be left.
+/// Gives the file `from` the name `to`, unless another process has just created `to`. The name `from` may still exist
+/// afterwards, and the caller must remove it.
 fn move_unless_taken(from: &Path, to: &Path) -> io::Result<()> {
     let is_possible = |moved: &io::Result<()>| {
         moved.as_ref().err().is_none_or(|error| {

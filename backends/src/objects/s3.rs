@@ -48,7 +48,7 @@ type NameFilter = Box<dyn Fn(&ObjectName) -> bool + Send + Sync>;
 
 pub(super) struct Bucket {
     store: AmazonS3,
-    /// `store` below the prefix.
+    /// The same client as `store`, but it puts `prefix` before every key.
     pub(super) objects: Arc<dyn ObjectStore>,
     /// The bucket at the address where the relay reaches it.
     internal: rusty_s3::Bucket,
@@ -158,7 +158,8 @@ impl Bucket {
             credentials_end,
         )?);
 
-        // `Http` retries failed requests. These retries only continue a download that broke off, however long it has run.
+        // `Http` retries failed requests itself. The retries of `object_store` only serve to continue a download that
+        // broke off, so they get no time limit.
         let resumption = RetryConfig {
             retry_timeout: Duration::MAX,
             ..RetryConfig::default()
@@ -236,7 +237,8 @@ impl Bucket {
             None => rusty_s3::Credentials::new(&current.key_id, &current.secret_key),
         };
 
-        // The bucket counts the lifetime by its own clock.
+        // The bucket checks a URL's expiry by its own clock. If that clock is ahead, the URL is signed with the
+        // bucket's time, so that it does not expire early.
         let ahead = SignedDuration::from_secs(self.http.skew_s().max(0));
         let now = Timestamp::now().checked_add(ahead).map_err(Error::other)?;
         let lifetime = Duration::from_secs(lifetime_s);

@@ -12,7 +12,8 @@ use tokio::time::timeout;
 
 /// Jobs that run at a time. Workspaces share them as [`Permits`](super::permits::Permits).
 pub(super) const WORKERS_MAX: usize = 64;
-/// How long a prompt job waits for moves. Most are done by then, so downloads rarely need the upload.
+/// How long [`BlobStore::internal_submit_prompt`] waits for uploads to be moved to their final keys. Most moves are
+/// done by then, so download URLs rarely have to lead to `_incoming/`.
 const MOVE_WAIT: Duration = Duration::from_millis(250);
 
 /// A callback that receives the workspace of each job that has failed because no worker became free for it.
@@ -52,8 +53,10 @@ impl BlobStore {
         });
     }
 
-    /// As [`BlobStore::internal_submit_for`], but [`Job::Lengths`] also reports uploads whose move is slow or fails. These can be
-    /// downloaded. `done` is told if there are any, because their upload URLs can still replace them.
+    /// As [`BlobStore::internal_submit_for`], but [`Job::Lengths`] waits only briefly for a bucket's uploads to be
+    /// moved to their final keys. It also reports the lengths of uploads whose move is slow or fails, since those can
+    /// be downloaded already. The second argument of `done` is true if there are any, because their upload URLs can
+    /// still replace them.
     #[doc(hidden)]
     pub fn internal_submit_prompt(
         self: &Arc<Self>,

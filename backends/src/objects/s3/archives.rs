@@ -1,5 +1,5 @@
-//! What backups need of a bucket: reading a part of an archive, writing one only if its name is free, and moving many
-//! small objects at once.
+//! What backups need of a bucket: reading a byte range of an archive, writing an archive only if its key is free, and
+//! transferring many small objects at once.
 
 use super::fault::{Fault, to_io_error};
 use crate::objects::{BlobStore, Body, ObjectName, RUNTIME, location};
@@ -61,7 +61,8 @@ impl BlobStore {
         RUNTIME.block_on(self.as_bucket().ok_or(ErrorKind::Unsupported)?.head(key))
     }
 
-    /// A part of what a bucket has under `key`. Fails with [`ErrorKind::ResourceBusy`] if that is in cold storage.
+    /// Reads a byte range of the object under `key`. Fails with [`ErrorKind::ResourceBusy`] if the object is in cold
+    /// storage.
     pub fn internal_read_range(&self, key: &str, range: Range<u64>) -> io::Result<Vec<u8>> {
         let key = location(key)?;
         let options = GetOptions {
@@ -69,7 +70,7 @@ impl BlobStore {
             ..GetOptions::default()
         };
         let got = match RUNTIME.block_on(self.objects.get_opts(&key, options)) {
-            // The service, or a proxy, has ignored the range.
+            // The service, or a proxy, has ignored the range, so download the whole object.
             Err(error @ object_store::Error::Generic { .. }) if Fault::within(&error).is_none() => {
                 RUNTIME.block_on(self.objects.get(&key))
             }
@@ -87,8 +88,9 @@ impl BlobStore {
         Ok(part)
     }
 
-    /// As [`BlobStore::write_sized`], but fails with [`ErrorKind::AlreadyExists`] if the bucket has `key`. A service without
-    /// conditional writes is asked only before the upload. No other thread may write through this store meanwhile.
+    /// As [`BlobStore::write_sized`], but fails with [`ErrorKind::AlreadyExists`] if the bucket has `key`. On a service
+    /// without conditional writes, that is checked only before the upload. No other thread may write through this store
+    /// meanwhile, because its writes would become conditional too.
     pub fn internal_create(&self, key: &str, content: &mut dyn Read, bytes: u64) -> io::Result<()> {
         if self.internal_length_of(key)?.is_some() {
             return Err(ErrorKind::AlreadyExists.into());

@@ -1,7 +1,9 @@
-//! Credentials, and how long they last. A signed URL ends with the credentials that signed it.
+//! The bucket's credentials, and when they expire. A signed URL stops working when the credentials that signed it
+//! expire.
 //!
-//! `object_store` fetches temporary credentials, keeps them until five minutes before their end, and does not tell when
-//! that is. So the end is read from the answers as they pass, and a provider whose credentials end too soon is replaced.
+//! `object_store` fetches temporary credentials, keeps them until five minutes before they expire, and does not tell
+//! when that is. So this module reads the expiry from the credential service's HTTP answers. If the credentials would
+//! expire before a URL does, it builds a new provider, which fetches fresh ones.
 
 use super::fault::{Fault, element, root_cause};
 use super::http::read;
@@ -55,7 +57,8 @@ impl Credentials {
         self.fetch(&self.current.read().await.provider).await
     }
 
-    /// As [`Credentials::get`], but first tries to renew credentials that would cut a URL short.
+    /// As [`Credentials::get`], but first tries to renew credentials that would expire before a new URL's usual
+    /// lifetime ends.
     pub(super) async fn for_url(&self) -> Result<(Arc<AwsCredential>, u64), Fault> {
         let (mut credential, mut lifetime_s) = self.get().await?;
         if lifetime_s < URL_LIFETIME_S {

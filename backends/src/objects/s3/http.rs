@@ -16,9 +16,11 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-/// How often a relay retries a request. Its clients retry too, so it reports an outage quickly.
+/// How often a running relay retries a request. The number is low because its clients retry too, and so an outage is
+/// reported quickly.
 const RETRIES_SHORT: u32 = 2;
-/// How often a command retries a request. With the pauses between them, the retries outlast 50 s of throttling.
+/// How often a command-line tool, such as a backup, retries a request. With the pauses between them, the retries
+/// outlast 50 s of throttling.
 const RETRIES_LONG: u32 = 15;
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -33,7 +35,8 @@ pub(super) struct Http(Arc<Shared>);
 
 struct Shared {
     client: HttpClient,
-    /// Set for commands, which retry for longer. Called before each retry.
+    /// A callback that is told the reason before each retry. Command-line tools set it, through `BlobStore::patient`,
+    /// and setting it also raises the number of retries to `RETRIES_LONG`.
     long_retries: OnceLock<Reporter>,
     has_answered: AtomicBool,
     only_creates: AtomicBool,
@@ -55,7 +58,8 @@ impl Http {
         let _ = self.0.long_retries.set(notice);
     }
 
-    /// While this is on, uploads ask the service not to replace an object. `object_store` cannot ask that for one in parts.
+    /// While this is on, uploads carry `If-None-Match: *`, which asks the service not to replace an object. The header
+    /// is added here because `object_store` cannot add it to a multipart upload.
     pub(super) fn set_only_creates(&self, is_on: bool) {
         self.0.only_creates.store(is_on, Relaxed);
     }
@@ -72,7 +76,8 @@ impl Http {
         self.0.skew_s.load(Relaxed)
     }
 
-    /// Limits the time of requests that move no object bytes, unless a command is waiting for the bucket.
+    /// Runs a request that transfers no object's content, and fails it after `METADATA_TIMEOUT`. There is no limit
+    /// while long retries apply, as they do for command-line tools.
     pub(super) async fn timed<T>(
         &self,
         request: impl Future<Output = std::io::Result<T>>,
@@ -209,7 +214,7 @@ impl HttpService for Http {
             let any = "*".parse().expect("it is a valid header value");
             conditional.headers_mut().insert("if-none-match", any);
             match self.send(&conditional).await {
-                // The service may lack conditional writes.
+                // The service may lack conditional writes, so the request is sent again below without the condition.
                 Err(fault) if matches!(fault.status, Some(400 | 501)) => {}
                 answer => return Ok(answer?),
             }

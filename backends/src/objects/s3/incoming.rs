@@ -13,7 +13,9 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 
 const INCOMING: &str = "_incoming/";
 
-/// Where clients upload `name` to. Parts need no protection, because nobody downloads them.
+/// The key to which clients upload `name`: one below `_incoming/`, so that an upload URL cannot replace a stored
+/// object. Parts of a multipart upload need no such protection, because nobody downloads them, and go straight to their
+/// names.
 pub(super) fn upload_key(name: &ObjectName) -> String {
     match name.as_part() {
         Some(_) => name.as_str().to_owned(),
@@ -33,7 +35,7 @@ impl Bucket {
         lock.lock_owned().await
     }
 
-    /// Deletes an object with its upload, or a part.
+    /// Deletes an object together with its copy in `_incoming/`, or deletes a part of a multipart upload.
     pub(in crate::objects) async fn delete(&self, name: &ObjectName) -> io::Result<()> {
         let _lock = self.lock(name).await;
         let key = name.as_str();
@@ -44,7 +46,8 @@ impl Bucket {
             if is_part || is_placed(self.head(key).await?) {
                 self.purge(&upload, latest).await?;
             } else {
-                // The upload is the only copy, which versioning is meant to keep.
+                // The upload was never moved, so it is the object's only copy. A plain DELETE leaves its versions in a
+                // bucket with versioning, as it does for any stored object.
                 self.remove(&upload).await?;
             }
         }
@@ -56,7 +59,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// The content under `key`, wherever it is. Moves nothing, because a relay may be running beside this process.
+    /// The content of the object `key`, from its final key or else from `_incoming/`. This does not move an upload to
+    /// its final key, because a relay may be running beside this process.
     pub(in crate::objects) async fn read(&self, key: &str) -> io::Result<Option<object_store::GetResult>> {
         let stored = self.get(key).await?;
         let bytes = stored.as_ref().map(|got| got.meta.size);
@@ -74,7 +78,7 @@ impl Bucket {
         }
     }
 
-    /// The uploads under `prefix` that have not been moved.
+    /// The objects under `prefix` that are still in `_incoming/`, where clients upload them.
     pub(super) fn incoming(self: &Arc<Self>, prefix: &str) -> io::Result<BTreeMap<ObjectName, Object>> {
         let mut all = BTreeMap::new();
         for entry in self.entries(format!("{INCOMING}{prefix}")) {

@@ -17,11 +17,12 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-/// The moves of one process.
+/// Tracks this process's moves of uploads from `_incoming/NAME` to their final key, `NAME`.
 pub(super) struct Moves {
     /// The uploads that this process has begun to move, until they are deleted.
     uploads: Mutex<HashMap<ObjectName, Upload>>,
-    /// How many moves have put their object in its place.
+    /// How many moves have copied their object to its final key. `Bucket::find` compares it to notice a move between
+    /// two of its requests.
     placed: AtomicU64,
     permits: Arc<Permits>,
 }
@@ -34,7 +35,7 @@ struct Upload {
 
 enum Progress {
     Copying,
-    /// The object is in its place and has this length. The upload is being deleted.
+    /// The object is at its final key and has this length. Its copy in `_incoming/` is about to be deleted.
     Placed(u64),
     Ended(Result<Option<u64>, Fault>),
 }
@@ -46,7 +47,7 @@ impl Upload {
     }
 }
 
-/// What a lookup has found.
+/// The result of looking for an object in the bucket, both at its final key and in `_incoming/`.
 pub(in crate::objects) struct Found {
     bytes: Option<u64>,
     /// The progress of the move, if the lookup found an upload and not a stored object.
@@ -61,7 +62,8 @@ impl Found {
         }
     }
 
-    /// The length, and whether the object is by now in its place or known to be absent.
+    /// Returns the object's length, if it exists, and whether that answer is final. It is not final while the object is
+    /// only in `_incoming/`, where an upload URL can still replace it.
     pub(in crate::objects) fn current(&self) -> (Option<u64>, bool) {
         let Some(progress) = &self.progress else {
             return (self.bytes, true);
@@ -73,7 +75,7 @@ impl Found {
         }
     }
 
-    /// Waits for the moves, and returns the lengths of the objects in their places.
+    /// Waits until the uploads among `all` have been moved to their final keys, and returns each object's length.
     pub(in crate::objects) async fn moved(all: &[Self]) -> io::Result<Vec<Option<u64>>> {
         let mut results = Vec::new();
         for found in all {
@@ -86,7 +88,7 @@ impl Found {
     }
 }
 
-/// Waits for a move to end, and returns the length of the object in its place.
+/// Waits for a move to end, and returns the length of the object at its final key.
 async fn ended(mut progress: watch::Receiver<Progress>) -> io::Result<Option<u64>> {
     let last = progress.wait_for(|now| matches!(now, Progress::Ended(_))).await;
     match last.as_deref() {
@@ -108,7 +110,8 @@ impl Moves {
         self.uploads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// If the object may not be in its place yet, keeps its upload until `until_s` and returns true.
+    /// If the object may not have reached its final key yet, keeps its copy in `_incoming/` until `until_s`, in Unix
+    /// seconds, and returns true.
     fn keep_until(&self, name: &ObjectName, until_s: u64) -> bool {
         let mut uploads = self.uploads();
         let Some(upload) = uploads.get_mut(name) else {
@@ -169,7 +172,8 @@ impl Bucket {
         })
     }
 
-    /// The key that a download URL leads to, if the URL ends at `until_s`.
+    /// The key that a download URL should lead to: the object's final key, or its key in `_incoming/` if it has not
+    /// been moved yet. In that case the upload is kept until `until_s`, when the URL expires.
     pub(super) async fn download_key(&self, name: &ObjectName, until_s: u64) -> io::Result<String> {
         // The upload is marked as needed before the HEAD, so that a move that ends after the HEAD does not delete it.
         let is_upload = self.moves.keep_until(name, until_s) && !is_placed(self.head(name.as_str()).await?);
@@ -252,7 +256,8 @@ impl Bucket {
         Ok(stored)
     }
 
-    /// Moves the uploads that nobody has asked for or that found no room, and deletes those whose object is stored.
+    /// Goes through `_incoming/`. It moves the uploads that no request has looked for, or whose move failed in a full
+    /// bucket, and deletes those whose object is already at its final key.
     pub(in crate::objects) fn clean_up_incoming(self: &Arc<Self>) -> io::Result<()> {
         let known = Vec::from_iter(self.moves.uploads().keys().cloned());
         let listed = self.incoming("")?;
