@@ -124,7 +124,8 @@ pub unsafe extern "C" fn pwritev64v2(
         system_pwritev2(fd, pieces, half_of(count), at, flags);
     };
 
-    // With these flags the write is a sync as well. If that sync is to fail, the data is still written, without them.
+    // With these flags the call both writes and syncs. If a sync fault is configured, the data is still written,
+    // without the flags, and the call then fails.
     if flags & (libc::RWF_DSYNC | libc::RWF_SYNC) != 0
         && let Some(failed) = sync("pwritev2", fd)
     {

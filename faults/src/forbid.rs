@@ -15,7 +15,8 @@ const NUMBER: u32 = 0;
 /// The offset in `seccomp_data` of the lower half of the call's third argument.
 const THIRD_ARGUMENT: u32 = if cfg!(target_endian = "little") { 32 } else { 36 };
 
-/// The calls of x86-64 and AArch64 that are not in systemd's `@system-service`, or are in `@privileged` or `@resources`.
+/// The system calls of x86-64 and AArch64 that a hardened systemd unit forbids: those that are not in the set
+/// `@system-service`, or are in `@privileged` or `@resources`.
 #[rustfmt::skip]
 const OUTSIDE_THE_UNIT: &[c_long] = {
     use libc::*;
