@@ -1,4 +1,5 @@
-//! One core's share of the relay. It holds one state per protocol and hands each event to the protocol it belongs to.
+//! The engine's state for one event loop thread. It holds one state per protocol and hands each event to the protocol
+//! it belongs to.
 
 #[doc(hidden)]
 pub use crate::compat::shard::*;
@@ -12,7 +13,8 @@ use bytes::Bytes;
 use drover_storage::RealmId;
 use drover_storage::cluster::SlotSet;
 
-/// One shard: events in, effects out. The default serves no protocol.
+/// The protocols' state on one event loop thread. It is given events, and requests all I/O through [`Effects`]. The
+/// default serves no protocol.
 #[derive(Default)]
 pub struct Shard {
     /// The state of each protocol, indexed by its number.
@@ -75,7 +77,7 @@ impl Shard {
         self.with(self.speaks(conn), |r| r.preview(conn, messages));
     }
 
-    /// A ping, to be answered with the framed `pong`.
+    /// Hands a ping to the connection's protocol. `pong` is the answer to send, with its WebSocket header.
     pub fn pinged<E: Effects>(&mut self, now: Now, conn: ConnId, pong: Bytes, fx: &mut E) -> Flow {
         match self.rules(self.speaks(conn)) {
             Some(rules) => rules.pinged(now, conn, pong, fx),
@@ -94,7 +96,7 @@ impl Shard {
         self.with(self.speaks(conn), |r| r.oversize(now, conn, fx));
     }
 
-    /// The answer to [`Effects::watch_written`].
+    /// Reports that the output which was queued before [`Effects::watch_written`] has been handed to the kernel.
     pub fn written<E: Effects>(&mut self, now: Now, conn: ConnId, fx: &mut E) {
         self.with(self.speaks(conn), |r| r.written(now, conn, fx));
     }
@@ -116,7 +118,7 @@ impl Shard {
         self.all().all(|rules| rules.is_settled())
     }
 
-    /// The slots of the realms that have a connection.
+    /// The cluster slots of the realms that have a connection.
     pub fn busy_slots(&self) -> SlotSet {
         let mut slots = SlotSet::default();
         for rules in self.all() {
@@ -125,7 +127,7 @@ impl Shard {
         slots
     }
 
-    /// The slots of the realms that have a call.
+    /// The cluster slots of the realms in which clients have a realtime call.
     #[doc(hidden)]
     pub fn internal_call_slots(&self, now: Now) -> SlotSet {
         let mut slots = SlotSet::default();
@@ -245,7 +247,8 @@ impl Shard {
         }
     }
 
-    /// Submits the open batches. Called once per turn, before the outboxes are written.
+    /// Lets each protocol submit the writes that it has batched. Called once per turn of the event loop, before the
+    /// outboxes are written.
     pub fn end_of_turn<E: Effects>(&mut self, now: Now, fx: &mut E) {
         for rules in self.all_mut() {
             rules.end_of_turn(now, fx);

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// A fixed 60 s window opened by its first charge; a clock that moved back opens a new one.
+/// A rate limit that counts frames in fixed windows of 60 s. A window opens with the first frame that is counted, and a
+/// new one opens if the clock has moved back.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Window {
     start_ms: u64,
@@ -75,7 +76,7 @@ impl<const N: usize, const LENGTH_MS: u64> Default for Sliding<N, LENGTH_MS> {
 }
 
 impl<const N: usize, const LENGTH_MS: u64> Sliding<N, LENGTH_MS> {
-    /// Charges one and returns `true` if the window allows it. A refusal charges nothing.
+    /// Counts one event and returns `true` if the window has room for it. A refused event is not counted.
     pub fn charge(&mut self, mono_ms: u64) -> bool {
         if self.charged_ms[0].is_some_and(|at_ms| mono_ms < at_ms + LENGTH_MS) {
             return false;
@@ -143,7 +144,8 @@ impl TokenBucket {
         let interval_ns = u128::from(interval_ns);
         let filling_ns = u128::from(burst) * interval_ns;
 
-        // After a change of the limits, the bucket is at worst empty.
+        // The limits may have changed since the last call. The clamp ensures that the bucket is then at worst empty,
+        // and not in debt.
         self.full_ns = self.full_ns.min(now_ns.saturating_add(filling_ns));
 
         // There is a token if, after taking it, the bucket needs no longer to fill than an empty one does.
@@ -157,8 +159,8 @@ impl TokenBucket {
         Ok(())
     }
 
-    /// Takes tokens that take `cost` to regain, going into debt if there are too few. For work that cannot be refused:
-    /// the caller delays the next piece until [`Self::full_at`] is near.
+    /// Takes as many tokens as the bucket regains in the time `cost`, going into debt if there are too few. This is for
+    /// work that cannot be refused: the caller delays further work until [`Self::full_at`] is near.
     pub fn spend(&mut self, now: Duration, cost: Duration) {
         self.full_ns = self.full_ns.max(now.as_nanos()) + cost.as_nanos();
     }

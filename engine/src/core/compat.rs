@@ -143,7 +143,7 @@ pub(super) fn old_request(request: Request) -> Option<StoreRequest> {
 }
 
 impl From<StoreAnswer> for Answer {
-    /// An append has one outcome here, which stands for all its parts.
+    /// Converts an answer of release 0.1. That form has one outcome for a whole append, which stands for all its parts.
     fn from(old: StoreAnswer) -> Self {
         match old {
             StoreAnswer::Append(result) => Self::Append(vec![result]),

@@ -40,7 +40,7 @@ pub use super::compat::{StoreRequest, Stores};
 /// A check of a one-time code against its hash, which is too expensive for a shard's thread.
 #[derive(Clone, Debug)]
 pub struct CodeCheck {
-    /// The twelve canonical symbols.
+    /// The invite code to check, as its twelve symbols in canonical form.
     pub code: [u8; 12],
     /// The invite's token, which salts the hash.
     pub token: [u8; 16],
@@ -54,7 +54,8 @@ pub trait Effects {
     /// writes until the socket blocks, so a full outbox means that the peer is not reading.
     fn room(&mut self, conn: ConnId) -> Room;
 
-    /// Queues messages in the durable lane. Returns `false`, and queues nothing, if they don't fit.
+    /// Queues messages in the durable lane of the connection's outbox, which drops nothing. Returns `false`, and queues
+    /// nothing, if they don't fit.
     fn send(&mut self, conn: ConnId, out: Outbound) -> bool;
 
     /// Opens a transport stream for `stream`, labelled `name`, and sends `first` on it. Does nothing on a connection
@@ -77,7 +78,8 @@ pub trait Effects {
         false
     }
 
-    /// Sends one framed message unreliably. Returns `false`, and sends nothing, if the connection has no datagrams for it.
+    /// Sends one framed message as an unreliable datagram. Returns `false`, and sends nothing, if the connection cannot
+    /// carry the message as a datagram.
     fn datagram(&mut self, _conn: ConnId, _message: &Bytes) -> bool {
         false
     }
@@ -109,9 +111,10 @@ pub trait Effects {
     /// Posts a message to another shard (or to this one, to be handled in a later turn).
     fn post(&mut self, shard: usize, message: Mail);
 
-    /// Has another node serve the connection, starting with [`crate::Rules::joined`] for `session`. The protocol forgets the
-    /// connection. If no owner is reached, or it goes away without closing the connection, [`crate::Rules::stranded`]
-    /// follows here. Called only for a realm that the [`Placement`](super::Placement) does not serve here.
+    /// Has another node serve the connection, starting with [`crate::Rules::joined`] for `session`. The protocol on
+    /// this shard forgets the connection. If no owning node is reached, or that node goes away without closing the
+    /// connection, [`crate::Rules::stranded`] is called on this shard. Called only for a realm that, according to the
+    /// [`Placement`](super::Placement), this node does not serve.
     fn forward(&mut self, _conn: ConnId, _to: Destination, _session: Bytes) {
         super::invariant::violated("Effects::forward is not implemented");
     }
@@ -155,7 +158,8 @@ pub trait Effects {
     #[doc(hidden)]
     fn internal_refused(&mut self, _conn: ConnId, _request: RefusedRequest) {}
 
-    /// Counts a refusal for a tenant that is served here, although the client is on another node, which reports it.
+    /// Counts a refusal for a tenant that this node serves, when the client is connected to another node. That other
+    /// node reports the refusal itself.
     #[doc(hidden)]
     fn internal_refused_elsewhere(&mut self, _tenant: &RealmId, _phase: ConnPhase, _cause: Cause) {}
 

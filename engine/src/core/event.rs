@@ -7,7 +7,8 @@ use drover_wire::ws;
 /// Identifies a connection on one shard. Assigned by the transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnId {
-    /// Its index in the shard's table; small and reused. It has nothing to do with the slots of a cluster.
+    /// The connection's index in the shard's table, which is small and is reused. It has nothing to do with the slots
+    /// of a cluster.
     pub slot: u32,
     /// Distinguishes this connection from earlier ones with the same index.
     pub generation: u32,
@@ -25,8 +26,8 @@ pub struct Now {
 /// The remote end of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// The source address as text: the transport peer, or the element of the forwarded chain. Never logged
-    /// or stored.
+    /// The client's address as text: that of the socket's peer or, behind trusted proxies, the one that they have
+    /// forwarded. It is never logged or stored.
     pub source: Box<str>,
 }
 
@@ -142,9 +143,9 @@ pub enum Event {
     },
     /// A connection that another shard accepted and moved here, with its state.
     Arrived {
-        /// Its id on this shard.
+        /// The connection's id on this shard.
         conn: ConnId,
-        /// Its session state.
+        /// The protocol state that the connection had on the other shard.
         session: Box<Migration>,
     },
     /// The peer showed activity, such as a pong. Pings go to [`crate::Shard::pinged`].
@@ -184,7 +185,7 @@ pub enum Event {
     Offloaded {
         /// The computation's ticket.
         ticket: Ticket,
-        /// Whether the code matched.
+        /// Whether the invite code matched its hash.
         matches: bool,
     },
     /// Mail from a shard or another thread.

@@ -7,7 +7,7 @@ use drover_storage::stream::Append;
 
 /// Receives the items of an archive.
 pub trait Sink {
-    /// Takes one item. A sink that can fail keeps its error for its owner.
+    /// Takes one item. A sink that can fail stores its error, for the code that created the sink to check later.
     fn item(&mut self, item: Item<'_>);
 }
 

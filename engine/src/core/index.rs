@@ -18,13 +18,16 @@ use std::ops::Range;
 /// A big-endian sequence number followed by the record's id, so that a slice of items can be hashed in place.
 type Item = [u8; 40];
 
-/// The number of newest pages that stay cached while an index is loaded, because retries repeat recent records.
+/// The number of newest pages that stay cached while an index is being loaded, because a client that retries sends a
+/// recent record again.
 const PAGES_KEPT: usize = 4;
-/// The number of newest records that stay cached when all pages are evicted, because retries repeat recent records.
+/// The number of newest records that stay cached when all pages are evicted, because a client that retries sends a
+/// recent record again.
 const ITEMS_KEPT: usize = 16;
-/// Up to about this many pages the ids stay in one table, where a lookup misses the cache less often.
+/// While the index has at most about this many pages, its id filter uses a single hash table, in which a lookup misses
+/// the CPU cache less often. Beyond that, the filter is spread over many tables.
 const PAGES_IN_ONE_TABLE: usize = 8;
-/// The most digests cached per stream.
+/// The most digests of record ranges that are cached per stream. The cache is cleared when it is full.
 const DIGESTS_MAX: usize = 1024;
 
 fn item(seq: u64, id: &Hash) -> Item {
@@ -73,8 +76,8 @@ pub(crate) struct Index {
     seqs: Seqs,
     ids: Ids,
     pages: Vec<Page>,
-    /// Digests of ranges by first number, last number and count. Records are never added within a range, so an entry
-    /// cannot go stale: a deletion changes the key.
+    /// Cached digests of record ranges, keyed by a range's first sequence number, last sequence number and record
+    /// count. Records are never added within a range, so an entry cannot go stale: a deletion changes the key.
     digests: HashMap<(u64, u64, usize), Hash>,
     /// The number of records in a full page.
     page_items: usize,
@@ -215,7 +218,7 @@ impl Index {
             self.durable -= 1;
         }
 
-        // The numbers go first, because they decide which cached items stay.
+        // `seqs` is updated first, because the loop below keeps only the cached items whose numbers are still in it.
         self.seqs.remove(entries.iter().map(|entry| entry.seq));
         for page in self.page_of(first.seq)..=self.page_of(last.seq) {
             let items = &mut self.pages[page].items;
@@ -239,12 +242,13 @@ impl Index {
         self.seqs.rank(seq).min(self.durable)
     }
 
-    /// The number of the record at this position.
+    /// The sequence number of the record at this position. Positions count the stream's records from 0, without gaps.
     pub(crate) fn seq(&self, position: usize) -> u64 {
         self.seqs.at(position)
     }
 
-    /// The items from this position to the end of its page.
+    /// The (sequence number, id) items from the record at `position` to the end of its page. Fails if that record has
+    /// been evicted.
     pub(crate) fn run(&self, position: usize) -> Result<&[Item], Evicted> {
         let page = &self.pages[self.page_of(self.seq(position))];
         let first_cached = self.seqs.rank(page.from) + page.evicted;
@@ -254,7 +258,7 @@ impl Index {
         }
     }
 
-    /// The digest that was cached for these positions.
+    /// The digest that was cached for the records at these positions, if there is one.
     pub(crate) fn digest(&self, positions: Range<usize>) -> Option<Hash> {
         self.digests.get(&self.digest_key(positions)?).copied()
     }
@@ -306,7 +310,8 @@ impl Index {
     fn evict(&mut self, pages: Range<usize>) {
         let end = pages.end.min(self.head().map_or(0, |head| self.page_of(head)));
 
-        // Skip partial pages: a read of one may be in flight, and would lack what was added since.
+        // Pages that are partly evicted are skipped: a read of such a page may be in flight, and its answer would lack
+        // the records that were added since it began.
         for page in self.pages[..end]
             .iter_mut()
             .skip(pages.start)

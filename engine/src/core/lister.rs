@@ -1,38 +1,44 @@
 //! The schedule of a sweep over all stored realms of a protocol.
 //!
-//! One shard in the cluster lists the names, a page at a time: shard 0 of the node that serves the first slot. It mails
-//! each shard of its own node a share of the page, and calls the owner of every other name. The next page is listed once
-//! all have reported.
+//! One shard in the cluster, the *lister*, lists the realms' names from the store, a page at a time: shard 0 of the
+//! node that serves the first cluster slot. It mails each shard of its own node a *share*, which is the names on the
+//! page that the shard owns. For every other name it sends a request (a *call*) to the node that owns it. The next page
+//! is listed once all have reported.
 
 use super::{Now, Placement};
 use drover_storage::Generation;
 use drover_storage::cluster::{Owner, Slot};
 
-/// The index of the shard that lists.
+/// The index of the shard that lists the stored realms for a sweep.
 pub(crate) const LISTER: usize = 0;
-/// The most calls in flight. Each makes another node load one realm.
+/// The most sweep requests to other nodes that may be in flight. Each makes another node load one realm.
 const CALLS_MAX: usize = 16;
-/// A node that takes over starts a sweep after at most this long. Not at once, because its clients are reconnecting.
+/// A node that takes over the first cluster slot, and with it the listing, starts a sweep after at most this long. It
+/// does not start at once, because its clients are reconnecting.
 const TAKEOVER_PAUSE_MS: u64 = 300_000;
 
-/// A sweep's position. `Name` identifies a realm, and `Cursor` a place in the store's listing.
+/// The progress of a sweep over all stored realms. `Name` identifies a realm, and `Cursor` a position in the store's
+/// listing.
 pub(crate) struct Lister<Name, Cursor> {
     /// Whether this is the shard with the index [`LISTER`], and its node is not shutting down.
     is_lister: bool,
-    /// Whether this shard lists at present. On a shared store, its node must serve the first slot and not have lapsed.
+    /// Whether this shard lists realms at present. On a store that a cluster shares, its node must serve the first
+    /// cluster slot and must not have lapsed.
     is_active: bool,
     /// The generation under which the node serves the first slot. It is set only on a shared store.
     generation: Option<Generation>,
     interval_ms: u64,
     /// When the next page is to be listed, on the monotonic clock.
     due_ms: u64,
-    /// The place after which the next page starts. `None` starts a new sweep.
+    /// The position in the store's listing after which the next page starts. `None` starts a new sweep.
     after: Option<Cursor>,
-    /// The number of unanswered requests on this node: the listing of a page, or the shards' shares of it.
+    /// The number of unanswered requests on this node: the store request that lists a page, or the mails that give each
+    /// shard its realms of that page.
     local: usize,
-    /// Names of the page that other nodes have not been asked about.
+    /// The realms of the current page that belong to other nodes, and whose owners have not been asked to sweep them
+    /// yet.
     remote: Vec<Name>,
-    /// The number of calls in flight.
+    /// The number of sweep requests to other nodes that are in flight.
     calls: usize,
 }
 
@@ -52,7 +58,8 @@ impl<Name, Cursor> Lister<Name, Cursor> {
         }
     }
 
-    /// Follows the first slot. Its new owner starts the listing over, and a lapse only pauses it.
+    /// Updates whether this shard lists, which is the task of the node that serves the first cluster slot. When that
+    /// slot changes hands, the listing starts over. A lapse of the node only pauses it.
     pub(crate) fn placed(&mut self, now: Now, placement: &Placement) {
         let generation = match placement.owner_of(|| Slot::FIRST) {
             Owner::Here(generation) if self.is_lister => Some(generation),
@@ -99,16 +106,18 @@ impl<Name, Cursor> Lister<Name, Cursor> {
         Some(self.after.take())
     }
 
-    /// Takes a page: where the next one starts if there is one, how many shares were mailed, and the other nodes' names.
+    /// Records that a page has been listed. `after` is where the next page starts, if there is one. `shares` is the
+    /// number of this node's shards that were mailed realms to visit, and `remote` holds the realms that other nodes
+    /// own.
     pub(crate) fn listed(&mut self, now: Now, after: Option<Cursor>, shares: usize, remote: Vec<Name>) {
         self.after = after;
         self.remote = remote;
         self.local += shares;
-        // The listing itself was counted like a share.
+        // `next_page` counted the store request in `local`, and that request has now been answered.
         self.share_done(now);
     }
 
-    /// A name whose owner is to be called now. [`Self::call_done`] takes the outcome.
+    /// A realm whose owning node is to be asked now to sweep it. Call [`Self::call_done`] when that request has ended.
     pub(crate) fn next_call(&mut self) -> Option<Name> {
         if !self.is_active || self.calls >= CALLS_MAX {
             return None;
@@ -119,13 +128,13 @@ impl<Name, Cursor> Lister<Name, Cursor> {
         Some(name)
     }
 
-    /// A shard has visited its share.
+    /// Records that a shard has visited all realms that it was mailed for the current page.
     pub(crate) fn share_done(&mut self, now: Now) {
         self.local -= 1;
         self.schedule(now);
     }
 
-    /// A call has ended. If it failed, its realm waits for the next sweep.
+    /// Records that a sweep request to another node has ended. If it failed, its realm waits for the next sweep.
     pub(crate) fn call_done(&mut self, now: Now) {
         self.calls -= 1;
         self.schedule(now);

@@ -16,7 +16,8 @@ pub struct Mail {
 /// The callback that is told whether a realm is [held](super::Rules::hold) now.
 pub type Held = Box<dyn FnOnce(bool) + Send>;
 
-/// Mail that every protocol takes: hold a realm or, without a reply, release it.
+/// Mail that every protocol takes. With a `reply`, it asks to keep `realm` out of memory so that another thread can
+/// write to it. Without one, it ends that hold.
 pub(crate) struct Hold {
     pub(crate) realm: RealmId,
     pub(crate) reply: Option<Held>,
@@ -48,12 +49,12 @@ impl Mail {
         }
     }
 
-    /// The recipient.
+    /// The protocol that the mail is addressed to.
     pub fn protocol(&self) -> Protocol {
         self.protocol
     }
 
-    /// The body.
+    /// Takes the mail's body out.
     ///
     /// # Panics
     /// If it is not a `T`. A protocol uses one type for all its mail.
@@ -80,7 +81,7 @@ impl Migration {
         self.protocol
     }
 
-    /// The session.
+    /// Takes the session out of the migration.
     ///
     /// # Panics
     /// If it is not an `S`. A protocol uses one type for all its sessions.

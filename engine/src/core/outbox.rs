@@ -12,15 +12,15 @@ use drover_media::Lane;
 use drover_wire::ws;
 use std::collections::VecDeque;
 
-/// Messages one outbox holds.
+/// The most messages that one outbox holds.
 pub const MESSAGES_MAX: usize = 256;
-/// Cost units one outbox holds.
+/// The largest total [`cost`] that one outbox holds. A message costs its payload bytes plus [`MESSAGE_COST`].
 pub const COST_MAX: usize = 8_388_608;
-/// What a message costs beyond its payload.
+/// The bytes that each message counts against [`COST_MAX`] in addition to its payload.
 pub const MESSAGE_COST: usize = 256;
 
-/// The cost of one message with this many bytes in its one variable field, capped so that a single oversized frame
-/// can always enter an empty queue.
+/// How much one message counts against an outbox's limit, [`COST_MAX`]: its payload bytes plus [`MESSAGE_COST`]. The
+/// result is capped, so that a single oversized frame can always enter an empty queue.
 pub const fn cost(payload_bytes: usize) -> usize {
     let cost = MESSAGE_COST + payload_bytes;
     if cost > COST_MAX { COST_MAX } else { cost }
@@ -30,7 +30,7 @@ pub const fn cost(payload_bytes: usize) -> usize {
 /// headers with its own.
 #[derive(Clone, Debug)]
 pub struct Outbound {
-    /// Heads and payloads, back to back.
+    /// The messages back to back, each as its WebSocket header followed by its payload.
     pub bytes: Bytes,
     /// The number of messages in `bytes`.
     pub messages: u32,
@@ -67,7 +67,7 @@ impl Room {
     }
 }
 
-/// The part of a partly written run that no longer takes room in its outbox.
+/// The messages and cost of a partly written [`Outbound`] that no longer count against its outbox's limits.
 #[derive(Debug, Default)]
 struct ReleasedRoom {
     messages: usize,
@@ -78,9 +78,10 @@ struct ReleasedRoom {
 #[derive(Debug, Default)]
 pub struct Outbox {
     runs: VecDeque<Outbound>,
-    /// Bytes of the first run that are already written.
+    /// The number of bytes of the first entry of `runs` that are already written.
     written: usize,
-    /// Messages and cost of the first run that are already released, in proportion to the bytes written.
+    /// The messages and cost of the first entry of `runs` that no longer count against the limits. They grow in
+    /// proportion to the bytes written.
     released: ReleasedRoom,
     /// The messages and cost that take room in the durable lane.
     messages: usize,
@@ -90,8 +91,8 @@ pub struct Outbox {
 }
 
 impl Outbox {
-    /// The free capacity. A run releases its room message by message as it is written, so a slow peer shows progress
-    /// without first reading megabytes.
+    /// The free capacity. A queued [`Outbound`] releases its room message by message as it is written, so a slow peer
+    /// shows progress without first reading megabytes.
     pub fn room(&self) -> Room {
         Room {
             messages: MESSAGES_MAX.saturating_sub(self.messages),
@@ -132,7 +133,8 @@ impl Outbox {
         self.media.get_or_insert_default().internal_put_first(message);
     }
 
-    /// The bytes to write up to the end of the last message that was put first.
+    /// The number of bytes to write until every message queued with [`Self::internal_put_first`] is out, or 0 if there
+    /// is no such message.
     #[doc(hidden)]
     pub fn internal_first_bytes(&self) -> usize {
         match self.waiting_media().map_or(0, Lane::internal_first_bytes) {
@@ -141,7 +143,8 @@ impl Outbox {
         }
     }
 
-    /// Puts the first durable runs ahead of MEDIA, as far as they fit into `bytes_max` with what was put first before.
+    /// Moves entries from the front of the durable lane ahead of the MEDIA lane, as long as
+    /// [`Self::internal_first_bytes`] stays within `bytes_max`. Does nothing while the first entry is partly written.
     #[doc(hidden)]
     pub fn internal_advance_short_runs(&mut self, bytes_max: usize) {
         while self.written == 0
@@ -160,7 +163,7 @@ impl Outbox {
         self.media.as_mut().map_or(0, |lane| lane.expire(mono_ms))
     }
 
-    /// Queues a run if all of it fits.
+    /// Queues the messages of `out` in the durable lane if all of them fit. Returns whether they did.
     pub fn push(&mut self, out: Outbound) -> bool {
         let room = self.room();
         if out.messages as usize > room.messages || out.cost as usize > room.cost {
@@ -170,7 +173,7 @@ impl Outbox {
         true
     }
 
-    /// Queues a run regardless of the limits, for control messages such as the last ERROR before a close.
+    /// Queues `out` regardless of the limits, for control messages such as the last ERROR before a close.
     pub fn force(&mut self, out: Outbound) {
         self.messages += out.messages as usize;
         self.cost += out.cost as usize;
@@ -200,7 +203,8 @@ impl Outbox {
             .chain(rest)
     }
 
-    /// Bytes left of the partly written message in the first run.
+    /// The number of bytes that remain of a partly written message in the durable lane, or 0 if there is none. They
+    /// must be written before anything else.
     fn lead(&self) -> usize {
         if self.written == 0 {
             return 0;
@@ -268,7 +272,8 @@ impl Outbox {
         }
     }
 
-    /// Sets how much of the first run has been released, in total.
+    /// Frees room for the written part of the first entry of `runs`. `messages` and `cost` are that entry's totals so
+    /// far, not increments.
     fn release(&mut self, messages: usize, cost: usize) {
         self.messages -= messages - self.released.messages;
         self.cost -= cost - self.released.cost;

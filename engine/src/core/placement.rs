@@ -41,7 +41,8 @@ impl Placement {
         matches!(self.owner(realm), Owner::Here(_))
     }
 
-    /// Whether another node may have taken over. The node then admits, delivers and relays nothing.
+    /// Whether this node's last heartbeat is so old that another node may have taken over its realms. The node then
+    /// admits, delivers and relays nothing.
     #[inline]
     pub fn is_lapsed(&self) -> bool {
         self.is_lapsed

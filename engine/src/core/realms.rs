@@ -35,7 +35,8 @@ pub struct RealmSlot<R, W> {
     pub state: RealmState<R, W>,
 }
 
-/// A shard's realms. Each has an index, so that hot paths hash no name. `W` is a request that waits for a load.
+/// A shard's realms. Each has an index, so that hot paths need not hash the realm's name. `W` is a request that waits
+/// for a load.
 #[derive(Debug)]
 pub struct Realms<R, W> {
     entries: Vec<RealmSlot<R, W>>,

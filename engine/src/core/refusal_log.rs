@@ -3,10 +3,11 @@
 use super::budget::LogThrottle;
 use std::sync::{Mutex, PoisonError};
 
-/// Stands in the log line for the setting of a fixed limit, which no setting raises.
+/// What the log line shows in place of a setting's name if the limit is fixed, so that no setting raises it.
 pub const FIXED: &str = "none";
 
-/// Writes at most one line a minute for each limit and setting. Both are constants, so no line says anything of a client.
+/// Logs that a limit has refused a client, at most once a minute for each limit and setting. Their names are constants,
+/// so no line reveals anything about a client.
 #[derive(Debug, Default)]
 pub struct RefusalLog(Mutex<Vec<([&'static str; 2], LogThrottle)>>);
 

@@ -46,7 +46,7 @@ pub struct RefusedRequest {
     pub frame: Option<&'static str>,
     /// The error code that the client got, if it got one.
     pub code: Option<&'static str>,
-    /// The phase, if it is not that of the connection.
+    /// The phase to report, if it differs from the connection's current phase.
     pub phase: Option<ConnPhase>,
     /// The tenant that the request was for, if it is not that of the connection.
     pub tenant: Option<RealmId>,

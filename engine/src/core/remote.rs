@@ -1,13 +1,14 @@
-//! What a protocol exchanges with shards of other nodes: calls, which get exactly one outcome each, and sessions. Both
-//! are bytes in an encoding of the protocol's own, which consecutive releases share.
+//! What a protocol exchanges with shards of other nodes: *calls*, which are requests that get exactly one outcome each,
+//! and the sessions of forwarded connections. Both are bytes in an encoding of the protocol's own, which consecutive
+//! releases share.
 
 use drover_storage::cluster::{NodeId, Slot};
 
 /// A shard of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Destination {
-    /// On the owner of `slot`, the shard with the index `shard_key` modulo its number of shards. If the map is stale or
-    /// the slot is changing hands, the host tries again for up to a second.
+    /// On the node that owns `slot`, the shard with the index `shard_key` modulo that node's number of shards. If the
+    /// cluster map is stale or the slot is changing hands, the transport tries again for up to a second.
     Owner {
         /// The realm's slot.
         slot: Slot,
@@ -18,11 +19,12 @@ pub enum Destination {
     Node(NodeId),
 }
 
-/// Where the reply to a call goes. Only the host interprets it.
+/// Identifies a request from another node, so that the reply can be sent back. Only the implementation of `Effects`
+/// interprets the number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Caller(pub u64);
 
-/// Why a call got no reply.
+/// Why a request to another node got no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallError {
     /// No protocol has seen the call, and none will.

@@ -5,7 +5,8 @@ use std::collections::VecDeque;
 /// A queue that grew beyond this is freed by [`Replies::shrink`], so that an idle connection stays small.
 const CAPACITY_KEPT: usize = 64;
 
-/// Replies, each with the number of the batch it waits for ([`super::Commits`]). None overtakes an earlier one.
+/// A connection's pending replies, each with the number of the commit batch that it waits for ([`super::Commits`]). No
+/// reply overtakes an earlier one.
 #[derive(Debug)]
 pub struct Replies<R>(VecDeque<(u64, R)>);
 
@@ -49,7 +50,7 @@ impl<R> Replies<R> {
         }
     }
 
-    /// Frees the memory of a burst once the queue is empty.
+    /// Frees the queue's buffer if the queue is empty and a burst of replies has made the buffer large.
     pub fn shrink(&mut self) {
         if self.0.is_empty() && self.0.capacity() > CAPACITY_KEPT {
             *self = Self::default();

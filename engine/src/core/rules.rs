@@ -32,11 +32,12 @@ pub trait Rules: Send {
     /// Handles one whole inbound message.
     fn message(&mut self, now: Now, conn: ConnId, message: Inbound, fx: &mut dyn Effects) -> Flow;
 
-    /// Short messages that will probably be the connection's next, so that work on them can be done together. This must
-    /// have no effect but on speed.
+    /// Shows the protocol short messages that will probably be the connection's next, so that it can prepare for them
+    /// together. This must affect nothing but speed.
     fn preview(&mut self, conn: ConnId, messages: &[&[u8]]) {}
 
-    /// A ping, to be answered with the framed `pong`. By default the pong is dropped if the outbox is full.
+    /// Handles a ping. `pong` is the answer to send, with its WebSocket header. By default the pong is dropped if the
+    /// outbox is full.
     fn pinged(&mut self, now: Now, conn: ConnId, pong: Bytes, fx: &mut dyn Effects) -> Flow {
         self.activity(now, conn, fx);
         fx.send(
@@ -53,8 +54,9 @@ pub trait Rules: Send {
     /// A sign of life that is not a message: a pong, part of a message, or a full socket that drains.
     fn activity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
 
-    /// A sign of life other than a pong, from a host that tells the two apart. It does not show that the peer's application
-    /// has read anything, because the peer's kernel empties a full socket too.
+    /// Reports a sign of life other than a pong, such as part of a message or a full socket that drains. A transport
+    /// that does not tell these from pongs calls [`Rules::activity`] instead. Such a sign does not show that the peer's
+    /// application has read anything, because the peer's kernel empties a full socket too.
     #[doc(hidden)]
     fn internal_progressed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.activity(now, conn, fx);
@@ -70,8 +72,8 @@ pub trait Rules: Send {
         );
     }
 
-    /// A message exceeds the size limit. Unless this call closes the connection, it is dropped; on QUIC,
-    /// [`Rules::left`] follows instead.
+    /// Reports a message that exceeds the size limit. Unless this call closes the connection, the message is dropped;
+    /// on QUIC, [`Rules::left`] follows instead.
     fn oversize(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
 
     /// The peer sends no more, but may still read. The protocol must close the connection, now or later.
@@ -97,8 +99,8 @@ pub trait Rules: Send {
     /// Mail from a shard or from another thread.
     fn posted(&mut self, now: Now, mail: Mail, fx: &mut dyn Effects) {}
 
-    /// Keeps a realm out of memory until [`Rules::release`], so that another thread can write to it. Replies `true` once none
-    /// of its writes is in flight, or `false` if it has to be asked again.
+    /// Keeps a realm out of memory until [`Rules::release`], so that another thread can write to it. Calls `reply` with
+    /// `true` once none of the realm's writes is in flight, or with `false` if the caller has to ask again.
     fn hold(&mut self, now: Now, realm: RealmId, reply: Held, fx: &mut dyn Effects) {
         reply(false);
     }
@@ -110,15 +112,17 @@ pub trait Rules: Send {
     /// under the same generation stops: it starts no further write, closes its connections and leaves memory.
     fn placed(&mut self, now: Now, placement: &Placement, fx: &mut dyn Effects) {}
 
-    /// Whether no stopped realm has a connection or a write in flight.
+    /// Whether the realms that [`Rules::placed`] has stopped are finished: none of them has a connection or a write in
+    /// flight.
     fn is_settled(&self) -> bool {
         true
     }
 
-    /// Adds the slots of the realms that have a connection, or whose owner still has to receive something from this shard.
+    /// Adds to `slots` the cluster slots of the realms that have a connection, or whose owning node still has to
+    /// receive something from this shard.
     fn busy_slots(&self, slots: &mut SlotSet) {}
 
-    /// Adds the slots of the realms that have a call.
+    /// Adds to `slots` the cluster slots of the realms in which clients have a realtime call.
     #[doc(hidden)]
     fn internal_call_slots(&self, now: Now, slots: &mut SlotSet) {}
 
@@ -141,7 +145,8 @@ pub trait Rules: Send {
         );
     }
 
-    /// A connection that this shard has forwarded has no owner. Tells the client to try again, and closes it.
+    /// Reports that no other node serves a connection that this shard has forwarded: none was reached, or it has gone
+    /// away. The protocol tells the client to try again, and closes the connection.
     fn stranded(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         fx.internal_close(
             conn,

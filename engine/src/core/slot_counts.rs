@@ -1,4 +1,4 @@
-//! A count for each slot of the cluster, so that a survey need not visit every realm.
+//! A count for each slot of the cluster, so that the slots in use can be reported without visiting every realm.
 
 use drover_storage::cluster::Slot;
 
@@ -7,7 +7,7 @@ use drover_storage::cluster::Slot;
 pub(crate) struct SlotCounts(Vec<u32>);
 
 impl SlotCounts {
-    /// Counts one more.
+    /// Adds one to the slot's count.
     pub(crate) fn add(&mut self, slot: Slot) {
         self.0.resize(self.0.len().max(slot.index() + 1), 0);
         self.0[slot.index()] += 1;

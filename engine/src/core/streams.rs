@@ -6,7 +6,8 @@ use bytes::Bytes;
 use drover_wire::ws;
 use std::collections::VecDeque;
 
-/// Cost units that all stream queues of one connection hold together.
+/// The largest total [`cost`] (payload bytes plus a fixed amount per message) that all stream queues of one connection
+/// hold together.
 pub const SHARED_COST_MAX: usize = COST_MAX / 2 * 3;
 
 /// The number of a stream, chosen by the protocol. One that was never opened stands for the connection itself.
@@ -16,10 +17,11 @@ pub struct StreamNumber(pub u32);
 /// What may happen to a message on a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// Dropped when the stream restarts. A stream that fell back to the connection may switch to its own transport stream
-    /// at this message.
+    /// A newly arrived message, which is dropped when the stream restarts. If the stream's messages currently travel on
+    /// the connection itself, they may switch to the stream's own transport stream at this message.
     Live,
-    /// Dropped when the stream restarts. Takes the same path as the previous message.
+    /// A replayed message, which is dropped when the stream restarts. It travels on the same transport stream as the
+    /// previous message.
     Replay,
     /// The peer could not recover the message, so a restart keeps it, and the other lanes cannot take its room.
     Essential,
@@ -47,7 +49,8 @@ impl StreamQueue {
         }
     }
 
-    /// Queues a run if all of it fits.
+    /// Queues the messages of `out` if all of them fit, and returns whether they did. `shared` is the total cost of all
+    /// queues of the connection, which this updates.
     pub fn push(&mut self, mut out: Outbound, lane: Lane, shared: &mut usize) -> bool {
         let room = match lane {
             Lane::Live | Lane::Replay => self.room(*shared),

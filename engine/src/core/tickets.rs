@@ -4,7 +4,8 @@ use super::{Effects, Protocol, Request, Ticket};
 use hashbrown::HashMap;
 
 const PROTOCOL_SHIFT: u32 = 56;
-/// The bit that is set in the tickets of a protocol's second table.
+/// The bit that marks the tickets of a table made by [`Tickets::second`], so that a protocol with two tables can tell
+/// which one issued a ticket.
 const SECOND: u64 = 1 << (PROTOCOL_SHIFT - 1);
 
 impl Ticket {

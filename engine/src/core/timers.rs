@@ -19,8 +19,9 @@ impl<K: Ord> Timers<K> {
         self.0.push(Reverse((at_ms, key)));
     }
 
-    /// Adds a deadline unless `armed_ms`, which the key's owner stores, is already at or before it. A due deadline is
-    /// valid only if it equals `armed_ms`; the owner then clears that.
+    /// Adds a deadline for `key`, unless it has one at or before `at_ms` already. The key's owner stores its current
+    /// deadline in `armed_ms`, which this updates. When a deadline comes due, the owner ignores it unless it equals
+    /// `armed_ms`, and otherwise clears `armed_ms`.
     pub fn arm(&mut self, armed_ms: &mut Option<u64>, at_ms: u64, key: K) {
         if armed_ms.is_none_or(|armed| at_ms < armed) {
             *armed_ms = Some(at_ms);

@@ -18,7 +18,7 @@ impl fmt::Debug for WakeHandle {
 pub enum Category {
     /// A call was offered.
     Call,
-    /// A handshake was accepted.
+    /// The relay has accepted a handshake message for a group.
     Handshake,
     /// An envelope was newly stored.
     Message,
@@ -34,7 +34,7 @@ impl Category {
         }
     }
 
-    /// The category's name in a request to the ringer.
+    /// The category's name in a request to the push gateway (ringer).
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Message => "message",
@@ -47,7 +47,8 @@ impl Category {
 /// One absent device to be woken.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wake {
-    /// The realm that holds the registration, which is deleted if the ringer no longer knows the handle.
+    /// The realm that holds the device's push registration. The registration is deleted if the push gateway no longer
+    /// knows the handle.
     pub realm: RealmId,
     /// The device.
     pub handle: WakeHandle,

@@ -13,18 +13,19 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use std::time::SystemTime;
 
-/// The process that has the store open.
+/// What adding a tenant needs from the process that has the store open.
 pub trait Host {
-    /// Keeps the realm's shard from loading or changing it, and waits until its own writes have ended.
+    /// Holds the realm: keeps its shard from loading or changing it, and waits until the shard's writes to it have
+    /// ended.
     fn hold(&self, realm: &RealmId) -> Result<(), Problem>;
 
-    /// Ends a hold, even one that has failed.
+    /// Lets the realm's shard use the realm again. It must be called even if [`Self::hold`] has failed.
     fn release(&self, realm: &RealmId);
 
-    /// The pace that writes have to keep now, so that other tenants' commits seldom wait.
+    /// How the writes for the new tenant are to be spaced out at present, so that other tenants' commits seldom wait.
     fn pace(&self) -> Pace;
 
-    /// Whether no further write may begin.
+    /// Whether the process is shutting down, in which case no further write may begin.
     fn is_stopping(&self) -> bool;
 
     /// The current wall-clock time.
@@ -37,7 +38,7 @@ pub trait Host {
 pub enum Problem {
     /// The relay has a tenant of that name.
     Exists,
-    /// The relay has this very tenant, from the same file.
+    /// The relay already has this tenant, and it was added from the same file.
     Added,
     /// The tenant was refused for the given reason, and repeating the step would not help.
     Refused(String),

@@ -1,5 +1,5 @@
-//! The realm that a tenant is written to. It is *held* meanwhile, so that its shard neither loads nor changes it. While the
-//! host asks for pauses, the writes are also small.
+//! The realm that a tenant is written to. It is *held* meanwhile, so that its shard neither loads nor changes it. While
+//! the [`Host`] asks for pauses between writes, because others wait for the store, the writes are also kept small.
 
 use super::{Host, Problem};
 use bytes::Bytes;
@@ -32,7 +32,8 @@ pub struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    /// `generation` is the one under which the host serves the realm.
+    /// Creates a writer for `realm`. `generation` is the generation of the realm's cluster slot on this node, which
+    /// every write carries.
     pub fn new(store: &'a dyn Store, host: &'a dyn Host, realm: RealmId, generation: Generation) -> Self {
         Self {
             store,
@@ -46,7 +47,7 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Holds the realm until this `Target` is dropped.
+    /// Keeps the realm's shard from loading or changing the realm until this `Target` is dropped.
     pub(crate) fn hold(&mut self) -> Result<(), Problem> {
         // Set first, because a hold that fails must be released too.
         self.is_held = true;
@@ -69,7 +70,7 @@ impl<'a> Target<'a> {
         wait(|done| request(self.store, done)).map_err(|error| self.failed(error))
     }
 
-    /// Runs one write at the host's pace, unless the host is stopping.
+    /// Runs one write, with the pause that [`Host::pace`] asks for. Fails without writing if the relay is stopping.
     fn write<T>(&self, write: impl FnOnce() -> Result<T, StoreError>) -> Result<T, Problem> {
         if self.host.is_stopping() {
             return Err(Problem::Failed("the relay is stopping".into()));
@@ -88,12 +89,13 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Takes a stream over and returns its head. After that, no write of an earlier owner lands in the stream.
+    /// Makes this node the stream's writer, and returns the stream's highest sequence number. After that, no write of
+    /// an earlier owner lands in the stream.
     pub(crate) fn take(&self, stream: Stream) -> Result<Option<u64>, Problem> {
         self.read(|store, done| store.take(self.realm.clone(), stream, self.generation, done))
     }
 
-    /// Makes a stream's numbers free again. Returns the head that it had.
+    /// Resets a stream, so that its sequence numbers can be used again. Returns the highest number that it had.
     pub(crate) fn reset(&self, stream: Stream) -> Result<Option<u64>, Problem> {
         let head = self.take(stream)?;
         if head.is_some() {
@@ -141,7 +143,7 @@ impl<'a> Target<'a> {
         self.write(|| wait(append))
     }
 
-    /// Forgets what was pushed and not written.
+    /// Forgets the records and deletions that are buffered and not written yet.
     pub(crate) fn discard(&mut self) {
         self.part = Part::new(self.realm.clone(), self.generation);
     }
@@ -155,7 +157,8 @@ impl Drop for Target<'_> {
     }
 }
 
-/// Checks that the numbers of each stream rise, which the embedded store relies on.
+/// The last sequence number seen in each stream. It serves to check that a stream's numbers rise, which the embedded
+/// store relies on.
 #[derive(Default)]
 pub(crate) struct Heads(pub(crate) std::collections::HashMap<Stream, u64>);
 

@@ -4,21 +4,22 @@ use super::table::{Table, contains};
 
 /// A long stream's entries are spread over this many tables, so that growing one of them is a short pause.
 const TABLES_MAX: usize = 256;
-/// One insert in this many merges its table's list into the table. A merge costs about as much as this many scans of the
-/// list.
+/// After a load, each hash table has a [`List`] of entries that are not hashed yet. One insert in this many merges that
+/// list into its table. A merge costs about as much as this many scans of the list.
 const MERGE_ODDS: u32 = 32;
 /// The entries in one [`Chunk`].
 const CHUNK_ENTRIES: usize = 64;
 
-/// A fixed-size piece of a [`List`]. An entry is a tag and the page at the same position.
+/// A fixed-size piece of a [`List`]. Entry `i` consists of `tags[i]`, which is 32 bits of an id's hash, and `pages[i]`,
+/// the index page that holds the id.
 #[derive(Clone, Debug)]
 struct Chunk {
     tags: [u32; CHUNK_ENTRIES],
     pages: [u16; CHUNK_ENTRIES],
 }
 
-/// The entries loaded from the store for one table. Appending is several times faster than hashing them, and avoids
-/// reallocating the table as it grows.
+/// The entries that were loaded from the store for one hash table, and are not merged into it yet. Appending them here
+/// is several times faster than hashing them, and avoids reallocating the table as it grows.
 #[derive(Clone, Debug, Default)]
 struct List {
     #[expect(clippy::vec_box, reason = "growing moves no entries")]
@@ -43,7 +44,7 @@ impl List {
         self.len += 1;
     }
 
-    /// The entries of the chunks whose tags are `wanted`.
+    /// The entries of every chunk for whose array of tags `wanted` returns `true`.
     fn entries(&self, wanted: impl Fn(&[u32]) -> bool) -> impl Iterator<Item = (u32, u16)> {
         let chunks = self
             .chunks
@@ -63,7 +64,8 @@ impl List {
     }
 }
 
-/// A filter without false negatives. A hit is confirmed against the whole id in the page.
+/// A filter that maps a record's id to the index pages that may hold it. It has no false negatives. The caller confirms
+/// a hit against the whole id in the page.
 ///
 /// An entry is 32 bits of the id's hash and the low 16 bits of its page number. While there is only one table, page
 /// numbers fit in a byte, and the high byte names the table that the entry will move to.

@@ -5,7 +5,7 @@ use std::ops::Range;
 /// An ascending set of numbers that converts between a number and its position.
 #[derive(Debug, Default)]
 pub(super) struct Seqs {
-    /// Each run with the position of its first number.
+    /// Each range of consecutive numbers, with the position of its first number within the whole set.
     runs: Vec<(Range<u64>, usize)>,
     len: usize,
 }
