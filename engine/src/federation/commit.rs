@@ -20,7 +20,8 @@ pub(super) enum BatchFate {
 }
 
 impl Hub {
-    /// Schedules the numbering of an edge's outbox to be written with the open batch.
+    /// Schedules the numbering of an edge's outbox (its epoch, and its last and acknowledged sequence numbers) to be
+    /// stored with the open batch.
     pub(super) fn save_numbering(&mut self, id: EdgeId) {
         let batch = self.journal.commits.open_number();
         if std::mem::replace(&mut self.edges[id].numbered_in, batch) != batch {
@@ -35,7 +36,8 @@ impl Hub {
             && self.journal.commits.in_flight().is_none()
     }
 
-    /// Completes the open batch with directory copies and outbox numberings, and submits it if the hub may commit.
+    /// If the hub may commit, submits the open batch to the store. It first adds the copies of the agent directory that
+    /// are due to edges, and a record for each outbox whose epoch or sequence numbers have to be stored.
     pub(super) fn commit(&mut self, now: Now, fx: &mut dyn Effects) {
         let Some(generation) = self.generation else {
             return;
@@ -52,7 +54,8 @@ impl Hub {
                 numbering: edge.outbox.numbering,
             };
             edge.outbox.releasing = edge.outbox.released.len();
-            // The next numbering makes this record obsolete in turn.
+            // This record becomes obsolete when the outbox's numbering is next stored, so it is added to `released` for
+            // that time.
             let (position, _) = self.journal.push(None, Some(change));
             edge.outbox.released.push(position);
         }
@@ -131,7 +134,8 @@ impl Hub {
             self.edges[id].outbox.roll_back(self.journal.durable);
         }
 
-        // An empty record probes the store, so that readiness returns without traffic.
+        // An empty record gives the next commit something to write, so that the hub becomes ready again once the store
+        // works, even if no edge sends anything.
         self.journal.push(None, None);
 
         let fate = if error == StoreError::NotCommitted {

@@ -12,9 +12,11 @@ pub struct Config {
     pub identity: Identity,
     /// The number of shards in the process.
     pub shards: usize,
-    /// [`drover_storage::Store::first_seq`]. It changes when a store is copied or repaired, which starts new epochs.
+    /// The value of [`drover_storage::Store::first_seq`]. It changes when a store is copied or repaired. Each outbox is
+    /// then numbered anew (a new epoch) when its edge next connects.
     pub first_seq: u64,
-    /// Sizes and windows.
+    /// The limits that the hub announces to each edge: the largest sizes, and how many submits and deliveries may be
+    /// unacknowledged.
     pub limits: Limits,
     /// How long a repeated envelope is recognised.
     pub seen_retention_ms: u64,

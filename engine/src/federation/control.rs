@@ -76,7 +76,8 @@ impl Hub {
         ])
     }
 
-    /// Tells a connected edge that the hub's health has changed. Like any event, this needs a working store.
+    /// Tells a connected edge if the hub's health has changed. The report goes through the journal like any event, so
+    /// none is made while commits fail.
     pub(super) fn report_health(&mut self, now: Now, id: EdgeId) {
         let degraded = self
             .failed_ms

@@ -1,4 +1,5 @@
-//! Sending: replies in request order, outbox entries within the window, and the acknowledgements that move the window.
+//! Sending to an edge: replies in request order, and outbox entries within the delivery window, which limits how many
+//! may be unacknowledged. The acknowledgements that move that window are handled here too.
 
 use super::edge::EdgeId;
 use super::outbox::Source;
@@ -72,7 +73,8 @@ impl Reply {
 }
 
 impl Hub {
-    /// Sends what the connection is owed and has room for.
+    /// Sends the connection's due replies and then its edge's outbox entries, as far as there is room. A closing
+    /// connection is closed once its last reply is sent.
     pub(super) fn flush(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         let Some(session) = self.sessions.get_mut(conn) else {
             return;
@@ -146,7 +148,7 @@ impl Hub {
         let sent = self.sessions.get(conn).map_or(0, |session| session.sent);
         let epoch = self.edges[id].outbox.epoch().to_string();
 
-        // The entries before `index` are in flight.
+        // The entries before `index` have been sent on this connection, and are not acknowledged yet.
         let mut index = self.edges[id]
             .outbox
             .entries
@@ -258,7 +260,7 @@ impl Hub {
         rejected: usize,
     ) {
         let edge = &mut self.edges[id];
-        // An edge sees the stored sequence numbers minus `base`.
+        // The edge counts from the start of its epoch. Adding `base` converts its number to the stored sequence number.
         let up_to = up_to + edge.outbox.numbering.base;
         let acked = edge.outbox.numbering.acked;
         if Uuid::parse(epoch) != Some(edge.outbox.epoch()) || up_to <= acked {
@@ -275,7 +277,9 @@ impl Hub {
         self.writable.insert(conn);
     }
 
-    /// Applies the cursor of a connecting edge, or starts a new epoch if the outbox is new, restored or behind the cursor.
+    /// Applies the cursor of a connecting edge, which says how far the edge has received its outbox, as an
+    /// acknowledgement. If the outbox is new, was restored or is behind the cursor, starts a new epoch instead: a
+    /// numbering of the outbox under a new id, for which older cursors do not count.
     pub(super) fn resume_from(&mut self, now: Now, id: EdgeId, cursor: Option<Cursor>) {
         let epoch = self.new_id(now);
         let first_seq = self.config.first_seq;

@@ -1,8 +1,8 @@
 //! The directory of agents, and sending it to the edges.
 //!
-//! Each edge needs a signed copy of its own, and a copy grows with the number of edges. Copies are therefore sent at a fixed
-//! rate, in slices, to one edge after the other. An edge gets the directory as it is when its turn comes, which covers all
-//! changes since its last copy.
+//! Each edge needs a signed copy of its own, and a copy grows with the number of edges. Copies are therefore sent at a
+//! fixed rate, to one edge after the other. The copies that are made in one turn of the event loop are called a
+//! *slice*. An edge gets the directory as it is when the edge is reached, which covers all changes since its last copy.
 
 use super::Hub;
 use super::edge::{Agent, Edge, EdgeId};
@@ -12,27 +12,29 @@ use crate::core::budget::TokenBucket;
 use drover_wire::federation::json::Value;
 use std::time::Duration;
 
-/// The largest total size of one edge's listings. A registration beyond it has no effect.
+/// The largest total size of the directory entries of one edge's agents. A registration beyond it has no effect.
 const LISTINGS_BYTES_MAX: usize = 256 << 10;
 /// An upper bound for the fields of a hub event other than its body.
 const ENVELOPE_OVERHEAD_BYTES: usize = 640;
-/// The rate at which copies are signed and journalled: about 2 MB a second. A copy counts as at least one millisecond.
+/// The rate at which copies of the agent directory are signed and journalled: about 2 MB a second. A copy counts as at
+/// least one millisecond.
 const BYTES_PER_MS: usize = 2000;
-/// How many milliseconds' worth of [`BYTES_PER_MS`] one turn may use: 128 KB or 64 signatures, and at least one copy.
+/// How many milliseconds' worth of [`BYTES_PER_MS`] one turn of the event loop may spend on copies of the agent
+/// directory. That is 128 KB or 64 signatures, and at least one copy.
 const SLICE_MS: u64 = 64;
 
-/// Which copies are due, and when they may be sent.
+/// Tracks whether edges are owed a copy of the agent directory, and when the rate limit lets the copies be sent.
 #[derive(Default)]
 pub(super) struct Directory {
     /// The journal position of the latest change.
     pub(super) revision: u64,
-    /// Whether a connected edge may be waiting for a copy.
+    /// Whether a connected edge may be waiting for a copy of the directory.
     due: bool,
-    /// Whether the last slice ended at the rate limit.
+    /// Whether the rate limit stopped the last pass over the edges before each had its copy.
     backlog: bool,
     /// The rate limit, charged with the copies sent so far.
     bucket: TokenBucket,
-    /// The edge that got the last copy of a slice.
+    /// The edge that was last sent a copy in a pass over the edges. The next pass starts after it.
     last: Option<EdgeId>,
 }
 
@@ -80,7 +82,8 @@ fn row_bytes(edge: &Edge) -> usize {
 }
 
 impl Hub {
-    /// Journals a registration, or with `None` a removal. One that changes nothing or does not fit is only logged.
+    /// Journals an agent's registration, or its removal if `listing` is `None`. If that changes nothing or exceeds
+    /// [`LISTINGS_BYTES_MAX`], only the envelope's route is journalled.
     pub(super) fn set_agent(&mut self, origin: EdgeId, route: Route, name: &str, listing: Option<String>) {
         let edge = &mut self.edges[origin];
         let old = edge.agents.get(name).map(|agent| &*agent.listing);
@@ -117,7 +120,8 @@ impl Hub {
         self.directory.due = true;
     }
 
-    /// Answers a request at once if the rate allows it, and otherwise when it is the edge's turn.
+    /// Answers an edge's request for the directory: at once if the rate limit allows it, and otherwise when a pass over
+    /// the edges reaches this one.
     pub(super) fn request_directory(&mut self, now: Now, id: EdgeId) {
         if !self.directory.backlog && self.directory.may_send(now) {
             self.send_directory(now, id, &self.directory_body());
@@ -145,12 +149,14 @@ impl Hub {
         }
     }
 
-    /// When the next slice is due, unless something else must happen first.
+    /// When the rate limit lets further copies of the directory be sent. `None` if it holds none back, or if the hub
+    /// cannot commit now.
     pub(super) fn next_slice_ms(&self) -> Option<u64> {
         (self.directory.backlog && self.can_commit()).then_some(self.directory.bucket.full_ms())
     }
 
-    /// Adds one slice of copies to the open batch, if it is due.
+    /// Adds a copy of the directory to the open batch for each connected edge that needs one, as far as the rate limit
+    /// allows.
     pub(super) fn publish_directory(&mut self, now: Now) {
         let directory = &self.directory;
         if !directory.due || (directory.backlog && now.mono_ms < directory.bucket.full_ms()) {
@@ -186,7 +192,8 @@ impl Hub {
         self.originate(now, id, Hint::Directory, Value::Raw(body));
     }
 
-    /// The trusted edges that are connected or have agents. If they do not fit one envelope, the largest are left out.
+    /// The JSON body of a `hub_directory` event. It lists the trusted edges that are connected or have agents. If they
+    /// do not fit one envelope, the largest are left out.
     fn directory_body(&self) -> String {
         let edges = self.edges.ids().map(|id| &self.edges[id]);
         let mut edges: Vec<_> = edges

@@ -17,7 +17,7 @@ const EXCESS_BYTES_MAX: usize = 2 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct EdgeId(u32);
 
-/// An entry of the directory.
+/// An agent that an edge has registered in the hub's directory of agents.
 pub(super) struct Agent {
     pub(super) position: u64,
     /// Name, role and capabilities as canonical JSON.
@@ -35,14 +35,15 @@ pub(super) struct Edge {
     pub(super) listings_bytes: usize,
     pub(super) directory_state: DirectoryState,
     pub(super) bucket: crate::core::budget::TokenBucket,
-    /// Rate-limited submits since the last sweep, each counted as at least 1 KiB.
+    /// The total size of the submits that the rate limit has refused since the last sweep, each counted as at least 1
+    /// KiB.
     pub(super) excess_bytes: usize,
     pub(super) conn: Option<ConnId>,
-    /// The batch that holds the edge's latest accepted envelope.
+    /// The number of the commit batch that holds the edge's latest accepted envelope.
     pub(super) accepted_in: u64,
-    /// The batch that holds the latest numbering of the edge's outbox.
+    /// The number of the commit batch that stores the latest state of `outbox.numbering`.
     pub(super) numbered_in: u64,
-    /// Whether entries are being read from the journal.
+    /// Whether records of the edge's outbox entries are being read from the journal.
     pub(super) reading: bool,
     /// Whether the last `hub_health` sent to the edge said `degraded`.
     pub(super) reported_degraded: bool,
@@ -52,7 +53,8 @@ pub(super) struct Edge {
 }
 
 impl Edge {
-    /// Whether the edge ignores the rate limit so much that it is not read until the next sweep. Even a refusal costs CPU.
+    /// Whether the edge exceeds the rate limit by so much that its connection is not read until the next sweep. Reading
+    /// stops because even a refusal costs CPU.
     pub(super) fn is_flooding(&self) -> bool {
         self.excess_bytes > EXCESS_BYTES_MAX
     }

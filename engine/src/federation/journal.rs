@@ -12,9 +12,10 @@ use drover_storage::stream::{Append, Delete, Part};
 use std::collections::VecDeque;
 use std::mem;
 
-/// Once this many routes wait for the routing log, the next batch copies them without waiting for the sweep.
+/// Once this many routes (rows of the routing log) are only in the journal, the next batch copies them to the routing
+/// log without waiting for the periodic sweep.
 const PAGE_ROWS_MAX: usize = 1024;
-/// The most records, and the most pages, that one batch deletes.
+/// The most journal records, and the most pages of the routing log, that one batch deletes.
 const DELETES_MAX: usize = 4096;
 
 /// One commit, with what is needed to finish or undo it.
@@ -23,21 +24,24 @@ pub(super) struct Batch {
     appends: Vec<Append>,
     last_position: u64,
     compaction: Option<Compaction>,
-    /// The accepted envelopes.
+    /// The route and journal position of each envelope that was accepted into this batch.
     pub(super) rows: Vec<Row>,
-    /// Outboxes whose numbering is written with this batch.
+    /// The edges whose outbox numbering (the epoch, and the last and the acknowledged sequence number) is written with
+    /// this batch.
     pub(super) renumbered: Vec<EdgeId>,
-    /// Directory changes: the agent and its previous listing.
+    /// The changes to the directory of agents, kept so that they can be undone: the edge, the agent's name and its
+    /// previous entry.
     pub(super) agents: Vec<(EdgeId, String, Option<Agent>)>,
-    /// Edges that get a copy of the directory.
+    /// The edges for which this batch queues a copy of the directory of agents.
     pub(super) directories: Vec<EdgeId>,
-    /// Records that are obsolete once the batch is durable.
+    /// The positions of the journal records that are obsolete once the batch is durable.
     pub(super) obsolete: Vec<u64>,
-    /// Records that remove an agent.
+    /// The positions of this batch's records that remove an agent from the directory.
     pub(super) tombstones: Vec<u64>,
 }
 
-/// How much of the front of each of the journal's queues a batch takes care of.
+/// How many entries at the front of the journal's `unlogged`, `garbage` and `pages` a batch copies or deletes. They are
+/// removed from memory once the batch is durable.
 struct Compaction {
     rows: usize,
     garbage: usize,
@@ -47,7 +51,7 @@ struct Compaction {
 #[derive(Default)]
 pub(super) struct Journal {
     pub(super) commits: Commits<Batch>,
-    /// The highest position assigned.
+    /// The highest position, that is record number, assigned in the journal.
     pub(super) last: u64,
     /// Every record up to this position is durable or was rolled back.
     pub(super) durable: u64,
@@ -55,12 +59,13 @@ pub(super) struct Journal {
     pub(super) unlogged: Vec<Row>,
     /// The pages of the routing log, oldest first.
     pub(super) pages: VecDeque<PageSummary>,
-    /// Obsolete records.
+    /// The positions of the obsolete journal records, which a compaction will delete.
     pub(super) garbage: Vec<u64>,
-    /// Durable records that remove an agent. Such a tombstone becomes garbage only when all older garbage is gone;
-    /// otherwise a crash could bring its agent back.
+    /// The positions of the durable records that remove an agent. Such a tombstone moves to `garbage` only when all
+    /// older garbage is deleted; otherwise a crash could bring its agent back.
     pub(super) tombstones: Vec<u64>,
-    /// Set periodically: the next batch compacts, and prunes pages older than this time.
+    /// If set, the next batch compacts the journal, and prunes the pages of the routing log that are older than this
+    /// time. The periodic sweep sets it.
     pub(super) compact_before_ms: Option<u64>,
 }
 
@@ -119,7 +124,8 @@ impl Journal {
             return None;
         }
 
-        // A full page starts a compaction too. With a time of 0, that prunes no page.
+        // Enough routes to fill a page of the routing log start a compaction too. It is given the time 0, so that it
+        // prunes no page.
         let full_page = self.unlogged.len() >= PAGE_ROWS_MAX;
         let before_ms = self.compact_before_ms.take().or(full_page.then_some(0));
         if before_ms.is_none() && self.is_idle() {

@@ -1,5 +1,6 @@
-//! Rebuilding the hub: the seen-set from the routing log, then everything else from the journal, a page at a time. Both
-//! streams are taken first, so that no write of a former owner follows what is read.
+//! Rebuilding the hub's state, a page at a time: first the ids that detect duplicate envelopes (the *seen-set*) from
+//! the routing log, then everything else from the journal. Before that, this node takes both streams over in the store,
+//! so that no write of a former owner can land after they have been read.
 
 use super::directory::Directory;
 use super::edge::{Agent, EdgeId, Edges};
@@ -91,7 +92,7 @@ impl Hub {
                 Ok(Some(Step::TakeJournal))
             }
             (Step::TakeJournal, Answer::Head(head)) => {
-                // The previous step has left the head of the routing log here.
+                // The previous step stored the routing log's highest number in `journal.last`.
                 let logged = self.journal.last;
                 let last = head?.unwrap_or(0).max(logged).max(self.config.first_seq - 1);
                 self.journal.last = last;
@@ -161,7 +162,8 @@ impl Hub {
         Ok(())
     }
 
-    /// Applies the mark of an import at `position`: each edge gets a new epoch when it next connects.
+    /// Applies the journal record at `position`, which says that a backup was imported. Each edge's outbox is numbered
+    /// anew (a new epoch) when the edge next connects.
     fn void_epochs(&mut self, position: u64) {
         for id in self.edges.ids() {
             self.edges[id].outbox.numbering.first_seq = u64::MAX;
@@ -170,7 +172,8 @@ impl Hub {
         self.journal.commits.open.obsolete.push(position);
     }
 
-    /// Adds a route's envelope to the seen-set of its origin, unless it has expired.
+    /// Adds the id of a route's envelope to its origin's `seen` set, so that a repeat is recognised as a duplicate. An
+    /// expired route is skipped.
     fn remember(&mut self, now: Now, route: &Route) {
         if route.logged_ms > self.seen_since_ms(now) {
             let origin = self.edges.intern(&route.origin_edge, &self.metrics);

@@ -28,7 +28,7 @@ pub struct EdgeMetrics {
     pub connected: Counter,
     /// Submits made durable.
     pub accepted: Counter,
-    /// Submits that were already in the seen-set.
+    /// Submits of an envelope that the hub had accepted before.
     pub duplicate: Counter,
     /// Submits refused.
     pub refused: Counter,
@@ -52,8 +52,8 @@ impl Metrics {
         self.elsewhere.get() == 0
     }
 
-    /// Whether the hub lets the node be ready. In a cluster it always does: a node that loads the hub must not lose the
-    /// clients of other realms.
+    /// Whether the node may report itself ready, as far as the hub is concerned. In a cluster it always may, so that a
+    /// node does not lose the clients of its other realms while it loads the hub.
     pub fn is_node_ready(&self) -> bool {
         self.ready.get() == 1 || !self.is_served_here() || self.has_peers.get() == 1
     }

@@ -61,13 +61,13 @@ enum Posted {
     Config(Arc<Config>),
 }
 
-/// Mail for [`Config::home`] that replaces the trust set.
+/// Mail for the hub's shard ([`Config::home`]) that replaces the set of trusted edges and their keys.
 pub fn trust_update(trust: Arc<Trust>) -> Mail {
     Mail::new(PROTOCOL, Posted::Trust(trust))
 }
 
-/// Mail for [`Config::home`] that replaces the settings. Only the limits on outboxes and submits may differ: edges have
-/// been told the sizes and windows.
+/// Mail for the hub's shard ([`Config::home`]) that replaces the settings. Only the limits on outboxes and submits may
+/// differ from the old settings. [`Config::limits`] must not, because the edges were told those when they connected.
 pub fn reconfigure(config: Arc<Config>) -> Mail {
     Mail::new(PROTOCOL, Posted::Config(config))
 }
@@ -89,7 +89,8 @@ enum Purpose {
     Fetch(EdgeId, u64),
 }
 
-/// The hub's state on one shard. On all but [`Config::home`] it only hands connections over.
+/// The hub's state on one shard. On every shard but [`Config::home`], it only passes new connections on to the shard
+/// that serves the hub.
 pub struct Hub {
     config: Arc<Config>,
     trust: Arc<Trust>,
@@ -171,7 +172,8 @@ impl Hub {
         Uuid::new(now.wall_ms, self.random())
     }
 
-    /// Seen-set entries from this time or earlier have expired.
+    /// The time up to which accepted envelopes are too old to be recognised as duplicates. Their ids expire from each
+    /// edge's `seen` set.
     fn seen_since_ms(&self, now: Now) -> u64 {
         now.wall_ms.saturating_sub(self.config.seen_retention_ms)
     }
@@ -194,7 +196,8 @@ impl Hub {
             edge.excess_bytes = 0;
         }
 
-        // The seen-set is rebuilt from the routing log, so a row stays as long as either needs it.
+        // A load rebuilds the ids that detect duplicates from the routing log, so a row stays for the longer of the two
+        // retention times.
         let log_since_ms = now.wall_ms.saturating_sub(self.config.routing_log_retention_ms);
         self.journal.compact_before_ms = Some(since_ms.min(log_since_ms));
     }
@@ -244,7 +247,8 @@ impl Rules for Hub {
         self.receive(now, conn, message.payload(), fx)
     }
 
-    /// The hub's route carries text, so this reports a binary message.
+    /// Rejects a binary message. The transport calls this for the wrong type of WebSocket message, and the hub's
+    /// protocol uses text.
     fn text(&mut self, now: Now, conn: ConnId, _: &mut dyn Effects) {
         self.fail(now, conn, Code::BadFrame, Cause::WrongMessageType);
     }
@@ -275,7 +279,8 @@ impl Rules for Hub {
             (Some(Purpose::Commit), Answer::Append(mut outcomes)) if outcomes.len() == 1 => {
                 self.committed(now, outcomes.remove(0))
             }
-            // Another node may own the hub.
+            // In a cluster, this error can mean that another node has taken over the hub, so the state in memory is
+            // dropped.
             (Some(Purpose::Fetch(..)), Answer::Read(Err(StoreError::Unknown)))
                 if self.placement.is_shared() =>
             {

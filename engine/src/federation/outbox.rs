@@ -22,7 +22,8 @@ pub(super) struct Entry {
     pub(super) source: Source,
     pub(super) at_ms: u64,
     pub(super) bytes: u64,
-    /// The journal record, if the entry is about to be sent.
+    /// A cached copy of the entry's journal record, kept while the entry is about to be sent. Without it, the record is
+    /// read from the store first.
     pub(super) record: Option<Bytes>,
 }
 
@@ -34,9 +35,10 @@ pub(super) struct Outbox {
     pub(super) bytes: u64,
     /// The highest sequence number sent on any connection since the hub was loaded.
     pub(super) ever_sent: u64,
-    /// Records that are obsolete once the numbering has been written again.
+    /// The journal positions of removed entries and of earlier numbering records. They become obsolete once `numbering`
+    /// has been stored again.
     pub(super) released: Vec<u64>,
-    /// How many of `released` the batch in flight covers.
+    /// How many positions at the front of `released` become obsolete when the batch in flight is durable.
     pub(super) releasing: usize,
     metrics: Arc<EdgeMetrics>,
 }
@@ -62,7 +64,8 @@ impl Outbox {
         Uuid(self.numbering.epoch)
     }
 
-    /// Starts a new epoch, in which the first waiting entry has number 1.
+    /// Starts a new epoch: the edge will see the outbox numbered anew under the id `epoch`, with the first waiting
+    /// entry as number 1.
     pub(super) fn renew(&mut self, epoch: Uuid, first_seq: u64) {
         let last = self.numbering.last;
         let base = self.entries.front().map_or(last, |entry| entry.seq - 1);

@@ -1,4 +1,5 @@
-//! The hub in a cluster. It is in the first slot, and every other node forwards its connections before their first frame.
+//! The hub in a cluster. The node that owns the first cluster slot serves it, and every other node forwards the hub's
+//! connections there before their first frame.
 
 use super::commit::BatchFate;
 use super::{Hub, PROTOCOL, Phase, records};
@@ -10,7 +11,8 @@ use minicbor::{Decode, Encode};
 /// The largest encoded [`Forwarded`] that is accepted. It leaves room for fields of later releases.
 pub(super) const SESSION_BYTES_MAX: usize = 4 << 10;
 
-/// A forwarded connection. It has no state yet.
+/// The session state that is sent with a connection that is forwarded to the hub's node. It is empty, because the
+/// connection is forwarded before its first frame.
 #[derive(Encode, Decode)]
 pub(super) struct Forwarded {}
 
@@ -27,7 +29,8 @@ impl Hub {
             && !self.placement.is_lapsed()
     }
 
-    /// Takes a new connection of this node to the hub.
+    /// Brings a connection that this node has accepted to the hub: opens it here, moves it to the hub's shard, or
+    /// forwards it to the hub's node. It is closed if the node has lapsed or the hub is stopping.
     pub(super) fn route(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         match self.owner() {
             _ if self.placement.is_lapsed() => {
@@ -71,14 +74,15 @@ impl Hub {
             self.finish_stopping();
         }
 
-        // Deliveries and the load have waited if the node was lapsed.
+        // A lapsed node neither delivers nor loads the hub. A lapse may just have ended, so both are tried again now.
         self.writable.extend(self.sessions.ids());
         if self.phase == Phase::Unloaded {
             self.sweep_ms = 0;
         }
     }
 
-    /// Refuses what waits for the open batch of a stopping hub, once the commit in flight has ended.
+    /// Discards the batch that a stopping hub has not submitted, and refuses the requests that wait for it. Does
+    /// nothing until the commit in flight has ended.
     pub(super) fn refuse_open_batch(&mut self, now: Now) {
         if self.phase == Phase::Serving && self.journal.commits.in_flight().is_none() {
             let last_durable = self.journal.commits.done();
@@ -88,7 +92,8 @@ impl Hub {
         }
     }
 
-    /// Frees the memory of a stopping hub and adopts the new generation, if any, once nothing of the old one is left.
+    /// Once a stopping hub has no connection and no store request left, frees its memory. If this node owns the hub's
+    /// slot, the hub adopts that slot's current generation.
     pub(super) fn finish_stopping(&mut self) {
         if self.phase != Phase::Unloaded || !self.tickets.is_empty() || self.sessions.iter().next().is_some()
         {

@@ -50,7 +50,7 @@ pub struct Route {
     pub logged_ms: u64,
 }
 
-/// A route and its position.
+/// A route, preceded by the number of the journal record that first held it (its position).
 pub type Row = (u64, Route);
 
 /// The kinds of event that the hub originates.
@@ -67,7 +67,8 @@ pub(super) enum Hint {
     Health,
 }
 
-/// The numbering of an outbox. Stored sequence numbers never restart: an edge sees them minus `base`.
+/// The state of an outbox's sequence numbers. Stored numbers never restart. An edge sees them minus `base`, so that
+/// they restart with each *epoch*, which the id `epoch` names.
 #[derive(Clone, Copy, Debug, Default, Encode, Decode)]
 pub(super) struct Numbering {
     #[cbor(n(0), with = "minicbor::bytes")]
@@ -78,7 +79,8 @@ pub(super) struct Numbering {
     pub(super) acked: u64,
     #[n(3)]
     pub(super) last: u64,
-    /// The store's `first_seq` when the epoch began; 0 without an epoch, and `u64::MAX` after an import.
+    /// The store's `first_seq` when the epoch began; 0 without an epoch, and `u64::MAX` after an import. If it differs
+    /// from the store's current value, the edge's next connection starts a new epoch.
     #[n(4)]
     pub(super) first_seq: u64,
 }
@@ -90,7 +92,8 @@ pub(super) struct Record<'a> {
     pub(super) route: Option<Route>,
     #[b(1)]
     pub(super) change: Option<Change<'a>>,
-    /// Set by [`mark_restored`]: the epochs of all earlier records are void.
+    /// Set by [`mark_restored`] after a backup was imported. Every outbox that earlier records describe gets a new
+    /// epoch when its edge next connects.
     #[n(2)]
     pub(super) restored: bool,
 }
@@ -111,7 +114,8 @@ pub(super) enum Change<'a> {
         envelope: &'a str,
         #[n(4)]
         hint: Option<Hint>,
-        /// The position of an undelivered hint of the same kind.
+        /// For an event of the hub itself, the journal position of an undelivered event of the same kind, which this
+        /// one replaces.
         #[n(5)]
         replaces: Option<u64>,
     },
@@ -155,8 +159,8 @@ pub(super) fn append(stream: Stream, seq: u64, bytes: Bytes) -> Append {
     }
 }
 
-/// Gives every outbox a new epoch after a backup was imported. Blocks; the hub must not be running. A store without a hub
-/// is left unchanged.
+/// Records that a backup was imported, so that every outbox starts a new epoch and the edges' old cursors no longer
+/// count. Blocks; the hub must not be running. A store without a hub is left unchanged.
 ///
 /// # Errors
 /// If the store cannot be read or written.

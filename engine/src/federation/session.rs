@@ -8,8 +8,8 @@ use drover_wire::federation::{Code, Cursor, Frame, FrameError, Handshake, Role, 
 
 /// How long a closing connection may wait for its outstanding replies.
 const CLOSE_TIMEOUT_MS: u64 = 5000;
-/// How long a hub that moves to another node waits for an edge to make room for its last replies. All other edges
-/// wait too.
+/// How long a hub that moves to another node waits for an edge to read enough for its last replies to fit. It is short
+/// because all other edges wait for the move too.
 const HANDOVER_TIMEOUT_MS: u64 = 250;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub(super) enum Reply {
     },
     /// The `welcome` frame. Deliveries start once it has been sent.
     Welcome(String),
-    /// An error that leaves the connection open. The operator is told when it is sent.
+    /// An error that leaves the connection open. The refusal is reported to the operator when this reply is sent.
     Refused(String, Code),
     Other(String),
 }
@@ -46,7 +46,8 @@ pub(super) struct Session {
     pub(super) paused: bool,
     /// The highest sequence number delivered on this connection.
     pub(super) sent: u64,
-    /// Counts permanent refusals.
+    /// Counts the submits per minute that were refused with an error that is not retryable. Too many close the
+    /// connection.
     pub(super) refusals: Window,
     /// The hello, idle or close deadline, depending on the state.
     deadline_ms: u64,
@@ -55,7 +56,8 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Whether to stop reading the connection: its edge exceeds its window, leaves its replies unread or floods the hub.
+    /// Whether to stop reading the connection: more than `window` replies wait to be sent, because its edge submits too
+    /// far ahead or does not read, or the edge floods the hub.
     pub(super) fn must_pause(&self, window: u64, edges: &Edges) -> bool {
         self.replies.len() as u64 > window || matches!(self.state, State::Open(id) if edges[id].is_flooding())
     }
@@ -213,7 +215,7 @@ impl Hub {
         edge.metrics.connected.set(1);
         tracing::debug!(edge = %edge.name, "federation edge connected");
 
-        // The welcome states the outbox's numbering, so it waits until that is durable.
+        // The `welcome` states the outbox's epoch and sequence numbers, so it waits for the batch that stores them.
         let numbering = edge.outbox.numbering;
         let batch = edge.numbered_in;
         let welcome = Frame::Welcome {

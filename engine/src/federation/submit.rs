@@ -1,4 +1,4 @@
-//! Accepting an envelope. The first check that fails decides the code, and the cheap ones come first.
+//! Accepting an envelope. The first check that fails decides the error code, and the cheap checks come first.
 
 use super::Hub;
 use super::edge::EdgeId;
@@ -8,13 +8,15 @@ use super::session::Reply;
 use crate::core::{Cause, ConnId, Now};
 use drover_wire::federation::{CONTROL_PLANE, Code, Envelope, Frame, Uuid, close, json};
 
-/// Permanent refusals per minute that a connection survives.
+/// The most submits per minute that may be refused with an error that is not retryable. One more closes the connection.
 const REFUSALS_MAX: u32 = 100;
-/// A connected edge's entries stay in memory while its outbox is smaller than this.
+/// While a connected edge's outbox is smaller than this, new entries keep their journal record in memory, so that
+/// delivery needs no read.
 const CACHE_BYTES_MAX: u64 = 1 << 20;
 /// A longer `event_id` is not echoed in a refusal.
 const ECHO_BYTES_MAX: usize = 128;
-/// A rate-limited submit counts as at least this large towards flooding.
+/// A submit that the rate limit refuses adds at least this much to its edge's `excess_bytes`, which decides whether the
+/// edge is flooding the hub.
 const EXCESS_BYTES_MIN: usize = 1024;
 
 /// An envelope that the hub acknowledges.
@@ -85,7 +87,8 @@ impl Hub {
                 if duplicate {
                     edge.metrics.duplicate.add(1);
                 }
-                // A duplicate waits too: its original may not be durable yet.
+                // The acknowledgement of a duplicate waits for the commit too, because the original may not be durable
+                // yet.
                 self.reply_after(
                     conn,
                     edge.accepted_in,
@@ -175,7 +178,8 @@ impl Hub {
         })
     }
 
-    /// The edge whose outbox has room for the envelope, or `None` for the control plane.
+    /// Returns the envelope's target edge, or `None` if the envelope is addressed to the hub itself. Fails if the
+    /// target may not receive it, or its outbox has no room.
     fn target(&mut self, now: Now, envelope: &Envelope, bytes: u64) -> Result<Option<EdgeId>, Code> {
         let name = &*envelope.target_edge;
         if name == CONTROL_PLANE {
