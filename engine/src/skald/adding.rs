@@ -1,7 +1,8 @@
-//! Checks and writes a Skald namespace. Its messages are written under marks that have the relay delete them, and the last
-//! commit removes those marks.
+//! Checks and writes a Skald namespace. While its messages are written, its queues are marked for purging, so that the
+//! relay deletes what a crash leaves behind. The last commit removes those marks.
 //!
-//! An agent that logs in before its namespace has arrived creates an *empty* one, without a phone or a message. That is filled.
+//! An agent that logs in before its namespace has been imported creates an *empty* one, without a phone or a message.
+//! The import fills such a namespace instead of refusing it.
 
 use super::records::{HEADER_KEY, purge_mark, queue_of};
 use crate::core::adding::{Frames, Heads, Problem, Target, invalid};
@@ -19,8 +20,9 @@ fn queue(key: &[u8], value: &[u8]) -> Option<Stream> {
     })
 }
 
-/// Fails unless the namespace is absent or empty. Returns the header of an empty one. `queues` are those in the file: their
-/// keys are random, so a namespace that has one of them came from there.
+/// Fails unless the namespace is absent or empty, and returns the header of an empty one. `queues` are those in the
+/// imported file. Their keys are random, so a stored namespace that has one of them came from that file, and the error
+/// is [`Problem::Added`].
 fn vacancy(target: &Target<'_>, queues: &HashSet<Stream>) -> Result<Option<Bytes>, Problem> {
     let records = target.read(|store, done| store.load(target.main(), done))?;
     let Some((_, header)) = records.iter().find(|(key, _)| key == HEADER_KEY) else {
@@ -43,8 +45,9 @@ fn vacancy(target: &Target<'_>, queues: &HashSet<Stream>) -> Result<Option<Bytes
     Ok(Some(header.clone()))
 }
 
-/// Checks whether the namespace can be added. A repeated command names its queues in `frames`. If none is named, even an
-/// empty namespace counts as existing.
+/// Checks whether the namespace can be added. When an import is repeated, `frames` names the namespace's queues, by
+/// which one that was added earlier is recognised. If `frames` names no queue, even an empty namespace counts as
+/// existing.
 pub fn check(target: &Target<'_>, frames: &Frames) -> Result<(), Problem> {
     let mut named = Heads::default();
     frames.items(|item, _| named.note(item))?;
@@ -80,7 +83,8 @@ pub fn add(mut target: Target<'_>, frames: &Frames) -> Result<(), Problem> {
         return Err(invalid("it has no header, or a queue without a member").into());
     }
 
-    // The vacancy is checked before the hold too, because the hold closes the namespace's connections.
+    // Holding the namespace closes its connections. It is therefore checked before the hold too, so that a namespace
+    // which is in use is refused without being disturbed.
     vacancy(&target, &queues)?;
     target.hold()?;
     let unchanged = match vacancy(&target, &queues)? {

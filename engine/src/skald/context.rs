@@ -34,15 +34,15 @@ pub(super) struct Common {
     pub(super) commits: Commits<Batch>,
     /// Members whose queues changed in this turn.
     pub(super) dirty: Vec<(NamespaceIdx, PublicKey)>,
-    /// Pipe ends that wait for their peer, by connection id.
+    /// The pipe ends that wait for their peer, keyed by the `connection_id` that both ends name in their hello.
     pub(super) rendezvous: HashMap<[u8; 32], ConnId>,
     /// The sum of `backed_up_bytes` over all members on this shard.
     pub(super) backed_up_bytes: usize,
     pub(super) sweep: Sweep,
     pub(super) placement: Placement,
-    /// The namespaces that have a connection.
+    /// For each cluster slot, the number of this shard's namespaces that have a connection.
     pub(super) busy: SlotCounts,
-    /// The number of namespaces that are stopped and still in memory.
+    /// The number of namespaces that this node has stopped serving, and that are still in memory.
     pub(super) stopping: usize,
     /// The realms that must not be loaded until they are released. See [`crate::core::Rules::hold`].
     pub(super) held: Vec<drover_storage::RealmId>,
@@ -65,7 +65,7 @@ pub(super) struct Batch {
     pub(super) waiters: Vec<ConnId>,
 }
 
-/// What a store request or a call is for.
+/// What an outstanding request to the store or to another node is for.
 pub(super) enum Pending {
     Load(Box<Loading>),
     Commit(NamespaceIdx, Vec<Change>, Outcome),

@@ -17,7 +17,7 @@ use drover_wire::skald::pipe::Hello;
 use drover_wire::skald::{Code, Device, Frame, Login, Role, proto};
 use std::collections::BTreeSet;
 
-/// Paired devices per namespace: twice what one `Authorize` frame can list.
+/// The most paired devices per namespace: twice what one `Authorize` frame can list.
 const MEMBERS_MAX: usize = 4096;
 /// A login that changes nothing else updates a device's record at most this often.
 const SEEN_PRECISION_MS: u64 = 3_600_000;
@@ -45,9 +45,11 @@ pub(super) enum Command {
 /// A control operation that waits for its turn in a namespace.
 pub(super) enum Job {
     Command(ConnId, Command),
-    /// The push service no longer knows this token of this device.
+    /// Deletes this device's push token, because the push service no longer knows it. A token that has been replaced
+    /// meanwhile stays.
     ForgetToken(PublicKey, String),
-    /// A visit of the sweep, with the node that has asked for it, if another has.
+    /// Deletes what has expired in the namespace, for the periodic sweep. It holds the caller to answer if another node
+    /// has asked for it.
     Sweep(Option<Caller>),
 }
 
@@ -63,7 +65,7 @@ impl Job {
     }
 }
 
-/// What follows a commit.
+/// What is done for a job once its changes are committed, such as completing a login or sending a reply.
 pub(super) enum Outcome {
     Nothing,
     Connect(ConnId, PublicKey),
@@ -119,7 +121,8 @@ impl Namespace {
         self.committing = false;
         if !is_durable || self.failed {
             match outcome {
-                // The window is used up, so a second attempt on the next owner would be refused for good.
+                // The pairing is durable and has used up the pairing window, so the namespace's next owner would refuse
+                // a second attempt for good. The device is therefore told that it has succeeded.
                 Outcome::Paired(..) if is_durable && self.stopped => self.apply_outcome(outcome, cx),
                 Outcome::Connect(conn, _) | Outcome::Paired(conn, _) => {
                     cx.close(conn, self.refusal(), CloseHow::Flush);
@@ -316,7 +319,8 @@ impl Namespace {
         Ok(change.into_iter().chain(self.set_header(Some(header))).collect())
     }
 
-    /// Consumes the window and records the device as pending. A known device starts over with an empty queue.
+    /// Plans a pairing, which uses up the pairing window that the agent has opened, and records the device as pending.
+    /// A known device starts over with an empty queue.
     fn pair(
         &self,
         key: PublicKey,
@@ -368,8 +372,9 @@ impl Namespace {
         Ok(changes)
     }
 
-    /// Removes the devices that the list leaves out, which is also how the owner rejects a pending one. A connection's
-    /// first list spares pending devices: agents send it at every login, before anybody has decided.
+    /// Plans an `Authorize`: authorizes the listed devices and removes those that the list leaves out, which is also
+    /// how the user rejects a pending device. A connection's first list spares pending devices, because agents send it
+    /// at every login, before anybody has decided.
     fn authorize(&self, conn: ConnId, list: &BTreeSet<PublicKey>, is_first: bool) -> Plan {
         let mut changes = Vec::new();
         let mut authorized = 0;
@@ -412,7 +417,8 @@ impl Namespace {
                     }
                 }
             },
-            // The member's removal in the same commit starts the purge.
+            // Nothing is to be done for a new purge record: the same commit removes the queue's member, and `remove`
+            // starts emptying the queue.
             Change::Purge(_, true) => {}
             Change::Purge(queue, false) => self.purges.retain(|purge| purge.queue != queue),
         }
@@ -429,7 +435,8 @@ impl Namespace {
         }
     }
 
-    /// Empties a queue that has lost its member. Housekeeping then deletes its purge record.
+    /// Empties a queue that has lost its member. Once that is durable, [`Self::housekeeping`] deletes the record that
+    /// marks the queue for purging.
     pub(super) fn purge(&mut self, queue: QueueKey, head: u64, cx: &mut Context) {
         if head > 0 {
             self.trim(queue, head, cx);
@@ -489,7 +496,8 @@ fn update(member: &Member, edit: impl FnOnce(&mut Membership)) -> Option<Change>
     (record != member.record).then_some(Change::Member(member.key, Some(record)))
 }
 
-/// Ends a membership. A pending device has never had a message, so its queue needs no purge.
+/// The changes that remove a member, or replace it with `successor`, and mark its queue for purging. A pending device
+/// has never had a message, so its queue is not marked.
 fn replace(member: &Member, successor: Option<Membership>) -> impl Iterator<Item = Change> {
     let purge = (!member.is(MemberKind::Pending)).then_some(Change::Purge(member.record.queue, true));
     purge.into_iter().chain([Change::Member(member.key, successor)])

@@ -20,13 +20,14 @@ use drover_wire::skald::{Code, Device, Frame, Sealed, Status, proto};
 /// Only a sender that has added to the batch is paused, and nothing is refused, so a busy namespace cannot keep another
 /// out.
 const BATCH_BYTES_MAX: usize = 8 << 20;
-/// While this much waits for the sockets of a shard, a recipient is disconnected beyond [`BACKED_UP_BYTES_ALLOWED`].
+/// While more than this many bytes wait for all the sockets of a shard, a recipient that has more than
+/// [`BACKED_UP_BYTES_ALLOWED`] waiting is disconnected.
 ///
 /// A recipient within its allowance stays, whatever others hold.
 const BACKED_UP_BYTES_MAX: usize = 64 << 20;
 /// Each recipient's allowance of bytes that wait for its socket.
 const BACKED_UP_BYTES_ALLOWED: usize = 1 << 20;
-/// Deletions wait this long for a batch with messages, to share its sync.
+/// How long deletions wait for a batch that stores messages, so that they need no disk sync of their own.
 const TRIM_DELAY_MS: u64 = 10;
 
 impl Namespace {
@@ -77,7 +78,8 @@ impl Namespace {
             }
             open.bytes += message.encoded_len();
             open.due_ms = Some(0);
-            // A burst that outruns the store, not the recipient, is slowed down instead of refused.
+            // If the batch or the queue is full because commits lag behind the sender, the sender is paused until this
+            // batch is durable, instead of having its next message refused.
             sender.throttled = open.bytes >= BATCH_BYTES_MAX || queue.stored_messages() + 1 >= limit;
             shard.metrics.stored.add(1);
         }
@@ -107,13 +109,15 @@ impl Namespace {
         }
     }
 
-    /// Advances a member's queue before the end of the turn.
+    /// Stores and sends what is due in a member's queue now, without waiting for the end of the turn, and schedules
+    /// [`Self::flush`].
     pub(super) fn deliver(&mut self, at: usize, cx: &mut Context) {
         self.advance(at, cx);
         self.mark_dirty(at, cx);
     }
 
-    /// Advances a member's queue and asks to be told when what was sent has been written.
+    /// Stores and sends what is due in a member's queue, and asks the transport to report when the sent messages have
+    /// been written. Disconnects the member if too much waits for its socket.
     pub(super) fn flush(&mut self, at: usize, cx: &mut Context) {
         let has_room = self.advance(at, cx);
         let member = &mut self.members[at];
@@ -141,7 +145,8 @@ impl Namespace {
         }
     }
 
-    /// Stores, deletes, sends and pushes whatever is due. Returns `false` if the member's outbox is full.
+    /// Does what is due in a member's queue: stores new messages, deletes finished ones, and sends to the member or, if
+    /// it is offline, issues push notifications. Returns `false` if the member's outbox is full.
     fn advance(&mut self, at: usize, cx: &mut Context) -> bool {
         self.persist(at, cx);
 
@@ -151,7 +156,8 @@ impl Namespace {
             self.push_notifications(at, cx);
             return true;
         };
-        // A connection that is about to close could not confirm the write.
+        // Nothing is sent to a connection that is about to close: it could not confirm the write, so the messages would
+        // be repeated at the next login.
         if cx
             .link(conn)
             .is_some_and(|link| matches!(link.closing, Some(End::Done | End::Shutdown)))
@@ -161,7 +167,8 @@ impl Namespace {
 
         let has_room = member.queue.send(horizon, |run| cx.fx.send(conn, run));
 
-        // A phone gets a ping behind what it is sent directly. Without the pong, the message is pushed after all.
+        // A ping follows the stored messages that a phone is sent without a push notification. If the connection ends
+        // before the pong, a notification is sent after all.
         let now_ms = cx.now.mono_ms;
         if let Some(run) = member.queue.take_sent_directly()
             && !member.record.push_token.is_empty()
@@ -198,7 +205,7 @@ impl Namespace {
         has_room
     }
 
-    /// Adds a queue's new and removed runs to the open batch.
+    /// Adds to the open batch the writes for a queue's new messages, and the deletion of its delivered or expired ones.
     fn persist(&mut self, at: usize, cx: &mut Context) {
         let member = &mut self.members[at];
         let key = member.key;
@@ -223,14 +230,14 @@ impl Namespace {
         self.members[at].queue.park(durable, notify);
     }
 
-    /// Pushes the newest message of a run that a phone was sent and may not have read.
+    /// Sends a push notification for the newest message in `run`, which the phone was sent and may not have read.
     pub(super) fn push_unconfirmed(&self, at: usize, run: &[u8], cx: &Context) {
         if let Some(newest) = messages_of(run).last() {
             self.notifier(at, cx.shard)(newest);
         }
     }
 
-    /// A function that pushes a message to this member, if it has a push token.
+    /// Returns a function that sends this member a push notification for a message, if the member has a push token.
     fn notifier<'a>(&self, at: usize, shard: &'a Common) -> impl Fn(Sealed<'_>) + use<'a> {
         let member = &self.members[at];
         let device = Device {
@@ -270,7 +277,8 @@ impl Namespace {
         part.or_insert_with(|| Part::new(self.realm.clone(), self.generation))
     }
 
-    /// Removes the runs that [`Self::flush`] watched, now that the socket has taken them, and sends the next ones.
+    /// Removes the messages for which [`Self::flush`] awaited a write, now that the socket has taken them, and sends
+    /// the next ones.
     pub(super) fn written(&mut self, at: usize, cx: &mut Context) {
         let member = &mut self.members[at];
         if let (Some(WatchedWrite { runs, .. }), Some(conn)) = (member.writing.take(), member.conn) {
@@ -280,7 +288,8 @@ impl Namespace {
         }
     }
 
-    /// Takes the store's answer to a read of the runs `requested`.
+    /// Takes the store's answer to a read of a member's queue. `requested` holds the sequence numbers that were asked
+    /// for.
     pub(super) fn read(
         &mut self,
         key: &PublicKey,
@@ -303,7 +312,8 @@ impl Namespace {
         member.reading = false;
 
         match (result, member.conn) {
-            // Another node may own the namespace.
+            // In a cluster, this error can mean that another node has taken over the namespace, so the namespace is
+            // abandoned here.
             (Err(StoreError::Unknown), _) if cx.shard.placement.is_shared() => {
                 self.fail(cx);
                 return;

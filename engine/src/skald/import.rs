@@ -15,8 +15,9 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// Writes the header and the agent. `window` is an unused pairing token and its expiry. `seed` names the queues, and
-    /// no client knows it. The idle time starts anew, because the agent may have been connected to the end.
+    /// Writes the namespace's header and its agent's record. `window` is an unused pairing token and its expiry. The
+    /// keys of the queues are derived from `seed`, which no client may know. The namespace's idle time starts anew,
+    /// because the agent may have been connected to the other relay until it stopped.
     pub fn new(
         sink: &mut dyn Sink,
         agent: PublicKey,

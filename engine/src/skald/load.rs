@@ -72,7 +72,7 @@ impl Loading {
                     }
                 }
 
-                // A pending device has never had a message.
+                // A device that awaits authorization has never had a message, so its queue is not read.
                 let members = namespace
                     .members
                     .iter()
@@ -103,7 +103,8 @@ impl Loading {
             _ => return Err(StoreError::Unknown),
         }
 
-        // The store answers the request that takes the next queue with that queue's head.
+        // `Request::Take` makes this node the writer of the next queue's stream. Its answer is the `Answer::Head` that
+        // is handled above.
         let take = |queue| Request::Take(namespace.realm.clone(), stream(queue), namespace.generation);
         Ok(self.queues.last().map(|(queue, _)| take(*queue)))
     }

@@ -57,10 +57,12 @@ pub const PROTOCOL: Protocol = Protocol(1);
 
 /// Skald's mail.
 enum Posted {
-    /// A connection of this shard is paused now, and can move to the shard with this index.
+    /// Moves a connection to the shard with this index. A shard mails this to itself, so that the connection is paused
+    /// by the time it moves.
     Migrate(ConnId, usize, Box<Admission>),
     ForgetToken(NamespaceId, PublicKey, String),
-    /// A pipe end waits on another shard. An end with the same id here is in a different namespace.
+    /// Reports that a pipe end waits for its peer on another shard. An end that waits here under the same id is in a
+    /// different namespace, so both are closed.
     PipeWaiting {
         id: [u8; 32],
         shard: usize,
@@ -68,9 +70,9 @@ enum Posted {
     },
     /// The peer that came for this waiting pipe end does not match it, so the end is to be closed.
     PipeMismatch(ConnId),
-    /// This shard's share of a page of the sweep.
+    /// The namespaces that this shard is to visit for the periodic sweep.
     Sweep(Vec<NamespaceId>),
-    /// A shard has visited its share.
+    /// Tells the shard that runs the sweep that the sender has visited all namespaces that it was given.
     Swept,
     Reconfigure(Arc<Config>),
 }
@@ -213,7 +215,7 @@ impl Rules for Skald {
         cx.flow(conn)
     }
 
-    /// A pong is also the receipt for what was sent before its ping.
+    /// Handles a pong. Besides being a sign of life, it confirms that the phone has read what was sent before the ping.
     fn activity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.internal_progressed(now, conn, fx);
         if let Some(link) = self.shard.sessions.get_mut(conn).and_then(Session::link)
@@ -281,7 +283,8 @@ impl Rules for Skald {
         self.router(now, fx)
             .with_conn(conn, |namespace, cx| match namespace.owner(conn, cx) {
                 Some(at) => namespace.written(at, cx),
-                // A pipe end is watched only after its peer has closed.
+                // `watch_written` is called for a pipe end only after its peer has closed. Its last output is now
+                // written, so it closes too.
                 None => namespace.close(conn, End::Done, cx),
             });
     }

@@ -15,9 +15,10 @@ use std::collections::VecDeque;
 
 /// A namespace stays in memory this long after a login attempt, because phones retry while they await authorization.
 pub(super) const CACHE_MS: u64 = 90_000;
-/// How often an unused namespace checks whether its last batch has ended.
+/// How often an unused namespace checks whether its last write has ended, so that it can be unloaded.
 const RECHECK_MS: u64 = 100;
-/// How long a fatal error waits for the socket to take the messages before it.
+/// How long closing a connection with an error is delayed, so that the socket can take the messages that were sent
+/// before the error.
 const LAST_WRITE_MS: u64 = 5000;
 
 pub(super) struct Namespace {
@@ -32,24 +33,27 @@ pub(super) struct Namespace {
     pub(super) header: Option<Header>,
     /// The members, sorted by key. They include the agent and pending devices.
     pub(super) members: Vec<Member>,
-    /// The queues without a member whose purge records are still stored.
+    /// The queues that have lost their member, and whose purge records are still stored. A purge record marks a queue
+    /// as one that must be emptied.
     pub(super) purges: Vec<Purge>,
-    /// The open ends of each pipe.
+    /// For each pipe, which splices two members' sockets together, the one or two connections that are open.
     pub(super) pipes: Vec<Vec<ConnId>>,
-    /// Control operations that wait for the one being committed.
+    /// The operations on the namespace's records, such as logins, that wait for their turn. Only one is committed at a
+    /// time.
     pub(super) jobs: VecDeque<Job>,
     pub(super) committing: bool,
     /// The number of connected members.
     pub(super) online: u32,
     /// The number of reads of its queues that the store has yet to answer.
     pub(super) reads: u32,
-    /// The last batch that changes the namespace's queues.
+    /// The number of the last commit batch that changes the namespace's queues.
     pub(super) batch: u64,
     /// Set when memory may differ from the store. The namespace then serves nobody, and is unloaded as soon as possible.
     pub(super) failed: bool,
-    /// Whether the namespace has failed because its slot is no longer served here under its generation.
+    /// Whether `failed` was set because this node has given the namespace up, and not because of a store failure. That
+    /// happens when its cluster slot has moved or changed its generation, or when it is held for an import.
     pub(super) stopped: bool,
-    /// Whether the namespace is counted among the shard's busy ones.
+    /// Whether the namespace is counted in the shard's `busy`, the count of namespaces that have a connection.
     pub(super) busy: bool,
     pub(super) cached_until_ms: u64,
     pub(super) armed_ms: Option<u64>,
@@ -58,14 +62,14 @@ pub(super) struct Namespace {
 /// A queue that has lost its member and is being emptied.
 pub(super) struct Purge {
     pub(super) queue: QueueKey,
-    /// The batch that empties the queue.
+    /// The number of the commit batch that empties the queue.
     pub(super) batch: u64,
 }
 
 /// Output to a member for which the transport's `written` event is awaited.
 #[derive(Clone, Copy)]
 pub(super) struct WatchedWrite {
-    /// How many runs at the front of the queue the event covers.
+    /// How many runs (groups of messages) at the front of the member's queue have been written once the event comes.
     pub(super) runs: usize,
     /// When the wait began.
     pub(super) since_ms: u64,
@@ -78,13 +82,14 @@ pub(super) struct Member {
     pub(super) conn: Option<ConnId>,
     /// Whether the last presence event about this member was ONLINE.
     pub(super) announced: bool,
-    /// ONLINE is due once the queue has been delivered through this number.
+    /// If set, the other members are told that this one is ONLINE once its queue has been delivered through this
+    /// sequence number.
     pub(super) announce_after: Option<u64>,
     /// The output that the member's socket has yet to confirm as written.
     pub(super) writing: Option<WatchedWrite>,
     /// The size of the messages that wait in memory for the member's socket.
     pub(super) backed_up_bytes: usize,
-    /// Whether runs of the queue are being read from the store.
+    /// Whether messages of the member's queue are being read from the store.
     pub(super) reading: bool,
     /// Whether the member is listed for a flush at the end of the turn.
     pub(super) dirty: bool,
@@ -178,7 +183,7 @@ impl Namespace {
         placement.owner_of(|| self.cluster_slot) == Owner::Here(self.generation)
     }
 
-    /// How a login ends once the namespace has failed.
+    /// The way in which a connection is closed if it tries to log in after the namespace has failed or stopped.
     pub(super) fn refusal(&self) -> End {
         if self.stopped {
             End::Moved
@@ -204,7 +209,8 @@ impl Namespace {
         })
     }
 
-    /// Completes a login. An older connection of the member is closed without an OFFLINE.
+    /// Completes the login of the member at index `at`. An older connection of the member is closed, and the other
+    /// members get no OFFLINE event for it.
     pub(super) fn connect(&mut self, at: usize, conn: ConnId, cx: &mut Context) {
         self.close_member(at, End::Evicted(Cause::ReplacedByNewerLogin), cx);
         let member = &mut self.members[at];
@@ -260,7 +266,8 @@ impl Namespace {
         self.run_jobs(cx);
     }
 
-    /// Closes a member's connection once its messages are durable, so that a failed commit still shows as status 1011.
+    /// Closes a member's connection once the messages that it has sent are durable. If their commit fails, the member
+    /// thus still sees the close status 1011 (internal error).
     pub(super) fn close_when_durable(&mut self, conn: ConnId, end: End, cx: &mut Context) {
         let Some(link) = cx.link(conn) else {
             self.close(conn, end, cx);
@@ -270,7 +277,8 @@ impl Namespace {
         self.release(conn, cx);
     }
 
-    /// Continues a connection that waited for a commit or for room.
+    /// Continues a connection that waited for a commit or for room in its outbox: sends its due replies, and closes it
+    /// if it was waiting to close.
     pub(super) fn release(&mut self, conn: ConnId, cx: &mut Context) {
         let Some(end) = cx.release(conn) else { return };
         let member = self.owner(conn, cx).map(|at| &self.members[at]);
@@ -305,7 +313,9 @@ impl Namespace {
         let member = &mut self.members[at];
         let Some(conn) = member.conn.take() else { return };
 
-        // Unwritten messages return to the queue. Only an error frame behind them is worth writing them for.
+        // Messages that the socket has not taken return to the member's queue, to be sent at its next login. A
+        // connection that is evicted, slow or idle gets no error frame behind them, so its outbox is discarded instead
+        // of flushed.
         let discard =
             member.queue.sent() > 0 && matches!(end, End::Evicted(_) | End::SlowReader | End::Idle(_));
         let unconfirmed = cx.link(conn).and_then(|link| link.receipt.take_unconfirmed());
@@ -318,9 +328,11 @@ impl Namespace {
         self.online -= 1;
         cx.shard.metrics.members.sub(1);
 
-        // Messages that wait again are pushed by the next flush, which a failed namespace does not get.
+        // If stored messages have returned to the queue, the next flush sends push notifications for them, and none is
+        // needed here. A failed namespace is not flushed, though.
         let is_pushed_anyway = member.queue.has_unannounced() && !self.failed;
-        // An evicted phone has either logged in again or been revoked.
+        // A message whose reading the phone has not confirmed gets a push notification. An evicted phone needs none: it
+        // has either logged in again or been revoked.
         if let Some(run) = unconfirmed
             && !matches!(end, End::Evicted(_))
             && !is_pushed_anyway
@@ -381,13 +393,15 @@ impl Namespace {
         }
         self.members.clear();
 
-        // Later messages must not be stored behind a gap.
+        // The namespace's writes in the open batch are dropped, so that later messages are not stored after earlier
+        // ones were lost.
         if cx.shard.commits.open.parts.remove(&self.index).is_some() {
             self.batch -= 1;
         }
     }
 
-    /// Whether the namespace can leave memory now. If only the cache time keeps it, a timer is set.
+    /// Whether the namespace can leave memory now. If only `cached_until_ms` or an unfinished batch keeps it, a timer
+    /// is set to check again.
     pub(super) fn can_unload(&mut self, cx: &mut Context) -> bool {
         let in_use = self.has_connections()
             || self.committing

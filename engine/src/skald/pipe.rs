@@ -15,7 +15,8 @@ use drover_wire::skald::Code;
 use drover_wire::skald::pipe::Hello;
 use std::time::Duration;
 
-/// A forwarded message keeps its whole read buffer alive, and is charged for that.
+/// What a forwarded message counts against the peer's outbox in addition to its length, because it keeps its whole read
+/// buffer alive.
 const READ_BUFFER_BYTES: usize = 128 << 10;
 /// The rate limit allows a burst of as many bytes as it grants in this time.
 const BURST_MS: u64 = 1000;
@@ -82,7 +83,8 @@ impl Namespace {
             self.pipes.push(vec![conn]);
             cx.shard.rendezvous.insert(hello.connection_id, conn);
 
-            // An end that waits on another shard under the same id is in another namespace, and both are then closed.
+            // The other shards are told of this end. If one of them has an end waiting under the same id, that end is
+            // in another namespace, and both ends are closed.
             let from = cx.shard.index;
             for shard in (0..cx.shard.shards).filter(|shard| *shard != from) {
                 cx.fx.post(
@@ -112,7 +114,7 @@ impl Namespace {
         cx.forward(peer);
     }
 
-    /// Closes one end. The other follows once it has been sent everything that was forwarded to it.
+    /// Closes one end of a pipe. The other end is closed once everything that was forwarded to it has been written.
     pub(super) fn close_pipe_end(&mut self, conn: ConnId, end: End, cx: &mut Context) {
         let how = if matches!(end, End::Evicted(_)) {
             CloseHow::Evict
@@ -155,7 +157,8 @@ impl Context<'_> {
     /// Restarts the idle timer of both ends of a running pipe.
     pub(super) fn pipe_activity(&mut self, conn: ConnId) -> Option<()> {
         let peer = self.pipe_end(conn)?.peer?;
-        // Waiting for the rate limit is not idling.
+        // The idle time starts only when the rate limit has released both ends, so that a throttled pipe is not closed
+        // as idle.
         let busy_until_ms = self
             .pipe_end(conn)?
             .release_ms()

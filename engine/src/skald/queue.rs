@@ -16,11 +16,14 @@ use std::collections::VecDeque;
 
 const RUN_MESSAGES_MAX: usize = 64;
 const RUN_BYTES_MAX: usize = 72 << 10;
-/// No further run is sent while this much is unwritten. It bounds what a broken connection makes the relay repeat.
+/// No further run (group of messages) is sent while this many bytes are in the recipient's outbox and not confirmed as
+/// written. This bounds what the relay sends again after a connection has broken.
 const WINDOW_BYTES: usize = 256 << 10;
-/// No further run is sent while this many messages are unwritten. That leaves a quarter of the outbox to replies.
+/// No further run (group of messages) is sent while this many messages are in the recipient's outbox and not confirmed
+/// as written. That leaves a quarter of the outbox to replies.
 const WINDOW_MESSAGES: usize = outbox::MESSAGES_MAX * 3 / 4 - RUN_MESSAGES_MAX;
-/// Live messages may wait for a slow recipient up to this outbox cost.
+/// The limit on live messages, which are never stored, that wait for a slow recipient. It is measured as an outbox
+/// measures: bytes plus a fixed amount per message.
 const LIVE_COST_MAX: usize = outbox::COST_MAX;
 
 pub(super) fn stream(key: QueueKey) -> Stream {
@@ -30,9 +33,9 @@ pub(super) fn stream(key: QueueKey) -> Stream {
     }
 }
 
-/// Where the bytes of a run are.
+/// Where the bytes of a [`Run`], a group of messages for one recipient, are kept.
 enum Body {
-    /// The run may still grow in this turn.
+    /// The bytes are in a buffer to which further messages of this turn may be added.
     Open(Vec<u8>),
     InMemory(Bytes),
     InStore,
@@ -41,7 +44,7 @@ enum Body {
 struct Run {
     /// The run's number in the stream; `None` for live messages.
     seq: Option<u64>,
-    /// The batch that makes the run durable; 0 if it needs none.
+    /// The number of the commit batch that makes the run durable; 0 if it needs none.
     batch: u64,
     accepted_ms: u64,
     messages: usize,
@@ -61,12 +64,12 @@ impl Run {
     }
 }
 
-/// Which stored runs can be delivered now.
+/// The bounds within which stored messages can be delivered now: they must be durable, and must not have expired.
 #[derive(Clone, Copy)]
 pub(super) struct Horizon {
-    /// The last durable batch.
+    /// The number of the last durable commit batch.
     pub(super) durable: u64,
-    /// Runs accepted before this have expired.
+    /// Stored messages that were accepted before this Unix time, in milliseconds, have expired.
     pub(super) oldest_ms: u64,
 }
 
@@ -78,22 +81,24 @@ impl Horizon {
 
 #[derive(Default)]
 pub(super) struct Queue {
-    /// The stream's head: at least the highest number it has used.
+    /// The head of the queue's stream in the store: at least the highest sequence number that the stream has used.
     pub(super) head: u64,
     runs: VecDeque<Run>,
-    /// This many runs at the front are in the recipient's outbox.
+    /// The number of entries at the front of `runs` that are in the recipient's outbox.
     sent: usize,
     stored_messages: usize,
     live_cost: usize,
-    /// Bytes of the stored runs that stay in memory until they are delivered or announced.
+    /// The size of the stored messages that are also kept in memory, until they are delivered or a push notification
+    /// has been considered for them.
     unannounced_bytes: usize,
-    /// The stream is to be trimmed through this number.
+    /// If set, the stream's records up to and including this number are to be deleted.
     trim: Option<u64>,
-    /// The newest stored run that was sent without a push, until [`Self::take_sent_directly`].
+    /// The newest stored run that was sent to the connected recipient without a push notification. It is kept until
+    /// [`Self::take_sent_directly`] takes it.
     sent_directly: Option<Bytes>,
 }
 
-/// The messages of a run.
+/// Parses the messages of a run, which is a buffer of WebSocket messages that lie back to back.
 pub(super) fn messages_of(run: &[u8]) -> impl Iterator<Item = Sealed<'_>> {
     let mut rest = run;
     let payloads = std::iter::from_fn(move || {
@@ -111,7 +116,7 @@ pub(super) fn messages_of(run: &[u8]) -> impl Iterator<Item = Sealed<'_>> {
 }
 
 impl Queue {
-    /// Adds a run that is in the store.
+    /// Adds a stored run (group of messages) from its index entry. Its messages are read only when they are to be sent.
     pub(super) fn restore(&mut self, entry: &IndexEntry) {
         let mut id = &entry.id.0[..];
         let accepted_ms = bytes::Buf::get_u64(&mut id);
@@ -129,7 +134,7 @@ impl Queue {
         });
     }
 
-    /// Store-and-forward messages that have not been written to the recipient's socket.
+    /// The number of store-and-forward messages that have not been written to the recipient's socket.
     pub(super) fn stored_messages(&self) -> usize {
         self.stored_messages
     }
@@ -149,7 +154,7 @@ impl Queue {
         self.live_cost < LIVE_COST_MAX
     }
 
-    /// Whether every stored run up to `seq` is gone.
+    /// Whether all stored messages up to the stream's record `seq` have left the queue.
     pub(super) fn has_passed(&self, seq: u64) -> bool {
         self.runs
             .iter()
@@ -157,7 +162,7 @@ impl Queue {
             .is_none_or(|first| first > seq)
     }
 
-    /// The number of runs in the recipient's outbox.
+    /// The number of runs (groups of messages) that are in the recipient's outbox.
     pub(super) fn sent(&self) -> usize {
         self.sent
     }
@@ -192,7 +197,7 @@ impl Queue {
             && let Body::Open(buffer) = &mut run.body
         {
             if buffer.capacity() < run.bytes + bytes {
-                // Growing by eight copies much less of a burst than doubling.
+                // The buffer grows to eight times its size, which copies much less during a burst than doubling would.
                 buffer.reserve_exact((run.bytes * 7).clamp(bytes, RUN_BYTES_MAX - run.bytes));
             }
             ws::binary_head(frame_bytes, buffer);
@@ -209,7 +214,8 @@ impl Queue {
         }
     }
 
-    /// Ends the open runs and hands those that are to be stored to `append`.
+    /// Closes the runs that could still take messages. Each one that is to be stored is handed to `append` as a record
+    /// of the queue's stream.
     pub(super) fn seal(&mut self, key: QueueKey, mut append: impl FnMut(Append)) {
         for run in self.suffix(|run| matches!(run.body, Body::Open(_))) {
             let Body::Open(buffer) = &mut run.body else {
@@ -232,7 +238,7 @@ impl Queue {
         }
     }
 
-    /// Drops expired runs.
+    /// Drops the expired messages at the front of the queue. Does nothing while messages are in the recipient's outbox.
     pub(super) fn expire(&mut self, horizon: Horizon) {
         let is_due = |run: &Run| run.batch <= horizon.durable && horizon.has_expired(run);
         while self.sent == 0 && self.runs.front().is_some_and(is_due) {
@@ -240,7 +246,8 @@ impl Queue {
         }
     }
 
-    /// Hands the next deliverable runs to `send`. Returns `false` if it refused one.
+    /// Hands `send` the next runs (groups of messages) that are in memory, durable and not expired, within
+    /// [`WINDOW_BYTES`] and [`WINDOW_MESSAGES`]. Returns `false` if `send` refused one.
     pub(super) fn send(&mut self, horizon: Horizon, mut send: impl FnMut(Outbound) -> bool) -> bool {
         // The runs that were sent earlier and are still unwritten count against the window too.
         let mut bytes = 0;
@@ -275,12 +282,13 @@ impl Queue {
         true
     }
 
-    /// The newest stored run that [`Self::send`] has sent since the last call, unless a push has announced it.
+    /// Takes the newest stored run that [`Self::send`] has sent since the last call, among those for which no push
+    /// notification has been considered.
     pub(super) fn take_sent_directly(&mut self) -> Option<Bytes> {
         self.sent_directly.take()
     }
 
-    /// Whether stored messages wait for which no push has been considered.
+    /// Whether the queue has stored messages for which no push notification has been considered yet.
     pub(super) fn has_unannounced(&self) -> bool {
         self.unannounced_bytes > 0
     }
@@ -295,12 +303,13 @@ impl Queue {
         messages
     }
 
-    /// The number through which the stream can be trimmed, if that has advanced.
+    /// The sequence number through which the stream's records can be deleted, if it has advanced since the last call.
     pub(super) fn take_trim(&mut self) -> Option<u64> {
         self.trim.take()
     }
 
-    /// The runs to read from the store before sending can continue: one window's worth.
+    /// The sequence numbers of the records to read from the store before sending can continue. They cover about as much
+    /// as may be sent at once ([`WINDOW_BYTES`]).
     pub(super) fn runs_to_read(&self) -> Vec<u64> {
         let mut bytes = 0;
         let mut seqs = Vec::new();
@@ -343,7 +352,8 @@ impl Queue {
         });
     }
 
-    /// Frees the memory of an offline recipient's durable runs, after showing each of their messages to `announce`.
+    /// Frees the memory of an offline recipient's messages that have become durable. Each is first passed to
+    /// `announce`, which sends the push notification.
     pub(super) fn park(&mut self, durable: u64, mut announce: impl FnMut(Sealed<'_>)) {
         let mut freed = 0;
         for run in self

@@ -1,20 +1,22 @@
 //! Whether a connected phone has read the stored messages that were sent to it directly.
 //!
 //! A phone's system freezes apps and goes on acknowledging their packets, so a socket takes messages that nobody reads.
-//! A ping therefore follows them, and its pong is the *receipt*. If the connection ends without one, the newest of these
-//! messages is pushed.
+//! A ping therefore follows them, and its pong is the *receipt*. If the connection ends without one, a push
+//! notification is sent for the newest of these messages.
 
 use bytes::Bytes;
 
-/// A phone that reads a message may close its connection for this long without having answered the ping behind it.
+/// If a phone closes its connection in an orderly way within this time after a ping, the messages before that ping
+/// count as read, even without a pong.
 const ORDERLY_CLOSE_MS: u64 = 2_000;
 
-/// The newest direct delivery on one connection, until it is confirmed.
+/// Tracks the newest stored messages that were sent on a phone's connection without a push notification, until a pong
+/// confirms that the phone has read them.
 #[derive(Default)]
 pub(super) struct Receipt(Option<Box<Unconfirmed>>);
 
 struct Unconfirmed {
-    /// The run that holds the message.
+    /// The newest run (buffer of WebSocket messages) that the phone has not confirmed.
     run: Bytes,
     /// When the unanswered ping was sent.
     pinged_ms: u64,
@@ -23,7 +25,8 @@ struct Unconfirmed {
 }
 
 impl Receipt {
-    /// Notes that a run was sent. Returns whether a ping has to follow it now.
+    /// Notes that the messages in `run` were sent to the phone. Returns whether a ping has to follow them now, which is
+    /// so unless an earlier ping is still unanswered.
     pub(super) fn sent(&mut self, run: Bytes, now_ms: u64) -> bool {
         if let Some(unconfirmed) = &mut self.0 {
             unconfirmed.run = run;
@@ -46,8 +49,9 @@ impl Receipt {
         }
     }
 
-    /// The phone has closed the connection in order. The protocol has no push for a direct delivery that has worked, so
-    /// this counts as a receipt, unless the pong is overdue: a proxy also closes in order for an app that was killed.
+    /// Notes that the phone has closed the connection in an orderly way. That counts as confirming the messages,
+    /// because the protocol has no push notification for a message that was delivered over the connection. It does not
+    /// count if the pong is overdue, since a proxy also closes in an orderly way when the app was killed.
     pub(super) fn left(&mut self, now_ms: u64) {
         self.0
             .take_if(|unconfirmed| now_ms < unconfirmed.pinged_ms + ORDERLY_CLOSE_MS);

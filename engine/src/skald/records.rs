@@ -15,7 +15,8 @@ use minicbor::{Decode, Encode};
 
 pub(super) const REALM_PREFIX: &str = "skald:";
 
-/// Names a queue's stream. It is random and new with each pairing, so one control commit empties a queue atomically.
+/// The key of a queue's stream. It is random and new with each pairing, so the one commit that changes a member's
+/// record also gives the member an empty queue, atomically.
 pub(super) type QueueKey = [u8; 32];
 
 pub(super) fn realm_of(namespace: &NamespaceId) -> RealmId {

@@ -15,7 +15,8 @@ const BYTES_MAX: usize = 8 << 10;
 
 type Id = ByteArray<32>;
 
-/// A first message without its signature, which the accepting node has checked.
+/// A connection's login or pipe hello, as it is forwarded to another node. It has no signature, because the accepting
+/// node has checked that.
 #[derive(Encode, Decode)]
 struct Verified {
     #[n(0)]
@@ -70,7 +71,7 @@ impl PushAddress {
 }
 
 impl Admission {
-    /// Encodes the admission for the node that owns its namespace.
+    /// Encodes this verified first message for the node that owns its namespace.
     pub(super) fn encode(self) -> Bytes {
         let (key, purpose) = match self.command {
             Command::Login { login, may_create } => match login.role {
@@ -147,10 +148,10 @@ impl Admission {
 /// A request to the owner of a namespace. Its reply, [`done`], has no content.
 #[derive(Encode, Decode)]
 pub(super) enum Call {
-    /// Free what has expired.
+    /// Asks the owner to delete what has expired in this namespace.
     #[n(0)]
     Sweep(#[n(0)] Id),
-    /// The push service no longer knows this token of this device.
+    /// Asks the owner to delete a device's push token, because the push service no longer knows it.
     #[n(1)]
     ForgetToken {
         #[n(0)]

@@ -28,7 +28,7 @@ pub(super) enum Arrival {
     /// This shard has accepted the connection, and is handling its first message.
     Accepted,
     Migrated,
-    /// The connection comes from another node, and is not passed on again.
+    /// Another node has forwarded the connection. It is not passed on to a further shard or node.
     Forwarded,
 }
 
@@ -40,8 +40,8 @@ pub(super) struct Router<'a> {
 impl Router<'_> {
     /// Acts on a loaded namespace, and unloads it if nothing needs it afterwards.
     ///
-    /// On a lapsed node its memory may be stale, so any use ends it as a store failure would. Idle namespaces outlast the
-    /// lapse.
+    /// If this node has lapsed, another may have taken over, and the namespace's memory may be stale. Any use then
+    /// abandons the namespace, as a store failure would. A namespace that is not used during the lapse stays loaded.
     fn with<T>(
         &mut self,
         index: NamespaceIdx,
@@ -72,7 +72,8 @@ impl Router<'_> {
         Some(result)
     }
 
-    /// Stops the namespaces that are no longer served under their generation. One that is loading stops at its next answer.
+    /// Stops the namespaces whose cluster slot has left this node or changed its generation since they were loaded. A
+    /// namespace that is still loading stops when the store next answers it.
     pub(super) fn stop_moved(&mut self) {
         let placement = &self.cx.shard.placement;
         let moved = self
@@ -84,7 +85,8 @@ impl Router<'_> {
         }
     }
 
-    /// Closes the connections of a loaded namespace, which leaves memory once the store has answered it.
+    /// Closes the connections of a loaded namespace. The namespace leaves memory once the store has answered its
+    /// outstanding requests.
     pub(super) fn stop(&mut self, index: NamespaceIdx) {
         self.with(index, Namespace::stop);
     }
@@ -320,7 +322,8 @@ impl Router<'_> {
 
     /// Finishes the batch in flight. `results` has the outcome for each namespace in `indexes`.
     fn appended(&mut self, indexes: &[NamespaceIdx], results: &[Result<(), StoreError>]) {
-        // Failures come first, so that nothing that waited for a failed part is released.
+        // Failed namespaces are abandoned first, so that no reply or delivery that waited for a failed write is sent
+        // below.
         for (&index, _) in indexes.iter().zip(results).filter(|(_, result)| result.is_err()) {
             self.with(index, Namespace::fail);
         }
@@ -333,7 +336,8 @@ impl Router<'_> {
             self.with_conn(conn, |namespace, cx| namespace.release(conn, cx));
         }
 
-        // Housekeeping deletes the purge records of the queues that this batch has emptied.
+        // A queue that this batch has emptied no longer needs the record that marks it for purging. `run_jobs` deletes
+        // those records.
         for &index in indexes {
             self.with(index, |namespace, cx| {
                 if !namespace.purges.is_empty() {
@@ -395,7 +399,8 @@ impl Router<'_> {
         }
     }
 
-    /// Does what is due for a connection. Returns why it has to end, if it does.
+    /// Handles a connection's timer: forwards a pipe message that was held back, checks the deadline, and sends a ping
+    /// that is due. Returns why the connection has to end, if it does.
     fn keep_alive(&mut self, conn: ConnId) -> Option<End> {
         self.close_if_holding_while_lapsed(conn);
         self.cx.forward(conn);

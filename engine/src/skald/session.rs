@@ -9,7 +9,8 @@ use drover_wire::id::PublicKey;
 use drover_wire::skald::{Code, Frame};
 use drover_wire::ws;
 
-/// Notifications held for a member that does not read. Further ones are dropped.
+/// The most events, such as presence changes, that are queued for a member that does not read. Further ones are
+/// dropped.
 const NOTIFICATIONS_MAX: usize = 4096;
 /// The length of the window in which a member's frames are counted against its rate limit.
 const RATE_WINDOW_MS: u64 = 60_000;
@@ -39,7 +40,7 @@ pub(super) enum Stage {
         nonce: [u8; 32],
         may_create: bool,
     },
-    /// The signature is valid, and the namespace has yet to decide.
+    /// The signature of the first message is valid, and the namespace has yet to admit or refuse the connection.
     Admitting,
     Member(Link),
     Pipe(Box<PipeEnd>),
@@ -57,8 +58,8 @@ pub(super) struct Link {
     pub(super) window_start_ms: u64,
     /// The frames counted in the rate limit's window.
     pub(super) window_frames: u64,
-    /// The batch of the connection's last stored message. Replies wait for it, so any reply acknowledges the messages
-    /// before it.
+    /// The number of the commit batch that holds the last stored message that this connection sent. Replies wait for
+    /// that batch, so any reply acknowledges the messages before it.
     pub(super) batch: u64,
     /// If set, the connection is not read until `batch` is durable.
     pub(super) throttled: bool,
@@ -235,7 +236,8 @@ impl Context<'_> {
         }
     }
 
-    /// Sends a member an event. It follows held replies, so that a `PresenceList` or `PeerOffline` never undoes it.
+    /// Sends a member an event, such as a presence change. It is queued behind waiting replies, so that an older
+    /// `PresenceList` or `PeerOffline` cannot arrive later and contradict it.
     pub(super) fn notify(&mut self, conn: ConnId, event: Outbound) {
         let Some(link) = self.shard.sessions.get_mut(conn).and_then(Session::link) else {
             return;
@@ -301,7 +303,7 @@ impl Context<'_> {
             End::Shutdown => (CloseReason::Shutdown, status::GOING_AWAY),
             End::Moved => (CloseReason::Shutdown, status::SERVICE_RESTART),
         };
-        // A pipe gives no reason for a refusal.
+        // A pipe's client is not told why it was refused, so all but two statuses become a normal close.
         if session.is_pipe && !matches!(code, status::TOO_LARGE | status::SERVICE_RESTART) {
             code = status::NORMAL;
         }

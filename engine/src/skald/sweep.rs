@@ -1,5 +1,6 @@
-//! The periodic visit to every stored namespace that frees the storage of expired data. The [`Lister`] hands the
-//! namespaces out, and a shard visits its share one at a time.
+//! The periodic visit to every stored namespace that frees the storage of expired data. The [`Lister`] lists the
+//! namespaces a page at a time, and mails each shard those that it owns (its *share*). The shard visits them one at a
+//! time.
 
 use super::context::{Context, Pending};
 use super::records::{REALM_PREFIX, namespace_of, realm_of};
@@ -15,14 +16,15 @@ const PAGE: usize = 256;
 
 pub(super) struct Sweep {
     pub(super) lister: Lister<NamespaceId, Partition>,
-    /// The namespaces of this shard's share that it has yet to visit. `None` once it has reported to the lister.
+    /// The namespaces that this shard was mailed for the sweep, and has yet to visit. `None` once it has reported to
+    /// the listing shard that it is done.
     pub(super) unvisited: Option<Vec<NamespaceId>>,
-    /// Whether a visit to a namespace of the share is in progress.
+    /// Whether a visit to a namespace that was taken from `unvisited` is in progress.
     busy: bool,
 }
 
 impl Sweep {
-    /// Creates a shard's sweep. On the embedded store, the first one runs at the start.
+    /// Creates a shard's sweep state. On the embedded store, the first sweep runs as soon as the relay starts.
     pub(super) fn new(shard: usize, interval_ms: u64) -> Self {
         Self {
             lister: Lister::new(shard, 0, interval_ms),
@@ -71,7 +73,8 @@ pub(super) fn next(cx: &mut Context) -> Option<NamespaceId> {
     next
 }
 
-/// Takes a page of the listing. A failure ends this sweep.
+/// Divides a page of stored namespaces among this node's shards and the other nodes, which are to visit them. If the
+/// page could not be read, this sweep ends.
 pub(super) fn listed(page: Result<Vec<Partition>, StoreError>, cx: &mut Context) {
     if page.is_err() {
         cx.log_store_failure();
@@ -101,7 +104,8 @@ pub(super) fn listed(page: Result<Vec<Partition>, StoreError>, cx: &mut Context)
     cx.shard.sweep.lister.listed(cx.now, after, mailed, remote);
 }
 
-/// Reports that a visit has ended or was refused. A visit without a caller belongs to this shard's share.
+/// Reports that the sweep's visit to a namespace has ended or was refused. If another node asked for the visit,
+/// `caller` is answered. Otherwise this shard may visit its next namespace.
 pub(super) fn visited(caller: Option<Caller>, cx: &mut Context) {
     match caller {
         Some(caller) => cx.fx.reply(caller, remote::done()),
