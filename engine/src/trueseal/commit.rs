@@ -1,8 +1,9 @@
 //! Group commit. A batch has one part per inbox; each part succeeds or fails alone.
 //!
 //! The blobs of a failed part are deleted like acknowledged ones, and a failed deletion is retried. The store therefore
-//! converges on the index even after an unknown outcome, and no inbox needs reloading. On a shared store an unknown outcome
-//! can mean that another node has taken over, so there the inbox is dropped.
+//! comes to match the index in memory even after an unknown outcome, and no inbox needs reloading. On a store that a
+//! cluster shares, an unknown outcome can mean that another node has taken over, so there the inbox is dropped from
+//! memory.
 
 use super::deliver::{PAGE_BLOBS, PAGE_BYTES};
 use super::inbox::Inbox;
@@ -22,7 +23,7 @@ pub(super) const RETRY_MS: u64 = 1000;
 
 const NOT_LOADED: &str = "a batch changes an inbox that is not loaded";
 
-/// One inbox's share of a batch.
+/// The new blobs and the deletions of one inbox in a commit batch.
 pub(super) struct Change {
     pub(super) key: Key,
     appends: Vec<Append>,
@@ -144,7 +145,7 @@ impl TrueSeal {
             };
 
             if outcome == Err(StoreError::Unknown) && self.placement.is_shared() {
-                // Another node may have taken over.
+                // Another node may have taken the inbox over, so its state in memory is dropped.
                 self.store_failed(now, StoreError::Unknown);
                 self.distrust_inbox(change.key);
             } else if let Err(error) = outcome {
@@ -155,8 +156,9 @@ impl TrueSeal {
                 for (seq, _) in &change.pushers {
                     inbox.remove(*seq, &self.config);
                 }
-                // A blob that was never written needs no deletion, which on a full disk would pin every refused inbox
-                // in memory.
+                // After `NotCommitted` the new blobs were never written, so the deletions that `remove` has just noted
+                // are discarded. On a full disk they would keep failing, and keep every inbox with a refused push in
+                // memory.
                 if let Some(earlier) = earlier {
                     inbox.index.deletions = earlier;
                 }

@@ -25,17 +25,17 @@ pub struct Config {
     pub store_limit: Option<StoreLimit>,
     /// Pushes per recipient and second; at least 1. See also [`TrueSeal::with_push_rate`](super::TrueSeal::with_push_rate).
     pub push_rate: u64,
-    /// Pushes that an idle recipient takes at once.
+    /// The burst size of the rate limit: how many pushes an inbox accepts at once after a quiet time.
     pub push_burst: u64,
     /// Receive sessions per device key.
     pub receive_sessions_max: usize,
-    /// The life of a push session, from accept.
+    /// How long a push session may last, from the time that its socket was accepted.
     pub push_deadline_ms: u64,
     /// How long a device may be silent on a receive session.
     pub receive_idle_ms: u64,
     /// How long queued output may make no progress.
     pub write_stall_ms: u64,
-    /// Time between the heartbeats sent to an unversioned device.
+    /// Time between the heartbeats sent to a device that named no protocol version.
     pub heartbeat_interval_ms: u64,
     /// Whether key prefixes, sizes and blob ids are logged.
     pub dev_mode: bool,

@@ -14,17 +14,18 @@ use drover_wire::trueseal::variant::Heartbeats;
 use drover_wire::trueseal::{BlobId, Key, Response};
 use std::ops::RangeInclusive;
 
-/// The most blobs in a page. It leaves room in an empty outbox for heartbeat echoes.
+/// The most blobs in a page, which is what a session reads from the store and sends at once. The limit leaves room in
+/// an empty outbox for heartbeat echoes.
 pub(super) const PAGE_BLOBS: usize = crate::core::outbox::MESSAGES_MAX - 8;
 pub(super) const PAGE_BYTES: usize = 256 << 10;
 
-/// The part of a session that only the receive port has.
+/// The state that only a receive session has: that of a device which collects the blobs in its inbox.
 pub(super) struct Receiver {
     pub(super) key: Key,
-    /// The slot of the session's inbox. It is set when the session is established.
+    /// The cluster slot of the session's inbox. It is set when the session is established.
     pub(super) slot: Slot,
     pub(super) heartbeats: Heartbeats,
-    /// Every blob below this number is in `page` or done with.
+    /// Where the next read starts. Every blob with a lower sequence number is in `page`, has been sent, or was skipped.
     cursor: u64,
     page: Vec<Record>,
     is_reading: bool,
@@ -42,13 +43,15 @@ impl Receiver {
         }
     }
 
-    /// The first blob of the next page, if there is one and the session can take it.
+    /// The sequence number at which the next page of blobs starts. `None` if no durable blob is left, or if the session
+    /// still holds or is reading a page.
     fn next_to_read(&self, inbox: &Inbox) -> Option<u64> {
         let seq = inbox.index.starting_at(self.cursor).next()?.seq;
         (seq <= inbox.durable && self.page.is_empty() && !self.is_reading).then_some(seq)
     }
 
-    /// Moves the page to `run`, except for blobs that were deleted or have expired since it was read.
+    /// Adds a Deliver frame to `run` for each blob in `page`, and empties `page`. Blobs that were deleted or have
+    /// expired since they were read are left out.
     pub(super) fn send_page(&mut self, now: Now, inbox: &Inbox, run: &mut Run) {
         let page = std::mem::take(&mut self.page);
         let Some(first) = page.first() else { return };
@@ -87,7 +90,8 @@ impl Receiver {
 }
 
 impl TrueSeal {
-    /// Tells an inbox's sessions that it has more blobs, of which `live` are the first.
+    /// Tells an inbox's sessions that it has more blobs. `live` holds the first of the new blobs, as far as they are
+    /// still in memory.
     pub(super) fn notify(&mut self, key: Key, live: &[Record]) {
         let Some(inbox) = self.inboxes.get(&key) else {
             self.drop_inbox(key, "new blobs in an inbox that is not loaded");

@@ -1,16 +1,18 @@
 //! The room that pushes may take on a disk that other protocols need too. Pushes are anonymous, so the limits per inbox
 //! do not bound their sum.
 //!
-//! The program measures the free space now and then. Between two measurements, every push is subtracted from it.
+//! The server measures the free disk space now and then. Between two measurements, every push is subtracted from the
+//! last result.
 
 use super::store_limit::BLOB_OVERHEAD_BYTES;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
-/// A budget shared by all shards. It admits nothing before the first [`DiskBudget::measure`].
+/// The disk space that pushes may still take, shared by all shards. It admits nothing before the first
+/// [`DiskBudget::measure`].
 #[derive(Debug, Default)]
 pub struct DiskBudget {
-    /// The cost of all pushes admitted so far.
+    /// The bytes of all pushes admitted so far, including the store's overhead for each blob.
     admitted: AtomicU64,
     /// The part of `admitted` that is no longer on its way to the disk.
     settled: AtomicU64,

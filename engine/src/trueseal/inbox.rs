@@ -15,7 +15,7 @@ use drover_wire::trueseal::{BlobId, Key, Reason};
 pub(super) enum Waiter {
     Push(Push),
     Ack(BlobId),
-    /// A visit of the sweep, with the node that has asked for it, if another has.
+    /// The periodic sweep for expired blobs. It holds the caller to answer if another node has asked for the visit.
     Sweep(Option<Caller>),
 }
 
@@ -62,7 +62,8 @@ impl Inbox {
         self.realm.get_or_insert_with(|| realm_of(key)).clone()
     }
 
-    /// Numbers and counts a new blob. A push that passes the rate limit costs a token even if a quota refuses it.
+    /// Checks a new blob against the rate limit and the quotas, gives it a sequence number and adds it to the index. A
+    /// push that passes the rate limit uses up a token even if a quota then refuses it.
     pub(super) fn admit(
         &mut self,
         now: Now,
@@ -152,8 +153,8 @@ impl Inbox {
         removed.is_some()
     }
 
-    /// When the inbox may be unloaded after its last push. Its token bucket must be full again, and the longer its index, the
-    /// longer it is worth keeping (1 to 30 s).
+    /// When the inbox may be unloaded after its last push. Its token bucket must be full again, since unloading resets
+    /// the rate limit. The inbox also stays for 1 to 30 s: the longer its index, the more a reload would cost.
     pub(super) fn needed_until_ms(&self) -> u64 {
         self.bucket
             .full_ms()

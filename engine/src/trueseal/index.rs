@@ -124,8 +124,8 @@ impl Index {
         before - self.len()
     }
 
-    /// Notes the deletion of `seq`, which was at position `at`. The range reaches back to the previous live blob, so
-    /// that deletions in order merge into one.
+    /// Adds blob `seq`, which was at index `at` of `blobs`, to `deletions`. Its range reaches back to the previous live
+    /// blob, so that consecutive deletions merge into one range.
     fn delete(&mut self, at: usize, seq: u64) {
         let range = at.checked_sub(1).map_or(0, |before| self.blobs[before].seq + 1)..=seq;
         self.deletions

@@ -15,10 +15,11 @@ use drover_wire::trueseal::{Key, Reason};
 const INDEX_PAGE: usize = 4096;
 
 impl TrueSeal {
-    /// The inbox, loaded or loading. Its slot must be this node's.
+    /// Returns the inbox, and starts loading it if it is not in memory. This node must own the inbox's cluster slot.
     pub(super) fn inbox(&mut self, key: Key, fx: &mut dyn Effects) -> &mut Inbox {
         self.inboxes.entry(key).or_insert_with(|| {
-            // The embedded store has one owner, and saves building the realm's name.
+            // On the embedded store no other node can own the inbox. The stream need not be taken over there, which
+            // saves building the realm's name.
             let mut slot = Slot::FIRST;
             let mut request = Request::Head(stream(key));
             if self.placement.is_shared() {
@@ -100,7 +101,7 @@ impl TrueSeal {
             .first()
             .is_some_and(|entry| (entry.seq, entry.id) == super::transfer::UNFINISHED)
         {
-            // The stream holds what a crash has left of an import.
+            // The stream holds the blobs of an import that crashed before it had finished, so all of them are deleted.
             index.deletions.push(0..=*head);
             self.loaded(now, key, fx);
             return;
@@ -141,7 +142,7 @@ impl TrueSeal {
         }
     }
 
-    /// Closes the sessions of an inbox that has left the table, and refuses what waited for it.
+    /// Closes the sessions of an inbox that has been removed from `inboxes`, and refuses what waited for it.
     pub(super) fn turn_away(&mut self, now: Now, inbox: Inbox, fx: &mut dyn Effects) {
         for conn in inbox.sessions {
             self.close(
@@ -159,7 +160,7 @@ impl TrueSeal {
                     push.origin,
                     Err(RefusedPush::new(Reason::UNAVAILABLE, Cause::StoreUnavailable)),
                 ),
-                // The blob is delivered again.
+                // The acknowledgement is dropped, so its blob will be delivered again.
                 Waiter::Ack(_) => {}
                 Waiter::Sweep(caller) => self.visited(now, caller, fx),
             }

@@ -82,11 +82,11 @@ pub fn reconfigure(config: Arc<Config>, pushes_per_second: f64) -> Mail {
     Mail::new(PROTOCOL, transfer)
 }
 
-/// What a store request or a call is for.
+/// What an outstanding request to the store or to another node is for.
 enum Pending {
     Commit,
     Load(Key),
-    /// A page of these sequence numbers for a session.
+    /// A read of the next blobs to deliver to this session, within this range of sequence numbers.
     Page(ConnId, RangeInclusive<u64>),
     Sweep,
     RemotePush(push::Origin, Slot),
@@ -115,7 +115,8 @@ pub struct TrueSeal {
     outgoing: Vec<push::Transfer>,
     /// This turn's replies to other nodes.
     replies: Vec<(Caller, push::Outcome)>,
-    /// The cost of the pushes that have no outcome yet, whether this shard has read them or another node has sent them.
+    /// The size of the pushes that have no outcome yet, in bytes plus a fixed amount for each. It covers those that
+    /// this shard's sessions have read and those that other nodes have sent.
     unanswered_bytes: usize,
     commits: Commits<Vec<commit::Change>>,
     placement: Placement,
@@ -184,7 +185,8 @@ impl TrueSeal {
             || self.outgoing.iter().any(|mail| !mail.is_empty())
     }
 
-    /// Counts a store failure. It is logged without naming the inbox, and too rarely to show when messages arrive.
+    /// Counts and logs a store failure. For privacy, the line names no inbox, and is throttled so that the log does not
+    /// show when messages arrive.
     fn store_failed(&mut self, now: Now, error: drover_storage::StoreError) {
         self.metrics.store_failures.add(1);
         if self.failure_log.due(now.mono_ms).is_some() {
@@ -235,7 +237,7 @@ impl Rules for TrueSeal {
     }
 
     fn stranded(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
-        // A push session gets the outcomes that are known.
+        // Before it is closed, a push session is sent the outcomes that are already known.
         self.flush(now, conn, fx);
         self.close(
             now,

@@ -20,7 +20,7 @@ pub(super) fn destination(key: Key, slot: Slot) -> Destination {
 }
 
 impl TrueSeal {
-    /// The inbox's slot; on the embedded store, the first.
+    /// The inbox's cluster slot. On the embedded store it is not computed, and is always the first slot.
     pub(super) fn slot(&self, key: Key) -> Slot {
         if self.placement.is_shared() {
             slot_of(key)
@@ -29,7 +29,7 @@ impl TrueSeal {
         }
     }
 
-    /// The slot's generation, if it is this node's.
+    /// The generation under which this node serves a cluster slot, or `None` if the slot is not this node's.
     pub(super) fn generation(placement: &Placement, slot: Slot) -> Option<Generation> {
         match placement.owner_of(|| slot) {
             Owner::Here(generation) => Some(generation),
@@ -42,13 +42,14 @@ impl TrueSeal {
         Self::generation(&self.placement, self.slot(key)).is_some()
     }
 
-    /// Whether this node may start anything for the inbox.
+    /// Whether this node may start work on the inbox: it owns the inbox, and has not lapsed.
     #[inline]
     pub(super) fn serves(&self, key: Key) -> bool {
         if !self.placement.is_shared() {
             return true;
         }
-        // A loaded inbox is stopped when its slot goes, so it needs no hash.
+        // An inbox is unloaded when its slot leaves this node, so a loaded one is known to be ours without hashing its
+        // name to find the slot.
         !self.placement.is_lapsed() && (self.is_loaded(key) || self.owns(key))
     }
 
@@ -71,7 +72,7 @@ impl TrueSeal {
             }
         }
 
-        // Deliveries have waited while the node was lapsed.
+        // Nothing was delivered while the node was lapsed, so every session is flushed now.
         if old.is_lapsed() && !placement.is_lapsed() {
             for conn in self.sessions.ids() {
                 if let Some(session) = self.sessions.get_mut(conn) {

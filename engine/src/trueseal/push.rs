@@ -29,18 +29,19 @@ pub(super) enum ReplyTo {
     Session {
         shard: u32,
         conn: ConnId,
-        /// The push's place among the session's replies.
+        /// The push's index among all of the session's replies, which are sent in that order.
         number: u64,
     },
-    /// The node that has the session.
+    /// The push came from another node, which has the pusher's session and awaits a reply.
     Node(Caller),
 }
 
-/// Who waits for a push.
+/// Who waits for the outcome of a push, and how much the push counts until then.
 #[derive(Clone, Copy)]
 pub(super) struct Origin {
     pub(super) to: ReplyTo,
-    /// What the push counts against the session's and the shard's window.
+    /// What the push counts against its session's and its shard's limit on unanswered pushes: its bytes plus a fixed
+    /// amount.
     pub(super) cost: usize,
 }
 
@@ -50,13 +51,14 @@ pub(super) struct Push {
     pub(super) envelope: Bytes,
 }
 
-/// What one shard has for another after a turn.
+/// The mail that one shard sends another at the end of a turn.
 #[derive(Default)]
 pub(super) struct Transfer {
     pub(super) pushes: Vec<Push>,
     pub(super) outcomes: Vec<(Origin, Outcome)>,
     pub(super) sweep: Vec<super::sweep::SweepNote>,
-    /// New settings and pushes per second. Only the program sends them: see [`super::reconfigure`].
+    /// New settings, and the new limit on pushes per second. They come only from [`super::reconfigure`], never from
+    /// another shard.
     pub(super) settings: Option<(std::sync::Arc<super::Config>, f64)>,
 }
 
@@ -74,7 +76,8 @@ impl TrueSeal {
         if self.placement.is_shared() {
             let slot = self.slot(push.recipient);
             let is_here = Self::generation(&self.placement, slot).is_some();
-            // If the slot has just come to this node, a push must not overtake those that are still looking for its owner.
+            // If the inbox's slot has just come to this node, earlier pushes for it may still be on their way to its
+            // previous owner. This push is then refused, so that it does not overtake them.
             if self.placement.is_lapsed() || (is_here && self.remote_pushes.contains(slot)) {
                 let refused = RefusedPush::new(Reason::UNAVAILABLE, Cause::NodeNotServing);
                 self.answer(push.origin, Err(refused));

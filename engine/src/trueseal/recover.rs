@@ -1,8 +1,9 @@
 //! Dropping an inbox: when an invariant does not hold, when another node may have written it, or when its slot has gone. It
 //! is loaded again on its next use, and the relay goes on.
 //!
-//! A dropped inbox is replaced by an empty one that looks as if it were loading, so that new work waits. The load starts
-//! once the store has answered everything about the old one. An earlier load could miss a blob and reuse its id.
+//! A dropped inbox is replaced by a *stand-in*: an empty inbox that looks as if it were loading, so that new work
+//! waits. The load starts once the store has answered every request for the old inbox. An earlier load could miss a
+//! blob and reuse its id.
 
 use super::inbox::Inbox;
 use super::{Pending, TrueSeal};
@@ -15,16 +16,18 @@ use std::mem;
 /// Why an inbox was dropped.
 #[derive(PartialEq, Eq)]
 enum DropReason {
-    /// Its memory may differ from the store.
+    /// The inbox's state in memory may differ from the store.
     Distrusted,
-    /// Its slot has left this node, or changed its generation.
+    /// The inbox's cluster slot has left this node, or changed its generation.
     SlotGone,
 }
 
-/// The inboxes that are dropped, and what is left to do at the end of the turn.
+/// Tracks the inboxes whose state in memory was discarded (*dropped*), and what is left to do for them at the end of
+/// the turn.
 #[derive(Default)]
 pub(super) struct Recovery {
-    /// The inboxes that are replaced by a stand-in.
+    /// The dropped inboxes. Each is replaced by an empty stand-in that looks as if it were loading, so that new work
+    /// waits.
     dropped: BTreeMap<Key, DropReason>,
     /// The dropped inboxes that another thread writes to. They are not loaded until it has finished.
     held: BTreeSet<Key>,
@@ -41,7 +44,7 @@ impl Recovery {
         self.dropped.contains_key(&key)
     }
 
-    /// Whether the store has answered everything about the inboxes whose slot has gone.
+    /// Whether the store has answered every request for the inboxes whose cluster slot has left this node.
     pub(super) fn is_settled(&self) -> bool {
         !self
             .dropped
@@ -78,7 +81,8 @@ impl TrueSeal {
         self.recovery.is_new = true;
     }
 
-    /// Drops an inbox whose invariants do not hold. Even its list of sessions may be wrong.
+    /// Discards the state of an inbox for which the invariant `what` does not hold. Even its list of sessions may be
+    /// wrong, so the sessions to close are searched for among all of the shard's.
     pub(super) fn drop_inbox(&mut self, key: Key, what: &'static str) {
         if self.recovery.is_dropped(key) {
             return;
@@ -94,7 +98,8 @@ impl TrueSeal {
         self.recovery.report(what);
     }
 
-    /// Drops an inbox whose slot has gone. Pushes in the commit in flight still get its outcome.
+    /// Discards the state of an inbox whose cluster slot has left this node or changed its generation. Pushes in the
+    /// commit in flight still get that commit's outcome.
     pub(super) fn stop_inbox(&mut self, now: Now, key: Key, fx: &mut dyn Effects) {
         let Some(inbox) = self.inboxes.get_mut(&key) else {
             return;
@@ -105,10 +110,11 @@ impl TrueSeal {
         self.turn_away(now, *old, fx);
     }
 
-    /// Keeps an inbox out of memory. Returns whether the store has answered everything about it. Its sessions close, and
-    /// new work waits.
+    /// Keeps an inbox out of memory, so that another thread can write to it. Its sessions close, and new work waits.
+    /// Returns `false`, and does nothing, while a change or a load of the inbox is under way.
     pub(super) fn hold_inbox(&mut self, now: Now, key: Key, fx: &mut dyn Effects) -> bool {
-        // Changes of a dropped inbox would count as a broken invariant.
+        // The inbox must not be dropped while a batch changes it, because the commit would report that as a broken
+        // invariant.
         if self.in_use().contains(&key) {
             return false;
         }
@@ -187,8 +193,8 @@ impl TrueSeal {
         changes.map(|change| change.key).chain(loads).collect()
     }
 
-    /// Removes the stand-in of each dropped inbox that is neither in use nor held. The inbox is loaded again if anything
-    /// waits for it and this node serves it.
+    /// Removes the empty placeholder of each dropped inbox that has no change or load under way, and that no other
+    /// thread is writing to. The inbox is loaded again if anything waits for it and this node serves it.
     fn replace_stand_ins(&mut self, now: Now, fx: &mut dyn Effects) {
         let mut in_use = self.in_use();
         in_use.extend(&self.recovery.held);

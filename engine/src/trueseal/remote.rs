@@ -10,7 +10,8 @@ use drover_wire::trueseal::{Key, Reason, Variant};
 use minicbor::bytes::{ByteArray, ByteSlice};
 use minicbor::{Decode, Encode};
 
-/// The size limit of a message between nodes, without its envelope. It leaves room for fields of later releases.
+/// The size limit of a message between nodes, not counting the pushed envelope that it may carry. It leaves room for
+/// fields of later releases.
 const FIELDS_BYTES_MAX: usize = 4 << 10;
 /// The variants of the protocol. Between nodes, each is named by its index here.
 const VARIANTS: [Variant; 3] = [Variant::Tseal, Variant::Tsp, Variant::Unversioned];
@@ -34,7 +35,7 @@ enum Call<'a> {
         #[b(1)]
         envelope: &'a ByteSlice,
     },
-    /// Delete the expired blobs.
+    /// Asks the owner to delete the expired blobs of this device's inbox.
     #[n(1)]
     Sweep(#[n(0)] ByteArray<32>),
 }
@@ -85,7 +86,8 @@ pub(super) fn forward(conn: ConnId, device: Key, variant: Variant, fx: &mut dyn 
 }
 
 impl TrueSeal {
-    /// Sends a push to the node that serves its inbox. It stays in its session's and this shard's windows meanwhile.
+    /// Sends a push to the node that serves its inbox. Until the reply comes, the push still counts against the limits
+    /// of its session and of this shard on unanswered pushes.
     pub(super) fn call_push(&mut self, push: Push, slot: Slot, fx: &mut dyn Effects) {
         let request = codec::encode(&Call::Push {
             recipient: push.recipient.0.into(),

@@ -1,4 +1,4 @@
-//! A session of either kind: its frames, the replies it is owed in frame order, and its deadlines.
+//! A push or receive session: its frames, the replies it is owed in frame order, and its deadlines.
 
 use super::deliver::Receiver;
 use super::push::{Origin, Outcome, Push, RefusedPush, ReplyTo};
@@ -18,11 +18,13 @@ use std::mem;
 const WINDOW_REPLIES: usize = 256;
 /// A session is not read while it has this many bytes of pushes without an outcome.
 const WINDOW_BYTES: usize = 2 << 20;
-/// With this much outstanding on a shard, a session's window is one push. At twice as much, pushes are refused.
+/// Once a shard has this many bytes of pushes without an outcome, each session may have only one such push. At twice as
+/// much, pushes are refused.
 ///
-/// Senders are anonymous, so the shares are those of sessions: the ones with many outstanding pushes wait first.
+/// Senders are anonymous, so the limit is divided among sessions and not among senders: sessions with many outstanding
+/// pushes are paused first.
 pub(super) const SHARD_WINDOW_BYTES: usize = 64 << 20;
-/// How often progress is checked within the write stall limit.
+/// How many times a session's queued output is checked for progress within `Config::write_stall_ms`.
 const STALL_CHECKS: u64 = 16;
 
 const NO_INBOX: &str = "a receive session without its inbox";
@@ -39,7 +41,8 @@ enum Reply {
 /// Output that the socket has not taken yet.
 #[derive(Clone, Copy)]
 struct Backlog {
-    /// The number of messages that the outbox holds if nothing has left since `progress_ms`.
+    /// The number of messages that were in the outbox at `progress_ms`, plus those queued since. If the outbox holds
+    /// fewer, the output has made progress.
     messages: usize,
     progress_ms: u64,
 }
@@ -135,8 +138,8 @@ impl Session {
         self.backlog = None;
     }
 
-    /// Counts activity as progress of a forwarded session's output. That output waits on the accepting node, so the outbox
-    /// here does not show it leave, and that node reports its progress as activity.
+    /// Counts activity as progress of a forwarded session's output. That output waits on the node that has the socket,
+    /// so the outbox on this node does not show it leave. The other node reports progress as activity instead.
     pub(super) fn active(&mut self, now: Now) {
         if self.is_forwarded
             && let Some(backlog) = &mut self.backlog
@@ -155,7 +158,8 @@ impl Session {
         self.replies.len() >= WINDOW_REPLIES || self.unanswered_bytes >= bytes_max
     }
 
-    /// Moves the replies that are known to `run`, until it has `room` messages.
+    /// Encodes the session's replies into `run`, in order, until `run` has `room` messages or a push still awaits its
+    /// outcome.
     fn send_replies(
         &mut self,
         conn: ConnId,
@@ -335,7 +339,8 @@ impl TrueSeal {
                     return Flow::Pause;
                 };
 
-                // Only one acknowledgement per session waits for the inbox to load.
+                // The session is paused while its inbox loads, so that at most one of its acknowledgements waits for
+                // the load.
                 session.is_paused = inbox.waiters.is_some();
                 let flow = if session.is_paused {
                     Flow::Pause
@@ -368,7 +373,8 @@ impl TrueSeal {
         }
     }
 
-    /// Queues the session's next page and its replies, then resumes or closes it.
+    /// Queues the session's next page of blobs and its replies for sending, then resumes or closes the session if that
+    /// is due.
     pub(super) fn flush(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         let Some(session) = self.sessions.get_mut(conn) else {
             return;
@@ -416,7 +422,8 @@ impl TrueSeal {
             return;
         }
 
-        // A push session has its deadline, and needs watching only when its outbox is full.
+        // Queued output is watched for a stall. A push session ends at a fixed deadline anyway, so it is watched only
+        // when its outbox is full.
         let queued = MESSAGES_MAX - room + messages;
         if queued == MESSAGES_MAX || (queued > 0 && session.receiver.is_some()) {
             let before = Backlog {

@@ -6,15 +6,19 @@ use drover_storage::log::IndexEntry;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// An expired blob counts for at most this much longer.
+/// The width of the periods into which blobs are grouped by expiry time. A blob counts against the limit for at most
+/// this long after it has expired.
 const PERIOD_MS: u64 = 2_000;
-/// What the embedded store writes beside an envelope, rounded up, if the blob is alone in its inbox and its commit.
+/// The bytes that the embedded store writes in addition to an envelope, rounded up, for a blob that is alone in its
+/// inbox and in its commit.
 pub(super) const BLOB_OVERHEAD_BYTES: u64 = 300;
-/// Overhead that even the smallest limit allows, so that it does not refuse every blob.
+/// The least room for the blobs' overhead ([`BLOB_OVERHEAD_BYTES`] each), so that a very small limit does not refuse
+/// every blob.
 const OVERHEAD_BYTES_MIN: u64 = 64 << 10;
 
-/// A budget shared by all shards. Envelope bytes must fit in it, and so must, separately, the overhead of their blobs and
-/// inboxes. Live blobs therefore take at most twice the limit, however small they are. Clones share what is used.
+/// A limit on the size of all inboxes together, shared by all shards. The envelope bytes must fit in it, and so must,
+/// separately, the store's overhead for their blobs and inboxes. Live blobs therefore take at most twice the limit,
+/// however small they are. Clones share one count of what is used.
 #[derive(Clone, Debug)]
 pub struct StoreLimit {
     max: Usage,
@@ -53,7 +57,7 @@ impl Used {
 }
 
 impl StoreLimit {
-    /// An unused budget.
+    /// Creates a limit of `bytes_max` against which nothing is counted yet.
     pub fn new(bytes_max: u64) -> Self {
         Self {
             max: Usage {

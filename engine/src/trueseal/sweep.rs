@@ -1,5 +1,5 @@
-//! The sweep loads each stored inbox in turn, which deletes its expired blobs. The [`Lister`] hands the inboxes out, and a
-//! shard visits its share a few at a time.
+//! The sweep loads each stored inbox in turn, which deletes its expired blobs. The [`Lister`] lists the inboxes a page
+//! at a time, and mails each shard those that it owns (its *share*). The shard visits them a few at a time.
 
 use super::inbox::Waiter;
 use super::{Config, Pending, TrueSeal};
@@ -20,16 +20,16 @@ const VISITS_MAX: usize = 32;
 pub(super) enum SweepNote {
     /// The inboxes of a page that the receiving shard is to visit.
     Share(Vec<Key>),
-    /// The sending shard has visited its share.
+    /// The sending shard has visited all inboxes that it was given.
     Done,
 }
 
-/// The position of a sweep.
+/// One shard's progress in the sweep for expired blobs.
 pub(super) struct Sweep {
     pub(super) lister: Lister<Key, Stream>,
-    /// The rest of this shard's share.
+    /// The inboxes that this shard was given for the sweep, and has yet to visit.
     inboxes: Vec<Key>,
-    /// The number of the share's inboxes that are being loaded.
+    /// The number of inboxes that were taken from `inboxes` and are still being loaded.
     visits: usize,
 }
 
@@ -45,7 +45,7 @@ impl Sweep {
 }
 
 impl TrueSeal {
-    /// Lists the next page and calls other nodes, as far as that is due.
+    /// Lists the next page of stored inboxes, and asks other nodes to sweep theirs, as far as either is due.
     pub(super) fn advance_listing(&mut self, now: Now, fx: &mut dyn Effects) {
         if let Some(after) = self.sweep.lister.next_page(now) {
             let request = Request::Streams {
@@ -101,8 +101,9 @@ impl TrueSeal {
         }
     }
 
-    /// Visits an inbox for another node, or without a caller for this shard's share. Returns whether the visit is over;
-    /// otherwise [`Self::visited`] follows the load.
+    /// Deletes an inbox's expired blobs, loading the inbox if necessary. `caller` is the node that asked for this, or
+    /// `None` for this node's own sweep. Returns whether the visit is over; otherwise [`Self::visited`] is called after
+    /// the load.
     pub(super) fn visit(&mut self, now: Now, key: Key, caller: Option<Caller>, fx: &mut dyn Effects) -> bool {
         if self.draining || !self.serves(key) {
             return true;

@@ -1,11 +1,12 @@
-//! What the program needs to know to add an inbox to a running relay.
+//! What code outside the engine needs to know to add an inbox to a running relay.
 
 use super::{config, placement};
 use drover_storage::RealmId;
 use drover_wire::id::Hash;
 use drover_wire::trueseal::Key;
 
-/// The number and id of a record that precedes the blobs while they are added. An inbox that is loaded with it is emptied.
+/// The sequence number and id of the marker record that precedes an inbox's blobs while they are imported. If an inbox
+/// still has the marker when it is loaded, the import did not finish, and the inbox is emptied.
 pub const UNFINISHED: (u64, Hash) = (0, Hash([0; 32]));
 
 /// The realm of a device's inbox.

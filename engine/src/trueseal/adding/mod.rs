@@ -1,8 +1,9 @@
 //! Checks and writes a TrueSeal inbox.
 //!
-//! Blobs keep their ids if the device cannot have seen those here. They are then written under a mark that has the relay
-//! delete them, and the last write removes that mark. Otherwise they are *merged*: those that the inbox lacks are appended
-//! under new ids. That touches nothing that the inbox holds, and can be repeated.
+//! Blobs keep their ids if the device cannot have seen those ids from this relay. They are then written behind a marker
+//! record ([`UNFINISHED`]), which makes the relay delete them if the import crashes, and the last write removes that
+//! marker. Otherwise they are *merged*: the blobs that the inbox lacks are appended under new ids. Merging touches
+//! nothing that the inbox holds, and can be repeated.
 
 pub mod runs;
 
@@ -17,7 +18,8 @@ use drover_wire::trueseal::Key;
 use runs::Run;
 use std::collections::HashMap;
 
-/// The realm of the step that [raises the floor](raise_floor) of the inboxes.
+/// The realm name of the import step that calls [`raise_floor`], so that new blob ids are higher than all imported
+/// ones.
 pub const FLOOR_REALM: &str = "trueseal:floor";
 /// Limits of one read of an inbox's blobs.
 const PAGE_BLOBS: usize = 256;
@@ -27,7 +29,7 @@ const PAGE_BYTES: usize = 256 << 10;
 #[derive(PartialEq)]
 enum Content {
     Nothing,
-    /// What a crash has left of an import. Nobody has seen it.
+    /// Blobs of an import that crashed before it had finished. No device has seen them.
     Unfinished,
     Blobs,
 }
@@ -41,7 +43,7 @@ fn content(target: &Target<'_>, stream: Stream) -> Result<Content, Problem> {
     })
 }
 
-/// Sets `found` to the run that `item` names, unless an earlier item has named one.
+/// Sets `found` to the progress of the import run that `item` names, unless an earlier item has named one.
 fn find_run(target: &Target<'_>, item: Item<'_>, found: &mut Option<Run>) -> Result<(), Problem> {
     if found.is_none() {
         *found = Run::named_by(item, target)?;
@@ -49,8 +51,8 @@ fn find_run(target: &Target<'_>, item: Item<'_>, found: &mut Option<Run>) -> Res
     Ok(())
 }
 
-/// Checks whether the inbox can be added. An inbox exists while it holds a blob. A repeated command names its run, and only
-/// asks whether that run has added the inbox.
+/// Checks whether the inbox can be added. It counts as existing while it holds a blob. When an import is repeated,
+/// `frames` names the import run, and the only check is whether that run has added the inbox already.
 pub fn check(target: &Target<'_>, key: Key, frames: &Frames) -> Result<(), Problem> {
     let mut repeated = None;
     frames.items(|item, _| find_run(target, item, &mut repeated))?;
@@ -139,7 +141,8 @@ fn merge(mut target: Target<'_>, stream: Stream, frames: &Frames, mut last: u64)
     target.flush(None)
 }
 
-/// Identifies a blob under any id. `expiry` is the id in its index entry.
+/// A hash that identifies a blob whatever its blob id. `expiry` is the `id` field of its index entry, which encodes the
+/// expiry time.
 fn fingerprint(expiry: &Hash, envelope: &[u8]) -> Hash {
     Hash::of(&[&expiry.0, envelope])
 }
@@ -160,7 +163,7 @@ fn fingerprints(target: &Target<'_>, stream: Stream) -> Result<HashMap<Hash, u32
     Ok(counts)
 }
 
-/// Makes new blob ids higher than all that the source has given out.
+/// Makes new blob ids higher than all that the relay from which the data is imported has given out.
 pub fn raise_floor(mut target: Target<'_>, frames: &Frames) -> Result<(), Problem> {
     frames.items(|item, chunk| match item {
         Item::Head(stream, _) if Some(stream) == Kind::INBOX.floor() => target.push(item, chunk),

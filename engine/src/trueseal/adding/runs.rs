@@ -1,8 +1,9 @@
 //! What the store remembers of an unfinished *run*: one `drover import --add` and its repetitions.
 //!
-//! A workspace shows by its salt that it came from a file, and a namespace by the keys of its queues. An inbox shows nothing
-//! once its device has emptied it. So inboxes are added in the order of their keys, and a realm of the run notes how far
-//! that has come. The note is in the store, because it must not outlive the inboxes if the store is replaced.
+//! A repeated import must recognise what it has already added. A Weald workspace shows by its salt that it came from
+//! the file, and a Skald namespace by the keys of its queues. An inbox shows nothing once its device has emptied it. So
+//! inboxes are added in the order of their keys, and the run has a realm of its own that notes the last inbox added.
+//! The note is in the store, because it must not outlive the inboxes if the store is replaced.
 
 use crate::core::adding::{Problem, Target, invalid};
 use bytes::Bytes;
@@ -22,17 +23,18 @@ const NOTE_BEGIN: u8 = 0;
 const NOTE_ADDED: u8 = 1;
 const NOTE_END: u8 = 2;
 
-/// The realm of a run.
+/// The realm in which the import run of this name notes its progress.
 pub fn realm(name: &str) -> RealmId {
     RealmId(format!("{PREFIX}{name}").into())
 }
 
-/// Whether this is the realm of a run.
+/// Whether this realm holds the progress of an import run, as opposed to a tenant.
 pub fn is_run(realm: &str) -> bool {
     realm.starts_with(PREFIX)
 }
 
-/// The item that names the run in the data of an inbox. Earlier releases ignore it.
+/// The archive item that is sent with an inbox's data to say which import run it belongs to. `run` is that run's realm.
+/// Earlier releases ignore the item.
 pub fn item(run: &RealmId) -> Item<'_> {
     Item::Control {
         partition: &run.0,
@@ -41,19 +43,21 @@ pub fn item(run: &RealmId) -> Item<'_> {
     }
 }
 
-/// The data of an `Add` step for a run's realm. Earlier releases refuse that step.
+/// A report of an import run's progress. It is sent as the data of an `Add` step whose realm is the run's own. Earlier
+/// releases refuse that step.
 #[derive(Clone, Copy)]
 pub enum Note {
-    /// The run begins, unless it has begun already.
+    /// The import run begins. The first such note stores the highest blob id that inboxes have had so far, and a
+    /// repeated one changes nothing.
     Begin,
-    /// This inbox and all before it are added.
+    /// This inbox, and all inboxes of the import with lower keys, have been added.
     Added(Key),
-    /// The run is forgotten.
+    /// The import run has ended, and its stored progress is deleted.
     End,
 }
 
 impl Note {
-    /// The data of the step.
+    /// Encodes the note as the data of an `Add` step, which [`note()`] stores.
     pub fn encode(self) -> Vec<u8> {
         match self {
             Self::Begin => vec![NOTE_BEGIN],
@@ -86,16 +90,17 @@ pub fn note(target: &Target<'_>, data: &[u8]) -> Result<(), Problem> {
     target.commit(target.main(), batch)
 }
 
-/// What is noted of a run.
+/// The stored progress of an unfinished import.
 #[derive(Default)]
 pub(super) struct Run {
-    /// The floor of the inboxes before the run raised it. Any device may have seen the blob ids up to this one here.
+    /// The store's floor for blob ids, above which new ids are given out, as it was before the import raised it. Any
+    /// device may have seen ids up to this one from this relay.
     pub(super) floor: u64,
     last_inbox: Option<[u8; 32]>,
 }
 
 impl Run {
-    /// The run that an [`item`] names; `None` for any other item.
+    /// Loads the progress of the import run that an [`item`] names. Returns `None` for any other archive item.
     pub(super) fn named_by(item: Item<'_>, target: &Target<'_>) -> Result<Option<Self>, Problem> {
         let partition = match item {
             Item::Control { partition, .. } if is_run(partition) => {
