@@ -12,7 +12,8 @@ use drover_wire::weald::error::{Code, Detail};
 use minicbor::bytes::{ByteArray, ByteSlice};
 use minicbor::{Decode, Encode};
 
-/// The longest call or reply, in bytes. The largest are a JOIN's body, which is one client message, and its bundles.
+/// The most bytes in a request to another node, or in its reply. The largest request carries a JOIN's body, which is
+/// one client message, and the largest reply carries an invite's bundles.
 pub(crate) const CALL_BYTES_MAX: usize = 8 << 20;
 
 /// The longest realm id or source address that another node may name, in bytes.
@@ -29,7 +30,8 @@ pub(crate) enum Call<'a> {
         #[n(1)]
         device: ByteArray<32>,
     },
-    /// `Request::Join`. Answered by `ControlReply`.
+    /// A client's JOIN, for the node that serves the realm. `source` is the client's address. Answered by
+    /// `ControlReply`.
     #[n(1)]
     Join {
         #[b(0)]
@@ -39,13 +41,15 @@ pub(crate) enum Call<'a> {
         #[b(2)]
         body: &'a ByteSlice,
     },
-    /// `Request::Query`. Answered by `ControlReply`.
+    /// A client's ACCESS with an empty body, which asks for the state of the realm's access set. Answered by
+    /// `ControlReply`.
     #[n(2)]
     Query {
         #[b(0)]
         realm: &'a str,
     },
-    /// `Request::Publish`, with the groups' ids back to back. Answered by `ControlReply`.
+    /// A client's ACCESS that publishes an access set. `groups` holds the ids that it named in CONNECT, back to back.
+    /// Answered by `ControlReply`.
     #[n(3)]
     Publish {
         #[b(0)]
@@ -55,22 +59,25 @@ pub(crate) enum Call<'a> {
         #[b(2)]
         groups: &'a ByteSlice,
     },
-    /// Which of the node's workspaces the device is founding. Answered by `FoundingReply`.
+    /// Asks which of the node's workspaces the device is founding, that is, joining as its first member. Answered by
+    /// `FoundingReply`.
     #[n(4)]
     Founding {
         #[n(0)]
         device: ByteArray<32>,
     },
-    /// The former owner has committed a record after it stopped the realm, so the absent devices are still to be woken.
+    /// Asks the realm's new owner to wake its absent devices. The former owner sends this for a record whose commit
+    /// ended after it had stopped serving the realm.
     #[n(5)]
     Wake {
         #[b(0)]
         realm: &'a str,
-        /// `Category::bit`.
+        /// The kind of event that the wake is for, as returned by `Category::bit`.
         #[n(1)]
         category: u8,
     },
-    /// What the former owner had counted and not saved when it stopped the realm.
+    /// Usage for the realm's owner to add to its totals, such as what the former owner had counted and not saved when
+    /// it stopped serving the realm.
     #[n(6)]
     Used {
         #[b(0)]
@@ -78,7 +85,8 @@ pub(crate) enum Call<'a> {
         #[n(1)]
         totals: Totals,
     },
-    /// The leader of a collector pass has the realm swept. Answered by its progress.
+    /// The node that leads a collector pass asks the realm's owner to delete its expired records and media. The reply
+    /// tells how far that sweep has come.
     #[n(16)]
     Sweep {
         #[b(0)]
@@ -86,10 +94,11 @@ pub(crate) enum Call<'a> {
         #[n(1)]
         depth: Depth,
     },
-    /// The leader of the collector begins a listing pass. Answered by whether the restore marker was set.
+    /// A collector pass that lists the object store is beginning. The called node counts down the restore marker, which
+    /// protects unreferenced media objects after an import, and replies whether it was set.
     #[n(17)]
     SpendRestoreMarker,
-    /// The leader of the collector has ended a pass.
+    /// The node that led a collector pass over all workspaces reports that the pass has ended.
     #[n(18)]
     PassEnded,
 }
@@ -116,7 +125,8 @@ enum ControlReply<'a> {
     Join(#[b(0)] &'a ByteSlice, #[b(1)] Option<&'a str>),
     #[n(1)]
     Access(#[b(0)] &'a ByteSlice),
-    /// A refusal. Those of JOIN and ACCESS have no other details than a number or a hash.
+    /// The request was refused. A refusal of JOIN or ACCESS can have only a number or a hash as its detail, so no other
+    /// kind is encoded.
     #[n(2)]
     Refused {
         #[b(0)]
@@ -181,7 +191,8 @@ pub(crate) fn decode_response(reply: &[u8]) -> Option<ControlResponse> {
     })
 }
 
-/// The cause that another node has named. It may run a release with other causes, or with none.
+/// Looks up the cause of a refusal that another node has sent by name. That node may run a release that has other
+/// causes or sends none, so an unknown or missing name becomes `Cause::RefusedByOwner`.
 pub(crate) fn owners_cause(name: Option<&str>) -> Cause {
     name.and_then(Cause::named).unwrap_or(Cause::RefusedByOwner)
 }

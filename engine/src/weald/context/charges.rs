@@ -1,5 +1,5 @@
-//! Checks what a client stores against its workspace's limits (docs/reference/hosting.md). Every control commit of a client passes
-//! here, and so does every record that does not fit the log.
+//! Checks what a client stores against its workspace's limits (docs/reference/hosting.md). Every commit of control
+//! records for a client is checked here, and so are the bytes per minute of HANDSHAKEs.
 
 use super::env::Env;
 use crate::core::Cause;
@@ -16,14 +16,16 @@ pub(crate) fn over_bytes(code: Code, limit: u64, bytes: u64, retry_after_s: u32,
     Refusal::number(code, limit, cause).after(if bytes > limit { 0 } else { retry_after_s })
 }
 
-/// What a control commit takes of the ingress limit. Founding a workspace takes nothing, so no limit is too low for it.
+/// The bytes that a commit of control records counts against the workspace's limit on incoming bytes per minute.
+/// Commits before the first access set count as 0, so that no limit is too low to found a workspace.
 fn ingress_of(realm: &Realm, commit: &Sizes) -> u64 {
     let is_founded = realm.chain.head.is_some();
     if is_founded { commit.written() } else { 0 }
 }
 
 impl Env {
-    /// Checks that these bytes fit the workspace's ingress limit in this minute. The caller adds them.
+    /// Checks that `bytes` fit the workspace's limit on incoming bytes in this minute. It does not count them: the
+    /// caller adds them to `realm.ingress`.
     pub(crate) fn require_ingress(&self, realm: &Realm, bytes: u64, purpose: Purpose) -> Result<(), Refusal> {
         let own_limit = realm.terms.ingress_bytes_per_minute;
         let Some(limit) = own_limit.or(self.config.workspace_ingress_bytes_per_minute) else {
@@ -45,8 +47,9 @@ impl Env {
         ))
     }
 
-    /// Checks a control commit against the workspace's limits on control records and ingress. The realm's census must be
-    /// complete. A commit that adds nothing fits even if the records are over their limit.
+    /// Checks a commit of control records against the workspace's limits on the size of those records and on incoming
+    /// bytes per minute. The realm's stored records must have been counted (its *census*), or the commit is refused. A
+    /// commit that adds nothing fits even if the records are over their limit.
     pub(crate) fn require_control_room(
         &self,
         realm: &mut Realm,
@@ -72,7 +75,7 @@ impl Env {
         self.require_ingress(realm, ingress_of(realm, commit), purpose)
     }
 
-    /// Adds a control commit to this minute's ingress.
+    /// Counts a commit of control records against the workspace's incoming bytes in this minute.
     pub(crate) fn charge_ingress(&self, realm: &mut Realm, commit: &Sizes) {
         let bytes = ingress_of(realm, commit);
         realm.ingress.add(self.now.wall_ms, bytes);

@@ -1,4 +1,5 @@
-//! What all parts of a shard may read, and none may change.
+//! The time, settings and place in the cluster that all of Weald's components on a shard may read, and that only
+//! `Weald` itself changes.
 
 use super::call::NAME_BYTES_MAX;
 use super::origin::Origin;
@@ -49,17 +50,19 @@ impl Challenges {
     }
 }
 
-/// The realms that a shard [holds](crate::core::Rules::hold), each with whoever waits for its writes to end.
+/// The realms that a shard [holds](crate::core::Rules::hold): it keeps them out of memory so that another thread, such
+/// as an import, can write to them. Each has the callback, if not called yet, that waits for the shard's own writes to
+/// end.
 #[derive(Default)]
 pub(crate) struct Holds(Vec<(RealmId, Option<Held>)>);
 
 impl Holds {
-    /// Adds a hold. `reply` is called by the next [`Self::settled`].
+    /// Starts keeping `realm` out of memory. `reply` is called by the next [`Self::settled`].
     pub(crate) fn add(&mut self, realm: RealmId, reply: Held) {
         self.0.push((realm, Some(reply)));
     }
 
-    /// Ends every hold of this realm.
+    /// Stops keeping this realm out of memory, however often that was asked for.
     pub(crate) fn remove(&mut self, realm: &RealmId) {
         self.0.retain(|(held, _)| held != realm);
     }
@@ -68,12 +71,14 @@ impl Holds {
         self.0.iter().any(|(held, _)| held == realm)
     }
 
-    /// Whether this node still serves every held realm. A slot must not be handed over while a realm of it is being written.
+    /// Whether this node still owns every realm that is held for another thread's writes. A realm's slot must not be
+    /// handed to another node while those writes go on.
     pub(crate) fn are_served(&self, placement: &Placement) -> bool {
         self.0.iter().all(|(realm, _)| placement.is_here(realm))
     }
 
-    /// Tells all who wait that their realm is held. Call it once every request from before the holds has been answered.
+    /// Tells the waiting threads that they may now write to their realms. Call it once every store request from before
+    /// the holds has been answered.
     pub(crate) fn settled(&mut self) {
         for reply in self.0.iter_mut().filter_map(|(_, reply)| reply.take()) {
             reply(true);
@@ -81,8 +86,8 @@ impl Holds {
     }
 }
 
-/// A shard's time, settings and place in the cluster. Parts get it by shared reference: through it they can only count,
-/// log, and update the directory.
+/// A shard's time, settings and place in the cluster. Weald's components (the log, control, objects and so on) get it
+/// by shared reference: through it they can only count, log, and update the relay's directory of names.
 pub(crate) struct Env {
     /// This shard's number, of `config.shards`.
     pub(crate) shard: usize,
@@ -104,7 +109,8 @@ pub(crate) struct Env {
 }
 
 impl Env {
-    /// The generation under which this node serves the realm. `None` if it does not, has lapsed, or holds the realm.
+    /// The ownership generation under which this node serves the realm. Returns `None` if another node owns it, if this
+    /// node's lease is overdue, or if the realm is kept out of memory for another thread's writes.
     pub(crate) fn serving(&self, realm: &RealmId) -> Option<Generation> {
         match self.placement.owner(realm) {
             Owner::Here(generation) if !self.is_lease_overdue() && !self.holds.has(realm) => Some(generation),
@@ -117,7 +123,8 @@ impl Env {
         !matches!(self.placement.owner(realm), Owner::Here(_))
     }
 
-    /// The realm that another node has named, if it belongs to this shard and is served here.
+    /// Checks a realm id that another node has sent. Returns it if the realm belongs to this shard and is served by
+    /// this node.
     pub(crate) fn own_realm(&self, name: &str) -> Option<RealmId> {
         if name.len() > NAME_BYTES_MAX {
             return None;
@@ -146,7 +153,8 @@ impl Env {
         self.refusals.refused(self.now.mono_ms, limit, setting);
     }
 
-    /// Counts an error, and logs the fixed limits that its cause identifies.
+    /// Counts an error sent to a client. If its cause is the fixed limit on wake registrations or on BLOB requests,
+    /// also logs that the limit was reached.
     pub(crate) fn note_error(&self, refusal: &Refusal) {
         self.metrics.count_error(refusal.code);
         let limit = match refusal.cause {

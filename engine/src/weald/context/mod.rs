@@ -1,4 +1,5 @@
-//! What a part is given besides its own state and a realm.
+//! What a part is given besides its own state and a realm. A *part* is one of the components that `Weald` owns on a
+//! shard, such as `Control`, `Objects` or `Tenants`.
 //!
 //! A part reads its surroundings in [`Env`], and calls nothing above itself. It lists what is to be done in its
 //! [`Context`], as [`Step`]s. The shard carries them out in that order as soon as the part has returned, within the same
@@ -27,26 +28,29 @@ use std::ops::Deref;
 /// The callback for an operator request. It is called once, on the shard's thread.
 pub type Reply<T> = Box<dyn FnOnce(T) + Send>;
 
-/// State that one part of the protocol owns on a shard.
+/// One of Weald's components on a shard, such as `Control` or `Objects`. The implementing type is that component's
+/// state.
 pub(crate) trait Part: Sized + 'static {
-    /// What the part has to tell the parts above or beside it.
+    /// The messages that this component sends to others, which it cannot call directly. The router delivers them.
     type Notice;
-    /// The state of a lower part that this part may read.
+    /// State of another component that this one may read, through `Context::reads`.
     type Reads;
 }
 
-/// How a part continues once a result has arrived.
+/// A callback for the result `T` of an asynchronous request. It is given the state of the component `P` again.
 pub(crate) type Continuation<P, T> = Box<dyn FnOnce(&mut P, T, &mut Context<'_, P>) + Send>;
 
-/// How a realm's running operation continues.
+/// A callback that continues a realm's running operation with the result `T`. It is given the state of the component
+/// `P` and the realm again.
 pub(crate) type InRealm<P, T> = Box<dyn FnOnce(&mut P, &mut Realm, T, &mut Context<'_, P>) + Send>;
 
-/// Records in the order asked; `None` for an absent one.
+/// The result of reading several records: their values in the order of the keys, with `None` for an absent one.
 pub(crate) type Values = Result<Vec<Option<Bytes>>, StoreError>;
 
 type Effect = Box<dyn FnOnce(&mut dyn Effects)>;
 
-/// One thing that a part wants done. Each is described at the method of [`Context`] that adds it.
+/// One action that a component has asked for, and that the router carries out once the component has returned. Each
+/// variant is described at the method of [`Context`] that adds it.
 pub(crate) enum Step<P: Part> {
     Effect(Effect),
     Tell(P::Notice),
@@ -71,7 +75,8 @@ pub(crate) enum Step<P: Part> {
     Discard(RealmIdx, Partition, Vec<Write>),
 }
 
-/// A part's access to time, effects and the store. It dereferences to [`Env`].
+/// What the component `P` uses to read the time and settings, and to ask for effects and store requests. It
+/// dereferences to [`Env`].
 pub(crate) struct Context<'a, P: Part> {
     pub(crate) env: &'a Env,
     pub(crate) reads: &'a P::Reads,
@@ -110,12 +115,12 @@ impl<'a, P: Part> Context<'a, P> {
         self.effect(move |_| reply(answer));
     }
 
-    /// Has the shard pass something on to another part.
+    /// Sends a notice to another component. The router delivers it after this component has returned.
     pub(crate) fn tell(&mut self, notice: P::Notice) {
         self.steps.push(Step::Tell(notice));
     }
 
-    /// Answers the frame that a connection of this shard waits for.
+    /// Sends the answer that a connection of this shard is waiting for, and resumes reading that connection.
     pub(crate) fn answer(&mut self, conn: ConnId, out: Outbound) {
         self.steps.push(Step::Answer(conn, out));
     }
@@ -165,7 +170,7 @@ impl<'a, P: Part> Context<'a, P> {
             .push(Step::CallNode(to, codec::encode(call), Box::new(then)));
     }
 
-    /// Queues an operation behind the realm's others.
+    /// Adds a control operation to the end of the realm's queue. A realm runs one operation at a time.
     pub(crate) fn enqueue(&mut self, realm: RealmIdx, op: impl Operation<Part = P>) {
         self.steps.push(Step::Enqueue(realm, Box::new(op)));
     }
@@ -197,7 +202,8 @@ impl<'a, P: Part> Context<'a, P> {
             .push(Step::AwaitAnswer(realm, requester, request, Box::new(then)));
     }
 
-    /// Claims directory names for the running operation, and calls `then` with the owner of each.
+    /// Claims relay-wide names, such as group ids, for the realm of the running operation. The first claim of a name
+    /// wins, so `then` is called with the realm that owns each name afterwards.
     pub(crate) fn claim(
         &mut self,
         realm: &Realm,
@@ -256,7 +262,7 @@ impl<'a, P: Part> Context<'a, P> {
 /// One control operation. It decides from the realm's in-memory state, commits atomically, and responds once the commit is
 /// durable. A realm runs one at a time, so no control record changes between a decision and its answer.
 pub(crate) trait Operation: Send + 'static {
-    /// The part that it belongs to.
+    /// The component whose state the operation is given.
     type Part: Part;
 
     /// Who is notified if the operation fails.

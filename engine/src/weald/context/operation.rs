@@ -13,7 +13,7 @@ use drover_wire::weald::error::Code;
 pub(crate) enum Requester {
     /// A connection, and the error it gets if the store fails.
     Client(Origin, Code),
-    /// The collector, at this step.
+    /// The collector, which deletes expired records. The value is the step that its sweep of the realm has reached.
     Collector(Sweep),
     /// Background work whose failure is not reported.
     Background,
@@ -31,16 +31,16 @@ pub(crate) struct Commit {
     pub(crate) batch: ControlBatch,
     /// The partition to commit in. `None` stands for the realm's main partition.
     pub(crate) partition: Option<Partition>,
-    /// The client's error if another realm owns one of the names ([`Commit::on_conflict`]).
+    /// The client's error if another realm owns a relay-wide name that the commit claims ([`Commit::on_conflict`]).
     pub(crate) conflict: Option<Refusal>,
-    /// Decides how the workspace's limits apply. `None` if they do not.
+    /// What the commit is for, which decides how far it may exceed the workspace's limits. `None` exempts it from them.
     pub(crate) purpose: Option<Purpose>,
-    /// A name to claim before the commit ([`Commit::after_claim`]).
+    /// A relay-wide name, such as an invite token, to claim for the realm before the commit ([`Commit::after_claim`]).
     pub(crate) claim: Option<DirectoryKey>,
 }
 
 impl Commit {
-    /// A commit in the realm's main partition. A client's is charged to the workspace.
+    /// A commit in the realm's main partition. If a client has requested it, it counts against the workspace's limits.
     pub(crate) fn new(requester: impl Into<Requester>, batch: ControlBatch) -> Self {
         let requester = requester.into();
         Self {
@@ -70,26 +70,29 @@ impl Commit {
         self
     }
 
-    /// Lets the commit use the allowances of this purpose.
+    /// Says what the commit is for. Some purposes, such as removing a device, may exceed the workspace's limits by a
+    /// margin.
     pub(crate) fn for_purpose(mut self, purpose: Purpose) -> Self {
         self.purpose = Some(purpose);
         self
     }
 
-    /// Exempts the commit from all limits. This is only for a commit that stores no more however often it is repeated.
+    /// Exempts the commit from all limits. Use this only if repeating the commit cannot make the stored data grow.
     pub(crate) fn exempt(mut self) -> Self {
         self.purpose = None;
         self
     }
 
-    /// Claims a name for the realm first, once the limits have allowed the commit.
+    /// Has a relay-wide name claimed for the realm before the commit is made, but only after the limits have allowed
+    /// the commit.
     pub(crate) fn after_claim(mut self, name: DirectoryKey) -> Self {
         self.claim = Some(name);
         self
     }
 
-    /// Responds with `refusal` if another realm owns the claimed name, or one of the batch's. Without this, a refused commit
-    /// means that memory and store disagree, and the realm is reloaded.
+    /// Responds with `refusal` if another realm owns the name given to [`Self::after_claim`], or a name that the batch
+    /// enters in the directory. Without this, a refused commit means that memory and store disagree, and the realm is
+    /// reloaded.
     pub(crate) fn on_conflict(mut self, refusal: Refusal) -> Self {
         self.conflict = Some(refusal);
         self

@@ -12,7 +12,8 @@ pub(crate) struct Origin {
 }
 
 impl Origin {
-    /// The shard of a request from another node. Its `conn` holds the bits of the [`Caller`], and names no connection.
+    /// The value of `shard` that marks a request from another node. `conn` then holds the bits of the [`Caller`], and
+    /// names no connection.
     const OTHER_NODE: usize = usize::MAX;
 
     /// The origin of a request that another node has sent as a call.
@@ -33,7 +34,7 @@ impl Origin {
     }
 }
 
-/// The body of the response frame.
+/// The body of the frame that answers a JOIN or an ACCESS.
 #[derive(Debug)]
 pub(crate) enum ResponseBody {
     Join(Vec<u8>),
