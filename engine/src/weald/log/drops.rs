@@ -5,11 +5,13 @@
 //! the group must not be frozen.
 //!
 //! A request is validated in one step, in memory. Only a DROP changes what is below its barrier, and a group runs one
-//! at a time, so it needs no place in the realm's operation queue. It deletes in parts, each committed with that turn's
-//! SENDs and the new log usage. After a crash the counts are correct, and repeating the request finishes it.
+//! at a time, so it needs no place in the realm's operation queue. It deletes in *parts* of bounded size, each
+//! committed with that turn's SENDs and the new log usage. After a crash the counts are correct, and repeating the
+//! request finishes it. A *run* is one DROP in progress.
 //!
-//! Anchors are stored permanently, in one partition per group, before anything is deleted. A request that lacks only its
-//! envelopes *announces* them, which makes room for them in a log that is at its limit.
+//! Anchors are stored permanently, in one partition per group, before anything is deleted. If a request is valid except
+//! that envelopes which it names are not stored yet, it *announces* them: a log that is at its limit then still accepts
+//! those envelopes.
 
 mod anchors;
 mod validation;
@@ -48,19 +50,21 @@ use validation::{named, validate};
 /// The envelopes that a DROP deletes, and its progress.
 #[derive(Debug, Default)]
 pub(crate) struct Deletion {
-    /// In ascending order of sequence number.
+    /// The envelopes to delete, in ascending order of sequence number.
     entries: Vec<IndexEntry>,
     /// How many of `entries` have been submitted to the store.
     taken: usize,
     /// How many of `entries` are durably deleted.
     deleted: usize,
-    /// Number of anchors below the barrier.
+    /// How many envelopes below the DROP's checkpoint are kept because they are anchors: checkpoints or snapshots that
+    /// a DROP has named.
     kept: u64,
 }
 
 impl Deletion {
-    /// Selects the entries below the barrier, except `anchors` (sequence numbers, ascending). This runs on the shard's
-    /// thread, so it makes one pass over the list, and none if no anchor is below the barrier.
+    /// Selects for deletion the entries with a sequence number below `barrier`, except those in `anchors` (sequence
+    /// numbers, ascending). This runs on the shard's thread, so it makes one pass over the list, and none if no anchor
+    /// is below `barrier`.
     pub(crate) fn below(barrier: u64, mut entries: Vec<IndexEntry>, anchors: &[u64]) -> Self {
         entries.truncate(entries.partition_point(|entry| entry.seq < barrier));
 
@@ -88,22 +92,25 @@ impl Deletion {
     }
 }
 
-/// The store operation that a run is waiting for.
+/// The store operation that a DROP in progress is waiting for.
 #[derive(Debug)]
 enum Stage {
-    /// Reading the group's anchors.
+    /// Reading the group's anchors: the checkpoints and snapshots that earlier DROPs have named, which are never
+    /// deleted.
     Anchors,
-    /// Listing the stream's index entries.
+    /// Listing the group's stored envelopes, to find those to delete.
     Listing {
-        /// Sequence numbers of the group's anchors, ascending.
+        /// The sequence numbers of the envelopes that must be kept (the group's anchors), ascending.
         anchors: Vec<u64>,
         writes: Vec<Write>,
     },
-    /// Committing the new anchors and the checkpoint.
+    /// Committing the record of the DROP's checkpoint, and the records that protect the envelopes it has named from
+    /// deletion.
     StoringAnchors(Deletion),
-    /// Deleting envelopes, one part per batch.
+    /// Deleting envelopes, a bounded number with each write batch.
     Deleting(Deletion),
-    /// Committing the checkpoint's new totals.
+    /// Committing the checkpoint's record with the new totals of deleted envelopes and bytes. The response is sent
+    /// afterwards.
     StoringTotals(Response),
 }
 
@@ -111,18 +118,21 @@ enum Stage {
 #[derive(Debug)]
 struct Run {
     conn: ConnId,
-    /// Where the group's anchors are, and the generation that writes to them carry.
+    /// The partition that records the group's checkpoints and the envelopes that must be kept. Writes to it carry
+    /// `generation`.
     partition: Partition,
     generation: Generation,
     named: HashSet<Hash>,
     checkpoint: Hash,
     progress: Checkpoint,
     stage: Stage,
-    /// The ticket of the run's latest read. It tells the answers to this run from those to an abandoned one.
+    /// The ticket of this DROP's latest store read. An answer with another ticket belongs to an abandoned DROP, and is
+    /// ignored.
     ticket: Ticket,
     /// Connections whose DROP for the same group is parked until this one ends.
     waiting: Vec<ConnId>,
-    /// The realm was dropped. The run only waits for its pending store request, then lets the next DROP start.
+    /// Set if the realm has left memory. This DROP then only waits for its pending store request, and lets the next one
+    /// start.
     abandoned: bool,
 }
 
@@ -132,14 +142,16 @@ pub(crate) struct Drops {
     runs: HashMap<GroupIdx, Run>,
     /// Groups with deletions not yet submitted to the store, served round-robin.
     queue: VecDeque<GroupIdx>,
-    /// Runs that have just ended. The caller takes them right after passing the log an answer or the end of a batch.
+    /// The DROPs that have just ended. The session code takes and answers them right after it has passed the log a
+    /// store answer or the end of a batch.
     pub(crate) ended: VecDeque<Ended>,
-    /// Commits that runs have just asked for. The caller takes them together with `ended`, and charges them to the
-    /// workspace like any other commit.
+    /// The commits that DROPs have just asked for. The session code takes them together with `ended`, and counts them
+    /// against the workspace's limits like any other commit.
     pub(crate) commits: VecDeque<AnchorCommit>,
 }
 
-/// A run's commit in its group's anchor partition.
+/// A commit that a DROP needs in the partition that records its group's checkpoints and anchors (the envelopes to
+/// keep).
 #[derive(Debug)]
 pub(crate) struct AnchorCommit {
     pub(crate) ticket: Ticket,
@@ -147,7 +159,8 @@ pub(crate) struct AnchorCommit {
     pub(crate) partition: Partition,
     pub(crate) generation: Generation,
     pub(crate) writes: Vec<Write>,
-    /// Whether the commit adds anchors. Otherwise it only updates the checkpoint's totals.
+    /// Whether the commit adds records, and so counts against the workspace's limits. Otherwise it only updates the
+    /// checkpoint's totals of deleted envelopes and bytes.
     pub(crate) adds: bool,
 }
 
@@ -162,8 +175,8 @@ impl Drops {
         self.runs.contains_key(&group)
     }
 
-    /// Abandons the runs of a dropped realm. A deleting run is removed at once, since the realm is not reloaded before
-    /// its batch ends. Any other run stays until the store answers it.
+    /// Abandons the DROPs of a realm that has left memory. One that is deleting is removed at once, since the realm is
+    /// not reloaded before its batch ends. Any other stays until the store answers it.
     pub(crate) fn forget(&mut self, is_of_realm: impl Fn(GroupIdx) -> bool) {
         self.queue.retain(|group| !is_of_realm(*group));
         self.runs.retain(|group, run| {
@@ -173,7 +186,8 @@ impl Drops {
         });
     }
 
-    /// Requeues a part whose batch failed. It may succeed without that batch's SENDs.
+    /// Queues the deletions of a failed batch again, ahead of all others. They may succeed without that batch's SENDs,
+    /// as on a full disk.
     pub(crate) fn requeue_part(&mut self, part: &Part) {
         let Some(Run {
             stage: Stage::Deleting(deletion),
@@ -193,18 +207,19 @@ impl Drops {
 pub(crate) struct Part {
     pub(crate) group: GroupIdx,
     pub(crate) realm: RealmIdx,
-    /// The number of envelopes that the part deletes.
+    /// The number of envelopes that the batch deletes in this group.
     entries: usize,
-    /// Bytes returned to the realm's log budget.
+    /// The bytes by which these deletions have reduced the realm's log usage.
     pub(crate) bytes: u64,
 }
 
-/// A run that has ended.
+/// A DROP that has ended.
 #[derive(Debug)]
 pub(crate) struct Ended {
     /// Connections whose parked DROP can be dispatched again.
     pub(crate) waiting: Vec<ConnId>,
-    /// The connection that sent the DROP, and its answer. `None` if the run was abandoned.
+    /// The connection that sent the DROP, and its answer. `None` if the DROP was abandoned because its realm left
+    /// memory.
     pub(crate) answer: Option<(ConnId, Result<Response, Refusal>)>,
 }
 
@@ -215,7 +230,8 @@ pub(crate) fn frame(response: &Response) -> Outbound {
 }
 
 impl Log {
-    /// Starts a DROP, or parks it. Returns the verdict if it is not allowed.
+    /// Starts a DROP, or parks the frame until the group's index is in memory and no other DROP runs on it. Returns the
+    /// reason, as a verdict for the client, if the DROP is not allowed.
     pub(crate) fn drop_below(
         &mut self,
         member: &mut Member<'_>,
@@ -242,7 +258,8 @@ impl Log {
         let barrier = match validate(member.realm, index, request, now_s) {
             Ok(barrier) => barrier,
             Err(verdict) => {
-                // Announcing the missing envelopes makes room for them in a log that is at its limit.
+                // Some envelopes that the request names are not stored yet. Remember their hashes, so that they are
+                // accepted even if the log is at its limit.
                 if let Verdict::IncompleteManifest(_) = verdict {
                     member.realm.allowances.announced = named(request);
                 }
@@ -274,7 +291,7 @@ impl Log {
         Ok(None)
     }
 
-    /// Advances a run with the store's answer to its current stage, or with the refusal of its commit.
+    /// Advances a group's DROP with the store's answer to its current stage, or with the refusal of its commit.
     pub(crate) fn drop_stored(
         &mut self,
         ticket: Ticket,
@@ -327,7 +344,8 @@ impl Log {
         }
     }
 
-    /// Continues a run once the group's stored anchors are known: works out the records to add, and lists the envelopes.
+    /// Continues a DROP once the group's stored anchors (the envelopes that must be kept) are known: works out the
+    /// records to add, and lists the group's envelopes.
     fn anchors_read(
         &mut self,
         group: GroupIdx,
@@ -343,7 +361,8 @@ impl Log {
                 writes.push(records::put_raw(anchor_key(hash), Bytes::new()));
             }
         }
-        // A repeated DROP goes on with the stored barrier and totals of its checkpoint.
+        // If this checkpoint has a record already, the DROP is a repeat. It goes on with that record's sequence number
+        // and totals.
         match progress {
             Some(progress) => run.progress = progress,
             None => writes.push(records::put(checkpoint_key(&run.checkpoint), &run.progress)),
@@ -368,7 +387,8 @@ impl Log {
 
         let barrier = run.progress.barrier;
         let below = index.rank(barrier);
-        // Skip the listing if everything below the barrier is an anchor.
+        // If every envelope below the checkpoint must be kept, there is nothing to delete, and the store need not list
+        // them.
         if below == anchors.partition_point(|&seq| seq < barrier) {
             let deletion = Deletion {
                 kept: below as u64,
@@ -391,7 +411,8 @@ impl Log {
         self.await_store(group, run, stage, request, fx);
     }
 
-    /// Commits the new anchors and the checkpoint, if any, before deleting.
+    /// Commits `writes`, which record the checkpoint and the envelopes that must be kept, and then starts deleting.
+    /// Without writes, the deleting starts at once.
     fn store_anchors(
         &mut self,
         group: GroupIdx,
@@ -407,7 +428,7 @@ impl Log {
         }
     }
 
-    /// Queues a run's deletions for the next batches, or ends the run if it has none.
+    /// Queues a DROP's deletions for the next write batches, or ends the DROP if it has none.
     fn begin_deleting(&mut self, group: GroupIdx, mut run: Run, deletion: Deletion, env: &Env) {
         if deletion.entries.is_empty() {
             let answer = Response::Ran {
@@ -427,7 +448,7 @@ impl Log {
         }
     }
 
-    /// Adds queued deletions to the batch being submitted, and returns their bytes to the log budget.
+    /// Adds queued deletions to the batch being submitted, and subtracts their bytes from their realms' log usage.
     pub(crate) fn add_deletions<W>(
         &mut self,
         parts: &mut Parts,
@@ -487,7 +508,8 @@ impl Log {
         deletions
     }
 
-    /// Handles a committed part: updates the index, and after the last part stores the checkpoint's totals.
+    /// Handles one batch's committed deletions in a group: removes them from the index, and after the DROP's last ones
+    /// stores the totals in its checkpoint's record.
     pub(crate) fn part_deleted(&mut self, part: &Part, env: &Env) {
         let Some(Run {
             stage: Stage::Deleting(deletion),
@@ -512,7 +534,8 @@ impl Log {
             return;
         };
         if let Stage::Deleting(deletion) = std::mem::replace(&mut run.stage, Stage::Anchors) {
-            // Deleted envelopes can no longer be delivered, so they leave the backlog.
+            // Deleted envelopes can no longer be delivered, so they stop counting against their writers' limit on
+            // undelivered bytes.
             let barrier = run.progress.barrier;
             self.groups[part.group].backlog.sent(0, barrier - 1, None);
 
@@ -532,7 +555,8 @@ impl Log {
         }
     }
 
-    /// Ends a run with `retry/backpressure`. Earlier parts stay deleted, and the client can repeat the DROP.
+    /// Ends the group's DROP with `retry/backpressure`. What earlier batches have deleted stays deleted, and the client
+    /// can repeat the DROP.
     pub(crate) fn part_failed(&mut self, group: GroupIdx) {
         self.drops.queue.retain(|queued| *queued != group);
         if let Some(run) = self.drops.runs.remove(&group) {
@@ -540,7 +564,8 @@ impl Log {
         }
     }
 
-    /// On shutdown, ends each run with queued deletions: after its part in flight, or at once if it has none.
+    /// On shutdown, ends each DROP that has queued deletions. One that has deletions in flight ends when they do, and
+    /// any other at once.
     pub(crate) fn abandon_drops(&mut self) {
         for group in std::mem::take(&mut self.drops.queue) {
             let is_in_flight = |run: &Run| matches!(&run.stage, Stage::Deleting(d) if d.deleted < d.taken);
@@ -550,7 +575,8 @@ impl Log {
         }
     }
 
-    /// Asks for a commit in the group's anchor partition. The run waits for it in `stage`.
+    /// Asks for a commit in the partition that records the group's checkpoints and anchors. The DROP waits for it in
+    /// `stage`.
     fn commit_anchors(&mut self, group: GroupIdx, mut run: Run, stage: Stage, writes: Vec<Write>) {
         self.drops.commits.push_back(AnchorCommit {
             ticket: run.ticket,
@@ -564,7 +590,7 @@ impl Log {
         self.drops.runs.insert(group, run);
     }
 
-    /// Sends a read to the store. The run waits for it in `stage`.
+    /// Sends a read to the store. The DROP waits for the answer in `stage`.
     fn await_store(
         &mut self,
         group: GroupIdx,

@@ -1,5 +1,5 @@
-//! Delivers committed records (docs/protocol/session.md). Array-form subscribers share one buffer; one whose outbox is
-//! full is downgraded to reconciliation.
+//! Delivers committed records (docs/protocol/session.md). Subscribers that use the usual array encoding of frames share
+//! one buffer. A subscriber whose outbox is full is downgraded to reconciliation.
 //!
 //! *Downgraded* means that the envelopes that did not fit are skipped, and the subscriber gets a notice (SUB_ACK with
 //! head 0) before any further frame of the group, upon which it fetches them with RECON. A HANDSHAKE cannot be skipped:
@@ -19,13 +19,16 @@ use crate::weald::realm::group::{Group, RunItem, SealedRun, Subscriber};
 use crate::weald::realm::meter::Meter;
 use drover_wire::id::GroupId;
 
-/// The most HANDSHAKEs that are held for one connection: as many as one more outbox would take.
+/// The most HANDSHAKEs that may wait among one connection's replies because its outbox is full. It equals an outbox's
+/// own limit on messages.
 const HELD_COUNT_MAX: usize = MESSAGES_MAX;
-/// The most bytes of HANDSHAKEs that are held for one connection: the size of one more outbox.
+/// The most bytes of HANDSHAKEs that may wait among one connection's replies because its outbox is full. It equals an
+/// outbox's own size.
 const HELD_BYTES_MAX: usize = COST_MAX;
 
-/// Sends a downgraded subscriber its pending notice to reconcile, if possible. Returns whether the group's frames may be
-/// sent to it now.
+/// If envelopes were skipped for this subscriber, tries to send it the notice that tells it to fetch them with RECON.
+/// Returns whether the group's frames may be sent to it now: they must overtake neither that notice nor a waiting
+/// HANDSHAKE.
 pub(crate) fn notify_downgrade(
     subscriber: &mut Subscriber,
     group: GroupId,
@@ -52,7 +55,8 @@ pub(crate) fn deliver(group: &mut Group, run: &SealedRun, env: &Env, fx: &mut dy
     let mut frames = 0;
     let mut bytes = 0;
     let mut downgrades = 0;
-    // For the backlog budget: the longest prefix of the run that was sent to a subscriber that wrote none of it.
+    // The most envelopes from the start of `run` that were sent to one subscriber that wrote none of them. These count
+    // as delivered, and leave their writers' backlog.
     let mut reached = 0;
 
     for subscriber in group.subscribers.iter_mut().filter(|s| !s.replaying) {
@@ -85,10 +89,12 @@ pub(crate) fn deliver(group: &mut Group, run: &SealedRun, env: &Env, fx: &mut dy
                 group.backlog.sent(first.seq, last.seq, None);
             }
 
-            // The outbox is full, so the subscriber is downgraded and skips the rest of the run.
+            // The outbox is full. The subscriber misses the rest of this commit's envelopes, and is told to fetch them
+            // with RECON.
             if sent < end - at {
                 if !subscriber.needs_recon {
-                    // If the group has its own stream, restarting it makes room for the notice at once.
+                    // If the group has its own QUIC stream, restarting it drops what is queued there and makes room for
+                    // the notice at once.
                     let notice = message::sub_ack(group.id, 0);
                     subscriber.needs_recon = subscriber.held
                         || !fx.restart_stream(subscriber.conn, run.group.stream_number(), notice);
@@ -140,9 +146,9 @@ pub(crate) fn deliver_handshake(
     full
 }
 
-/// Queues a HANDSHAKE among the connection's replies, under their stall timeout, if the outbox is full because of a
-/// recent replay or RECON answer: that does not show a slow reader. It also queues behind one that is held already.
-/// Returns `false` otherwise, or at `HELD_COUNT_MAX` or `HELD_BYTES_MAX`.
+/// Lets a HANDSHAKE that did not fit the outbox wait among the connection's replies, where the timeout for slow readers
+/// applies. This is done if a recent replay or RECON answer filled the outbox, which does not show a slow reader, or if
+/// another HANDSHAKE waits there already. Returns `false` otherwise, or at `HELD_COUNT_MAX` or `HELD_BYTES_MAX`.
 pub(crate) fn hold_live(
     member: &mut Member<'_>,
     group: &mut Group,
@@ -180,7 +186,8 @@ pub(crate) fn hold_live(
         is_notice_pending = std::mem::take(&mut subscriber.needs_recon);
     }
 
-    // A pending downgrade notice goes first, as before any frame of the group.
+    // If the subscriber is still owed the notice that envelopes were skipped, that goes first, as before any frame of
+    // the group.
     if is_notice_pending {
         session.replies.push(Queued::OfGroup {
             out: message::sub_ack(id, 0),
@@ -216,7 +223,8 @@ fn push_range(
         return 0;
     }
 
-    // The run's buffer holds the array form, so each envelope is framed again for a map session.
+    // The shared buffer holds frames encoded as CBOR arrays, so each envelope is encoded again for a subscriber that
+    // uses maps.
     if subscriber.map {
         let envelope = |item: &RunItem| &run.bytes[item.envelope as usize..item.end as usize];
         let mut sent = 0;

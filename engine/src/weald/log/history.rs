@@ -1,9 +1,10 @@
 //! Shares the reading of history between workspaces.
 //!
-//! A small SUB or RECON buys megabytes, which the store has to read and the shard has to frame and write. So history is
-//! read in *pages*, and a shard has only a few of them at the store at a time. That bounds what one turn sends, and what
-//! waits in the store's queue ahead of a neighbour's request. The next page goes to the workspace with the fewest bytes
-//! in flight, and a workspace's connections take turns. Nothing is refused here: each connection waits for one page at most.
+//! A small SUB or RECON can ask for megabytes, which the store has to read and the shard has to frame and write. So
+//! history is read in *pages*, and a shard has only a few of them at the store at a time. That bounds what one turn
+//! sends, and what waits in the store's queue ahead of another workspace's request. The next page goes to the workspace
+//! with the fewest bytes in flight, and a workspace's connections take turns. Nothing is refused here: each connection
+//! waits for one page at most.
 
 use super::{Log, Pending};
 use crate::core::{ConnId, Connections, Effects, Request};
@@ -18,7 +19,8 @@ use drover_storage::stream::Stream;
 const PAGE_BYTES: usize = 256 << 10;
 /// The size of a request's first page. Most requests are for a few envelopes, so it is small, and many can be read at once.
 const FIRST_PAGE_BYTES: usize = 32 << 10;
-/// The page of a shard's only reader, which saves it round trips. It holds a whole batch of envelopes of 1 KiB.
+/// The size of a page when no other connection of the shard is reading history. It is larger, to save round trips to
+/// the store: 255 envelopes of 1 KiB, a whole backfill, fit in it.
 const SOLE_PAGE_BYTES: usize = 512 << 10;
 /// The bytes of pages in flight, per shard and per workspace. With two pages each, the store reads one page of a
 /// workspace while the shard sends the other.
@@ -40,13 +42,14 @@ pub(crate) struct PageRequest {
     pub(super) follows_full_page: bool,
 }
 
-/// The records that a page begins with.
+/// Which records a page of history is read from. The page's byte limit may end it before the last of them.
 pub(super) enum Selection {
     From { seq: u64, records_max: usize },
     Exactly(Vec<u64>),
 }
 
-/// What a page in flight holds of its workspace's share, until [`Log::page_read`].
+/// The bytes that one read of history counts against its workspace's limit on reads in flight, until
+/// [`Log::page_read`].
 pub(crate) struct Charge {
     realm: RealmIdx,
     bytes: usize,
@@ -72,7 +75,8 @@ impl PageRequest {
 }
 
 impl Log {
-    /// Asks the store for the pages whose turn it is. It must follow every event that has queued a request or ended a read.
+    /// Starts the queued reads of history that the limits on bytes in flight allow. Call it after every event that has
+    /// queued a read or ended one.
     pub(crate) fn read_pages(
         &mut self,
         sessions: &mut Connections<Session>,
@@ -116,7 +120,8 @@ impl Log {
     ) {
         let conn = request.conn;
         let wanted = page_bytes.min(request.bytes_max);
-        // A sole reader's larger page counts like any other, so that it does not hold up the workspace's next reader.
+        // The larger page of a shard's only reader counts as no more than a usual page, so that it does not hold up the
+        // workspace's next reader.
         let charge = Charge {
             realm,
             bytes: wanted.clamp(FIRST_PAGE_BYTES, PAGE_BYTES),
@@ -127,7 +132,8 @@ impl Log {
             Waiting::Replay(replay) => {
                 let granted = fx.reserve(conn, wanted);
                 if granted == 0 {
-                    // The replay asks again once its queue is written.
+                    // There is no outbound memory for the page. The replay asks again once the connection's outbox has
+                    // been written.
                     replay.reading = None;
                     fx.watch_written(conn);
                     return;
@@ -141,7 +147,8 @@ impl Log {
                 round.is_last_page = granted < wanted;
                 round.page_bytes = granted.max(1);
 
-                // The store looks up every number that it is given, also those for which the page has no room.
+                // The store looks up every sequence number that it is given, even those for which the page has no room.
+                // So the list is cut to about as many as will fit.
                 if let Selection::Exactly(seqs) = &mut request.records {
                     seqs.truncate(granted / round.record_bytes + 1);
                     round.page_records = seqs.len();
@@ -156,7 +163,7 @@ impl Log {
         self.tickets.ask(pending, request.into_read(bytes_max), fx);
     }
 
-    /// Frees the share of a page that the store has answered.
+    /// Stops counting a read of history against its workspace's bytes in flight, because the store has answered it.
     pub(crate) fn page_read(&mut self, charge: Charge) {
         self.history.release(&charge.realm, charge.bytes);
     }

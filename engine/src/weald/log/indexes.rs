@@ -19,11 +19,13 @@ use drover_storage::stream::{Kind, Stream};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long the pages that a DROP has asked for, and the filter used last, are exempt from eviction.
+/// How long the index pages that a DROP has asked for are exempt from eviction. The most recently used group keeps its
+/// duplicate filter for as long.
 const PINNED_MS: u64 = 10_000;
 /// How long pages stay cached after a RECON, a DROP or a duplicate has needed them.
 const CACHED_MS: u64 = 600_000;
-/// Estimated upper bound of the bytes that a record adds to an index: its item and its filter entry.
+/// An estimated upper bound of the bytes that a record adds to an index: its entry in a page, and its entry in the
+/// filter that detects duplicates.
 const RECORD_BYTES: usize = 56;
 /// Minimum growth between two evictions, so that a page is used before it is evicted again.
 const SLACK_BYTES_MIN: usize = 1 << 20;
@@ -33,14 +35,14 @@ const SWEEP_GROUPS: usize = 1024;
 /// Memory used by a shard's indexes, in bytes.
 #[derive(Default)]
 pub(crate) struct IndexMemory {
-    /// The bytes that the last count found.
+    /// The indexes' total size when it was last added up.
     counted: usize,
-    /// An estimate of the bytes added since the last count.
+    /// An estimate of how much the indexes have grown since `counted` was computed.
     grown: usize,
     sweep: Sweep,
 }
 
-/// How far the periodic sweep has come.
+/// The progress of the periodic pass over all groups that evicts unused index pages. It may take several turns.
 #[derive(Default)]
 struct Sweep {
     /// The number of groups visited so far.
@@ -64,7 +66,7 @@ enum Eviction {
 }
 
 impl IndexMemory {
-    /// Notes the result of a count.
+    /// Records the indexes' freshly computed total size, here and in the process-wide sum.
     fn set(&mut self, bytes: usize, env: &Env) {
         env.directory.count_index_bytes(self.counted, bytes);
         self.counted = bytes;
@@ -87,7 +89,8 @@ impl Group {
         loaded.chain(partial).map(Index::bytes).sum()
     }
 
-    /// Evicts the pages that nobody has needed lately. New envelopes need only the filter.
+    /// Evicts the index pages that nobody has needed lately. The duplicate filter stays, and is enough to accept most
+    /// new envelopes.
     fn evict_unused_pages(&mut self, now_ms: u64) {
         if self.cached_until_ms > now_ms || !self.reads.is_empty() {
             return;
@@ -101,8 +104,9 @@ impl Group {
 }
 
 impl GroupTable {
-    /// Orders groups, which are sorted by their last use, for eviction. Those that nobody has used lately stay first. Of
-    /// the others, those of the workspace with the most index memory go first, so that its scans do not evict a neighbour.
+    /// Puts `by_age`, which is sorted by last use, into the order of eviction. Groups that nobody has used lately stay
+    /// first. The rest are ordered by how much index memory their workspace has, the most first, so that one
+    /// workspace's scans do not evict the indexes of another.
     fn sort_by_share(&self, by_age: &mut [(u64, GroupIdx)], now_ms: u64) {
         let unused = by_age.partition_point(|(used_ms, _)| used_ms + CACHED_MS <= now_ms);
         let in_use = &mut by_age[unused..];
@@ -117,7 +121,8 @@ impl GroupTable {
 }
 
 impl Log {
-    /// Whether a stream's head is in memory. If not, it is requested and the frame parked.
+    /// Whether the highest sequence number of the group's envelopes or handshakes is in memory. If not, it is requested
+    /// from the store, and the frame is parked until it arrives.
     pub(crate) fn has_head(
         &mut self,
         member: &mut Member<'_>,
@@ -153,7 +158,8 @@ impl Log {
         found.is_some()
     }
 
-    /// Like `has_index`, but requires every page, and pins them for `PINNED_MS`.
+    /// Whether the group's envelope index is in memory with all its pages. If not, what is missing is requested and the
+    /// frame parked. The pages are exempt from eviction for `PINNED_MS`.
     pub(crate) fn has_all_pages(
         &mut self,
         member: &mut Member<'_>,
@@ -185,7 +191,8 @@ impl Log {
         let need = match state.stream(kind).index().map(look_up) {
             Some(Ok(found)) => return Some(found),
             Some(Err(page)) => Need::Page(page),
-            // On a shared store the head comes first: that request also takes the stream from its former owner.
+            // In a cluster the stream's highest sequence number is read before its index, because that request also
+            // takes the stream over from the node that owned it before.
             None if env.placement.is_shared() && matches!(state.stream(kind), Loaded::Cold) => Need::Head,
             None => Need::Index,
         };
@@ -231,7 +238,8 @@ impl Log {
         }
     }
 
-    /// Requests the page that starts at `from`, or the head if `from` is `None`.
+    /// Requests the index page that starts at sequence number `from`, or only the stream's highest sequence number if
+    /// `from` is `None`.
     fn request_index(
         &mut self,
         realm: &Realm,
@@ -279,7 +287,8 @@ impl Log {
         }
 
         let is_page = matches!((read.need, &answer), (Need::Page(_), Answer::Index(Ok(_))));
-        // Leave a quarter of the budget for the filter of the remaining pages.
+        // The pages are kept only for a request that will scan them, and only while a quarter of the index budget is
+        // free. That quarter is left for the duplicate filter, which grows with every page still to be read.
         let keeps_pages = read.is_for_scan
             && self.index_memory.counted + self.index_memory.grown < env.config.index_bytes_max / 4 * 3;
 
@@ -294,7 +303,8 @@ impl Log {
                 *loaded = Loaded::Head(head);
                 true
             }
-            // A host that does not support paging answers either request with the whole index.
+            // The program that runs the engine may not support paged reads. It then answers a request for the head, or
+            // for a page, with the whole index.
             (Need::Head | Need::Index, Answer::Index(Ok(entries)), _) => {
                 let first_seq = if read.kind == Kind::ENVELOPES {
                     env.config.first_seq.max(restored_seq)
@@ -343,8 +353,9 @@ impl Log {
         })
     }
 
-    /// Handles a record that the index lists but the store lacks. On a shared store a former owner's deletion may have
-    /// landed late, so the index is read again for the next request, unless it is in use.
+    /// Handles a record that the index lists but the store lacks. In a cluster, a deletion by the node that owned the
+    /// realm before may have taken effect late. The index is therefore discarded, unless it is in use, and read again
+    /// for the next request.
     pub(crate) fn distrust_index(&mut self, group_idx: GroupIdx, kind: Kind, env: &Env) {
         let group = &mut self.groups[group_idx];
         if env.placement.is_shared() && group.reads.is_empty() && !self.drops.is_running(group_idx) {
@@ -390,11 +401,11 @@ impl Log {
         true
     }
 
-    /// Evicts pages, then whole indexes, in the order of [`GroupTable::sort_by_share`]. A subscription needs only the
-    /// head, which stays.
+    /// Evicts index pages, then whole indexes, in the order of [`GroupTable::sort_by_share`]. Each stream's highest
+    /// sequence number stays in memory, and a subscription needs no more than that.
     ///
-    /// A filter stays while a request uses it. So does the one used last, for `PINNED_MS`, or a group that alone exceeds
-    /// the budget would be read again for every SEND.
+    /// An index keeps its duplicate filter while a request uses it. So does the most recently used index, for
+    /// `PINNED_MS`. Otherwise a group that alone exceeds the budget would be read again for every SEND.
     pub(crate) fn evict_indexes(&mut self, sessions: &Connections<Session>, env: &Env) {
         let now_ms = env.now.mono_ms;
         let target = target_bytes(env);

@@ -43,8 +43,10 @@ use drover_wire::weald::map::MapFrame;
 /// The batch number for a reply that waits for no commit.
 const ALREADY_DURABLE: u64 = 0;
 
-/// Decides about an envelope beyond the workspace's log limit. A checkpoint looks like any other envelope, so there is room
-/// for those that a DROP has named, and for those of an authorizer that was refused before, in a group that may delete.
+/// Decides whether to accept an envelope that exceeds the workspace's log limit. A full log needs a checkpoint before a
+/// DROP can shrink it, but a checkpoint looks like any other envelope. So two kinds may exceed the limit by a margin:
+/// envelopes that a DROP has named, and those from an authorizer that was refused before, in a group where deleting is
+/// allowed.
 #[cold]
 fn allow_checkpoint(
     member: &mut Member<'_>,
@@ -115,9 +117,9 @@ impl Device {
 /// When the reply that the log has queued for a frame can be sent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Acknowledge {
-    /// At once: the caller flushes the connection's replies.
+    /// The reply can be sent at once, so the caller must flush the connection's replies.
     Now,
-    /// After a commit, a read or earlier replies.
+    /// The reply waits for a commit, a store read or earlier replies, and is sent when that wait ends.
     Later,
 }
 
@@ -142,7 +144,7 @@ impl Log {
         self.hashes.expect(&envelopes);
     }
 
-    /// Validates a decoded envelope of either form and adds it to the open batch.
+    /// Validates a decoded envelope, and adds it to the open batch, which collects the records for the next commit.
     pub(crate) fn accept_envelope(
         &mut self,
         member: &mut Member<'_>,
@@ -159,7 +161,7 @@ impl Log {
 
         check_envelope(envelope, &env.config)?;
 
-        // The hash is known already if the SEND was previewed.
+        // The hash is known already if `preview_sends` has seen this SEND.
         let hash = self.hashes.take(envelope).unwrap_or_else(|| {
             self.groups[group_idx].prefetch_id(&envelope.hash);
             envelope.content_hash()
@@ -169,8 +171,8 @@ impl Log {
             return Err(Refusal::plain(Code::HashMismatch, Cause::HashMismatch));
         }
 
-        // A parked frame starts again from the top, so the ingress limits are charged only once the index has answered.
-        // They are charged for a duplicate too.
+        // A frame that has to wait for the index is later handled again from the start. So that it counts only once,
+        // the limits on incoming bytes are charged after the index has answered. They are charged for a duplicate too.
         let find = |index: &Index| index.find(&envelope.hash);
         let Some(original) = self.with_index(member, (group_idx, Kind::ENVELOPES), message, env, fx, find)
         else {
@@ -227,7 +229,8 @@ impl Log {
         self.ingest.open.bytes += envelope.encoded_len();
 
         if is_map_session {
-            // A map session's acknowledgement is the accepted envelope itself.
+            // A session that encodes frames as CBOR maps is acknowledged with a PUSH of the accepted envelope, not with
+            // SEND_ACK.
             let accepted = Envelope {
                 seq,
                 ts_ms: wall_ms,
@@ -243,8 +246,8 @@ impl Log {
         Ok(self.reply_after(member, open, ack))
     }
 
-    /// Charges the group and workspace ingress budgets and checks the backlog limit. All three are checked before any is
-    /// charged.
+    /// Counts a SEND against the group's and the workspace's bytes per minute, and checks the limit on the device's
+    /// undelivered bytes. All three limits are checked before anything is counted.
     fn charge_ingress(
         &mut self,
         realm: &mut Realm,
@@ -384,7 +387,8 @@ impl Log {
             return Err(Refusal::plain(Code::Backpressure, Cause::StoreOverloaded));
         }
 
-        // An authorizer's handshakes may exceed the limits while a device is being removed.
+        // While a device is being removed, an authorizer's handshakes may exceed the limits by a margin, so that a full
+        // workspace can still remove a device.
         let realm = &mut *member.realm;
         let bytes = body.len() as u64;
         let is_authorizer = |device| realm.is_authorizer(&device);
@@ -432,7 +436,8 @@ impl Log {
         Ok(self.reply_after(member, open, Queued::Ready(out)))
     }
 
-    /// Acknowledges a duplicate in a map session, with the envelope as it was first accepted.
+    /// Acknowledges a duplicate SEND to a session that encodes frames as CBOR maps. Such a session expects the envelope
+    /// as it was first accepted.
     fn ack_duplicate(
         &mut self,
         member: &mut Member<'_>,
@@ -491,7 +496,8 @@ fn check_envelope(envelope: &Envelope<'_>, config: &Config) -> Result<(), Refusa
     Ok(())
 }
 
-/// Numbers the envelope and appends its framed PUSH to the group's run; returns the number.
+/// Gives the envelope its sequence number, and appends its encoded PUSH to the group's run: the buffer of its envelopes
+/// for the next commit. Returns the number, or `None` if the group's index is not in memory.
 fn add_to_run(group: &mut Group, envelope: &Envelope<'_>, wall_ms: u64, writer: ConnId) -> Option<u64> {
     let Loaded::Warm(index) = &mut group.envelopes else {
         return None;

@@ -31,28 +31,29 @@ pub(crate) struct Log {
     pub(crate) tickets: Tickets<Pending>,
     /// Connections whose RECON answer is being computed. Workspaces take turns, and so do the connections of each.
     pub(crate) answering: Shares<RealmIdx, ConnId>,
-    /// The pages of history that replays and RECONs wait for, and the bytes that each workspace has in flight.
+    /// The queued store reads of replays and RECONs, and the bytes of such reads that each workspace has in flight.
     pub(crate) history: Shares<RealmIdx, PageRequest>,
-    /// Realms to drop after the current event, because their memory cannot be trusted.
+    /// Realms to unload after the current event, because their state in memory cannot be trusted.
     pub(crate) broken: Vec<RealmIdx>,
-    /// The content hashes of the SENDs that were last previewed.
+    /// Content hashes that `preview_sends` has computed ahead, for SENDs that are about to be handled.
     hashes: EnvelopeHashes,
     index_memory: IndexMemory,
     /// Throttles the log line about a failed batch.
     failures: LogThrottle,
 }
 
-/// What one of the log's tickets stands for.
+/// An outstanding store request of the log. It is kept under the request's ticket, and says where the answer goes.
 pub(crate) enum Pending {
     /// The batch in flight.
     Batch,
-    /// A group's index.
+    /// A read of a group's index, or of its highest sequence number.
     Index { group: GroupIdx },
     /// A page of a connection's replay.
     Replay { conn: ConnId, charge: Charge },
     /// A page of the envelopes of a connection's RECON.
     Recon { conn: ConnId, charge: Charge },
-    /// The original envelope, read to acknowledge a duplicate in a map session.
+    /// The read of a duplicate SEND's original. A session that encodes frames as CBOR maps is acknowledged with that
+    /// envelope.
     Duplicate { conn: ConnId },
     /// A stage of a group's DROP.
     Drop { group: GroupIdx },

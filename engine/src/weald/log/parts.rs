@@ -13,7 +13,8 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
-    /// The part of the realm in `realm_idx`. It is added if the request has none yet.
+    /// The request's entry for the realm `realm_idx`, which collects its appends and deletions. It is added if there is
+    /// none yet.
     pub(crate) fn of(&mut self, realm_idx: RealmIdx, id: &RealmId, loads: &Loads) -> &mut Part {
         let at = match self.realms.iter().rposition(|realm| *realm == realm_idx) {
             Some(at) => at,

@@ -1,5 +1,5 @@
-//! Reapplies DROPs after a repair, from their anchors and checkpoints (docs/protocol/retention.md). The commit that
-//! deleted an envelope may have been lost, and it must stay deleted.
+//! Applies earlier DROPs again after a store has been repaired, from their stored records (docs/protocol/retention.md).
+//! The commit that deleted an envelope may have been lost, and the envelope must stay deleted.
 
 use super::drops::{Deletion, anchors_of, anchors_partition};
 use crate::weald::limits::DELETES_PER_COMMIT;
@@ -9,8 +9,8 @@ use drover_storage::stream::{Delete, Kind, Part, Stream};
 use drover_storage::{Store, StoreError, wait};
 use drover_wire::id::GroupId;
 
-/// Deletes every envelope below the checkpoint of an earlier DROP, except anchors, and returns how many. Nothing else may
-/// be using the store.
+/// Deletes every envelope below the checkpoint of an earlier DROP, except the checkpoints and snapshots that DROPs have
+/// named, and returns how many. Nothing else may be using the store.
 ///
 /// # Errors
 /// The store failed. Earlier deletions stay, and calling again deletes the rest.

@@ -28,7 +28,7 @@ use drover_wire::weald::recon;
 use drover_wire::weald::recon::Item;
 use std::ops::Range;
 
-/// The size that a round assumes for envelopes until it has read some.
+/// The size that a RECON round assumes for envelopes until it has read some.
 const USUAL_RECORD_BYTES: usize = 1 << 10;
 
 /// Adapts an index to [`recon::Items`], and remembers the evicted page that interrupted a step.
@@ -65,18 +65,19 @@ impl recon::Items for Paged<'_> {
     }
 }
 
-/// How far a round has come.
+/// How far the answer to one RECON has come.
 pub(crate) enum Reconciled {
-    /// The round waits for its next turn or for the store.
+    /// The answer waits for its next turn to be computed, or for the store.
     Waiting,
-    /// The answer, for this group's stream.
+    /// The encoded answer, to be sent on this group's outbound stream.
     Answer(GroupIdx, Outbound),
     /// The client is to be told `retry/backpressure`.
     Failed,
 }
 
 impl Log {
-    /// Starts a round. `begin` receives the group's head and the most envelopes that the round may push.
+    /// Starts to answer a RECON. `begin` creates the computation from the group's highest sequence number and the most
+    /// envelopes that the answer may push.
     pub(crate) fn begin_recon(
         &mut self,
         member: &mut Member<'_>,
@@ -164,7 +165,8 @@ impl Log {
         self.continue_round(member, round, env, fx)
     }
 
-    /// Queues the request for the round's next page, or answers if there is nothing more to push or no room for it.
+    /// Queues the next store read of envelopes that the client lacks, or answers the RECON if there is nothing more to
+    /// push or no room for it.
     fn continue_round(
         &mut self,
         member: &mut Member<'_>,
@@ -197,7 +199,7 @@ impl Log {
         Reconciled::Waiting
     }
 
-    /// Continues a round with the store's answer to its request for a page.
+    /// Continues a RECON with the envelopes that the store has read for it.
     pub(crate) fn recon_read(
         &mut self,
         member: &mut Member<'_>,
@@ -246,8 +248,9 @@ impl Log {
             }
         }
 
-        // Every number up to the last one sent is settled: sent, or absent from the store. If the read stayed below its
-        // byte limit and all of it fitted, so is every number requested.
+        // Count the requested sequence numbers that are dealt with: sent, or absent from the store. That holds for all
+        // up to the last one sent. If the read stayed below its byte limit and all of it fitted, it holds for every
+        // one.
         let asked = &round.missing[round.settled..][..round.page_records];
         let read_bytes: usize = records.iter().map(|r| r.bytes.len()).sum();
         let has_fitted = sent.len() == records.len();
@@ -259,7 +262,8 @@ impl Log {
                 .map_or(0, |at| at + 1)
         };
         if self.is_unreadable(group_idx, &asked[..settled], sent) {
-            // The client has the readable envelopes, but must not conclude that it is in sync.
+            // The client has been sent the readable envelopes. It gets an error in place of the answer, so that it does
+            // not conclude that it is in sync.
             note_outbox_filled(member, group_idx, env, fx);
             self.distrust_index(group_idx, Kind::ENVELOPES, env);
             return Reconciled::Failed;
@@ -274,7 +278,8 @@ impl Log {
         self.continue_round(member, round, env, fx)
     }
 
-    /// Encodes the round's answer. Ranges with unsent envelopes are reopened.
+    /// Encodes the answer to a RECON. Ranges with envelopes that were not sent are answered so that the client asks for
+    /// them again.
     fn finish_recon(
         &mut self,
         member: &mut Member<'_>,

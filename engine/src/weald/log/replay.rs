@@ -26,7 +26,7 @@ use drover_storage::stream::{Kind, Stream};
 use drover_wire::weald::frame::Frame;
 use std::collections::VecDeque;
 
-/// Handshakes read at once.
+/// The most handshakes that a replay asks the store for in one read.
 const PAGE_RECORDS: usize = 256;
 /// Bytes of handshakes read at once, so that a replay to a slow reader holds little.
 const PAGE_BYTES: usize = 1 << 20;
@@ -49,7 +49,8 @@ pub(crate) fn batch_room(room: Room) -> BatchRoom {
     BatchRoom { frames, bytes }
 }
 
-/// The room that a batch may still use, if `allowance` is what its earlier pages have left.
+/// The outbox `room` that a batch of PUSHes may still use. A batch can take several store reads, and `allowance` is
+/// what the earlier ones have left of its limit, or `None` for the first.
 pub(super) fn within(room: Room, allowance: Option<Room>) -> Room {
     let left = allowance.unwrap_or(room);
     Room {
@@ -58,8 +59,8 @@ pub(super) fn within(room: Room, allowance: Option<Room>) -> Room {
     }
 }
 
-/// How many of a page's records fit in a batch. If there is any room, the first record of the whole batch counts
-/// whatever its size.
+/// How many of the `records` from one store read fit in a batch of PUSHes. If there is any room, the first record of
+/// the whole batch is taken whatever its size.
 pub(super) fn batch_len(records: &[Record], room: Room, allowance: Option<Room>) -> usize {
     let BatchRoom { frames, bytes } = batch_room(within(room, allowance));
     if bytes == 0 {
@@ -79,7 +80,7 @@ pub(super) fn batch_len(records: &[Record], room: Room, allowance: Option<Room>)
     count
 }
 
-/// What is left of a batch's allowance once these records are sent.
+/// How many messages and how much outbox cost a batch of PUSHes may still use once these records are sent.
 pub(super) fn left_after(allowance: Room, sent: &[Record]) -> Room {
     let sent_cost = sent.iter().map(|record| cost(record.bytes.len())).sum();
     Room {
@@ -102,7 +103,7 @@ impl Group {
 pub(crate) enum Replayed {
     /// The replay waits for the store, for memory or for room.
     Waiting,
-    /// The replay has begun to wait for room, so the stall timeout starts.
+    /// The replay has begun to wait for outbox room. The caller starts the timeout after which a slow reader is closed.
     Stalled,
     /// The replay is over: the caller calls [`Log::end_replay`].
     Ended { group: GroupIdx, needs_recon: bool },
@@ -111,7 +112,8 @@ pub(crate) enum Replayed {
 }
 
 impl Log {
-    /// Subscribes to a group whose heads are in memory, and prepares the replay.
+    /// Subscribes to a group, and prepares to send its history. The highest sequence numbers of its envelopes and
+    /// handshakes must be in memory.
     pub(crate) fn subscribe(
         &mut self,
         member: &mut Member<'_>,
@@ -199,7 +201,8 @@ impl Log {
                     && fx.send_on(member.conn, group_idx.stream_number(), Lane::Essential, out);
                 if !fits {
                     fx.watch_room(member.conn);
-                    // The stall timeout starts anew for each frame.
+                    // The timeout for a slow reader starts when a frame first finds no room, and is reset by each frame
+                    // sent.
                     if member.session.stalled_ms.is_none() {
                         member.session.stalled_ms = Some(now_ms);
                         return Replayed::Stalled;
@@ -249,7 +252,8 @@ impl Log {
                 };
             }
             if !self.read_envelopes(member, group_idx, above + 1, fx) {
-                // There is no room to catch up, so the subscriber is downgraded.
+                // There is no room for the envelopes committed meanwhile, so the subscriber is told to fetch them with
+                // RECON.
                 return Replayed::Ended {
                     group: group_idx,
                     needs_recon: true,
@@ -277,7 +281,8 @@ impl Log {
             return false;
         }
 
-        // The SUB_ACK and the handshakes are still queued, but normally written by the time that the store answers.
+        // The SUB_ACK and the handshakes still take up outbox room, but are normally written by the time that the store
+        // answers. So the first read asks for a full batch if at least half of the outbox is free.
         let frames = if allowance.is_none() && room.is_half() {
             BACKFILL_FRAMES
         } else {
@@ -287,7 +292,7 @@ impl Log {
         true
     }
 
-    /// Queues the request for the next page of a batch.
+    /// Queues the replay's next store read: handshakes or envelopes from the sequence number `from` on, within `room`.
     fn read_for_replay(&mut self, member: &mut Member<'_>, kind: Kind, from: u64, room: BatchRoom) {
         let Some(replay) = member.session.replay() else {
             return;
@@ -336,7 +341,8 @@ impl Log {
         let is_full_page = replay.page_bytes.is_some_and(|page| read_bytes >= page);
         replay.was_page_full = is_full_page;
 
-        // A read can return records whose commit is not acknowledged yet. Those are delivered after it is.
+        // A read can return records whose commit the store has not confirmed yet. They are left out here, and delivered
+        // once it has.
         if kind == Some(Kind::HANDSHAKES) {
             records.retain(|record| record.seq < self.groups[group_idx].handshake_count());
             if records.is_empty() {
@@ -387,14 +393,14 @@ impl Log {
                     };
                 }
             }
-            // The client can detect a truncated backfill from the head in SUB_ACK. Envelopes above that head are never
-            // skipped without a downgrade notice.
+            // The backfill ends here. If it was cut short, the client can tell from the highest sequence number in
+            // SUB_ACK. Envelopes above that number are never skipped without a notice to fetch them with RECON.
             Phase::Backfill { .. } => member.session.set_phase(Phase::CatchUp {
                 above: above.max(last.unwrap_or(0)),
             }),
             Phase::CatchUp { .. } => match last {
                 Some(last) => member.session.set_phase(Phase::CatchUp { above: last }),
-                // Nothing could be sent, so the subscriber is downgraded.
+                // Nothing could be sent, so the subscriber is told to fetch the new envelopes with RECON.
                 None => {
                     return Replayed::Ended {
                         group: group_idx,
@@ -407,7 +413,8 @@ impl Log {
         self.advance_replay(member, env, fx)
     }
 
-    /// Removes envelopes that were sent to a subscriber from their writers' backlog.
+    /// Notes that the envelopes `from..=to` were sent to a subscriber, so that they no longer count against their
+    /// writers' limit on undelivered bytes.
     pub(crate) fn was_sent(
         &mut self,
         member: &mut Member<'_>,
@@ -446,7 +453,8 @@ impl Log {
 }
 
 impl Replay {
-    /// What the earlier pages of the backfill have left of its bound. `None` for its first page, and after it has ended.
+    /// How much more the backfill may send after its earlier store reads. `None` for its first read, and after it has
+    /// ended.
     fn backfill_allowance(&self) -> Option<Room> {
         match self.phase {
             Phase::Backfill { .. } => self.allowance,
@@ -470,7 +478,8 @@ impl Session {
     }
 }
 
-/// Records the time if a replay or RECON answer has left less than a quarter of the outbox free (see `hold_live`).
+/// Records the time if a replay or RECON answer has left less than a quarter of the outbox free. For a while,
+/// `fanout::hold_live` then lets a HANDSHAKE wait for room instead of having the connection closed as a slow reader.
 pub(super) fn note_outbox_filled(member: &mut Member<'_>, group: GroupIdx, env: &Env, fx: &mut dyn Effects) {
     if !fx.room_on(member.conn, group.stream_number()).is_quarter() {
         member.session.filled_ms = Some(env.now.mono_ms);

@@ -1,4 +1,6 @@
-//! The stored records of a group's DROPs: one for each anchor, and one for each checkpoint (docs/protocol/retention.md).
+//! The stored records of a group's DROPs (docs/protocol/retention.md). There is one for each *checkpoint*, the envelope
+//! below which a DROP deletes, and one for each *anchor*, a checkpoint or snapshot that a DROP has named and that is
+//! never deleted.
 
 use crate::weald::realm::records;
 use bytes::Bytes;
@@ -12,26 +14,28 @@ use std::fmt::Write as _;
 const ANCHOR: &[u8] = b"anchor/";
 const CHECKPOINT: &[u8] = b"checkpoint/";
 
-/// The stored record of a checkpoint: its position, and the totals of the DROPs below it.
+/// The stored record of a checkpoint, the envelope below which a DROP deletes. It has the checkpoint's sequence number
+/// (`barrier`), and the totals of the DROPs that named it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Checkpoint {
     #[n(0)]
     pub(super) barrier: u64,
     #[n(1)]
     pub(super) epoch: u64,
-    /// Envelopes and ciphertext bytes deleted, summed over all runs.
+    /// The number of envelopes deleted, summed over all DROPs that named this checkpoint. `bytes` is the size of their
+    /// ciphertext.
     #[n(2)]
     pub(super) deleted: u64,
     #[n(3)]
     pub(super) bytes: u64,
-    /// Anchors kept by the last run that deleted anything.
+    /// How many envelopes below the checkpoint were kept as anchors by the last DROP that deleted anything.
     #[n(4)]
     pub(super) kept: u64,
     #[n(5)]
     pub(super) ran_ms: u64,
 }
 
-/// The partition that holds a group's anchors and checkpoints.
+/// The partition that records a group's DROP checkpoints, and its anchors: the envelopes that no DROP may delete.
 pub(crate) fn anchors_partition(realm: &RealmId, group: &GroupId) -> Partition {
     let mut name = String::from("anchors/");
     for byte in group.as_bytes() {
@@ -40,7 +44,8 @@ pub(crate) fn anchors_partition(realm: &RealmId, group: &GroupId) -> Partition {
     Partition::new(realm.clone(), name)
 }
 
-/// The record of a checkpoint whose DROPs ran on another relay.
+/// Builds the record of a DROP checkpoint that is imported from another relay. `barrier` is the checkpoint's sequence
+/// number.
 pub(crate) fn imported_checkpoint(hash: &Hash, barrier: u64, epoch: u64) -> Write {
     let checkpoint = Checkpoint {
         barrier,
@@ -58,7 +63,8 @@ pub(super) fn checkpoint_key(hash: &Hash) -> Vec<u8> {
     records::key(CHECKPOINT, &[&hash.0])
 }
 
-/// Decodes a group's anchor partition: all anchors, and the record of `checkpoint` if there is one.
+/// Decodes the records of [`anchors_partition`]. Returns the hashes of the envelopes that must be kept, and the record
+/// of `checkpoint` if there is one.
 pub(super) fn read_anchors(
     stored: &[(Vec<u8>, Bytes)],
     checkpoint: &Hash,
@@ -79,7 +85,8 @@ pub(super) fn read_anchors(
     Ok((anchors, progress))
 }
 
-/// Decodes a group's anchor partition: all anchors, and the highest barrier of any DROP.
+/// Decodes the records of [`anchors_partition`]. Returns the hashes of the envelopes that must be kept, and the highest
+/// sequence number below which any DROP has deleted.
 pub(crate) fn anchors_of(stored: &[(Vec<u8>, Bytes)]) -> Result<(HashSet<Hash>, Option<u64>), StoreError> {
     let (anchors, _) = read_anchors(stored, &Hash([0; 32]))?;
     let mut barrier = None;

@@ -25,7 +25,8 @@ pub(super) fn validate(realm: &Realm, index: &Index, request: &Request, now_s: u
         return Err(Verdict::BadSignature);
     }
 
-    // A policy or a destruction must cover the request, and be due.
+    // The request must name the group's stored retention policy or a stored destruction order, and the time from which
+    // that allows deleting must have come.
     let not_before_s = match (request.policy_version, &request.destruction_digest) {
         (Some(version), _) => chain
             .policy
@@ -51,7 +52,8 @@ pub(super) fn validate(realm: &Realm, index: &Index, request: &Request, now_s: u
     }
 }
 
-/// The hashes of the checkpoint and its snapshots, which become anchors.
+/// The hashes of the checkpoint and the snapshots that the DROP names. These envelopes become anchors, which are never
+/// deleted.
 pub(super) fn named(request: &Request) -> HashSet<Hash> {
     let snapshots = request.snapshots.iter().copied();
     snapshots.chain([request.checkpoint]).collect()

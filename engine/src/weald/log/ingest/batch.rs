@@ -26,21 +26,23 @@ pub(crate) struct NewHandshake {
 /// What one commit makes durable.
 #[derive(Default)]
 pub(crate) struct Batch {
-    /// Groups with a run, in the order they were touched.
+    /// The groups that have envelopes in this batch, in the order of their first ones.
     pub(super) groups: Vec<GroupIdx>,
     pub(crate) runs: Vec<SealedRun>,
     pub(crate) handshakes: Vec<NewHandshake>,
     /// Connections that wait for this batch, each with its realm.
     pub(crate) waiting: Vec<(ConnId, Option<RealmIdx>)>,
-    /// The realm of each part that the store was given.
+    /// The store's request has one part for each realm, and its answer one outcome for each. These are the realms, in
+    /// that order.
     pub(super) realms: Vec<RealmIdx>,
     /// Log bytes added per realm, not counting deletions.
     pub(super) usage: Vec<(RealmIdx, u64)>,
     /// The deletions of running DROPs.
     pub(crate) parts: Vec<Part>,
-    /// Wakes to send after the commit, for realms that were dropped while the batch was in flight.
+    /// Wakes to send after the commit, for realms that left memory while the batch was in flight.
     pub(super) orphaned_wakes: Vec<(RealmIdx, Category)>,
-    /// How many envelopes each dropped realm has in the batch. They are still acknowledged, and so count as usage.
+    /// How many envelopes the batch has of each realm that left memory while it was in flight. They are still
+    /// acknowledged, and so count as usage.
     pub(crate) orphaned_envelopes: Vec<(RealmIdx, u64)>,
     /// The size of the batch's records, which `UNCOMMITTED_BYTES_MAX` limits.
     pub(super) bytes: usize,
@@ -80,8 +82,8 @@ impl Batch {
         self.groups.is_empty() && self.handshakes.is_empty()
     }
 
-    /// Whether the batch takes no further record of this realm. A full one still takes those of the realms that hold less
-    /// than the average, until its reserve is used up too.
+    /// Whether the batch refuses further records of this realm. At `UNCOMMITTED_BYTES_MAX` it refuses only realms that
+    /// hold at least an average part of it. After `UNCOMMITTED_RESERVE_BYTES` more, it refuses all.
     #[inline]
     pub(super) fn is_full_for(&self, realm: RealmIdx) -> bool {
         if self.bytes < UNCOMMITTED_BYTES_MAX {
@@ -105,7 +107,7 @@ pub(super) fn charge(usage: &mut Vec<(RealmIdx, u64)>, realm: RealmIdx, bytes: u
     }
 }
 
-/// The open batch and the one in flight.
+/// A shard's two write batches: the open one, which collects new records, and the one that the store is committing.
 pub(crate) type Ingest = Commits<Batch>;
 
 impl Ingest {
@@ -143,8 +145,9 @@ impl Ingest {
         !share.usage.is_empty()
     }
 
-    /// Ends an open batch that has waiters but no records, and returns them. It holds only duplicates of the batch that has
-    /// just become durable.
+    /// Ends the open batch without a commit if it has waiting connections but no records, and returns those
+    /// connections. They have sent only duplicates of records in the batch that has just become durable, so they can be
+    /// acknowledged now.
     pub(crate) fn skip_duplicates(&mut self) -> Vec<(ConnId, Option<RealmIdx>)> {
         if self.open.is_empty() && !self.open.waiting.is_empty() {
             self.skip().waiting

@@ -25,11 +25,12 @@ use drover_storage::stream::{Append, Kind, Stream};
 pub(crate) struct BatchEnd {
     /// The part of the batch that is durable now.
     pub(crate) committed: Option<Batch>,
-    /// The failed parts of this batch and of the open one.
+    /// The records of the realms whose commit has failed, both from this batch and from the open batch that follows it.
     pub(crate) lost: Vec<Batch>,
-    /// Realms whose outcome is unknown, and which must be dropped.
+    /// Realms whose records may or may not have been stored. They must be dropped from memory, and loaded again.
     pub(crate) unknown: Vec<RealmIdx>,
-    /// Whether the deletions that have failed are to be submitted again, alone.
+    /// Whether the failed batch's deletions are to be submitted again without its appends, which may be all that a full
+    /// disk has refused.
     pub(crate) retries_deletions: bool,
 }
 
@@ -83,7 +84,7 @@ impl Log {
 
         batch.parts = self.add_deletions(&mut request, realms, loads, env);
         for part in &batch.parts {
-            // This lists a realm that only deletes, so that its new total is stored too.
+            // Adding 0 bytes puts a realm that only deletes into `usage`, so that its new log size is stored too.
             charge(&mut batch.usage, part.realm, 0);
         }
         for &(realm_idx, _) in &batch.usage {
@@ -117,7 +118,8 @@ impl Log {
 
         let mut failed = Vec::new();
         let mut unknown = Vec::new();
-        // A single outcome stands for all parts.
+        // If the store has answered with a single outcome, it applies to every realm. That is why the outcomes are
+        // cycled.
         for (&realm, outcome) in batch.realms.iter().zip(outcomes.iter().cycle()) {
             if let Err(error) = outcome {
                 failed.push(realm);
@@ -211,7 +213,8 @@ impl Log {
         let handshake_groups = batch.handshakes.iter().map(|handshake| handshake.group);
         for group_idx in batch.groups.iter().copied().chain(handshake_groups) {
             let group = &mut self.groups[group_idx];
-            // The open batch's envelopes are still in the group. Those of a submitted batch are in its sealed runs.
+            // The open batch's envelopes are still in the group's own buffer. Those of a submitted batch have moved to
+            // `batch.runs`.
             let unsealed = std::mem::take(&mut group.run);
             let sealed = batch
                 .runs
