@@ -45,7 +45,8 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// The checks that need no state, which come first. Returns the relay's limit on calls.
+    /// Checks that calls are switched on, and that the CALL's kind and size are valid. This comes before any check that
+    /// needs state. Returns the relay's limit on concurrent calls.
     pub(crate) fn check(&self, config: &Config) -> Result<usize, Refusal> {
         let Some(calls_max) = config.max_concurrent_calls else {
             return Err(Refusal::plain(Code::ProtocolUnsupported, Cause::CallsOff));
@@ -202,7 +203,8 @@ impl Realtime {
             }
         };
 
-        // Errors about the rate and about not being in the call share one throttle per connection.
+        // Errors about the rate and about not being in the call share one throttle per connection. While it applies,
+        // the frame is dropped without an ERROR, and only the operator is told.
         if !sender.may_complain(now.wall_ms) {
             fx.internal_refused(conn, FrameTag::MEDIA.declined(refusal.cause));
             return Ok(0);

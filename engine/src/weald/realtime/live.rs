@@ -21,8 +21,8 @@ use drover_wire::weald::error::Code;
 /// The first protocol version that is sent LIVE.
 const LIVE_VERSION: u16 = 2;
 
-/// Sends a frame that may be dropped; returns whether it was sent. A pending downgrade notice goes first, but dropping
-/// this frame never causes a downgrade.
+/// Sends a frame that may be dropped, and returns whether it was sent. If the subscriber is owed the notice that
+/// envelopes were skipped, that goes first. Dropping this frame never causes such a notice.
 pub(crate) fn send_sheddable(
     subscriber: &mut Subscriber,
     group: GroupId,
@@ -39,7 +39,8 @@ pub(crate) fn send_sheddable(
         || (fx.room(subscriber.conn).messages > 0 && fx.send(subscriber.conn, out.clone()))
 }
 
-/// The checks that need no state, which come first.
+/// Checks that LIVE is switched on, and that the ciphertext is neither empty nor too large. This comes before any check
+/// that needs state.
 pub(crate) fn check(ct: &[u8], config: &Config) -> Result<(), Refusal> {
     if !config.live {
         return Err(Refusal::plain(Code::ProtocolUnsupported, Cause::LiveOff));

@@ -11,12 +11,13 @@ use drover_media::{CallTable, Calls};
 use drover_wire::id::EntryHash;
 use std::sync::Arc;
 
-/// A shard's calls, and the wakes that it has yet to hand over.
+/// A shard's calls, and the wakes (push notifications) that it has not yet passed to the transport.
 pub(crate) struct Realtime {
     pub(crate) calls: Calls<ConnId>,
     /// Devices to be woken at the end of this turn.
     woken: Vec<Wake>,
-    /// When a connected device is due for a ping, or its pong is overdue.
+    /// For each connected device, when it is due for a ping or its pong is overdue. The pong shows that it has read
+    /// earlier events; without one, the device is woken.
     receipt_timers: Timers<(RealmIdx, EntryHash)>,
 }
 

@@ -11,8 +11,9 @@ use crate::weald::realm::tables::RealmTable;
 use drover_wire::id::EntryHash;
 
 impl Realtime {
-    /// Handles an event: wakes the realm's absent members that registered for `category`, and asks the connected ones for
-    /// a receipt. Call it after the event was sent to its subscribers.
+    /// Makes sure that a realm's devices learn of an event. Absent members that registered for `category` are woken,
+    /// and connected ones are pinged, so that their pong confirms that they have read it. Call it after the event was
+    /// sent to its subscribers.
     pub(crate) fn announce(
         &mut self,
         realm: &mut Realm,
@@ -42,7 +43,8 @@ impl Realtime {
         }
     }
 
-    /// Takes a device's receipt: one of its connections has answered a ping.
+    /// Notes that one of a device's connections has answered a ping, which shows that it has read the events before
+    /// that ping.
     pub(crate) fn take_receipt(
         &mut self,
         realm: &mut Realm,
@@ -72,7 +74,8 @@ impl Realtime {
         }
     }
 
-    /// Takes the next step towards a device's receipt, which is to wait, to ping it or to wake it, and arms its timer.
+    /// Does what is due for a connected device that has not confirmed all events with a pong: waits, pings it or wakes
+    /// it. Arms the timer for the step after that.
     fn pursue_receipt(&mut self, realm: &mut Realm, entry: &EntryHash, env: &Env, fx: &mut dyn Effects) {
         // The registration may have been cleared, or have expired, since the device connected.
         if realm.wakes.get(entry).is_none() {
@@ -125,7 +128,8 @@ impl Realtime {
         }
     }
 
-    /// When the shard needs its next turn for wakes. A connection can end after a turn's wakes were handed over.
+    /// When the shard has to run again for wakes. That is at once if any are queued, which happens when a connection
+    /// ends after the turn's wakes were passed to the transport.
     pub(crate) fn next_ms(&self) -> Option<u64> {
         if self.has_wakes() {
             return Some(0);
