@@ -1,7 +1,8 @@
-//! Hands invite codes to the process's small pool for hashing.
+//! Hands invite codes to the process's small pool of worker threads, which hash them to check them.
 //!
-//! A workspace has one code in the pool at a time, and its others wait here. So a workspace with many joiners delays a
-//! neighbour's by one hash, and the pool's queue fills only when as many different workspaces use it at once.
+//! A workspace has one code in the pool at a time, and its others wait here. So a workspace with many joiners delays
+//! another workspace's joiner by only one hash, and the pool's queue fills only when as many different workspaces use
+//! it at once.
 
 use crate::core::effects::CodeCheck;
 use crate::core::{Effects, Ticket};
@@ -11,19 +12,22 @@ use crate::weald::metrics::Limit;
 use crate::weald::{Pending, Weald};
 use drover_storage::internal::shares::{Bounds, Shares};
 
-/// The most codes of one workspace that may wait. With the one in the pool, eight devices can redeem an invite at once.
+/// The most invite codes of one workspace that may wait to be hashed. With the one that is being hashed, eight devices
+/// can redeem an invite at once.
 const WAITING_MAX: usize = 7;
-/// Each workspace may have one code in the pool. The total needs no bound here, because the pool limits it by itself.
+/// Each workspace may have one invite code at the hashing threads. The total needs no bound here, because their queue
+/// has its own.
 const IN_POOL: Bounds = Bounds {
     total: usize::MAX,
     tenant: 1,
 };
 
-/// The codes that wait, each with the ticket of its [`Pending::Code`].
+/// The invite codes that wait to be hashed, by workspace, each with the ticket of its [`Pending::Code`].
 pub(crate) type Codes = Shares<RealmIdx, (Ticket, CodeCheck)>;
 
 impl Weald {
-    /// Has a code hashed in its workspace's turn, or tells the client to try again.
+    /// Queues an invite code to be hashed after its workspace's earlier ones. If too many wait, tells the client to try
+    /// again.
     pub(crate) fn check_code(
         &mut self,
         realm: RealmIdx,
@@ -44,7 +48,7 @@ impl Weald {
         self.offload_codes(fx);
     }
 
-    /// Continues the JOIN whose code was hashed, and gives the pool its workspace's next code.
+    /// Resumes the JOIN whose invite code was hashed, then submits that workspace's next code for hashing.
     pub(crate) fn code_checked(&mut self, ticket: Ticket, matches: bool, fx: &mut dyn Effects) {
         if let Some(Pending::Code { realm, check }) = self.pending.redeem(ticket) {
             self.codes.release(&realm, 1);
@@ -53,7 +57,8 @@ impl Weald {
         }
     }
 
-    /// Gives the pool the next code of each workspace that has none there. A code that the pool does not take is refused.
+    /// Gives the hashing threads the next invite code of each workspace that has none there. If their queue does not
+    /// take a code, its JOIN is refused.
     fn offload_codes(&mut self, fx: &mut dyn Effects) {
         while let Some((realm, (ticket, check))) = self.codes.pop_within(IN_POOL) {
             if fx.offload(ticket, check) {

@@ -1,5 +1,6 @@
-//! Keeps each realm's [footprint](crate::weald::realm::footprint): notes every control commit on its way to the store, and
-//! takes the census when the sum is first needed.
+//! Keeps each realm's [footprint](crate::weald::realm::footprint), the size of its stored control records. Every commit
+//! of such records is noted on its way to the store. When the total is first needed, a *census* reads the stored
+//! records to measure them.
 
 use crate::core::{Answer, Effects, Request};
 use crate::weald::ids::RealmIdx;
@@ -12,10 +13,12 @@ use drover_storage::StoreError;
 use drover_storage::control::Outcome;
 use std::collections::BTreeMap;
 
-/// The censuses that are running, each with those who wait for it.
+/// The realms whose stored control records are being read to measure their size (a *census*), each with the callbacks
+/// that wait for it.
 pub(crate) type Censuses = BTreeMap<RealmIdx, Vec<Then<bool>>>;
 
-/// A commit in flight.
+/// A commit of control records that the store has not answered yet, with the sizes that it will add to its realm's
+/// total.
 pub(super) struct Submitted {
     realm: RealmIdx,
     sizes: Sizes,
@@ -24,7 +27,8 @@ pub(super) struct Submitted {
 }
 
 impl Submitted {
-    /// Sets room aside for a request that commits a workspace's records.
+    /// If `request` commits control records that count against a workspace's limit, reserves their growth in the
+    /// realm's total until [`Self::end`]. Returns `None` for any other request.
     pub(super) fn note(request: &Request, realms: &mut RealmTable<Waiter>) -> Option<Self> {
         let Request::Commit(partition, _, batch) = request else {
             return None;
@@ -43,7 +47,8 @@ impl Submitted {
         Some(Self { realm, sizes, growth })
     }
 
-    /// Notes how the commit has ended. Its realm may have been loaded anew meanwhile.
+    /// Releases the commit's reservation, and updates the realm's record sizes according to the store's answer. The
+    /// realm may have been loaded anew meanwhile.
     pub(super) fn end(self, answer: &Answer, realms: &mut RealmTable<Waiter>) {
         let Some(realm) = realms.get_mut(self.realm) else {
             return;
@@ -54,15 +59,16 @@ impl Submitted {
         match answer {
             Answer::Commit(Ok(Outcome::Applied)) => footprint.committed(self.sizes),
             Answer::Commit(Ok(Outcome::Refused) | Err(StoreError::NotCommitted)) => {}
-            // The commit may or may not have been applied, so the sum is no longer known.
+            // The commit may or may not have been applied, so the records' total size is unknown and has to be measured
+            // again.
             _ => footprint.forget(),
         }
     }
 }
 
 impl Weald {
-    /// Takes the census of a realm that [needs](RealmTable::needs_census) one, and tells `then` whether it has succeeded. For a
-    /// realm that is being deleted, it fails.
+    /// Measures the stored control records of a realm that [needs](RealmTable::needs_census) this *census*, and tells
+    /// `then` whether it has succeeded. For a realm that is being deleted, it fails.
     pub(crate) fn after_census(
         &mut self,
         realm_idx: RealmIdx,
@@ -89,7 +95,7 @@ impl Weald {
         self.continue_census(realm_idx, cursor, fx);
     }
 
-    /// Reads and counts the census's next page, or ends the census if there is none.
+    /// Reads the next page of the realm's control records and adds up their sizes, or ends the census if there is none.
     fn continue_census(&mut self, realm_idx: RealmIdx, mut cursor: Cursor, fx: &mut dyn Effects) {
         let Some((partition, from, bytes_max)) = cursor.next_scan() else {
             self.end_census(realm_idx, Census::Complete, fx);
@@ -104,7 +110,8 @@ impl Weald {
         self.pending.read(request, fx, move |weald, answer, fx| {
             let footprint = weald.realms.get_mut(realm_idx).map(|realm| &mut realm.footprint);
             let Some(footprint) = footprint.filter(|footprint| footprint.census == Census::Running) else {
-                // The realm was dropped, or what it had counted is void.
+                // The realm has left memory, or the sizes counted so far were discarded. The census starts over, or
+                // fails if the realm is not loaded.
                 weald.begin_census(realm_idx, fx);
                 return;
             };

@@ -34,11 +34,11 @@ use std::collections::VecDeque;
 pub(crate) enum LoadHalf {
     /// All records of the main partition.
     Records(Pages),
-    /// The realm's byte count.
+    /// The number of bytes in the realm's log.
     Usage(u64),
 }
 
-/// The requests of a load. Their answers go to [`Weald::realm_read`].
+/// The store requests that load a realm. Their answers go to [`Weald::realm_read`].
 impl Tickets<Pending> {
     /// Reads the next page of a realm's main partition into `pages`, and goes on until the last one.
     fn load_page(&mut self, realm_idx: RealmIdx, id: &RealmId, mut pages: Pages, fx: &mut dyn Effects) {
@@ -68,7 +68,8 @@ impl Tickets<Pending> {
         });
     }
 
-    /// Reads a realm's names from a shared store into the directory: first its groups, then its own entry.
+    /// Reads from a cluster's store into the in-memory directory which groups a realm owns, and then the realm's own
+    /// entry if that is unknown. The read of its log size follows.
     fn load_groups(&mut self, realm_idx: RealmIdx, id: RealmId, load: u64, fx: &mut dyn Effects) {
         let request = Request::Names(Names::GroupsOf(id.clone()));
         self.read(request, fx, move |weald, answer, fx| {
@@ -173,7 +174,7 @@ impl Weald {
         load == self.loads.io[realm_idx].loads
     }
 
-    /// Fails the load of a realm that has stopped, and what waits for it.
+    /// Ends the load of a realm that this shard no longer serves, and fails the requests that wait for it.
     pub(crate) fn abandon_load(&mut self, realm_idx: RealmIdx, fx: &mut dyn Effects) {
         self.loads.end(realm_idx);
         for waiter in self.realms.end_load(realm_idx, None) {
@@ -207,14 +208,16 @@ impl Weald {
         }
     }
 
-    /// Ends a [`Self::while_loaded`] whose operation has kept the realm in memory.
+    /// Asks for a realm to be unloaded if [`Self::while_loaded`] loaded it. Call this when the work has ended that kept
+    /// the first attempt from unloading it.
     pub(crate) fn unload_if_visited(&mut self, realm_idx: RealmIdx, fx: &mut dyn Effects) {
         if self.loads.io[realm_idx].is_visited {
             self.serve(realm_idx, Waiter::Unload, true, fx);
         }
     }
 
-    /// Takes one half of a realm's load. The load ends once both halves have arrived, or one has failed.
+    /// Takes one of the two results that a realm's load needs: its records, or the size of its log. The load ends once
+    /// both have arrived, or one has failed.
     pub(crate) fn realm_read(
         &mut self,
         realm_idx: RealmIdx,
@@ -260,7 +263,8 @@ impl Weald {
     ) {
         self.loads.end(realm_idx);
         self.loads.io[realm_idx].is_damaged = matches!(loaded, Err(StoreError::Damaged));
-        // The embedded store's directory is complete, so there a listed workspace without records is damage.
+        // A workspace without records has been removed. The exception is one that the embedded store's directory still
+        // lists: that directory is never out of date, so the missing records are damage.
         let is_gone = is_empty
             && (self.env.placement.is_shared() || !self.env.directory.has_realm(&self.realms[realm_idx].id));
         self.loads.io[realm_idx].is_gone = is_gone;
@@ -273,7 +277,8 @@ impl Weald {
                 self.env
                     .directory
                     .set_frozen_groups(&realm.id, Some(realm.frozen()));
-                // An invite's creation with an unknown outcome may have claimed its token.
+                // An invite may have been stored, and its token claimed, by a commit whose outcome was unknown. So the
+                // directory in memory is told of every stored invite's token.
                 for token in realm.invites.keys() {
                     self.env.directory.claimed_token(*token, &realm.id);
                 }
@@ -301,7 +306,7 @@ impl Weald {
                 (Admission::Refused, entry) => Verdict::Refused(realm.why_not_admitted(&entry)),
                 (admission, entry) => Verdict::Decided(admission, entry),
             },
-            // The asking node's cache is older than the workspace's removal.
+            // The workspace has been removed, and the asking node found it only in an outdated cache.
             _ if self.loads.io[realm_idx].is_gone && !self.env.is_lease_overdue() => {
                 Verdict::Refused(Cause::WorkspaceDeleted)
             }
@@ -375,7 +380,8 @@ impl Weald {
             Waiter::Operator(request)
                 if is_there && request.shows_tenant() && self.realms.needs_census(realm_idx) =>
             {
-                // The operator can act even if the census fails.
+                // The reply shows the size of the workspace's control records, so they are measured first. The request
+                // is served even if that fails.
                 self.after_census(realm_idx, fx, move |weald, _, fx| {
                     weald.run_in(realm_idx, fx, |tenants: &mut Tenants, realm, cx| {
                         tenants.serve(realm, request, cx)
@@ -396,7 +402,8 @@ impl Weald {
                     self.tenants.take_over_totals(realm, totals);
                     self.run(fx, Tenants::save_totals_if_draining);
                 } else if self.env.is_elsewhere(&self.realms[realm_idx].id) {
-                    // The slot has moved on during the load, as it does when several nodes stop one after the other.
+                    // The realm has changed owner again during the load, as happens when several nodes stop one after
+                    // the other. The usage is passed on to the new owner.
                     let id = self.realms[realm_idx].id.clone();
                     self.run(fx, |tenants: &mut Tenants, cx| {
                         tenants.send_to_owner(id, totals, cx)
@@ -411,7 +418,7 @@ impl Weald {
                 fx,
             ),
 
-            // The unload goes by mail, because other waiters may follow this one.
+            // The shard posts the unload to itself, because other waiters that need the realm may follow this one.
             Waiter::Unload => fx.post(
                 self.env.shard,
                 Posted::Unload(self.realms[realm_idx].id.clone()).into(),
@@ -432,7 +439,8 @@ impl Weald {
                 });
             }
 
-            // On a shared store the cause may be a failover, which must not make an invite look unknown.
+            // In a cluster the load may have failed because of a failover. The client is told to retry, so that its
+            // invite does not look unknown.
             Waiter::Remote { origin, .. } if self.env.placement.is_shared() => {
                 self.send_response(origin, Err(down), fx)
             }
@@ -450,8 +458,8 @@ impl Weald {
         });
 
         let place = &mut self.realms[realm_idx];
-        // An admitted device's budgets stay in `devices` while the realm is loaded, so an empty table means that no
-        // device connected.
+        // An admitted device's rate limit counters stay in `devices` while the realm is loaded, so an empty table means
+        // that no device has connected.
         if let RealmState::Ready(realm) = &place.state
             && realm.devices.is_empty()
             && self.operations[realm_idx].is_empty()
@@ -475,7 +483,8 @@ impl Weald {
         self.drop_realms(&[realm_idx], fx);
     }
 
-    /// [`Self::drop_realm`] for each of `dropped`, which ascend, in one pass over the sessions and the groups.
+    /// Does [`Self::drop_realm`] for each realm in `dropped`, in one pass over the sessions and the groups. `dropped`
+    /// must be sorted in ascending order.
     pub(crate) fn drop_realms(&mut self, dropped: &[RealmIdx], fx: &mut dyn Effects) {
         let is_loaded = |realm_idx: &RealmIdx| self.realms.get(*realm_idx).is_some();
         let dropped: Vec<RealmIdx> = dropped.iter().copied().filter(is_loaded).collect();
@@ -541,7 +550,8 @@ impl Weald {
             .forget(&self.env.directory.removed(&self.realms[realm_idx].id));
     }
 
-    /// The realm's index on this shard, in all tables that have a row for each realm. It does not load the realm.
+    /// Returns the realm's index on this shard. A new realm first gets a row in every table that has one for each
+    /// realm. This does not load the realm.
     pub(crate) fn add_realm(&mut self, id: &RealmId) -> RealmIdx {
         if let Some(realm_idx) = self.realms.find(id) {
             return realm_idx;

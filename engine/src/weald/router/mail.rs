@@ -1,4 +1,5 @@
-//! Builds Weald's mail, and hands it to the part that it is for.
+//! Builds Weald's *mail*, the messages that are posted to a shard, and hands arriving mail to the component that it is
+//! for.
 
 use super::rows::fill_row;
 use crate::core::effects::Effects;
@@ -64,18 +65,21 @@ impl Mail {
         Request::SetQuota(limit_bytes, reply).mail(realm, shards)
     }
 
-    /// The mail that requests an immediate pass, with or without a listing, and the shard to post it to.
+    /// The mail that has the collector delete expired records and media now, and the shard to post it to. With
+    /// `listing`, the pass also lists the object store to find leftover objects.
     pub fn collect(listing: bool, reply: Reply<Collected>) -> (usize, Self) {
         (0, collector::Note::Request { listing, reply }.into())
     }
 
-    /// The mail that removes the registration of a handle unknown to the ringer, and the shard to post it to.
+    /// The mail that removes the wake registration of a handle that the push gateway does not know, and the shard to
+    /// post it to.
     pub fn forget_handle(realm: RealmId, handle: WakeHandle, shards: usize) -> (usize, Self) {
         let shard = shard_of(&realm, shards);
         (shard, Self::from(Posted::ForgetHandle { realm, handle }))
     }
 
-    /// Counts wakes that found no room among a workspace's refusals. Returns the shard to post it to, and the mail.
+    /// Builds the mail that counts `count` lost wakes, for which there was no room, as refusals of this workspace.
+    /// Returns the shard to post it to, and the mail.
     #[doc(hidden)]
     pub fn internal_wakes_lost(realm: RealmId, count: u64, shards: usize) -> (usize, Self) {
         (
@@ -84,8 +88,8 @@ impl Mail {
         )
     }
 
-    /// Has a shard save the totals that have changed. A shard that has had this mail also saves them when it drains, and
-    /// passes them on with a workspace that another node takes over.
+    /// Has a shard store its workspaces' changed usage totals. A shard that has had this mail once also stores them
+    /// when it shuts down, and passes them on with a workspace that another node takes over.
     pub fn save_totals() -> Self {
         Posted::SaveTotals(None).into()
     }
@@ -96,20 +100,23 @@ impl Mail {
         Posted::SaveTotals(Some(reply)).into()
     }
 
-    /// Adds to a workspace's totals, on whichever node serves it. Returns the shard to post it to, and the mail.
+    /// Adds `used` to a workspace's usage totals, on whichever node serves it. Returns the shard to post it to, and the
+    /// mail.
     #[doc(hidden)]
     pub fn internal_used(realm: RealmId, used: Totals, shards: usize) -> (usize, Self) {
         (shard_of(&realm, shards), Posted::Used(realm, used).into())
     }
 
-    /// Counts and logs a refusal outside the shards like those within. Returns the shard to post it to, and the mail.
+    /// Has a shard count and log a refusal at `limit` that happened outside the shards, as it does its own. Returns the
+    /// shard to post it to, and the mail.
     #[doc(hidden)]
     pub fn internal_refused(realm: Option<RealmId>, limit: Limit, shards: usize) -> (usize, Self) {
         let shard = realm.as_ref().map_or(0, |realm| shard_of(realm, shards));
         (shard, Posted::Refused(realm, limit).into())
     }
 
-    /// An order about a workspace, with the shard to post it to. If its commit fails, `reply` is dropped without a call.
+    /// The mail for an operator's `order` to show or change a workspace, with the shard to post it to. If its commit
+    /// fails, `reply` is dropped without a call.
     pub fn tenant(
         realm: RealmId,
         order: Order,
@@ -126,7 +133,8 @@ impl Completion {
         (self.shard, Posted::Blob(self.ticket, output).into())
     }
 
-    /// As [`Self::mail`], for lengths that include an upload which has not been moved.
+    /// As [`Self::mail`], for a list of object lengths that includes an upload which the bucket has not yet moved to
+    /// its final name. Unless the job accepts such uploads, `Output::Done` is delivered in place of the lengths.
     #[doc(hidden)]
     pub fn internal_mail_unmoved(self, output: Output) -> (usize, Mail) {
         match self.unmoved {
@@ -137,7 +145,7 @@ impl Completion {
 }
 
 impl Weald {
-    /// Hands one piece of mail to the part that it is for.
+    /// Passes a message that was posted to this shard to the component that handles it.
     pub(crate) fn on_mail(&mut self, posted: Posted, fx: &mut dyn Effects) {
         match posted {
             Posted::AdmissionQuery {

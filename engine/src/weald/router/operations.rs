@@ -73,8 +73,9 @@ impl Weald {
         }
     }
 
-    /// Charges a commit to the workspace, makes it, and calls `answer` once it is durable. On failure, or at a limit, the
-    /// requester is notified instead. `answer` may commit again, and no other operation runs between the two commits.
+    /// Checks a commit against the workspace's limits, sends it to the store, and calls `answer` once it is durable. On
+    /// failure, or at a limit, the requester is notified instead. `answer` may commit again, and no other operation
+    /// runs between the two commits.
     pub(crate) fn commit(
         &mut self,
         realm_idx: RealmIdx,
@@ -90,7 +91,8 @@ impl Weald {
         if let Some(purpose) = commit.purpose {
             let is_charged = self.realms.get(realm_idx).is_some_and(|realm| realm.is_charged);
             if !is_charged && self.realms.needs_census(realm_idx) {
-                // The limits need the realm's footprint, so this function starts over after the census.
+                // The limits need the total size of the realm's control records, so this function starts over once they
+                // have been measured.
                 self.realms.set_busy(realm_idx, true);
                 self.after_census(realm_idx, fx, move |weald, is_counted, fx| {
                     weald.resume(realm_idx, requester, fx, |weald, fx| {
@@ -112,7 +114,8 @@ impl Weald {
         }
 
         if let Some(name) = commit.claim.take() {
-            // This function starts over once the name is the realm's. The commit has been charged, so it is exempt then.
+            // The directory name is claimed first, and this function starts over once the realm owns it. The commit has
+            // been counted against the limits above, so it is exempt from them the second time.
             let request = Request::Claim(main.clone(), vec![name]);
             let then = move |weald: &mut Self, claimed, fx: &mut dyn Effects| match (claimed, conflict) {
                 (Answer::Claim(Ok(owners)), _) if owners.first() == Some(&main.realm) => {
@@ -226,7 +229,8 @@ impl Weald {
     }
 }
 
-/// Charges a commit of the running operation. Once one of its commits has added something, the later ones are not refused.
+/// Checks a commit of the running operation against the workspace's limits, and counts its bytes. Once one of the
+/// operation's commits has added something, the later ones are not refused, so that it is not left half done.
 fn charge(realm: Option<&mut Realm>, commit: &Sizes, purpose: Purpose, env: &Env) -> Result<(), Refusal> {
     let realm = realm.ok_or(Refusal::STORE_UNAVAILABLE)?;
     if !realm.is_charged {
@@ -281,7 +285,7 @@ impl Tickets<Pending> {
     }
 }
 
-/// An operation of any part, in a realm's queue.
+/// A control operation in a realm's queue, with the type of its component erased so that all kinds share one queue.
 pub(crate) trait Queued: Send {
     fn requester(&self) -> Requester;
     fn start(self: Box<Self>, weald: &mut Weald, realm_idx: RealmIdx, fx: &mut dyn Effects);

@@ -1,4 +1,5 @@
-//! Runs a part on its own state, then carries out the steps that it has listed and passes on its notices.
+//! Runs a *part* (one of Weald's components, such as `Control` or `Objects`) on its own state. Then carries out the
+//! actions that it has listed in its `Context`, and passes its notices on to other parts.
 
 use crate::core::{CloseReason, ConnId, Effects, RealmState};
 use crate::weald::context::env::Env;
@@ -19,9 +20,10 @@ use crate::weald::{Posted, Waiter, Weald, control, tenant};
 use drover_media::Calls;
 use drover_storage::blob::Output;
 
-/// A part that [`Weald`] owns.
+/// A component that [`Weald`] owns. The trait tells the router where its state is, and where its notices go.
 pub(crate) trait Routed: Part {
-    /// Borrows the part together with all that it can be given: the state that it reads, the realms and the [`Env`].
+    /// Borrows the component together with all that it can be given: the state of others that it reads, the realms and
+    /// the [`Env`].
     fn split(weald: &mut Weald) -> (&mut Self, &Self::Reads, &mut RealmTable<Waiter>, &Env);
 
     /// Passes a notice on to whoever it concerns.
@@ -29,7 +31,8 @@ pub(crate) trait Routed: Part {
 }
 
 impl Weald {
-    /// Runs a function of a part.
+    /// Calls `function` with the state of the component `P`, then carries out the actions that it has listed in its
+    /// context.
     pub(crate) fn run<P: Routed>(
         &mut self,
         fx: &mut dyn Effects,
@@ -41,7 +44,7 @@ impl Weald {
         self.carry_out(steps, fx);
     }
 
-    /// Runs a function of a part on one realm, if that is in memory.
+    /// Like [`Self::run`], but `function` is also given a realm. It is not called if that realm is not in memory.
     pub(crate) fn run_in<P: Routed>(
         &mut self,
         realm_idx: RealmIdx,
@@ -56,7 +59,7 @@ impl Weald {
         self.carry_out(steps, fx);
     }
 
-    /// Carries out the steps that a part has listed, in their order.
+    /// Carries out the actions that a component has listed in its context, in their order.
     fn carry_out<P: Routed>(&mut self, steps: Vec<Step<P>>, fx: &mut dyn Effects) {
         for step in steps {
             match step {
@@ -93,7 +96,8 @@ impl Weald {
     }
 }
 
-/// Turns a part's continuation into one on [`Weald`], which gives the part its state again.
+/// Wraps a callback that needs the state of the component `P` in one that takes [`Weald`], which is what the router
+/// calls when a result arrives.
 fn on_part<P: Routed, T>(then: Continuation<P, T>) -> impl FnOnce(&mut Weald, T, &mut dyn Effects) {
     move |weald, result, fx| weald.run(fx, |part, cx| then(part, result, cx))
 }

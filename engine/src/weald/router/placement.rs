@@ -13,7 +13,8 @@ use drover_storage::cluster::{Owner, Slot, SlotSet};
 use drover_storage::{RealmId, StoreError};
 
 impl Weald {
-    /// Takes the new placement, and stops each realm that is no longer served here under the same generation.
+    /// Adopts the new assignment of slots to nodes. Each realm that is no longer served here under the same ownership
+    /// generation is stopped: it leaves memory, and its connections are closed.
     pub(crate) fn follow(&mut self, placement: &Placement, fx: &mut dyn Effects) {
         let before = std::mem::replace(&mut self.env.placement, placement.clone());
 
@@ -50,8 +51,9 @@ impl Weald {
         }
     }
 
-    /// Notes that a request's answer has been handled. After the last one from before a stop, the stopped realms may load
-    /// again: nothing of their old generation can reach them any more.
+    /// Notes that a request's answer has been handled. Realms that this shard has stopped serving may load again after
+    /// the last answer to a request from before that stop, because no answer from their old generation can reach them
+    /// any more.
     #[inline]
     pub(crate) fn request_ended(&mut self, ticket: Ticket, fx: &mut dyn Effects) {
         let unsettled = &mut self.loads.unsettled;
@@ -67,7 +69,8 @@ impl Weald {
         }
     }
 
-    /// Begins a [hold](crate::core::Rules::hold), which stops the realm as if its slot had gone.
+    /// Begins a [hold](crate::core::Rules::hold), which keeps a realm out of memory so that another thread can write to
+    /// it. The realm is unloaded and its connections are closed, as if it had moved to another node.
     pub(crate) fn hold_realm(&mut self, id: RealmId, reply: Held, fx: &mut dyn Effects) {
         self.env.holds.add(id.clone(), reply);
 
@@ -93,11 +96,13 @@ impl Weald {
         }
     }
 
-    /// Ends a [hold](crate::core::Rules::hold), and discards what was read of the realm during it.
+    /// Ends a [hold](crate::core::Rules::hold), so that the realm may be loaded again. What was read of the realm while
+    /// another thread was writing to it is discarded.
     pub(crate) fn release_realm(&mut self, id: &RealmId, fx: &mut dyn Effects) {
         self.env.holds.remove(id);
 
-        // What a listing has read of the workspace may be out of date. The count of holds is part of its row's version.
+        // What the operator's list of workspaces has read of this one may be out of date. The number of holds is part
+        // of the version of its row there, so counting this hold invalidates that.
         if workspace_name(&id.0).is_some() {
             let realm_idx = self.add_realm(id);
             self.loads.io[realm_idx].holds += 1;
@@ -108,18 +113,19 @@ impl Weald {
             .find(id)
             .is_none_or(|realm_idx| self.realms.get(realm_idx).is_none())
         {
-            // The frozen groups may have been read while the realm was being written.
+            // The list of frozen groups may have been read while the realm was being written, so it is forgotten.
             self.env.directory.set_frozen_groups(id, None);
         }
 
-        // A founder is found only in a loaded workspace, so one without groups is loaded now, as at a start.
+        // A device that is founding a workspace can be matched to it only if the workspace is in memory. So one without
+        // groups is loaded now, as when the relay starts.
         if self.env.directory.has_realm(id) && self.env.directory.group_count(id) == 0 {
             self.load_realm(id, fx);
         }
     }
 
-    /// Keeps the stopped realms from loading until the store has answered. Tickets do not all name their realm, so every request
-    /// that is outstanding now counts as a stopped realm's.
+    /// Keeps the realms that this shard has stopped serving from loading again until the store has answered their
+    /// requests. Not every ticket names its realm, so they wait for all requests that are outstanding now.
     fn await_outstanding(&mut self, fx: &mut dyn Effects) {
         let requests = self.pending.iter();
         let requests = requests.filter(|(_, pending)| !matches!(pending, Pending::Call(_)));
@@ -131,8 +137,9 @@ impl Weald {
     }
 }
 
-/// Turns an answer that would deliver content into a failure, for a node that has lapsed: another owner may have removed
-/// the recipients. A realm whose append ends like this is dropped, so no subscriber misses a record unawares.
+/// Turns a store answer that would deliver content into a failure, for a node whose lease is overdue: another node may
+/// own the realm by now, and may have removed the recipients. An append gets an unknown outcome, which unloads its
+/// realm and closes its connections, so no subscriber misses a record unawares.
 #[cold]
 pub(crate) fn withhold(answer: Answer) -> Answer {
     match answer {

@@ -27,7 +27,7 @@ use drover_wire::id::{EntryHash, PublicKey};
 use minicbor::bytes::ByteArray;
 use minicbor::{Decode, Encode};
 
-/// [`Verdict::Decided`] or [`Verdict::Refused`].
+/// The reply to another node's admission query. It encodes [`Verdict::Decided`] or [`Verdict::Refused`].
 #[derive(Encode, Decode)]
 struct VerdictReply<'a> {
     #[n(0)]
@@ -101,7 +101,7 @@ impl Tickets<Pending> {
         );
     }
 
-    /// Sends a connection's control request to the realm's owner.
+    /// Sends a connection's JOIN or ACCESS to the node that owns the realm, and answers the connection with the reply.
     pub(crate) fn call_control(
         &mut self,
         conn: ConnId,

@@ -44,8 +44,8 @@ impl Weald {
         }
     }
 
-    /// Serves a request once its workspace is in memory. A shared store may hold far more workspaces than fit there, so
-    /// most requests unload it again.
+    /// Serves an operator's request once its workspace is in memory. A cluster's store may hold far more workspaces
+    /// than fit in memory, so most requests unload the workspace again.
     pub(crate) fn load_for(&mut self, id: &RealmId, request: Request, fx: &mut dyn Effects) {
         let stays_loaded = match request {
             Request::Report(_) => !self.env.placement.is_shared(),

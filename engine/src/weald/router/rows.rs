@@ -1,4 +1,5 @@
-//! Fills in what a shard knows of the rows of a listing. It loads nothing, and adds no realm.
+//! Fills in what a shard knows for the operator's list of workspaces, which has one row for each. It loads nothing, and
+//! adds no realm.
 
 use crate::core::Mail;
 use crate::weald::context::Reply;
@@ -11,13 +12,14 @@ use crate::weald::tenant::rows::{Row, Unlisted};
 use crate::weald::{Posted, Waiter};
 
 impl Row {
-    /// The mail for the shard of these rows. It fills them all in one turn.
+    /// The mail that has a shard fill in these rows, all in one turn. Post it to the shard that their workspaces belong
+    /// to.
     pub fn mail(rows: Vec<Self>, reply: Reply<Vec<Self>>) -> Mail {
         Posted::Rows(rows, reply).into()
     }
 }
 
-/// Fills in one row of a listing, or marks it as unlisted if the workspace is not served here.
+/// Fills in one row of the operator's list of workspaces, or marks it as unlisted if the workspace is not served here.
 pub(super) fn fill_row(
     row: &mut Row,
     realms: &RealmTable<Waiter>,

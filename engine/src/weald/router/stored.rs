@@ -22,7 +22,8 @@ impl Tickets<Pending> {
         self.ask(Pending::Then(Box::new(then)), request, fx);
     }
 
-    /// Like [`Self::read`], for any request. A commit is counted in its realm's footprint.
+    /// Sends any request to the store, and calls `then` with the answer. A commit is counted in the total size of its
+    /// realm's control records.
     pub(crate) fn submit(
         &mut self,
         realms: &mut RealmTable<Waiter>,
@@ -44,7 +45,7 @@ impl Tickets<Pending> {
 impl Weald {
     /// Hands a store's answer to the code that asked.
     pub(crate) fn on_stored(&mut self, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
-        // The log has the second table of tickets.
+        // The log issues its tickets from a table of its own, and a ticket shows which table it is from.
         if ticket.is_of_second() {
             self.log_stored(ticket, answer, fx);
             return;
