@@ -46,17 +46,18 @@ impl Jitter {
     }
 }
 
-/// What a flush has put into the outbox.
+/// The result of moving a connection's queued replies into its outbox.
 struct Flushed {
     /// A reply that is due has found no room.
     full: bool,
     /// At least one reply was sent.
     progress: bool,
-    /// Key packages, which are now to be deleted.
+    /// Fetched key packages whose reply has reached the outbox. They are now to be deleted from the store.
     delivered: Vec<Arc<FetchedPackages>>,
-    /// Key packages whose reply is discarded because the peer is gone. They go back on their shelf.
+    /// Fetched key packages whose reply is discarded because the peer is gone. They return to their device's stored
+    /// packages.
     discarded: Vec<Arc<FetchedPackages>>,
-    /// The group of each HANDSHAKE that had been held.
+    /// The group of each HANDSHAKE that had waited among the replies for outbox room, and has now been sent.
     released: Vec<GroupIdx>,
 }
 
@@ -107,7 +108,8 @@ impl Sessions {
         }
     }
 
-    /// Resumes reading a paused connection if nothing blocks it any more. Frames that were held come first.
+    /// Resumes reading a paused connection if nothing blocks it any more. If frames were buffered during a BLOB
+    /// request, they are scheduled to be served first.
     pub(crate) fn update_flow(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         let Some(session) = self.table.get_mut(conn) else {
             return;
@@ -120,7 +122,8 @@ impl Sessions {
         }
     }
 
-    /// Sends the replies that wait for no batch after `done`, as far as there is room.
+    /// Sends queued replies in order, as far as there is room. It stops at a reply that waits for a write batch after
+    /// `done`, the number of the last batch that has ended.
     #[inline]
     fn send_due(&mut self, conn: ConnId, done: u64, now: u64, fx: &mut dyn Effects) -> Option<Flushed> {
         let session = self.get_mut(conn)?;
@@ -170,11 +173,11 @@ impl Sessions {
         }
 
         if full {
-            // Any progress restarts the stall timeout.
+            // Any progress restarts the timeout after which the connection is closed as a slow reader.
             if progress || session.stalled_ms.is_none() {
                 session.stalled_ms = Some(now);
             }
-            // A deadline that has already passed is being handled by `deadline`.
+            // A deadline that has already passed needs no timer: `Weald::deadline` is handling it.
             let due = session.stalled_ms.map(|since| since + STALL_MS);
             if let Some(due) = due.filter(|due| *due > now) {
                 self.arm(conn, due);
@@ -195,7 +198,7 @@ impl Sessions {
     #[inline]
     fn after_flush(&mut self, conn: ConnId, progress: bool, fx: &mut dyn Effects) {
         let Some(session) = self.get_mut(conn) else { return };
-        // A replay that waits for room keeps its stall timeout running.
+        // A replay that waits for outbox room keeps the timeout for slow readers running, unless a reply was sent.
         if progress || !matches!(session.waiting, Waiting::Replay(_)) {
             session.stalled_ms = None;
         }
@@ -276,7 +279,7 @@ impl Weald {
             .close_when_flushed(conn, CloseHow::Flush, CloseReason::Client, Cause::ClientLeft, fx);
     }
 
-    /// Discards replies that were never sent. Key packages among them go back on their shelf.
+    /// Discards replies that were never sent. Fetched key packages among them return to their device's stored packages.
     pub(crate) fn undelivered(&mut self, mut replies: Replies<Queued>, fx: &mut dyn Effects) {
         while let Some(owed) = replies.pop() {
             if let Queued::Bundles { taken, .. } = owed {

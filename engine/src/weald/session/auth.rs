@@ -34,7 +34,8 @@ use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, List32, PROTOCOL_VERSION};
 use drover_wire::weald::map::{AuthState, MapFrame, WriteMode};
 
-/// The encoding of a CONNECT, which the session then keeps (docs/reference/map-form.md).
+/// Whether a CONNECT is encoded as a CBOR array or a CBOR map. The session keeps that encoding
+/// (docs/reference/map-form.md).
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     Array,
@@ -88,7 +89,8 @@ pub(super) fn connect(
     Ok([ack, Frame::AuthChallenge { challenge }].map(|frame| message::frame(&frame)))
 }
 
-/// The relay and device state that the map form's AUTH carries, both as challenge and as acknowledgement.
+/// The relay and device state that an AUTH frame in the CBOR map encoding carries. The relay sends that frame both as
+/// its challenge and as its acknowledgement.
 fn auth_state(realm: Option<&Realm>, key_packages_remaining: u32, env: &Env) -> AuthState<'static> {
     let write_mode = if is_read_only(realm, env) {
         WriteMode::ReadOnly {
@@ -105,7 +107,8 @@ fn auth_state(realm: Option<&Realm>, key_packages_remaining: u32, env: &Env) -> 
     }
 }
 
-/// Derives a unique challenge. It also covers the selected version, which only the relay can verify.
+/// Derives a unique challenge for AUTH to sign. The selected version is hashed into it, but only the relay can verify
+/// that, since the hash includes its secret.
 fn challenge(version: u16, groups: &[GroupId], env: &Env) -> [u8; 32] {
     let (secret, nonce) = env.challenges.next();
     let mut hasher = blake3::Hasher::new();
@@ -122,7 +125,7 @@ fn challenge(version: u16, groups: &[GroupId], env: &Env) -> [u8; 32] {
     *hasher.finalize().as_bytes()
 }
 
-/// The acknowledgement of AUTH, in the session's form.
+/// Encodes the acknowledgement of AUTH, as a CBOR array or map according to the session.
 fn auth_ack(session: &Session, realm: Option<&Realm>, env: &Env) -> Outbound {
     let shelf = realm
         .zip(session.device)
@@ -187,7 +190,8 @@ impl Weald {
                 if !has_no_owner {
                     weald.candidates_found(conn, owners, fx);
                 } else if weald.sessions.get(conn).is_some_and(|s| s.admitting.is_some()) {
-                    // The only candidate left is a workspace that the device is founding.
+                    // None of the named groups has an owner, so only a workspace that the device is founding can admit
+                    // it.
                     weald.find_founding(conn, device, fx, move |weald, realm, fx| {
                         weald.candidates_found(conn, realm.map(Vec::from_iter), fx);
                     });
@@ -253,8 +257,9 @@ impl Weald {
             return;
         }
 
-        // No candidate lists the device or has a grant for it. If one could not be asked, the client must retry.
-        // Otherwise only a founder of the first candidate is admitted.
+        // No workspace that was asked has the device in its access set, or has admitted it through an invite. If one
+        // could not be asked, the client must retry. Otherwise the device is admitted only if it is founding the first
+        // workspace.
         let load_failed = admitting.load_failed;
         match admitting.first.take() {
             _ if load_failed => self.refuse_auth(conn, Refusal::STORE_UNAVAILABLE, fx),
@@ -285,7 +290,8 @@ impl Weald {
         }
     }
 
-    /// After the first admission check, moves the connection to the realm's shard, or its node, for the second.
+    /// Moves the connection to the shard or node of the realm that has admitted its device. Admission is checked a
+    /// second time there, by [`Self::finish_auth`].
     fn choose(&mut self, conn: ConnId, realm: RealmId, entry: EntryHash, fx: &mut dyn Effects) {
         if self.env.is_lease_overdue() {
             self.refuse_auth(conn, Refusal::LAPSED, fx);
@@ -452,9 +458,9 @@ impl Weald {
 }
 
 impl Sessions {
-    /// Checks that the realm's terms allow the device one more connection. At the limit, a device that has at least two more
-    /// than this one gives up its least recently active, so that none can keep the others out. Returns that connection
-    /// and its error.
+    /// Checks that the workspace's state and connection limit allow the device one more connection. At the limit, the
+    /// device with the most connections gives up its least recently active one, provided that it has at least two more
+    /// than this device. So no device can keep the others out. Returns the connection to close, if any, and its error.
     fn make_room_for(
         &self,
         realm: &Realm,

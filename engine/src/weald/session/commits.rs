@@ -1,4 +1,5 @@
-//! Passes the end of a batch on: to subscribers, absent devices, running DROPs and the writers, in that order.
+//! Acts on the outcome of a write batch: tells subscribers, absent devices, running DROPs and the writers, in that
+//! order.
 
 use super::Sessions;
 use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, invariant};
@@ -22,7 +23,8 @@ impl Weald {
         };
 
         for lost in end.lost {
-            // A record with an unknown outcome may be stored. Its writer's retry is then a duplicate, which wakes nobody.
+            // A record with an unknown outcome may be stored. Its writer's retry is then a duplicate, which wakes
+            // nobody, so absent devices are woken now.
             for (realm_idx, category) in self.log.wakes_after(&lost, &self.env) {
                 if end.unknown.contains(&realm_idx)
                     && let Some(realm) = self.realms.get_mut(realm_idx)
@@ -71,7 +73,7 @@ impl Weald {
         }
         self.log.indexes_grew(records, &self.sessions.table, &self.env);
 
-        // A realm that was dropped meanwhile is reloaded for its wakes.
+        // A realm that has left memory during the commit is loaded again, so that its absent devices can be woken.
         for (realm, category) in self.log.wakes_after(&batch, &self.env) {
             let id = self.realms[realm].id.clone();
             self.when_loaded(&id, Waiter::Wake(category), fx);
@@ -90,8 +92,9 @@ impl Weald {
         }
     }
 
-    /// Sends a committed HANDSHAKE to its group. A subscriber that can neither take nor hold it must replay from zero, so
-    /// its connection is closed.
+    /// Sends a committed HANDSHAKE to its group. If it neither fits a subscriber's outbox nor may wait among its
+    /// replies, that connection is closed: a handshake cannot be skipped, so the client must subscribe again and get
+    /// all of them.
     fn deliver_handshake(&mut self, handshake: &NewHandshake, fx: &mut dyn Effects) {
         let group = &mut self.log.groups[handshake.group];
         let meter = self.tenants.meter(group.realm);
@@ -133,7 +136,8 @@ impl Weald {
 }
 
 impl Sessions {
-    /// Called after held HANDSHAKEs of these groups were sent. Resumes live delivery for each group with none left.
+    /// Called after HANDSHAKEs of these groups, which had waited among the connection's replies, were sent. Resumes
+    /// live delivery for each group that has no more of them waiting.
     pub(crate) fn release_live(&self, conn: ConnId, released: &[GroupIdx], groups: &mut GroupTable) {
         for &group_idx in released {
             let waits = |owed: &Queued| matches!(owed, Queued::Live { group, .. } if *group == group_idx);

@@ -34,10 +34,11 @@ use drover_wire::weald::wrap::Wrap;
 use drover_wire::weald::{frame, join};
 use std::sync::Arc;
 
-/// The error for an ACCESS from a connection without a workspace, whose groups and key lead to none.
+/// The error for an ACCESS from a connection that is bound to no workspace, when neither its groups nor its device key
+/// identify one.
 const NO_WORKSPACE_FOUND: Refusal = Refusal::plain(Code::GroupUnknown, Cause::NoWorkspaceForGroups);
 
-/// What follows the checks of a control frame.
+/// What the router is to do once a control frame, such as ACCESS, JOIN or KEYS, has passed its checks.
 pub(super) enum Next {
     /// A reply that does not depend on the realm.
     Reply(Outbound),
@@ -49,7 +50,8 @@ pub(super) enum Next {
     Operation(RealmIdx, Box<dyn Operation<Part = Control>>),
     /// A request to a realm on any shard or node.
     Request(RealmId, Request),
-    /// A request to the realm that this device is founding.
+    /// A request to the workspace that this device is founding (joining as its first member), which has to be found
+    /// first.
     FindFounding(PublicKey, Request),
 }
 
@@ -158,7 +160,8 @@ impl Weald {
         }
     }
 
-    /// Adds the response to the session's replies. The packages are deleted from the store once it reaches the outbox.
+    /// Queues the answer to a KEYS fetch. The fetched packages are deleted from the store once the answer reaches the
+    /// outbox.
     pub(crate) fn queue_bundles(
         &mut self,
         conn: ConnId,
@@ -175,10 +178,12 @@ impl Weald {
         self.flush_replies(conn, fx);
     }
 
-    /// Returns packages to their shelf because they could not be read or their frame could not be queued.
+    /// Returns fetched key packages to their device's stored ones, because they could not be read or their frame could
+    /// not be queued.
     pub(crate) fn put_back(&mut self, taken: Arc<FetchedPackages>, fx: &mut dyn Effects) {
         let realm_idx = taken.realm;
-        // If the realm has had another owner since, that may have deleted the packages, because they were on no shelf.
+        // If another node has owned the realm since the fetch, it may have deleted the packages, because no device's
+        // list had them. They are then not put back.
         if taken.generation == self.loads.generation(realm_idx) {
             self.enqueue(realm_idx, Box::new(Restore(taken)), fx);
         }

@@ -24,16 +24,18 @@ const TIMERS_MAX: usize = 1024;
 
 /// Why a session has to end.
 enum Expired {
-    /// The deadline of the session's handshake, or of its idle probe, has passed.
+    /// The session has not authenticated in time, or has not answered the ping that it got for being idle.
     Deadline(CloseReason, Cause),
-    /// The handshake's deadline has passed, and the peer does not read. It is closed without an ERROR.
+    /// The session has not authenticated in time, and its peer does not read. The connection is closed without an
+    /// ERROR.
     UnreadHandshake,
-    /// The grant that admitted the session's device has ended.
+    /// The temporary admission that an invite gave the session's device has ended.
     Grant,
 }
 
 impl Weald {
-    /// Runs what is due: connections' deadlines, receipt timers, the collector and the periodic sweep.
+    /// Runs what is due: connections' deadlines, the pings and wakes of devices that have not confirmed an event, the
+    /// collector, and the periodic eviction of index pages.
     pub(crate) fn run_timers(&mut self, fx: &mut dyn Effects) {
         let now = self.env.now.mono_ms;
         for _ in 0..TIMERS_MAX {
@@ -50,7 +52,8 @@ impl Weald {
         self.realtime.run_receipt_timers(&mut self.realms, &self.env, fx);
         self.run(fx, Collector::collect_if_due);
 
-        // The sweep stays due until its last step.
+        // The sweep of the indexes may take several turns. `next_sweep_ms` moves only after its last step, so it stays
+        // due until then.
         if now >= self.next_sweep_ms && self.log.sweep_indexes(&self.sessions.table, &self.env) {
             self.next_sweep_ms = now + SWEEP_MS;
             self.control.sweep_registered(now);
@@ -62,7 +65,8 @@ impl Weald {
     pub(crate) fn deadline(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         let now = self.env.now.mono_ms;
         let stalled = |s: &mut Session| s.stalled_ms;
-        // The stall timeout also applies to closed sessions, whose last frames may wait for a peer that has stopped reading.
+        // The timeout for a slow reader also applies to closed sessions, whose last frames may wait for a peer that has
+        // stopped reading.
         if let Some(since) = self.sessions.get_mut(conn).and_then(stalled)
             && now >= since + STALL_MS
         {
@@ -101,7 +105,8 @@ impl Sessions {
         }
     }
 
-    /// Checks all deadlines but the stall timeout. If the session goes on, arms the timer for the next one.
+    /// Checks all deadlines except the timeout for a slow reader, and returns the one that has expired, if any. If the
+    /// session goes on, arms the timer for the next one.
     fn check_deadlines(
         &mut self,
         conn: ConnId,
@@ -169,7 +174,8 @@ impl Sessions {
 }
 
 impl Session {
-    /// Whether the session was admitted by a grant that has since lapsed, and its device is not in the realm's access set.
+    /// Whether the session was admitted by a grant (an invite's temporary admission) that has since ended, and its
+    /// device is not in the realm's access set.
     #[inline]
     pub(super) fn is_grant_over(&mut self, realm: Option<&Realm>, wall_ms: u64) -> bool {
         if !self.provisional {

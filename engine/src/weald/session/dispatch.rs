@@ -50,7 +50,7 @@ fn read_only(env: &Env) -> Refusal {
 }
 
 impl Incoming<'_> {
-    /// Counts the frame, unless it has been dispatched before.
+    /// Counts the frame in the `frames_in` metric, unless it has been dispatched before.
     #[inline]
     pub(super) fn count(&self, frame: &Frame<'_>) {
         if !self.session.charged {
@@ -77,8 +77,8 @@ impl Incoming<'_> {
         self.pass(gates(frame))
     }
 
-    /// Decides about a frame while the node's lease is overdue. Unless the frame needs no realm, it is refused as in an
-    /// outage of the store.
+    /// Decides whether a frame may be served while this cluster node's lease is overdue. Only frames that need no realm
+    /// may. The others are refused as in an outage of the store.
     #[cold]
     fn pass_without_lease(&mut self, frame: &Frame<'_>) -> Result<(), Unserved> {
         let wall_ms = self.env.now.wall_ms;
@@ -93,7 +93,7 @@ impl Incoming<'_> {
         }
     }
 
-    /// Checks these gates, in order.
+    /// Checks the frame against these preconditions, in order, and stops at the first that it does not meet.
     pub(super) fn pass(&mut self, gates: &[Gate]) -> Result<(), Unserved> {
         let wall_ms = self.env.now.wall_ms;
         for gate in gates {
@@ -121,7 +121,7 @@ impl Incoming<'_> {
         Ok(())
     }
 
-    /// Charges a per-connection frame budget whose limit is fixed.
+    /// Counts the frame against one of the connection's fixed per-minute limits. A refusal is logged.
     pub(super) fn charge_frame(&mut self, pick: Budget, limit: u32) -> Result<(), Refusal> {
         let charged = self.charge_window(pick, limit, Cause::FrameRate);
         if charged.is_err() {
@@ -130,7 +130,7 @@ impl Incoming<'_> {
         charged
     }
 
-    /// Charges a per-connection frame budget, and leaves the log line to the caller.
+    /// Counts the frame against one of the connection's per-minute limits. It is for the caller to log a refusal.
     pub(super) fn charge_window(&mut self, pick: Budget, limit: u32, cause: Cause) -> Result<(), Refusal> {
         if self.session.charge(pick, self.env.now.wall_ms, limit) {
             Ok(())
@@ -141,8 +141,8 @@ impl Incoming<'_> {
 }
 
 impl Weald {
-    /// Ends an event: dispatches the parked frames that are ready, drops realms with a broken invariant, and reads the
-    /// history whose turn it is.
+    /// Does the work that an event has made possible: dispatches the waiting frames that are ready, unloads realms with
+    /// a broken invariant, and starts queued store reads for replays and RECONs.
     pub(crate) fn settle(&mut self, fx: &mut dyn Effects) {
         while let Some(conn) = self.sessions.retry.pop() {
             let Some(session) = self.sessions.get_mut(conn) else {
@@ -166,7 +166,7 @@ impl Weald {
         }
     }
 
-    /// Serves one message in either form, whether it is new or was parked.
+    /// Serves one message, encoded as a CBOR array or map. It may be new, or have waited since an earlier attempt.
     pub(crate) fn dispatch(&mut self, conn: ConnId, message: Bytes, fx: &mut dyn Effects) {
         let served = if drover_wire::weald::map::is_map(&message) {
             self.serve_map(conn, &message, fx)
@@ -194,7 +194,7 @@ impl Weald {
         }
     }
 
-    /// Decodes a message of the array form, checks it, and passes it to the handler of its frame type.
+    /// Decodes a message that is a CBOR array, checks it, and passes it to the handler of its frame type.
     fn serve_frame(&mut self, conn: ConnId, message: &Bytes, fx: &mut dyn Effects) -> Result<(), Unserved> {
         let frame = Frame::decode(message).map_err(|error| undecodable(error, &self.env))?;
         let realms = &mut self.realms;
@@ -206,7 +206,8 @@ impl Weald {
 
         incoming.count(&frame);
         incoming.require_allowed(&frame)?;
-        // After a reset, a request that is of no use without its answer is skipped.
+        // If the peer has reset the connection, it will read no answer, so a request that is of no use without one is
+        // skipped.
         if needs_its_answer(&frame) && fx.internal_is_lost(conn) {
             return Err(Unserved::Ignored);
         }

@@ -22,7 +22,8 @@ use minicbor::{Decode, Encode};
 /// The longest encoding of a session. Its groups take 8 KiB at most.
 const SESSION_BYTES_MAX: usize = 64 << 10;
 
-/// A session whose device has proved its key. Fields keep their numbers in all releases.
+/// A session as it is sent to the node that serves its workspace, after AUTH's signature has been verified. Fields keep
+/// their numbers in all releases.
 #[derive(Encode, Decode)]
 struct Forwarded<'a> {
     #[b(0)]
@@ -31,7 +32,7 @@ struct Forwarded<'a> {
     source: &'a str,
     #[n(2)]
     device: ByteArray<32>,
-    /// The device's entry hash at the first admission check.
+    /// The hash that identified the device in the workspace when the first node asked whether it is admitted.
     #[n(3)]
     entry: ByteArray<32>,
     #[n(4)]
@@ -43,10 +44,11 @@ struct Forwarded<'a> {
     /// The ids of the groups named in CONNECT, back to back.
     #[b(7)]
     groups: &'a ByteSlice,
-    /// How long ago the connection was accepted, for the handshake's deadline.
+    /// How long ago the connection was accepted, so that the deadline for authenticating keeps running.
     #[n(8)]
     age_ms: u64,
-    /// JOIN frames in the current minute, the only budget that can be used before AUTH.
+    /// The JOIN frames sent in the current minute. No other rate limit can be used up before AUTH, so only this count
+    /// is passed on.
     #[n(9)]
     joins: u32,
 }
@@ -65,7 +67,8 @@ impl Sessions {
             return Ok(());
         };
 
-        // Queued frames do not travel. There are some only if the client has stopped reading.
+        // Queued replies and waiting frames are not sent to the owner, so a session that has any is refused. That
+        // happens only if the client has stopped reading.
         let is_idle = session.replies.is_empty() && matches!(session.waiting, Waiting::No);
         let device = match session.device {
             Some(device) if is_idle => device,
@@ -126,18 +129,20 @@ pub(crate) fn forwarded_session(bytes: &[u8], env: &Env) -> Option<Session> {
 }
 
 impl Weald {
-    /// Sends `retry/failover` and closes at once: the connection has lost its owner, or this node gives up its clients.
+    /// Sends `retry/failover` and closes the connection at once. Used when the node that serves its workspace is lost,
+    /// or when this node gives up its clients.
     pub(crate) fn strand(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         match self.sessions.get_mut(conn).map(|session| session.state) {
             Some(state) => {
                 self.detach(conn);
                 self.fail_waiting(conn, self.log.ingest.done(), fx);
-                // A closed session has had its last frame queued.
+                // A closed session has had its last frame queued already, so it gets no further error.
                 if state != State::Closed {
                     self.refuse(conn, Refusal::OWNER_UNREACHABLE, fx);
                 }
             }
-            // The session is on its owner, so only its form is known here.
+            // The session was forwarded to another node. All that is known here is whether it encodes frames as CBOR
+            // maps.
             None => {
                 let map = self.sessions.forwarded_maps.remove(conn).is_some();
                 let refusal = self.sessions.jitter.apply(Refusal::OWNER_UNREACHABLE);

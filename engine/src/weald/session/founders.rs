@@ -1,10 +1,11 @@
 //! Finds the workspace that a device is founding. A *founder* holds a seat on the bootstrap invite of a workspace that
 //! has no access set. Its groups do not exist yet, so only the workspace itself knows.
 //!
-//! On a shared store, unless this node knows the workspace, every node is asked, and names the slots that its answer
-//! holds for. A node knows the founders of the workspaces that it has loaded. So before it answers for a slot that it has
-//! gained, its first shard *surveys* the slot: it lists the workspaces, and loads those that have no access set. Nobody
-//! is founding only if the answers cover every slot; otherwise the client gets `retry/failover`.
+//! In a cluster, unless this node knows the workspace, every node is asked, and names the slots that its answer holds
+//! for. A node knows the founders of the workspaces that it has loaded. So before it answers for a slot that it has
+//! gained, its first shard *surveys* the slot: it lists the workspaces, and loads those that have no access set. The
+//! search concludes that the device is founding nothing only if the answers cover every slot; otherwise the client gets
+//! `retry/failover`.
 
 use super::lookup::Charge;
 use crate::core::{Answer, Caller, ConnId, Destination, Effects, Request, Tickets, codec, shard_of};
@@ -22,22 +23,25 @@ use hashbrown::HashMap;
 use minicbor::bytes::ByteArray;
 use minicbor::{Decode, Encode};
 
-/// The shard that answers for its node.
+/// The shard that answers, for the whole node, which workspace a device is founding.
 const SURVEYOR: usize = 0;
-/// The most workspaces that a survey examines at once.
+/// The most workspaces that are checked for founders at the same time.
 const CHECKS_MAX: usize = 32;
-/// The most questions that may wait for a survey. Further ones are answered without it.
+/// The most questions about a device's workspace that may wait for a [`Survey`]. Further ones are answered at once, for
+/// only the slots that were surveyed before.
 ///
-/// Their askers have no workspace yet, and count against their source's share of lookups.
+/// The connections that ask have no workspace yet, so their questions also count against the limit on lookups per
+/// source address.
 const WAITING_MAX: usize = 4096;
-/// The pause after a survey that has failed, so that strangers cannot keep the store listing.
+/// The pause after a failed [`Survey`] before another may start, so that unauthenticated clients cannot keep the store
+/// busy listing workspaces.
 const PAUSE_MS: u64 = 1000;
 
 /// One node's answer to the question which workspace a device is founding.
 #[derive(Debug, Default)]
 pub(crate) struct Founding {
     pub(crate) realm: Option<RealmId>,
-    /// The slots in which the device is founding nothing else.
+    /// The cluster slots that this answer holds for: apart from `realm`, the device is founding no workspace in them.
     pub(crate) slots: SlotSet,
 }
 
@@ -48,19 +52,20 @@ pub(crate) enum Asker {
     Node(Caller),
 }
 
-/// Mail between the shards of a node.
+/// A message between the shards of a node, during the search for the workspace that a device is founding.
 pub(crate) enum Note {
     /// Asks the first shard which workspace this device is founding.
     Ask(Asker, PublicKey),
     /// This node's answer to the question with this number.
     Answer(u64, Box<Founding>),
-    /// Load this workspace for a survey under this generation.
+    /// Asks a workspace's shard to load it, so that its founders become known. It fails unless the workspace is still
+    /// served under this ownership generation.
     Load(RealmId, Generation),
-    /// Whether the founders of a workspace in this slot are known now.
+    /// The answer to `Load`: the workspace's slot, and whether its founders are known now.
     Loaded(Slot, bool),
 }
 
-/// A question to all nodes.
+/// A question in progress, put to all nodes, about which workspace a device is founding.
 struct Question {
     /// The number of nodes, this one included, that have not answered yet.
     unanswered: usize,
@@ -71,7 +76,8 @@ struct Question {
     then: Option<Then<Result<Option<RealmId>, Refusal>>>,
 }
 
-/// A survey in progress.
+/// A survey in progress. It goes through the workspaces in the slots that this node has gained, and loads those without
+/// an access set, so that the node knows all their founders.
 struct Survey {
     /// The generation of each slot that is being surveyed. A slot is removed if one of its workspaces cannot be examined.
     slots: HashMap<Slot, Generation>,
@@ -82,12 +88,14 @@ struct Survey {
     checking: usize,
 }
 
-/// A shard's questions, and on the first shard the surveys.
+/// The state of the searches for the workspace that a device is founding: this shard's open questions and, on the first
+/// shard only, which slots have been surveyed for founders.
 #[derive(Default)]
 pub(crate) struct Founders {
     questions: HashMap<u64, Question>,
     next_question: u64,
-    /// The generation under which each slot was surveyed.
+    /// The ownership generation under which each slot was surveyed for founders. Under another generation it needs a
+    /// new survey.
     surveyed: HashMap<Slot, Generation>,
     survey: Option<Survey>,
     /// The questions that wait for the survey's end.
@@ -195,7 +203,8 @@ impl Weald {
 }
 
 impl Founders {
-    /// The slots that are served here, each with its generation and whether it has been surveyed under that.
+    /// The slots that this node serves, each with its ownership generation and whether it has been surveyed for
+    /// founders under that generation.
     fn served_slots(&self, env: &Env) -> impl Iterator<Item = (Slot, Generation, bool)> {
         Slot::all().filter_map(|slot| match env.placement.owner_of(|| slot) {
             Owner::Here(generation) if !env.is_lease_overdue() => {
@@ -206,7 +215,8 @@ impl Founders {
         })
     }
 
-    /// Answers for this node, after a survey if one is needed.
+    /// Tells `asker` which of this node's workspaces the device is founding. If some slots have not been surveyed for
+    /// founders yet, the answer normally waits for that.
     pub(crate) fn asked(
         &mut self,
         asker: Asker,
@@ -247,7 +257,9 @@ impl Founders {
 
     /// Sends this node's answer, which holds for the slots that have been surveyed.
     fn tell_who_founds(&self, asker: Asker, device: &PublicKey, env: &Env, fx: &mut dyn Effects) {
-        // The founder is looked up before the intact slots, so that a founder who has just been forgotten is not denied.
+        // The founder is looked up first, and only then the slots in which no workspace has been forgotten. If another
+        // shard forgets the founder's workspace in between, its slot is left out, so the answer never wrongly denies
+        // the founder.
         let realm = env.directory.founding(device, env.now.wall_ms);
         let surveyed = self.served_slots(env).filter(|(_, _, is_surveyed)| *is_surveyed);
         let slots = env
@@ -346,7 +358,8 @@ impl Founders {
     }
 }
 
-/// Reports the end of a load to the survey. A damaged workspace admits nobody, so it has no founder either.
+/// Tells the first shard that a workspace which it wanted loaded, to learn its founders, has loaded or failed to. A
+/// damaged workspace admits nobody, so it counts as known to have no founder.
 pub(crate) fn loaded_for_survey(realm: &RealmId, io: &RealmIo, is_there: bool, fx: &mut dyn Effects) {
     let is_known = is_there || io.is_damaged;
     post(SURVEYOR, Note::Loaded(Slot::of(realm), is_known), fx);

@@ -37,9 +37,10 @@ pub(super) enum Unserved {
     Refused(Refusal),
     /// The frame is answered with this error, and the connection is closed.
     Fatal(Refusal),
-    /// The device's grant has ended, so it is evicted.
+    /// The temporary admission that an invite gave the device has ended, so it is disconnected.
     GrantOver,
-    /// The frame is dispatched again once the store has looked up these names.
+    /// The frame is dispatched again once the store has looked up which workspaces own these group ids or invite
+    /// tokens.
     Lookup(Vec<DirectoryKey>),
     /// The frame has been parked, to be dispatched again later.
     Parked,
@@ -102,13 +103,14 @@ impl Incoming<'_> {
         })
     }
 
-    /// The device's budgets in its realm.
+    /// The rate limit counters of the session's device, which its realm keeps.
     #[inline]
     pub(super) fn device(&mut self) -> Option<&mut Device> {
         self.realm.as_mut()?.devices.get_mut(self.session.device_idx)
     }
 
-    /// Checks that the owners of these names are known. On a shared store, asks for a lookup of those that are not.
+    /// Checks that it is known which workspaces own these group ids or invite tokens. In a cluster, returns
+    /// `Unserved::Lookup` with those that the store has not just looked up for this frame.
     pub(super) fn require_names(&self, mut keys: Vec<DirectoryKey>) -> Result<(), Unserved> {
         keys.retain(|key| self.env.placement.is_shared() && !self.lookups.is_fresh(key));
         if keys.is_empty() {
@@ -133,7 +135,8 @@ impl Incoming<'_> {
         })
     }
 
-    /// Checks that the session may use the group, and returns the group's index. It knows only the names in memory.
+    /// Checks that the group belongs to the session's workspace, and returns the group's index. It does not ask the
+    /// store, so a group whose owner is not in memory is refused as unknown.
     pub(super) fn authorize(&self, group: &GroupId, groups: &mut GroupTable) -> Result<GroupIdx, Refusal> {
         let bound = self.realm.as_deref().ok_or(Refusal::NO_WORKSPACE)?;
         if let Some(group_idx) = groups.find(group) {

@@ -124,7 +124,7 @@ fn creation(
     }
 
     let invite = Invite {
-        // A large record is kept in a separate partition instead.
+        // A large record is left empty here, and stored in a separate partition instead.
         record: if body.len() <= RECORD_INLINE_BYTES {
             body.to_vec()
         } else {

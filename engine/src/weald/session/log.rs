@@ -43,8 +43,8 @@ pub(super) fn send(
     accept_envelope(incoming, log, &envelope, seen_before, fx)
 }
 
-/// Charges the device one frame, before the envelope is decoded. Returns whether the frame was charged earlier and
-/// has been parked since.
+/// Counts a SEND against the device's frames per minute, before its envelope is decoded. Returns `true`, and counts
+/// nothing, if the frame was counted earlier and is being dispatched again after a wait.
 pub(super) fn charge_send(incoming: &mut Incoming<'_>) -> Result<bool, Refusal> {
     let env = incoming.env;
     let realm_idx = incoming.session.realm;
@@ -60,7 +60,7 @@ pub(super) fn charge_send(incoming: &mut Incoming<'_>) -> Result<bool, Refusal> 
     Ok(seen_before)
 }
 
-/// Charges the device for a decoded envelope of either form, and adds that to the open batch.
+/// Counts a decoded envelope against the device's bytes per minute, and passes it to the log for the next commit.
 pub(super) fn accept_envelope(
     incoming: &mut Incoming<'_>,
     log: &mut Log,
@@ -97,7 +97,8 @@ pub(super) fn handshake(
     Ok(log.handshake(&mut incoming.member()?, group, body, message, env, fx)?)
 }
 
-/// Checks a SUB. It waits until the group's owner and heads are in memory.
+/// Checks a SUB, and returns its group's index. The frame is made to wait until the group's owner, and the highest
+/// sequence numbers of its envelopes and handshakes, are in memory.
 fn check_sub(
     incoming: &mut Incoming<'_>,
     log: &mut Log,
@@ -149,7 +150,8 @@ pub(super) fn recon(
     Ok(log.begin_recon(&mut incoming.member()?, group, message, env, fx, begin))
 }
 
-/// RECON with a list of fingerprints, which only the map form has (docs/reference/map-form.md).
+/// Handles a RECON with a list of fingerprints, which only frames encoded as CBOR maps can carry
+/// (docs/reference/map-form.md).
 pub(super) fn recon_list(
     incoming: &mut Incoming<'_>,
     log: &mut Log,
@@ -200,7 +202,7 @@ impl Weald {
             .incoming(conn, message, realms, tenants, &self.env)?;
         let group_idx = check_sub(incoming, log, group, fx)?;
 
-        // The map form has no SUB_ACK.
+        // A session that encodes frames as CBOR maps gets no SUB_ACK, since that encoding has none.
         if !incoming.session.map {
             let ack = message::sub_ack(group, log.groups[group_idx].head().max(from_seq));
             fx.open_stream(conn, group_idx.stream_number(), group.0, ack.clone());
@@ -235,7 +237,8 @@ impl Weald {
         }
     }
 
-    /// Acts on a replay's progress. When it has ended, a map SUB goes on with its next group.
+    /// Acts on a replay's progress. When it has ended, a SUB that named several groups, as one encoded as a CBOR map
+    /// can, goes on with the next.
     fn replayed(&mut self, conn: ConnId, replayed: Replayed, fx: &mut dyn Effects) {
         let (group, needs_recon) = match replayed {
             Replayed::Waiting => return,
@@ -351,7 +354,8 @@ impl Weald {
         let AnchorCommit { ticket, group, .. } = commit;
         let realm_idx = self.log.groups[group].realm;
 
-        // New anchors count as control records, so the workspace's present records have to be counted first.
+        // The records that a DROP adds count against the limit on control records, so the workspace's present ones have
+        // to be measured first.
         if commit.adds && self.realms.needs_census(realm_idx) {
             self.after_census(realm_idx, fx, move |weald, is_counted, fx| {
                 if is_counted {
@@ -387,8 +391,8 @@ impl Weald {
             });
     }
 
-    /// Makes the commits that DROPs have just asked for, answers those that have ended, and resumes those that have waited
-    /// for them.
+    /// Makes the commits that DROPs have just asked for, and answers the DROPs that have ended. Connections whose own
+    /// DROP has waited for one of those are resumed.
     pub(crate) fn answer_drops(&mut self, fx: &mut dyn Effects) {
         while let Some(commit) = self.log.drops.commits.pop_front() {
             self.commit_anchors(commit, fx);

@@ -1,5 +1,6 @@
-//! Asks a shared store for the names that the [directory](crate::weald::realm::directory) in memory lacks, since another node may have
-//! claimed them. A miss holds only for the frame that asked. On the embedded store, memory has every name.
+//! Asks a cluster's store who owns the *names* (group ids and invite tokens) that the
+//! [directory](crate::weald::realm::directory) in memory lacks, since another node may have claimed them. That a name
+//! has no owner is remembered only for the frame that asked. With the embedded store, memory has every name.
 //!
 //! The frame waits during the lookup and is then dispatched again. Owners of groups are cached; owners of tokens are not,
 //! since a token can be released. Lookups for *strangers*, connections that belong to no workspace, are limited per
@@ -21,10 +22,10 @@ use drover_wire::id::{GroupId, Token};
 use drover_wire::weald::error::Code;
 use hashbrown::HashMap;
 
-/// The owner of each name that was looked up.
+/// The workspace, if any, that owns each group id or invite token that was looked up.
 type Owners = HashMap<DirectoryKey, Option<RealmId>>;
 
-/// A shard's lookups.
+/// The state of a shard's requests to the store for the owners of group ids and invite tokens.
 #[derive(Default)]
 pub(crate) struct Lookups {
     /// The number of requests in flight for connections that belong to no workspace.
@@ -35,14 +36,14 @@ pub(crate) struct Lookups {
     fresh: Owners,
 }
 
-/// Requests that count against a source until [`Lookups::release`].
+/// A number of lookups that count against the limit of a source address until [`Lookups::release`].
 pub(crate) struct Charge {
     source: Box<str>,
     requests: usize,
 }
 
 impl Lookups {
-    /// Whether the store has just looked this name up for the frame that is being dispatched.
+    /// Whether the store has just looked up the owner of `key` for the frame that is being dispatched.
     pub(super) fn is_fresh(&self, key: &DirectoryKey) -> bool {
         self.fresh.contains_key(key)
     }
@@ -55,7 +56,7 @@ impl Lookups {
         }
     }
 
-    /// Counts requests against a source. `None` if they would exceed its limit or the shard's.
+    /// Counts lookups against a source address. Returns `None` if they would exceed its limit or the shard's.
     fn charge(&mut self, source: &str, requests: usize) -> Option<Charge> {
         let of_source = self.by_source.get(source).copied().unwrap_or_default() + requests;
         if of_source > LOOKUPS_PER_SOURCE || self.in_flight + requests > LOOKUPS_MAX {
@@ -93,8 +94,9 @@ pub(crate) fn uncached<'a>(groups: impl IntoIterator<Item = &'a GroupId>, env: &
 }
 
 impl Sessions {
-    /// Counts requests to the store or to other nodes against the limits on strangers. A member's are free: they are
-    /// bounded by its frame budgets.
+    /// Counts requests to the store or to other nodes against the lookup limits, if the connection belongs to no
+    /// workspace. Otherwise nothing is counted and the result is `Ok(None)`: its per-minute frame limits bound its
+    /// requests.
     pub(crate) fn charge_lookup(
         &mut self,
         conn: ConnId,
@@ -114,7 +116,8 @@ impl Sessions {
 }
 
 impl Weald {
-    /// Looks the names up for a connection. The groups among them that have an owner are cached before `then` is called.
+    /// Asks the store, for a connection, which workspaces own these group ids or invite tokens. The groups that have an
+    /// owner are cached before `then` is called.
     pub(crate) fn look_up(
         &mut self,
         conn: ConnId,
@@ -148,7 +151,8 @@ impl Weald {
             });
     }
 
-    /// Has a frame wait for the lookup of these names. It is then dispatched again, or refused.
+    /// Has a frame wait until the store has looked up the owners of these group ids or invite tokens. It is then
+    /// dispatched again, or refused if the lookup failed.
     pub(super) fn await_names(
         &mut self,
         conn: ConnId,

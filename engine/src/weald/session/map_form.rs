@@ -23,7 +23,7 @@ use drover_wire::weald::map::MapFrame;
 use std::collections::VecDeque;
 
 impl Weald {
-    /// Decodes a message of the map form, checks it, and passes it to the handler of its frame type.
+    /// Decodes a message that is a CBOR map, checks it, and passes it to the handler of its frame type.
     pub(super) fn serve_map(
         &mut self,
         conn: ConnId,
@@ -47,7 +47,8 @@ impl Weald {
         }
         let frame = MapFrame::decode(message).map_err(|error| undecodable(error, incoming.env))?;
 
-        // The state check and the gates are those of the frame's counterpart in the array form.
+        // A frame encoded as a map must pass the same state check and preconditions as its counterpart in the array
+        // encoding.
         let Some(counterpart) = array_counterpart(&frame) else {
             return Err(Unserved::Fatal(Refusal::malformed(Cause::FrameOnlyForRelay)));
         };
@@ -100,7 +101,8 @@ impl Weald {
         Ok(())
     }
 
-    /// Subscribes to the remaining groups of a map SUB, one at a time. A refused group does not stop the others.
+    /// Subscribes to the remaining groups of a SUB that was encoded as a CBOR map, which may name several. They go one
+    /// at a time, and a refused group does not stop the others.
     pub(crate) fn next_sub(&mut self, conn: ConnId, message: &Bytes, fx: &mut dyn Effects) {
         while let Some(session) = self.sessions.get_mut(conn)
             && matches!(session.waiting, Waiting::No)
@@ -108,10 +110,12 @@ impl Weald {
         {
             let (group, from_seq, no_backfill) = next;
             match self.begin_sub(conn, group, from_seq, no_backfill, message, fx) {
-                // If its replay has already ended, `end_replay` has gone on with the other groups.
+                // If this group's replay has already ended, `replayed` has called this function again for the other
+                // groups.
                 Ok(()) => {}
                 Err(Unserved::Refused(refusal)) => self.refuse(conn, refusal, fx),
-                // The group's owner or heads are not in memory yet. Park a SUB for only the remaining groups.
+                // The group's owner or its highest sequence numbers are not in memory yet. A new SUB that names only
+                // the remaining groups is parked, to be dispatched once they are.
                 Err(why) => {
                     self.unserved(conn, why, message, fx);
                     if let Some(session) = self.sessions.get_mut(conn) {
@@ -140,7 +144,8 @@ impl Weald {
     }
 }
 
-/// A frame of the array form that has the same state check and gates as `frame`. `None` if only the relay sends it.
+/// A stand-in for `frame` in the array encoding, which has the same state check and preconditions. `None` if only the
+/// relay sends such a frame.
 fn array_counterpart<'a>(frame: &MapFrame<'a>) -> Option<Frame<'a>> {
     match frame {
         MapFrame::Sub { groups, .. } => {

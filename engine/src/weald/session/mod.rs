@@ -43,7 +43,8 @@ use std::collections::HashMap;
 /// A shard's connections, and what they wait for.
 pub(crate) struct Sessions {
     pub(crate) table: Connections<Session>,
-    /// The forwarded connections that speak the map form, for the error they get if their owner goes.
+    /// The connections that were forwarded to another node and encode frames as CBOR maps. If that node is lost, this
+    /// one has to send their error in that encoding.
     forwarded_maps: Connections<()>,
     lookups: Lookups,
     /// The workspace and phase of each JOIN or ACCESS that another node waits for, so that a failure is counted here.
@@ -79,7 +80,8 @@ impl Sessions {
         self.table.get_mut(conn)
     }
 
-    /// The connections that the realm's terms no longer allow, each with its error. The oldest connections stay.
+    /// The connections that the workspace's state or connection limit no longer allows, each with its error. The oldest
+    /// connections stay.
     pub(crate) fn excess(&self, realm: &Realm, env: &Env) -> Vec<(ConnId, Refusal)> {
         let limit = realm.terms.connections.or(env.directory.defaults().connections);
         let (kept, refusal) = match (realm.terms.state.refusal(false), limit) {
@@ -142,7 +144,7 @@ impl Weald {
         }
     }
 
-    /// Disconnects a device whose grant has ended.
+    /// Disconnects a device whose temporary admission through an invite has ended.
     fn evict_after_grant(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         let cause = self
             .member(conn)
@@ -183,7 +185,8 @@ impl Weald {
         }
     }
 
-    /// A connection that is bound to a realm, and the log, which continues its replays and RECON answers.
+    /// Borrows a connection's session with its realm and usage meter, and also the log and the `Env`. Returns `None`
+    /// unless the connection is bound to a realm that is in memory.
     #[inline]
     fn member(&mut self, conn: ConnId) -> Option<(Member<'_>, &mut Log, &Env)> {
         let session = self.sessions.get_mut(conn)?;

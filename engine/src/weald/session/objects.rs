@@ -37,8 +37,8 @@ fn group_of<'a>(request: &'a Request<'_>) -> Option<&'a GroupId> {
     }
 }
 
-/// Whether a request only asks for a URL or for figures. For a peer that is gone, an upload's URL would reserve room, and
-/// a download's would be billed.
+/// Whether a request only asks for a URL or for figures. Such a request is skipped if its peer is gone, since an
+/// upload's URL would reserve room, and a download's would be billed.
 fn needs_its_answer(request: &Request<'_>) -> bool {
     matches!(
         request,
@@ -94,7 +94,8 @@ pub(super) fn blob(
     };
 
     let group_idx = incoming.authorize(&group, groups).map_err(|refusal| match kind {
-        // For controls and resolutions, the error does not reveal why the group was refused.
+        // For these two kinds of retention record, the client always gets the same error, which does not reveal whether
+        // the group is unknown or another workspace's.
         Kind::Control(_) | Kind::Resolution(_) => Refusal::denied(refusal.cause),
         _ => refusal,
     })?;
@@ -121,7 +122,8 @@ fn charge_chain(incoming: &mut Incoming<'_>) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// A BLOB request about objects; the other forms are in [`retention`](crate::weald::objects::retention).
+/// Checks a BLOB request about media objects, and builds its operation. The other BLOB requests are handled in
+/// [`retention`](crate::weald::objects::retention).
 fn object_request(
     incoming: &mut Incoming<'_>,
     groups: &mut GroupTable,
@@ -144,7 +146,8 @@ fn object_request(
         incoming.authorize(group, groups)?;
     }
 
-    // An abort is charged to the budget for retention requests, and all other requests to the one for objects.
+    // The abort of a multipart upload counts against the device's rate limit for retention requests. All other requests
+    // count against its limit for object requests.
     let is_abort = matches!(request, Request::MultipartAbort { .. });
     if is_abort {
         charge_chain(incoming)?;

@@ -26,7 +26,8 @@ impl Sessions {
         }
     }
 
-    /// Notes that the peer has stopped sending. Returns whether a request has to be answered first.
+    /// Notes that the peer has stopped sending. Returns `true` if the connection is being read during a BLOB request.
+    /// It is then closed only after that request and the frames behind it have been served.
     pub(crate) fn end_read_ahead(&mut self, conn: ConnId) -> bool {
         let Some(read) = self.get_mut(conn).and_then(|s| s.read_ahead.as_deref_mut()) else {
             return false;
@@ -37,7 +38,8 @@ impl Sessions {
 }
 
 impl Session {
-    /// Takes the oldest held frame, as the one that is being handled.
+    /// Removes the oldest frame that was buffered behind a BLOB request, and prepares the session to dispatch it as a
+    /// new frame.
     fn take_held_frame(&mut self) -> Option<Bytes> {
         let read = self.read_ahead.as_deref_mut()?;
         let frame = read.held.pop_front()?;
@@ -49,7 +51,8 @@ impl Session {
 }
 
 impl Weald {
-    /// Resumes reading a connection whose request waits for the copy `job`.
+    /// Resumes reading a connection whose BLOB request waits for the object store's copy `job`, so that a further
+    /// request can end that wait.
     pub(crate) fn read_ahead_during_copy(&mut self, conn: ConnId, job: Ticket, fx: &mut dyn Effects) {
         let Some(session) = self.sessions.get_mut(conn).filter(|s| s.state != State::Closed) else {
             return;
@@ -59,7 +62,8 @@ impl Weald {
         self.sessions.update_flow(conn, fx);
     }
 
-    /// Takes a frame of a connection that is being read ahead.
+    /// Handles a frame that arrives while the connection's BLOB request is unanswered. MEDIA for a call that the
+    /// connection is in is forwarded at once, and any other frame is buffered.
     pub(crate) fn frame_read_ahead(&mut self, conn: ConnId, message: Inbound, fx: &mut dyn Effects) {
         let Some(session) = self.sessions.get_mut(conn) else {
             return;
@@ -71,7 +75,8 @@ impl Weald {
             && !self.env.is_lease_overdue()
         {
             self.env.metrics.frames_in[MEDIA_TAG].add(1);
-            // Only the rate can refuse this frame. The client would take that error for the answer to its request.
+            // Only the rate limit can refuse this frame. No error is sent, because the client would take it for the
+            // answer to its BLOB request.
             let forwarded = self.realtime.media(conn, session, &frame, message, &self.env, fx);
             if let (Ok(bytes), Some(realm)) = (forwarded, session.realm) {
                 self.tenants.meter(realm).sent(bytes);
@@ -80,14 +85,15 @@ impl Weald {
         }
 
         if let Some(read) = session.read_ahead.as_deref_mut() {
-            // The copy keeps a short frame from holding the transport's whole read buffer.
+            // The bytes are copied, so that a short frame does not keep the transport's whole read buffer alive.
             read.held.push_back(Bytes::copy_from_slice(message.payload()));
             read.held_bytes += message.payload().len();
         }
         self.give_way_to_held_frames(conn, fx);
     }
 
-    /// Refuses a request that waits for a copy, if frames wait behind it.
+    /// Refuses a BLOB request that waits for a copy in the object store, if other frames have arrived behind it, so
+    /// that it does not delay them.
     fn give_way_to_held_frames(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         if let Some(read) = self
             .sessions
@@ -101,7 +107,8 @@ impl Weald {
         }
     }
 
-    /// Serves held frames until one has to wait. After the last, the connection is read as usual again.
+    /// Serves the frames that were buffered behind a BLOB request, until one has to wait. After the last, the
+    /// connection is read as usual again.
     pub(crate) fn serve_held_frames(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         while let Some(session) = self.sessions.get_mut(conn)
             && session.may_serve_held_frames()
@@ -114,7 +121,8 @@ impl Weald {
         }
     }
 
-    /// Serves the held frames of a connection that is gone. Nobody reads their answers, so they wait for nothing.
+    /// Serves the frames that were buffered behind the BLOB request of a connection that is gone. Nobody reads their
+    /// answers, so they do not wait for that request or for each other.
     pub(crate) fn serve_last_held_frames(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         while let Some(frame) = self.sessions.get_mut(conn).and_then(Session::take_held_frame) {
             self.dispatch(conn, frame, fx);
