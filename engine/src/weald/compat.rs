@@ -1,4 +1,5 @@
-//! Functions that take the earlier pair of store traits.
+//! Keeps the public functions of earlier releases, which take a separate log store and control store. Each wraps the
+//! function that takes today's single `Store`.
 
 use crate::core::effects::Stores;
 use crate::weald::log::reapply_drops::repeat_drops;

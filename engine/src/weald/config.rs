@@ -9,8 +9,8 @@ pub struct Config {
     pub hostname: Arc<str>,
     /// Refuse plaintext envelopes.
     pub min_enc_mls: bool,
-    /// Maintenance: refuses frames that would store data, except WAKE and a KEYS fetch, and the collector deletes
-    /// nothing. AUTH still claims groups.
+    /// Maintenance mode. The relay refuses frames that would store data, except WAKE and a KEYS fetch, and the
+    /// collector deletes nothing. AUTH still records a workspace as the owner of the new groups that it names.
     pub read_only: bool,
     /// Whether access sets are enforced.
     pub access_set: bool,
@@ -18,7 +18,7 @@ pub struct Config {
     pub live: bool,
     /// LIVE frames per connection and minute.
     pub live_frames_per_minute: u32,
-    /// Calls the process may carry at a time; `None`: CALL and MEDIA are off.
+    /// The most calls that the process carries at a time. `None` switches CALL and MEDIA off.
     pub max_concurrent_calls: Option<usize>,
     /// SEND frames per device and minute.
     pub send_frames_per_minute: u64,
@@ -34,7 +34,7 @@ pub struct Config {
     pub max_log_bytes: Option<u64>,
     /// Accept frames that are encoded as CBOR maps instead of arrays (docs/reference/map-form.md).
     pub map_dialect: bool,
-    /// Accept an empty `ct`.
+    /// Accept envelopes whose ciphertext (`ct`) is empty.
     pub allow_empty_ct: bool,
     /// Time allowed from the WebSocket upgrade to AUTH_ACK.
     pub handshake_timeout_ms: u64,
@@ -42,19 +42,23 @@ pub struct Config {
     pub idle_timeout_ms: u64,
     /// What AUTH_ACK reports as the build.
     pub build_digest: Arc<str>,
-    /// Wakes for absent devices; `None`: off.
+    /// The settings for waking absent devices with push notifications. `None` switches that off.
     pub push: Option<Push>,
-    /// Time between collector passes, ms; up to a tenth is added at random.
+    /// The time in milliseconds between passes of the collector, which deletes expired records and media. Up to a tenth
+    /// is added at random.
     pub janitor_interval_ms: u64,
-    /// The collector counts envelopes older than this, but does not delete them.
+    /// An age in days. The collector, which deletes expired records, counts the envelopes older than this but keeps
+    /// them.
     pub retention_days: Option<u64>,
     /// The lowest sequence number for a new envelope ([`drover_storage::Store::first_seq`]).
     pub first_seq: u64,
     /// Shards of the process.
     pub shards: usize,
-    /// Memory for the (seq, id) indexes of one shard's groups, bytes. Beyond it pages are evicted, then idle indexes.
+    /// The memory in bytes for one shard's group indexes, which map sequence numbers to record ids. Beyond it, pages of
+    /// the indexes are evicted first, and then whole indexes that are idle.
     pub index_bytes_max: usize,
-    /// Items examined in one step of a RECON answer. Each takes 10 to 40 ns, during which the shard does nothing else.
+    /// The number of index entries examined in one step of a RECON answer. Each takes 10 to 40 ns, during which the
+    /// shard does nothing else.
     pub recon_piece_items: usize,
 }
 
@@ -63,13 +67,14 @@ pub struct Config {
 pub struct Push {
     /// Where devices are told to register.
     pub register_url: Arc<str>,
-    /// How long the queue holds a wake for coalescing, ms. Wakes for calls are not held.
+    /// How long a wake is held back so that it can be merged with further ones, in milliseconds. Wakes for calls are
+    /// not held.
     pub coalesce_ms: u64,
 }
 
 impl Config {
-    /// These settings with those of `new` that may change while a shard runs: the limits on rates, backlog, log bytes and
-    /// calls, and the timeouts. Calls stay on or off.
+    /// Returns a copy of these settings that takes from `new` the ones that may change while a shard runs: the limits
+    /// on rates, backlog, log bytes and calls, and the timeouts. `new` cannot switch calls on or off.
     #[must_use]
     pub fn with_limits_of(&self, new: &Self) -> Self {
         Self {

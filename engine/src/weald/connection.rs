@@ -31,16 +31,17 @@ use drover_wire::weald::recon;
 use drover_wire::weald::recon::{Answering, Item, item_seq};
 use std::collections::VecDeque;
 
-/// The states of docs/protocol/session.md.
+/// How far a connection has come in logging in. These are the session states of docs/protocol/session.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
-    /// Upgraded; no CONNECT yet.
+    /// The connection is open, and has not sent CONNECT yet.
     Fresh,
     /// CONNECT was accepted and the challenge sent.
     Challenged,
     /// AUTH is waiting for the admission checks.
     Admitting,
-    /// Admitted as a founder without a live grant, only to publish the first access set. One with a grant is `Ready`.
+    /// The device is founding a workspace but holds no live grant (an invite's temporary admission), so it may only
+    /// publish the first access set. A founder with a grant is `Ready` instead.
     Bootstrapping,
     /// Admitted.
     Ready,
@@ -57,7 +58,7 @@ pub(crate) enum Allowed {
     No,
 }
 
-/// The state and frame table of docs/protocol/session.md.
+/// Whether a session in `state` may send `frame`, according to the table in docs/protocol/session.md.
 pub(crate) fn allowed(state: State, frame: &Frame<'_>) -> Allowed {
     use State::{Bootstrapping, Challenged, Fresh, Ready};
     let is_allowed = match frame {
@@ -120,7 +121,7 @@ pub(crate) fn why_not_allowed(state: State, frame: &Frame<'_>) -> Cause {
     }
 }
 
-/// Picks one of a connection's frame budgets.
+/// A function that selects one of a connection's per-minute frame counters from its [`Budgets`].
 pub(crate) type Budget = fn(&mut Budgets) -> &mut Window;
 
 /// One condition that a frame must meet before its handler runs.
@@ -130,19 +131,20 @@ pub(crate) enum Gate {
     Writable,
     /// The relay is not read-only. The handler decides what a read-only workspace may still do.
     RelayWritable,
-    /// If a grant admitted the device, the grant must still be live or the device be in the access set by now. Otherwise
-    /// the device is evicted.
+    /// If the device was admitted by a grant (an invite's temporary admission), the grant must still be valid, or the
+    /// device must be in the access set by now. Otherwise the device is disconnected.
     Granted,
-    /// As `Granted`, but skipped while the workspace has no access set. A founder whose grant has lapsed is thus not
-    /// evicted; the ACCESS handler refuses its set.
+    /// The check of `Granted`, but skipped while the workspace has no access set. A device that is founding the
+    /// workspace is thus not disconnected when its grant has expired; the ACCESS handler refuses its access set.
     GrantedIfFounded,
     /// The connection is within this budget's limit of frames per minute.
     Rate(Budget, u32),
-    /// Every earlier frame has been answered. Until then this one is parked.
+    /// Every earlier frame has been answered. Until then the frame is parked: set aside, to be dispatched again later.
     InOrder,
 }
 
-/// What an [`allowed`] frame must pass, in order. The frame's handler makes the checks that depend on its body.
+/// The conditions that an [`allowed`] frame must meet, in the order in which they are checked. The frame's handler
+/// makes the checks that depend on its body.
 pub(crate) fn gates(frame: &Frame<'_>) -> &'static [Gate] {
     use Gate::{Granted, GrantedIfFounded, InOrder, Rate, RelayWritable, Writable};
     const ACCESS: Gate = Rate(|b| &mut b.access, limits::ACCESS_PER_MINUTE);
@@ -182,16 +184,18 @@ pub(crate) fn gates(frame: &Frame<'_>) -> &'static [Gate] {
 pub(crate) enum Queued {
     /// An encoded frame.
     Ready(Outbound),
-    /// SEND_ACK, encoded together with its neighbours.
+    /// A SEND_ACK. It is encoded only when it is sent, in one buffer with the SEND_ACKs next to it in the queue.
     Ack { hash: Hash, seq: u64 },
-    /// Key packages. They go back on their shelf if this reply is never sent.
+    /// The answer to a KEYS fetch. If it is never sent, the packages in `taken` return to their device's stored key
+    /// packages.
     Bundles {
         out: Outbound,
         taken: std::sync::Arc<FetchedPackages>,
     },
     /// An encoded frame for this group's outbound stream.
     OfGroup { out: Outbound, group: GroupIdx },
-    /// Another connection's HANDSHAKE in this group, held because the outbox was full.
+    /// A HANDSHAKE that another connection has published in this group. It waits among the replies because the outbox
+    /// was full, and a subscriber must not miss a handshake.
     Live { out: Outbound, group: GroupIdx },
 }
 
@@ -203,15 +207,16 @@ pub(crate) enum Waiting {
     No,
     /// This frame is dispatched again once earlier replies are sent, or the data it needs is in memory.
     Parked(Bytes),
-    /// This frame is dispatched again once the store has looked up the names in it.
+    /// This frame is dispatched again once the store has looked up which workspaces own the group ids or invite token
+    /// in it.
     Lookup(Bytes),
     /// A frame is being handled asynchronously; its reply resumes the connection.
     Working,
-    /// A SUB's replay runs.
+    /// The group's stored history is being sent in answer to a SUB.
     Replay(Box<Replay>),
     /// A RECON's answer is being computed.
     ReconJob(Box<ReconJob>),
-    /// A RECON's pushes are being read.
+    /// The envelopes that a RECON has found the client to lack are being read from the store.
     Recon(Box<Recon>),
 }
 
@@ -225,9 +230,10 @@ pub(crate) struct ReconJob {
 /// The computation of a [`ReconJob`], by kind of request.
 #[derive(Debug)]
 pub(crate) enum Computation {
-    /// For a RECON with a payload, whether or not the frame is in the map form.
+    /// Computes the answer to a RECON whose payload is an encoded list of ranges. Both frame encodings have this
+    /// request.
     Payload(Answering),
-    /// For the map form's list of fingerprints.
+    /// Computes the answer to a RECON with a list of fingerprints, which only frames encoded as CBOR maps can carry.
     List(ListAnswering),
 }
 
@@ -257,32 +263,37 @@ impl Computation {
     }
 }
 
-/// A SUB's replay: handshakes from zero, a bounded backfill, then whatever was committed meanwhile. With `no_backfill` it
-/// starts in the last phase, but still sends the handshakes first.
+/// The progress of sending a group's history in answer to a SUB. All handshakes go first, then the *backfill* (one
+/// bounded batch of envelopes from the client's cursor on), then whatever was committed meanwhile. A SUB with
+/// `no_backfill` starts in the last phase, but still gets the handshakes first.
 #[derive(Debug)]
 pub(crate) struct Replay {
     pub(crate) group: GroupIdx,
-    /// The next handshake to send.
+    /// The sequence number of the next handshake to send.
     pub(crate) next_handshake: u64,
     pub(crate) phase: Phase,
     /// Handshakes read and not yet queued.
     pub(crate) read: VecDeque<Record>,
     /// Which of the group's streams in the store is being read; `None` if no read waits or is in flight.
     pub(crate) reading: Option<Kind>,
-    /// The byte limit of the current read, if it was granted less than it asked for. A backfill then takes several pages.
+    /// The byte limit of the current store read, if that is less than the replay asked for. The backfill then takes
+    /// several reads, which are called pages.
     pub(crate) page_bytes: Option<usize>,
     /// Whether the last read has reached `page_bytes`.
     pub(crate) was_page_full: bool,
-    /// What is left of the backfill's bound after its earlier pages.
+    /// How many more messages and bytes the backfill may send, after its earlier store reads. `None` during the first
+    /// read.
     pub(crate) allowance: Option<crate::core::outbox::Room>,
 }
 
 /// The phase of a [`Replay`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Sending handshakes. The backfill from `from_seq` follows.
+    /// Sending the group's handshakes. The envelopes from `from_seq` follow. `head` was the group's highest sequence
+    /// number at the time of the SUB.
     Handshakes { from_seq: u64, head: u64 },
-    /// Sending the backfill from `from_seq`.
+    /// Sending one bounded batch of the stored envelopes from `from_seq` on. `head` was the group's highest sequence
+    /// number at the time of the SUB.
     Backfill { from_seq: u64, head: u64 },
     /// Sending the envelopes that were committed since the SUB, which have numbers above `above`.
     CatchUp { above: u64 },
@@ -293,17 +304,19 @@ pub(crate) enum Phase {
 pub(crate) struct Recon {
     pub(crate) group: GroupIdx,
     pub(crate) round: Round,
-    /// The sequence numbers that the client lacks, in sending order. Not index positions, which a DROP may shift.
+    /// The sequence numbers that the client lacks, in sending order. Positions in the group's index would not do,
+    /// because a DROP may shift those.
     pub(crate) missing: Vec<u64>,
     /// How many of the `missing` envelopes this round may push.
     pub(crate) requested: usize,
     /// How many of the `requested` envelopes are dealt with: sent, or absent from the store.
     pub(crate) settled: usize,
-    /// What is left of the round's bound after its earlier pages.
+    /// How many more messages and bytes this RECON round may push, after its earlier store reads. `None` during the
+    /// first read.
     pub(crate) allowance: Option<crate::core::outbox::Room>,
-    /// The byte limit of the page that is being read.
+    /// The byte limit of the current store read, which fetches one page of the `missing` envelopes.
     pub(crate) page_bytes: usize,
-    /// How many envelopes the read of that page has asked the store for.
+    /// How many envelopes the current store read has asked for.
     pub(crate) page_records: usize,
     /// The average size of the envelopes in the last page, or a guess before the first. It is never 0.
     pub(crate) record_bytes: usize,
@@ -316,11 +329,11 @@ pub(crate) struct Recon {
 pub(crate) enum Round {
     /// The answer to a RECON with a payload.
     Payload(recon::Response),
-    /// The answer to the map form's list of fingerprints.
+    /// The answer to a RECON with a list of fingerprints, which only frames encoded as CBOR maps can carry.
     List(Vec<Span>),
 }
 
-/// Per-connection frame budgets, allocated on first use.
+/// A connection's counters for the per-minute limit on each frame type. They are allocated on first use.
 #[derive(Debug, Default)]
 pub(crate) struct Budgets {
     pub(crate) sub: Window,
@@ -341,9 +354,12 @@ pub(crate) struct Budgets {
 pub(crate) struct AdmissionProgress {
     pub(crate) device: PublicKey,
     pub(crate) candidates: VecDeque<RealmId>,
-    /// The first candidate's verdict, unless that was `InSet` or `Provisional`.
+    /// The first workspace that was asked and its answer, unless that answer admitted the device as `InSet` or
+    /// `Provisional`. If no other workspace admits the device, this decides whether it enters as a founder or why it is
+    /// refused.
     pub(crate) first: Option<(RealmId, crate::weald::realm::Verdict)>,
-    /// Whether a candidate could not be loaded, or its node was not reached.
+    /// Whether one of the workspaces asked could not be loaded, or its node was not reached. If no other admits the
+    /// device, the client is then told to retry.
     pub(crate) load_failed: bool,
     /// The realm that passed the first admission check, and the hash that identifies the device in its access set.
     pub(crate) chosen: Option<(RealmId, EntryHash)>,
@@ -352,7 +368,7 @@ pub(crate) struct AdmissionProgress {
 }
 
 impl AdmissionProgress {
-    /// The state before the candidates are known.
+    /// The state at the start of an AUTH, before it is known which workspaces to ask.
     pub(crate) fn new(device: PublicKey) -> Self {
         Self {
             device,
@@ -372,35 +388,41 @@ pub(crate) struct Session {
     pub(crate) state: State,
     /// Negotiated protocol version; 0 before CONNECT.
     pub(crate) version: u16,
-    /// CONNECT was a map, so frames that have a map form are sent in it.
+    /// Set if CONNECT was encoded as a CBOR map. Frames that have a map encoding are then sent in it, and not as
+    /// arrays.
     pub(crate) map: bool,
     /// Whether an oversized message is answered with an ERROR before the connection closes. False for a WebSocket.
     pub(crate) answers_oversize: bool,
-    /// The remaining groups of a map SUB, each with its `from_seq` and `no_backfill`.
+    /// The groups that a SUB in the map encoding has named and that are not subscribed yet, each with its `from_seq`
+    /// and `no_backfill`.
     pub(crate) subs: VecDeque<(GroupId, u64, bool)>,
     /// Groups named in CONNECT, in order.
     pub(crate) named: Box<[GroupId]>,
     pub(crate) challenge: Option<Box<[u8; 32]>>,
     pub(crate) device: Option<PublicKey>,
-    /// The hash that identifies the device in the access set or in its grant.
+    /// The hash that identifies the device in the access set, or in the temporary admission that an invite has granted
+    /// it.
     pub(crate) entry: Option<EntryHash>,
-    /// Whether the device was admitted by a grant, which may lapse.
+    /// Whether the device was admitted by a grant, the temporary admission that comes with an invite. A grant may
+    /// expire, so it is checked again during the session.
     pub(crate) provisional: bool,
     /// The realm that the connection is bound to, on this shard.
     pub(crate) realm: Option<RealmIdx>,
-    /// The index of the device's budgets in the connection's realm.
+    /// Where the device's rate limit counters are in the `devices` table of the connection's realm.
     pub(crate) device_idx: DeviceIdx,
     pub(crate) admitting: Option<Box<AdmissionProgress>>,
     /// The groups that the connection subscribes to.
     pub(crate) subscribed: Vec<GroupIdx>,
     pub(crate) budgets: Option<Box<Budgets>>,
-    /// The connection's MEDIA budgets, allocated once it joins a call or sends MEDIA.
+    /// The connection's rate limit counters for MEDIA, allocated once it joins a call or sends MEDIA.
     pub(crate) media: Option<Box<Sender>>,
     pub(crate) replies: Replies<Queued>,
     pub(crate) waiting: Waiting,
-    /// Set while the connection is read during a BLOB request, and until the frames that were held meanwhile are served.
+    /// Set if the connection is still being read although its BLOB request is unanswered. It stays set until the frames
+    /// that arrived meanwhile have been served.
     pub(crate) read_ahead: Option<Box<ReadAhead>>,
-    /// The frame being handled was charged when it was first seen.
+    /// Set once the current frame has been counted against the rate limits, so that it is not counted again if it has
+    /// to wait and is dispatched a second time.
     pub(crate) charged: bool,
     /// The frame being handled was refused.
     pub(crate) refused: bool,
@@ -408,7 +430,8 @@ pub(crate) struct Session {
     pub(crate) paused: bool,
     /// How to close the connection once all queued replies are sent.
     pub(crate) closing: Option<(CloseHow, CloseReason, Cause)>,
-    /// The last frame that had to be answered in order. Only such a frame can be refused after its bytes are gone.
+    /// The type of the last frame that had to wait for all earlier replies (`Gate::InOrder`). Only such a frame can be
+    /// refused after its bytes are gone, so the report of that refusal takes the type from here.
     pub(crate) awaited_frame: FrameTag,
     /// The workspace that the JOIN or ACCESS in flight was sent to, which need not be the connection's own.
     pub(crate) awaited_realm: Option<RealmId>,
@@ -418,11 +441,12 @@ pub(crate) struct Session {
     pub(crate) opened_ms: u64,
     /// When the peer last showed a sign of life.
     pub(crate) active_ms: u64,
-    /// When the idle probe was sent.
+    /// When the connection was pinged for being idle. `None` if no such ping is unanswered.
     pub(crate) probe_ms: Option<u64>,
     /// Since when a pending frame has been waiting for outbox room.
     pub(crate) stalled_ms: Option<u64>,
-    /// When a replay or RECON answer last left less than a quarter of the outbox free.
+    /// When a replay or RECON answer last left less than a quarter of the outbox free. For a while after that, a full
+    /// outbox is not taken as the sign of a slow reader.
     pub(crate) filled_ms: Option<u64>,
     /// When the connection's deadlines are next checked. Timer entries for any other time are stale.
     pub(crate) armed_ms: Option<u64>,
@@ -467,7 +491,8 @@ impl Session {
         }
     }
 
-    /// Charges one frame to a budget; returns whether it fits. A parked frame is charged only once.
+    /// Counts one frame against the per-minute counter that `pick` selects, and returns whether it is within `limit`. A
+    /// frame that is dispatched again after waiting is counted only once.
     pub(crate) fn charge(&mut self, pick: Budget, wall_ms: u64, limit: u32) -> bool {
         if self.charged {
             return true;
@@ -497,7 +522,8 @@ impl Session {
     }
 }
 
-/// Packages that a fetch removed from a shelf, tracked until the response reaches the outbox.
+/// Key packages that a KEYS fetch has taken from a device's stored ones (its *shelf*). They are tracked until the
+/// response reaches the outbox, so that they can be put back if it never does.
 #[derive(Debug)]
 pub(crate) struct FetchedPackages {
     pub(crate) realm: RealmIdx,
@@ -509,9 +535,11 @@ pub(crate) struct FetchedPackages {
 /// What has been read of a connection [while its request waits](crate::weald::session::read_ahead) for the object store.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAhead {
-    /// The copy that the request waits for. A held frame ends that wait, unless the copy has ended.
+    /// The object store's copy job that the BLOB request waits for, if any. If another frame arrives before the job has
+    /// ended, the request is refused so that it does not delay that frame.
     pub(crate) copy: Option<Ticket>,
-    /// The frames that are served after the request, and their length in total.
+    /// The frames that have arrived behind the BLOB request, and are served after it. `held_bytes` is their total
+    /// length.
     pub(crate) held: VecDeque<Bytes>,
     pub(crate) held_bytes: usize,
     /// The peer has stopped sending.
@@ -519,7 +547,8 @@ pub(crate) struct ReadAhead {
 }
 
 impl ReadAhead {
-    /// Whether a further frame may be read. Only a call's MEDIA is worth looking for behind a held frame.
+    /// Whether a further frame may be read. Without a call, reading stops at the first frame that has to wait. With one
+    /// it goes on, because MEDIA behind that frame can be forwarded at once.
     fn has_room(&self, has_call: bool) -> bool {
         let frames_max = if has_call { limits::HELD_FRAMES_MAX } else { 1 };
         !self.has_ended && self.held.len() < frames_max && self.held_bytes < limits::HELD_BYTES_MAX
@@ -535,7 +564,8 @@ impl Session {
             || matches!(self.state, State::Closed | State::Admitting)
     }
 
-    /// Whether the connection has been read ahead, and its next held frame need not wait any longer.
+    /// Whether the frames that arrived during a BLOB request may be served now. Returns `false` if the connection was
+    /// not read during such a request.
     pub(crate) fn may_serve_held_frames(&self) -> bool {
         self.read_ahead.is_some() && matches!(self.waiting, Waiting::No) && !self.is_blocked()
     }
@@ -554,7 +584,8 @@ pub(crate) fn flow_of(session: &Session) -> Flow {
     }
 }
 
-/// A connection that is bound to a realm, with all that its frames may change outside the part that handles them.
+/// A connection that is bound to a realm, with mutable access to its session, that realm and the realm's usage meter.
+/// The log and realtime code get this in addition to their own state.
 pub(crate) struct Member<'a> {
     pub(crate) conn: ConnId,
     pub(crate) session: &'a mut Session,

@@ -106,7 +106,7 @@ impl<I: Idx, T> Table<I, T> {
         self.iter_mut_from(0)
     }
 
-    /// The items from this position on, which is at most their number.
+    /// Iterates over the items from `position` on. Panics if `position` is greater than the table's length.
     pub(super) fn iter_mut_from(&mut self, position: usize) -> impl Iterator<Item = (I, &mut T)> {
         (position..)
             .map(I::from_position)

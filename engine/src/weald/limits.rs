@@ -25,18 +25,21 @@ pub(crate) const KEYS_PER_MINUTE: u32 = 30;
 pub(crate) const CALL_PER_MINUTE: u32 = 120;
 /// DROP frames per connection and minute.
 pub(crate) const DROP_PER_MINUTE: u32 = 120;
-/// Retention requests (records and position queries) and multipart aborts per device and minute, together.
+/// The combined limit, per device and minute, on BLOB requests that write or query a group's retention records and on
+/// aborts of multipart uploads.
 pub(crate) const CHAIN_PER_MINUTE: u64 = 300;
-/// Conflicting controls remembered per group, whose keys may end its freeze. Local: any member that once held an epoch's
-/// key can create any number of them.
+/// The most conflicting retention control records remembered per group. Such a record freezes the group, and its key
+/// may end the freeze. The limit is Drover's own: any member that once held an epoch's key can create any number of
+/// them.
 pub(crate) const CONFLICTING_CONTROLS_MAX: usize = 64;
-/// The newest refused manifests remembered per group. Local.
+/// How many of the retention manifests that were refused are remembered per group. The newest are kept. The limit is
+/// Drover's own.
 pub(crate) const REFUSED_MANIFESTS_KEPT: usize = 16;
 /// Envelopes deleted per commit, so that a DROP delays a SEND by a few milliseconds at most. Local.
 pub(crate) const DELETES_PER_COMMIT: usize = 2048;
 /// Size of one key package.
 pub(crate) const KEY_PACKAGE_BYTES_MAX: usize = 131_072;
-/// Unexpired key packages on one device's shelf.
+/// The most unexpired key packages that are stored for one device.
 pub(crate) const KEY_PACKAGES_PER_SHELF: usize = 100;
 /// A key package's life: 90 days.
 pub(crate) const KEY_PACKAGE_LIFE_MS: u64 = 90 * 86_400_000;
@@ -48,44 +51,53 @@ pub(crate) const LIVE_BYTES_MAX: usize = 4096;
 pub(crate) const HANDSHAKE_BYTES_MAX: usize = 524_288;
 /// How far ahead a wake registration may expire: 30 days and 5 minutes of slack.
 pub(crate) const WAKE_EXPIRY_AHEAD_MS: u64 = (30 * 24 * 60 + 5) * 60_000;
-/// Wake registrations of one device within [`WAKE_WINDOW_MS`].
+/// The most wake registrations that one device may make within [`WAKE_WINDOW_MS`].
 pub(crate) const WAKE_REGISTRATIONS: usize = 5;
 /// The sliding hour in which a device may make [`WAKE_REGISTRATIONS`] wake registrations.
 pub(crate) const WAKE_WINDOW_MS: u64 = 3_600_000;
-/// PUSH frames in one backfill or RECON batch. Room in the outbox limits it too.
+/// The most PUSH frames in a SUB's backfill of stored envelopes, or in one RECON round. Room in the outbox limits them
+/// too.
 pub(crate) const BACKFILL_FRAMES: usize = 255;
-/// Cost units of one backfill or RECON batch.
+/// The most outbox cost of a SUB's backfill or of one RECON round. A message costs its payload bytes plus 256.
 pub(crate) const BACKFILL_COST: usize = 7_335_936;
-/// Outbox cost that a backfill leaves free, so that the reply after it always fits.
+/// The outbox capacity that a SUB's backfill leaves free, so that the reply after it always fits. It is in units of
+/// outbox cost: payload bytes plus 256 per message.
 pub(crate) const BACKFILL_RESERVE: usize = 1_052_672;
 /// How long a pending frame may wait for outbox room before the connection is closed as a slow reader.
 pub(crate) const STALL_MS: u64 = 10_000;
-/// The longest wait for an answer to the idle probe.
+/// How long an idle connection may take to answer its ping before it is closed.
 pub(crate) const PROBE_MS: u64 = 10_000;
-/// How often a session that was admitted by a grant is checked for a lapsed grant.
+/// How often a session that an invite has admitted temporarily (by a *grant*) is checked for whether that admission has
+/// ended.
 pub(crate) const PROVISIONAL_CHECK_MS: u64 = 60_000;
-/// How long an invite's seat is reserved, unless it is parked or the invite expires first.
+/// How long a JOIN reserves a seat (one use of an invite), unless the joiner sends a `Park` request or the invite
+/// expires first.
 pub(crate) const RESERVATION_MS: u64 = 600_000;
-/// The bootstrap invite's life.
+/// How long the bootstrap invite is valid. That is the invite by which a new workspace's first device joins.
 pub(crate) const BOOTSTRAP_MS: u64 = 86_400_000;
-/// Wrong codes that one source may try on one token within [`CODE_COOLDOWN_MS`].
+/// The most wrong invite codes that one source address may try on one invite token within [`CODE_COOLDOWN_MS`].
 pub(crate) const CODE_TRIES_PER_SOURCE: u32 = 5;
-/// Wrong codes on one token, summed over the sources whose window or cooldown is running.
+/// The most wrong invite codes on one invite token, summed over the source addresses whose counting window or lockout
+/// ([`CODE_COOLDOWN_MS`]) is still running.
 pub(crate) const CODE_TRIES_PER_TOKEN: u32 = 25;
-/// Window and cooldown of wrong codes.
+/// The window in which a source address's wrong invite codes are counted, and also how long it is locked out after too
+/// many.
 pub(crate) const CODE_COOLDOWN_MS: u64 = 900_000;
-/// Refreshed bundles kept per token and group, beside the issued one.
+/// An invite carries an encrypted bundle for each of its groups, which can be refreshed later. This many refreshed
+/// bundles are kept per invite and group, in addition to the one that the invite was issued with.
 pub(crate) const REFRESHED_KEPT: usize = 3;
 /// Invite records up to this size are stored inline; larger ones go in a separate partition. Local.
 pub(crate) const RECORD_INLINE_BYTES: usize = 4096;
-/// How long a superseded wrap is kept: 30 days.
+/// How long a wrap (a group secret encrypted for recovery) is kept after a newer one has replaced it: 30 days.
 pub(crate) const PRIOR_WRAP_MS: u64 = 30 * 86_400_000;
-/// A recovery key's pause between rotations.
+/// How long after a rotation the same recovery key may not sign another. A rotation is an access set in which a
+/// recovery key replaces itself.
 pub(crate) const ROTATION_PAUSE_MS: u64 = 86_400_000;
 
 /// One in this many scheduled collector passes lists the object store. The first pass never does.
 pub(crate) const PASSES_PER_LISTING: u64 = 96;
-/// Approximate number of rows per collector commit. Local: client operations wait in the same queue.
+/// About how many records the collector changes in one commit. The limit is Drover's own: clients' operations wait in
+/// the same queue, so a long commit would delay them.
 pub(crate) const SWEPT_PER_COMMIT: usize = 512;
 /// Approximate bytes written per collector commit. Local.
 pub(crate) const SWEPT_BYTES_PER_COMMIT: usize = 4 << 20;
@@ -93,29 +105,35 @@ pub(crate) const SWEPT_BYTES_PER_COMMIT: usize = 4 << 20;
 /// Replies that may wait for a commit or for outbox room before the connection is paused. Local: it bounds the memory
 /// that a pipelining client can claim.
 pub(crate) const ANSWERS_WAITING_MAX: usize = 1024;
-/// The frames that a connection with a call may send behind a BLOB request before it is no longer read.
+/// The most frames that are buffered behind an unanswered BLOB request, for a connection that is in a call. At this
+/// number the connection is no longer read.
 pub(crate) const HELD_FRAMES_MAX: usize = 64;
-/// The bytes of held frames behind a BLOB request at which a connection is no longer read.
+/// The most bytes of frames that are buffered behind an unanswered BLOB request. At this size the connection is no
+/// longer read.
 pub(crate) const HELD_BYTES_MAX: usize = 256 << 10;
-/// Bytes in a shard's open batch at which the workspaces that hold most of it get `retry/backpressure` for SEND and
-/// HANDSHAKE. Local.
+/// The size at which a shard's open batch (the records not yet submitted to the store) is full. The workspaces that
+/// hold at least an average part of it then get `retry/backpressure` for SEND and HANDSHAKE. Local.
 pub(crate) const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
-/// The bytes that the other workspaces may add to the open batch beyond [`UNCOMMITTED_BYTES_MAX`]. Local.
+/// The bytes that workspaces with less than an average part of the unsubmitted batch may add to it beyond
+/// [`UNCOMMITTED_BYTES_MAX`]. Local.
 pub(crate) const UNCOMMITTED_RESERVE_BYTES: usize = 16 << 20;
-/// Undelivered envelopes tracked per group for the backlog budget; beyond this the oldest no longer count. Local.
+/// The most envelopes tracked per group as not yet sent to any other subscriber. Beyond this, the oldest no longer
+/// count against their writer's backlog limit. Local.
 pub(crate) const BACKLOG_ENTRIES_MAX: usize = 65_536;
-/// Minutes in which a full backlog is forgiven.
+/// A device's count of undelivered bytes in a group shrinks with time. It takes this many minutes to fall from the
+/// limit to zero.
 pub(crate) const BACKLOG_MINUTES: u64 = 10;
 /// Realms that a shard loads from a shared store at once. Local: after a takeover, all their clients return together.
 ///
-/// A workspace holds at most one of these places, and the others wait in the order they came.
+/// A workspace has at most one load running. Loads beyond the limit wait in the order they came.
 pub(crate) const LOADS_MAX: usize = 64;
-/// Names to look up and questions to nodes that a shard has in flight for connections without a workspace. Beyond this
-/// they get `retry/backpressure`. Local.
+/// The most directory lookups and questions to other nodes that a shard has in flight for connections that belong to no
+/// workspace yet. Beyond this they get `retry/backpressure`. Local.
 ///
-/// Members' lookups do not count here, and the others have no workspace yet, so the shares are those of sources.
+/// The limit is divided by source address, since these connections have no workspace to divide it by. Lookups for
+/// connections that belong to a workspace do not count.
 pub(crate) const LOOKUPS_MAX: usize = 4 * LOOKUPS_PER_SOURCE;
-/// One source's share of [`LOOKUPS_MAX`]. Local.
+/// How much of [`LOOKUPS_MAX`] the connections from one source address may use. Local.
 pub(crate) const LOOKUPS_PER_SOURCE: usize = 4 * GROUPS_PER_CONNECTION;
 
 pub(crate) const DAY_MS: u64 = 86_400_000;

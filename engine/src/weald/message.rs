@@ -20,8 +20,8 @@ use drover_wire::ws;
 /// Space for the longest WebSocket header, which is written once the frame's length is known.
 const HEADROOM: usize = 10;
 
-/// Builds one message from the frame that `encode` appends. `capacity` estimates the frame's size, and `payload_cost` is
-/// the size of its variable field.
+/// Builds one WebSocket message from the frame that `encode` appends. `capacity` estimates the frame's size.
+/// `payload_cost` is the size of its variable-length field, which counts against the outbox's limit.
 fn framed(payload_cost: usize, capacity: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Outbound {
     let mut buffer = Vec::with_capacity(HEADROOM + capacity);
     buffer.resize(HEADROOM, 0);
@@ -40,7 +40,8 @@ fn framed(payload_cost: usize, capacity: usize, encode: impl FnOnce(&mut Vec<u8>
     }
 }
 
-/// Bytes of the frame's one variable field, as docs/protocol/session.md counts them.
+/// The length of the frame's variable-length field, or 0 if it has none. This is what docs/protocol/session.md counts
+/// against an outbox's limit.
 fn payload(frame: &Frame<'_>) -> usize {
     match frame {
         Frame::Push { envelope: bytes }
@@ -63,7 +64,7 @@ fn payload(frame: &Frame<'_>) -> usize {
     }
 }
 
-/// Encodes one frame of the array form.
+/// Encodes one frame as a CBOR array, which is the usual encoding.
 pub(crate) fn frame(frame: &Frame<'_>) -> Outbound {
     let bytes = payload(frame);
     framed(bytes, bytes + 64, |buffer| frame.encode(buffer))
@@ -80,18 +81,19 @@ pub(crate) fn refusal(refusal: &Refusal, map: bool) -> Outbound {
     })
 }
 
-/// A frame of the map form.
+/// Encodes one frame as a CBOR map. `payload_bytes` is the size of its variable-length field.
 pub(crate) fn map_frame(frame: &MapFrame<'_>, payload_bytes: usize) -> Outbound {
     framed(payload_bytes, payload_bytes + 96, |buffer| frame.encode(buffer))
 }
 
-/// A stored envelope as a PUSH of the map form, at the same cost as in the array form.
+/// Encodes a stored envelope as a PUSH in the CBOR map encoding. It counts as much against the outbox's limit as in the
+/// array encoding. Returns `None` if the envelope cannot be decoded.
 pub(crate) fn map_push(envelope: &[u8]) -> Option<Outbound> {
     let push = MapFrame::Push(Envelope::decode(envelope).ok()?);
     Some(map_frame(&push, envelope.len()))
 }
 
-/// A RECON of either form.
+/// Encodes a RECON, as a CBOR map if `map` is set and otherwise as an array.
 pub(crate) fn recon(group: GroupId, payload: &[u8], map: bool) -> Outbound {
     if map {
         map_frame(&MapFrame::Recon { group, payload }, payload.len())
@@ -100,7 +102,8 @@ pub(crate) fn recon(group: GroupId, payload: &[u8], map: bool) -> Outbound {
     }
 }
 
-/// Encodes a SUB_ACK. With `head_seq` 0, it also serves as the notice that a subscriber was downgraded.
+/// Encodes a SUB_ACK. With `head_seq` 0, it also tells a subscriber that envelopes were skipped, and that it has to
+/// fetch them with RECON.
 pub(crate) fn sub_ack(group: GroupId, head_seq: u64) -> Outbound {
     frame(&Frame::SubAck { group, head_seq })
 }
@@ -112,7 +115,7 @@ pub(crate) fn forwarded(bytes: &[u8], payload_bytes: usize) -> Outbound {
     })
 }
 
-/// Stored envelopes as PUSH frames in one run.
+/// Encodes stored envelopes as PUSH frames, back to back in one buffer. They are CBOR maps if `map` is set.
 pub(crate) fn pushes<'a>(envelopes: impl ExactSizeIterator<Item = &'a [u8]> + Clone, map: bool) -> Outbound {
     if map {
         return map_pushes(envelopes);
@@ -136,7 +139,8 @@ pub(crate) fn pushes<'a>(envelopes: impl ExactSizeIterator<Item = &'a [u8]> + Cl
     }
 }
 
-/// Stored envelopes as PUSH frames of the map form in one run. An envelope that cannot be decoded is left out.
+/// Encodes stored envelopes as PUSH frames in the CBOR map encoding, back to back in one buffer. An envelope that
+/// cannot be decoded is left out.
 fn map_pushes<'a>(envelopes: impl Iterator<Item = &'a [u8]>) -> Outbound {
     let mut buffer = Vec::new();
     let mut messages = 0;
@@ -172,7 +176,8 @@ const fn bytes_head_len(bytes: usize) -> usize {
     }
 }
 
-/// Pops up to `room` SEND_ACKs whose batch is done from the front of the queue, and encodes them as one run.
+/// Pops up to `room` SEND_ACKs from the front of the queue, and encodes them back to back in one buffer. It takes only
+/// those whose write batch has ended, that is, has a number of at most `done`.
 pub(crate) fn acks(replies: &mut Replies<Queued>, done: u64, room: usize) -> Outbound {
     let count = replies
         .due(done)

@@ -79,7 +79,8 @@ impl Limit {
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct LimitMetrics {
-    /// Bytes of the claimed and reserved media objects in realms loaded here, as of the last sweep.
+    /// Bytes of the media objects, both claimed and only reserved for an upload, in the realms loaded on this shard.
+    /// The shard's periodic sweep updates it.
     pub media_bytes: Counter,
     refusals: [Counter; Limit::ALL.len()],
 }
@@ -91,10 +92,12 @@ impl LimitMetrics {
     }
 }
 
-/// What one shard's engine counts. Callers may name all its fields, so it cannot get new ones.
+/// What one shard's engine counts. Code in other crates may construct or destructure it with all its fields, so adding
+/// a field would be a breaking change.
 #[derive(Debug, Default)]
 pub struct Metrics {
-    /// Frames received, by tag (index 0: undecodable, or a map while that form is off).
+    /// Frames received, by tag. Index 0 counts messages that cannot be decoded, and CBOR maps while that encoding is
+    /// switched off.
     pub frames_in: [Counter; 26],
     /// Errors sent, by position in [`drover_wire::weald::error::Code::ALL`].
     pub errors_sent: [Counter; 25],
@@ -106,25 +109,25 @@ pub struct Metrics {
     pub envelopes_duplicate: Counter,
     /// PUSH and HANDSHAKE frames delivered live, per recipient. Replays and RECON do not count.
     pub fanout_frames: Counter,
-    /// Times that a subscriber was downgraded to reconciliation.
+    /// Times that envelopes were skipped for a subscriber without room, which was told to fetch them with RECON.
     pub subscriber_downgrades: Counter,
     /// LIVE and CALL frames dropped because an outbox was full, per recipient.
     pub live_shed: Counter,
-    /// CALLs refused because the connection has its share of the calls.
+    /// CALLs refused because the connection is already in a quarter of the calls that the relay may carry.
     pub calls_share_refused: Counter,
     /// MEDIA frames from connections that are not in the call, whether or not an error was sent.
     pub media_denied: Counter,
     /// MEDIA frames queued, per recipient.
     pub media_forwarded: Counter,
-    /// Bytes of those frames, as written to the wire.
+    /// Bytes of the MEDIA frames queued for recipients, as written to the wire.
     pub media_forwarded_bytes: Counter,
     /// Bytes of MEDIA copied because the transport supplied no header in front of the payload.
     pub media_copied_bytes: Counter,
     /// RECON rounds begun.
     pub recon_rounds: Counter,
-    /// Append batches of which at least one realm's part was committed.
+    /// Write batches in which the records of at least one realm were committed.
     pub commits: Counter,
-    /// Append batches of which at least one realm's part failed.
+    /// Write batches in which the records of at least one realm failed to commit.
     pub commits_failed: Counter,
     /// Ciphertext and handshake bytes in realms loaded here.
     pub log_bytes: Counter,
@@ -136,13 +139,13 @@ pub struct Metrics {
     pub collector_passed_ms: Counter,
     /// Expired wake registrations deleted.
     pub collected_handles: Counter,
-    /// Superseded wraps deleted.
+    /// Wraps (group secrets encrypted for recovery) that were deleted some time after a newer one replaced them.
     pub collected_prior_wraps: Counter,
-    /// Expired bootstrap handoffs deleted.
+    /// Expired handoffs deleted. A handoff is a workspace's first invite, encrypted for the operator.
     pub collected_handoffs: Counter,
     /// Expired key packages deleted.
     pub collected_key_packages: Counter,
-    /// Invite seats released.
+    /// Reserved uses of invites that the collector has released.
     pub collected_reservations: Counter,
     /// Invites expired.
     pub collected_invites: Counter,

@@ -78,7 +78,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tenant::Tenants;
 
-/// Finds sealed bootstrap invites in a shared store, from any node.
+/// Finds handoffs in a cluster's store, from any node. A handoff is a workspace's first invite, encrypted for the
+/// operator.
 pub mod handoffs {
     pub use super::tenant::handoffs::*;
 }
@@ -95,7 +96,8 @@ pub mod removal {
     pub use super::tenant::removal::*;
 }
 
-/// What exporting one workspace, and adding one to a running relay, need. The functions that take a store block.
+/// Support for exporting one workspace, and for adding one to a running relay. The functions that take a store block
+/// their thread.
 pub mod transfer {
     pub use super::realm::records::{FIRST_SEQ, UNFINISHED};
     pub use super::tenant::transfer::*;
@@ -115,7 +117,7 @@ pub(crate) enum Posted {
         realm: RealmId,
         verdict: Verdict,
     },
-    /// A control request from a connection on another shard.
+    /// A JOIN or ACCESS request from a connection on another shard.
     Remote {
         origin: Origin,
         realm: RealmId,
@@ -127,27 +129,31 @@ pub(crate) enum Posted {
     Operator(RealmId, tenant::request::Request),
     /// The push gateway (ringer) does not know this handle, so its registration is deleted.
     ForgetHandle { realm: RealmId, handle: WakeHandle },
-    /// This many of the workspace's wakes found no room, in the queue or at the push gateway.
+    /// This many of the workspace's wakes were lost, because the relay's queue or the push gateway had no room for
+    /// them.
     WakesLost { realm: RealmId, count: u64 },
-    /// A step of a collector pass.
+    /// A message between the shards' collectors, which delete expired records and media, or a request for a pass.
     Collector(collector::Note),
     /// From a shard to itself: unload this realm, which was loaded only for a report.
     Unload(RealmId),
-    /// A listing asks what the shard knows of these workspaces.
+    /// The operator is listing workspaces. The shard fills in what it knows of each of these rows, and replies with
+    /// them.
     Rows(Vec<tenant::rows::Row>, Reply<Vec<tenant::rows::Row>>),
     /// The object store has finished a job.
     Blob(Ticket, drover_storage::blob::Output),
-    /// The operator sets the restore marker to this many passes.
+    /// The operator sets the restore marker, which makes the collector keep unreferenced media objects for this many of
+    /// the passes that list the object store.
     SetRestoreMarker(u64, Reply<()>),
     /// The operator has changed settings.
     Reconfigure(Arc<Config>),
-    /// A step of finding the workspace that a device is founding.
+    /// A message of the search for the workspace that a device is founding, that is, joining as its first member.
     Founders(session::founders::Note),
     /// A limit outside the shards has refused a client, of this workspace if that is known.
     Refused(Option<RealmId>, Limit),
-    /// To each shard: save the totals that have changed, and tell whether that has worked.
+    /// Tells a shard to store its workspaces' changed usage totals. The callback, if any, is told whether that has
+    /// worked.
     SaveTotals(Option<Reply<bool>>),
-    /// What a workspace has used outside the shards, on this node.
+    /// Usage that this node has counted for a workspace outside the shards. It is added to the workspace's totals.
     Used(RealmId, tenant::Totals),
 }
 
@@ -164,17 +170,19 @@ pub(crate) enum Waiter {
     },
     /// A request from the operator's routes.
     Operator(tenant::request::Request),
-    /// What the realm's former owner had counted and not saved, or what transfers of its objects have moved.
+    /// Usage to add to the realm's totals: what the node that served it before had counted and not saved, or the bytes
+    /// of its media transfers.
     Used(tenant::Totals),
-    /// The deletion of a registration whose handle the push gateway does not know.
+    /// The deletion of a wake registration whose handle the push gateway does not know.
     ForgetHandle(WakeHandle),
     /// Wakes absent devices for a committed record, even if the realm was dropped during the commit.
     Wake(Category),
-    /// The collector's sweep of the realm.
+    /// The collector's sweep of the realm, which deletes its expired records and media.
     Sweep,
     /// Unloads the realm again, because it was loaded only for a report.
     Unload,
-    /// A survey needs the realm's founders.
+    /// The node is searching for the workspace that a device is founding. Loading the realm makes its founders known,
+    /// and the search is then told so.
     Survey,
 }
 
@@ -183,7 +191,7 @@ pub struct Weald {
     env: Env,
     sessions: Sessions,
     realms: RealmTable<Waiter>,
-    /// Each realm's control operations that wait for the one in flight.
+    /// For each realm, the queue of control operations that have not started. A realm runs only one at a time.
     operations: Table<RealmIdx, VecDeque<Box<dyn Queued>>>,
     loads: Loads,
     censuses: Censuses,
@@ -213,7 +221,8 @@ impl Weald {
         metrics: Arc<Metrics>,
         challenges: Arc<Challenges>,
     ) -> Self {
-        // A founder is found only in a loaded workspace, so those that have no groups yet are loaded at the start.
+        // A device that is founding a workspace owns no groups yet, so its workspace can be found only if that is in
+        // memory. Workspaces without groups are therefore loaded at the start.
         let is_preloaded = |realm: &RealmId| {
             !directory.is_shared()
                 && shard_of(realm, config.shards) == index
@@ -268,7 +277,8 @@ impl Weald {
         self
     }
 
-    /// Begins the shutdown: submits the open batch, sends every client `retry/failover`, and saves the totals.
+    /// Begins the shutdown: submits the waiting records to the store, sends every client `retry/failover`, and saves
+    /// the workspaces' usage totals.
     fn begin_drain(&mut self, fx: &mut dyn Effects) {
         self.env.draining = true;
         self.log.abandon_drops();
@@ -289,16 +299,18 @@ impl Weald {
 /// What to do with a result once it has arrived.
 pub(crate) type Then<T> = Box<dyn FnOnce(&mut Weald, T, &mut dyn Effects) + Send>;
 
-/// What a ticket stands for, unless it is one of the [`Log`].
+/// What to do when the answer to an outstanding request arrives. It is stored under the request's ticket. The [`Log`]
+/// keeps its own requests in a separate table.
 pub(crate) enum Pending {
     /// The read of a realm's byte count, which is part of its load.
     Usage { realm: RealmIdx },
-    /// A claim of the unowned groups that a member named in CONNECT.
+    /// A request to record a connection's workspace as the owner of the groups that it named in CONNECT and that had no
+    /// owner.
     Claim { conn: ConnId, groups: Vec<GroupId> },
-    /// A request that carries its own continuation.
+    /// A store request whose answer is passed to this callback.
     Then(Then<Answer>),
     /// A call to another node.
     Call(Then<Result<Bytes, CallError>>),
-    /// A one-time code being hashed.
+    /// An invite code that a worker thread is hashing, to check it for a JOIN.
     Code { realm: RealmIdx, check: CodeAttempt },
 }

@@ -48,7 +48,7 @@ impl FrameTag {
     pub(crate) const INVITE: Self = Self(20);
     pub(crate) const MEDIA: Self = Self(24);
 
-    /// The tag at the front of a message in the array form, whether or not the rest can be decoded.
+    /// Reads the frame type from the front of a message that is a CBOR array, whether or not the rest can be decoded.
     pub(crate) fn of(message: &[u8]) -> Self {
         const ARRAY_OF_TWO: u8 = 0x82;
         const ONE_BYTE_FOLLOWS: u8 = 24;
@@ -60,7 +60,8 @@ impl FrameTag {
         }
     }
 
-    /// The report of a request of this type that was refused without an error code, as with an empty answer.
+    /// Builds the operator's report for a frame of this type that was turned down without an ERROR, for example with an
+    /// empty answer.
     pub(crate) fn declined(self, cause: Cause) -> RefusedRequest {
         let mut request = RefusedRequest::new(cause);
         if self != Self::UNKNOWN {
@@ -86,9 +87,9 @@ pub(crate) struct Refusal {
 }
 
 impl Refusal {
-    /// The store has failed a request, or a workspace has left memory because of that.
+    /// The store has failed a request, or a workspace was dropped from memory after such a failure.
     pub(crate) const STORE_UNAVAILABLE: Self = Self::plain(Code::Backpressure, Cause::StoreUnavailable);
-    /// The node has not renewed its lease in time.
+    /// This cluster node has not renewed its lease in time, and serves nothing until it has.
     pub(crate) const LAPSED: Self = Self::plain(Code::Backpressure, Cause::NodeNotServing);
     /// The connection is bound to no workspace, because access sets are off.
     pub(crate) const NO_WORKSPACE: Self =

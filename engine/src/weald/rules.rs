@@ -29,7 +29,7 @@ impl Rules for Weald {
         self.env.now = now;
         let opened_ms = now.mono_ms.saturating_sub(opening.age_ms);
         let mut session = Session::new(opening.peer, opened_ms);
-        // Only a WebSocket has a target.
+        // Only a WebSocket has a target (the path of its upgrade request), so this selects the other front ends.
         session.answers_oversize = opening.target.is_empty();
 
         self.sessions.table.insert(conn, session);
@@ -214,7 +214,7 @@ impl Rules for Weald {
 
     fn next_wake_ms(&self) -> Option<u64> {
         let timer = self.sessions.timers.next_ms();
-        // Without groups there is nothing to sweep, so an idle shard needs no wake-up.
+        // The periodic sweep evicts pages of the groups' indexes. A shard without groups need not wake up for it.
         let sweep = (!self.log.groups.is_empty()).then_some(self.next_sweep_ms);
         [timer, sweep, self.collector.next_ms(), self.realtime.next_ms()]
             .into_iter()
@@ -262,7 +262,8 @@ impl Rules for Weald {
         self.sessions.flow(conn)
     }
 
-    /// A pong is also the receipt for what was sent before its ping.
+    /// Notes a pong. Besides being a sign of life, it shows that the device has read what was sent before the ping, so
+    /// the device need not be woken for that.
     fn activity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.internal_progressed(now, conn, fx);
         if let Some(session) = self.sessions.get(conn)
@@ -278,7 +279,8 @@ impl Rules for Weald {
         if let Some(session) = self.sessions.get_mut(conn) {
             session.active_ms = now.mono_ms;
             session.probe_ms = None;
-            // A stalled connection is not read, so activity means that its outbox is draining.
+            // A connection whose outbox is full is not read, so activity means that the outbox is draining. The timeout
+            // for slow readers therefore starts again.
             if session.stalled_ms.is_some() {
                 session.stalled_ms = Some(now.mono_ms);
             }
