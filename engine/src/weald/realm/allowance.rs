@@ -1,7 +1,9 @@
-//! What a workspace may store beyond its limits, so that it can always help itself (docs/reference/hosting.md).
+//! The bytes that a workspace may store beyond its limits, so that a full workspace can still delete data and remove
+//! devices (docs/reference/hosting.md).
 //!
-//! Each [`Purpose`] may go one *allowance* further than the one before it. So no number of lesser writes takes the room that
-//! removing a device needs, and a workspace never has more than three allowances beyond a limit.
+//! An *allowance* is a fixed amount of extra room above a limit. Each [`Purpose`] may use one allowance more than the
+//! one before it. So less important writes can never take the room that removing a device needs, and a workspace never
+//! has more than three allowances beyond a limit.
 
 use drover_wire::id::{Hash, PublicKey};
 use hashbrown::HashSet;
@@ -10,16 +12,17 @@ use hashbrown::HashSet;
 const ALLOWANCE_DIVISOR: u64 = 20;
 /// The smallest allowance, which is enough for an access set of 2 500 devices.
 const ALLOWANCE_BYTES_MIN: u64 = 100_000;
-/// How long after a device's removal the authorizers' handshakes count as part of it.
+/// How long after a device's removal the authorizers' handshakes still count as [`Purpose::Removal`].
 const REMOVAL_MS: u64 = 3_600_000;
 
 /// Why a client stores something. The discriminant is the number of allowances that the purpose may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Ordinary = 0,
-    /// What precedes a deletion: a retention record, or an envelope that may be a checkpoint.
+    /// A write that a client needs before it can delete: a retention record, or an envelope that may be a checkpoint.
     Retention = 1,
-    /// A DROP's anchors, and the envelopes that it names.
+    /// The records that a DROP stores to protect its checkpoint and snapshots (its *anchors*), and the envelopes that a
+    /// DROP names.
     Drop = 2,
     /// An access set that removes a device, and the handshakes that follow it.
     Removal = 3,
@@ -32,11 +35,12 @@ impl Purpose {
     }
 }
 
-/// Where the allowances for one limit begin. That is the limit, unless the workspace had more when it was given the limit.
+/// The usage from which the allowances for one limit are measured. Normally it is the limit itself. If the workspace
+/// already held more when it was given the limit, it is that higher usage.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) enum Baseline {
-    /// The workspace has just been loaded. An excess that its allowances explain does not move the baseline, or each
-    /// restart would grant new allowances.
+    /// The workspace has just been loaded. If it is over the limit by no more than its allowances, the baseline stays
+    /// at the limit. Otherwise each restart would grant new allowances.
     #[default]
     Loaded,
     /// The operator has changed the workspace's terms, so the baseline will be taken from its usage.
@@ -72,7 +76,8 @@ pub(crate) struct Allowances {
     pub(crate) control: Baseline,
     /// The authorizers that had an envelope refused at the log limit since a DROP last freed something.
     pub(crate) refused: HashSet<PublicKey>,
-    /// The envelopes that the last incomplete DROP has named.
+    /// The ids of the envelopes that the last incomplete DROP named. They may be stored beyond the log limit, so that
+    /// the DROP can be repeated.
     pub(crate) announced: HashSet<Hash>,
     /// When a device was last removed, on the monotonic clock.
     pub(crate) removed_ms: Option<u64>,

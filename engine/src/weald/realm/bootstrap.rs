@@ -42,7 +42,8 @@ impl Minted {
         self.batch.checks.push(Check::Absent(key.clone()));
         self.batch.writes.push(records::put(key, &handoff));
 
-        // The value tells a search for handoffs that this is not an earlier workspace of the same name.
+        // The workspace's directory entry gets the handoff's fingerprint as its value. A search for handoffs can then
+        // tell this workspace from an earlier one of the same name.
         for (key, value) in &mut self.batch.directory {
             if key.kind == DirectoryKind::Realm && !self.first {
                 *value = Some(handoff.fingerprint.clone().into());
@@ -53,7 +54,7 @@ impl Minted {
         self
     }
 
-    /// Adds the workspace's own limits to the commit. `None` is the relay's.
+    /// Adds the workspace's own limits to the commit. A value of `None` means that the relay's default applies.
     #[must_use]
     pub fn with_limits(mut self, limits: &[(Limit, Option<u64>)]) -> Self {
         let mut terms = Terms::default();
@@ -70,7 +71,7 @@ impl Minted {
     }
 }
 
-/// The three values of the first-run banner.
+/// The three values that the relay prints for the operator when it has created a workspace.
 #[derive(Clone)]
 pub struct Banner {
     /// The invite's token.
@@ -92,7 +93,7 @@ pub enum MintError {
     Hash,
 }
 
-/// `H("weald genesis v1" ‖ public key)`: what is printed and compared.
+/// The fingerprint by which a genesis key is printed and compared: `H("weald genesis v1" ‖ public key)`.
 pub fn genesis_fingerprint(public_key: &[u8; 32]) -> Hash {
     Hash::of(&[b"weald genesis v1", public_key])
 }

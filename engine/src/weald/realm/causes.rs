@@ -6,8 +6,8 @@ use super::terms::State;
 use crate::core::Cause;
 use drover_wire::id::{EntryHash, Token};
 
-/// Removed devices that a workspace remembers while it is in memory. The store has no list of them, so any other device
-/// looks like a stranger.
+/// The most removed devices that a workspace remembers while it is in memory. The store has no list of them, so a
+/// device that has been forgotten is reported as never having been a member.
 const REMOVED_KEPT: usize = 256;
 
 impl Realm {
@@ -44,7 +44,8 @@ impl Realm {
         match self.invites.get(token) {
             None => Cause::InviteUnknown,
             Some(invite) if invite.state == InviteState::Revoked => Cause::InviteRevoked,
-            // The collector marks an expired invite as spent, so the time decides between the two.
+            // The collector also marks an expired invite as spent, so only the time tells an expired invite from a
+            // used-up one.
             Some(invite) if invite.expires_ms <= wall_ms => Cause::InviteExpired,
             Some(_) => Cause::InviteUsedUp,
         }

@@ -34,7 +34,7 @@ pub(crate) struct Probation {
 /// Who may found a workspace whose genesis key is unspent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GenesisGate<'a> {
-    /// Device hash and expiry of the live reservations on the bootstrap invite.
+    /// The seats that are currently reserved on the bootstrap invite, each as the device's entry hash and the expiry.
     pub(crate) reservations: &'a [(EntryHash, u64)],
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Acceptance {
     pub(crate) digest: Hash,
     /// Entries of the prior set that are gone.
     pub(crate) removed: Vec<EntryHash>,
-    /// A recovery rotation: the spent key, the successor and the device now on probation.
+    /// Set if a recovery key signed the set, and thereby replaced itself and added a device on probation.
     pub(crate) rotation: Option<Rotation>,
     /// Recovery keys that may not rotate for the next day. These are both keys of a rotation, since a later set may list
     /// the spent one again, and any key added by a device on probation, which could otherwise use it to escape its
@@ -52,12 +52,15 @@ pub(crate) struct Acceptance {
     pub(crate) rotation_paused: Vec<PublicKey>,
     /// Devices whose probation ends.
     pub(crate) cleared: Vec<PublicKey>,
-    /// Genesis: the founder's entry, whose reservation is consumed.
+    /// For the workspace's first access set: the entry of the founding device, whose seat on the bootstrap invite is
+    /// now used up.
     pub(crate) founder: Option<EntryHash>,
 }
 
 impl Acceptance {
-    /// Whether the set only takes devices away, or is a step of a recovery, which a stolen authorizer's removal may need.
+    /// Whether the set counts as a device's removal, and so may be stored beyond the workspace's limits. That is so if
+    /// it removes devices or ends a probation without adding an entry. A recovery rotation counts too, because removing
+    /// a stolen authorizer may need one.
     pub(crate) fn is_removal(&self, set: &AccessSet, prior: Option<&Head>) -> bool {
         let adds_none =
             prior.is_some_and(|prior| set.entries.len() + self.removed.len() == prior.entries.len());
@@ -101,12 +104,13 @@ pub(crate) struct Chain {
 
 type Validated<T> = Result<T, Refusal>;
 
-/// Checks a rule about what a set may contain or change.
+/// Refuses the access set as `AccessSetNotAllowed` unless `holds`. It is for rules about what a set may contain or
+/// change.
 fn require(holds: bool) -> Validated<()> {
     require_or(holds, Cause::AccessSetNotAllowed)
 }
 
-/// Checks a rule that has a cause of its own.
+/// Refuses the access set with `cause` unless `holds`.
 fn require_or(holds: bool, cause: Cause) -> Validated<()> {
     if holds {
         Ok(())
@@ -171,7 +175,8 @@ impl Chain {
 
         let mut founder = None;
         if let Some(gate) = gate {
-            // While the genesis key is unspent, the sole authorizer must be a device that holds a live reservation.
+            // While the bootstrap invite is unredeemed, the set must have one authorizer: a device that holds a seat on
+            // it.
             require_or(
                 set.authorizers.len() == 1 && set.authorizers[0] == set.signer,
                 Cause::FounderWithoutSeat,
@@ -233,7 +238,7 @@ impl Chain {
 
         let acceptance = if is_by_authorizer {
             self.validate_ordinary(prior, set, &removed)?;
-            // Only an unrestricted authorizer changes the quorum.
+            // An authorizer that is on probation may not change the quorum.
             require(same_quorum || !on_probation(&set.signer))?;
             let cleared = self.cleared_by(head, set, entries, salt);
             let rotation_paused = if on_probation(&set.signer) {
@@ -322,7 +327,8 @@ impl Chain {
         require(added == expected)?;
         require(difference(&prior.authorizers, &set.authorizers).is_empty())?;
 
-        // The new device will be allowed to remove the pending entries, so none may be an authorizer's.
+        // `pending` names the entries that the new device may remove during its probation, so none may be an
+        // authorizer's.
         let admins: HashSet<EntryHash> = prior.authorizers.iter().map(|k| EntryHash::of(k, salt)).collect();
         require(
             set.pending

@@ -21,7 +21,7 @@ pub struct Overdue {
 /// What one pass did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Collected {
-    /// Groups with media.
+    /// The number of groups with media objects that the pass examined.
     #[n(0)]
     pub scopes: u64,
     /// Objects deleted.
@@ -36,10 +36,10 @@ pub struct Collected {
     /// Expired wake registrations.
     #[n(4)]
     pub push_handles_dropped: u64,
-    /// Superseded wraps deleted after 30 days.
+    /// Superseded wraps (group secrets encrypted for recovery) that were deleted after 30 days.
     #[n(5)]
     pub recovery_wraps_dropped: u64,
-    /// Expired bootstrap handoffs.
+    /// Sealed bootstrap invites that were deleted because they had expired.
     #[n(6)]
     pub handoffs_dropped: u64,
     /// Key packages deleted after 90 days.
@@ -54,7 +54,8 @@ pub struct Collected {
     /// Listings of the object store: one for each group with media.
     #[n(10)]
     pub storage_listings: u64,
-    /// Whether the restore marker suppressed a listing that was due.
+    /// Whether the pass should have listed the object store, but did not because the restore marker was set. That
+    /// marker protects objects without a record after a restore.
     #[n(11)]
     pub storage_listing_suppressed: bool,
     /// Envelopes older than the retention window. They are counted, not deleted.
@@ -66,7 +67,8 @@ pub struct Collected {
 }
 
 impl Collected {
-    /// These results without the counts that a second sweep of the same workspaces would report again.
+    /// Only the counts of what was deleted or changed. The other counts are set to zero, because a second sweep of the
+    /// same workspaces would report them again.
     pub(crate) fn deletions(self) -> Self {
         Self {
             scopes: 0,
@@ -111,7 +113,7 @@ impl AddAssign for Collected {
 }
 
 impl Metrics {
-    /// Counts what a pass did.
+    /// Adds a collector pass's results to the metrics, and records its time if no step failed.
     pub(crate) fn collected(&self, sum: &Collected, wall_ms: u64) {
         if sum.steps_failed == 0 {
             self.collector_passed_ms.set(wall_ms);

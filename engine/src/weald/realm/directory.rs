@@ -5,10 +5,11 @@
 //! with a seat on the bootstrap invite), *handoffs* (that invite, encrypted for the operator) and frozen groups, and the
 //! process's object store and table of calls.
 //!
-//! On the embedded store the maps of groups, tokens and workspaces are complete: loaded at start, and updated after each
-//! claim. On a shared store they are a cache of groups and workspaces. A miss proves nothing, and a hit may name a
-//! workspace that has been removed, which its owner then finds out. A workspace's groups, handoff, founders and frozen
-//! groups are exact there while it is loaded.
+//! On the embedded store the maps of groups, tokens and workspaces are complete: they are loaded at start, and updated
+//! whenever a realm registers a name. On a shared store, which other nodes write to as well, they are only a cache of
+//! groups and workspaces. A name that is missing may still exist, and one that is found may belong to a removed
+//! workspace, which the owning node then detects. A workspace's groups, handoff, founders and frozen groups are exact
+//! on such a store only while the workspace is loaded.
 
 use super::bootstrap::{FIRST_WORKSPACE, realm_key};
 use super::figures::Cached;
@@ -35,7 +36,7 @@ use std::sync::{Arc, RwLock};
 struct Unfounded {
     realm: RealmId,
     salt: Salt,
-    /// Holders of a running reservation on the bootstrap invite, with its expiry.
+    /// The devices that hold an unused seat on the bootstrap invite, each with the seat's expiry.
     founders: HashMap<EntryHash, u64>,
 }
 
@@ -47,7 +48,7 @@ struct Maps {
     tokens: HashMap<Token, RealmId>,
     group_counts: HashMap<RealmId, usize>,
     unfounded: Vec<Unfounded>,
-    /// The workspaces, each with the figures that a listing last read of it.
+    /// The workspaces, each with the figures that were last read from the store for the operator's list of workspaces.
     realms: BTreeMap<RealmId, Option<Cached>>,
     /// See [`Directory::realms_version`].
     realms_version: u64,
@@ -104,9 +105,9 @@ impl Maps {
 #[derive(Default)]
 pub struct Directory {
     maps: RwLock<Maps>,
-    /// Ids of open calls: never stored.
+    /// The process's open calls. They exist only in memory.
     calls: Arc<CallTable>,
-    /// The memory of all shards' indexes.
+    /// The bytes of memory that the stream indexes of all shards use.
     index_bytes: AtomicUsize,
     /// See [`Self::set_bare_refresh`].
     bare_refresh: AtomicBool,
@@ -149,7 +150,7 @@ impl Directory {
         })
     }
 
-    /// An empty directory for a store that other processes write to. The shards fill it as they need.
+    /// An empty directory for a store that other processes write to. The shards fill it on demand, as a cache.
     pub fn shared() -> Self {
         Self {
             is_shared: true,
@@ -174,7 +175,8 @@ impl Directory {
         removed.retain(|realm| !listed.contains(realm));
 
         self.write(|m| {
-            // If the list has changed meanwhile, a name that is missing may be newer than the listing.
+            // Remove workspaces only if the cached list has not changed during the read. Otherwise a workspace that the
+            // store did not list may have been created since.
             if m.realms_version == version {
                 for realm in &removed {
                     m.remove_realm(realm);
@@ -190,7 +192,7 @@ impl Directory {
         self.read(|m| m.realms_version)
     }
 
-    /// The first `max` of [`Self::realms`] that follow `after` and are wanted.
+    /// The first `max` of [`Self::realms`] that sort after `after` and for which `is_wanted` returns true.
     pub fn realms_after(
         &self,
         after: &RealmId,
@@ -216,7 +218,7 @@ impl Directory {
         self.read(|m| m.realms.len())
     }
 
-    /// Maps the first `max` workspaces that follow `after`, each with what a listing last read of it.
+    /// Applies `map` to the first `max` workspaces that sort after `after`, and to their cached figures.
     pub(crate) fn cached_after<T>(
         &self,
         after: &RealmId,
@@ -235,7 +237,8 @@ impl Directory {
         self.read(|m| *m.realms.get(realm)?)
     }
 
-    /// Keeps what a listing has read of a workspace, unless that has been removed.
+    /// Caches the figures that were read from the store for a workspace. Does nothing if the workspace has been
+    /// removed.
     pub(crate) fn cache(&self, realm: &RealmId, cached: Cached) {
         self.write(|m| {
             if let Some(place) = m.realms.get_mut(realm) {
@@ -257,8 +260,8 @@ impl Directory {
         Ok(found.iter().any(Option::is_some))
     }
 
-    /// Makes these entries of a shared store the realm's groups. Returns the groups that it had cached besides, which
-    /// are those of an earlier workspace of the same name.
+    /// Replaces the realm's cached groups by `entries`, which were read from a shared store. Returns the cached groups
+    /// that are not among them; those belonged to an earlier workspace of the same name.
     pub(crate) fn set_groups(&self, realm: &RealmId, entries: &[DirectoryEntry]) -> Vec<GroupId> {
         self.learn(entries);
         self.write(|m| m.take_groups(realm, entries))
@@ -297,7 +300,8 @@ impl Directory {
         }
     }
 
-    /// Forgets all that can change about a workspace, once this node no longer serves it under `generation`.
+    /// Forgets a workspace's founders, sealed bootstrap invite and frozen groups, because this node no longer serves it
+    /// under `generation` and another node may change them. The stop is recorded for [`Self::intact`].
     pub(crate) fn forget_state(&self, realm: &RealmId, generation: Generation) {
         self.write(|m| {
             let stopped = m.stopped.entry(Slot::of(realm)).or_insert(generation);
@@ -308,8 +312,9 @@ impl Directory {
         self.set_frozen_groups(realm, None);
     }
 
-    /// Keeps the slots in which no workspace was [forgotten](Self::forget_state) under the given generation or a later
-    /// one. Shards learn of a stop one after the other, so the caller's own placement cannot tell.
+    /// Those of `slots` for which the directory's state is still complete: no workspace of the slot was
+    /// [forgotten](Self::forget_state) under the given generation or a later one. The caller cannot tell this from its
+    /// own view of the cluster, because the shards learn one after the other that a slot has stopped.
     pub(crate) fn intact(&self, slots: impl Iterator<Item = (Slot, Generation)>) -> SlotSet {
         let mut intact = SlotSet::default();
         self.read(|m| {
@@ -355,8 +360,9 @@ impl Directory {
         self.bare_refresh.load(Ordering::Relaxed)
     }
 
-    /// A workspace's groups that a retention conflict has frozen, ascending. `None` before its first load or
-    /// [reading](Self::read_frozen_groups), and from a drop or stop until the next. Unloading an unused workspace keeps the list.
+    /// A workspace's groups that a retention conflict has frozen, ascending. `None` if they are not known: before the
+    /// workspace is first loaded or [read](Self::read_frozen_groups), and after its state was discarded or this node
+    /// stopped serving it, until it is loaded again. Unloading an unused workspace keeps the list.
     pub fn frozen_groups(&self, realm: &RealmId) -> Option<Vec<GroupId>> {
         self.read(|m| m.frozen.get(realm).cloned())
     }
@@ -378,7 +384,7 @@ impl Directory {
 
         for realm in unknown {
             if let Ok(groups) = stored_frozen_groups(store, &realm) {
-                // What a shard has noted meanwhile is newer.
+                // If a shard has loaded the workspace meanwhile, its list is newer and is kept.
                 self.write(|m| {
                     if m.realms.contains_key(&realm) {
                         m.frozen.entry(realm).or_insert(groups);
@@ -401,7 +407,7 @@ impl Directory {
         self.index_bytes.load(Ordering::Relaxed)
     }
 
-    /// Replaces a shard's share of [`Self::index_bytes`].
+    /// Updates [`Self::index_bytes`] for a shard whose indexes have changed in size from `before` to `now`.
     pub(crate) fn count_index_bytes(&self, before: usize, now: usize) {
         self.index_bytes
             .fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
@@ -496,8 +502,9 @@ impl Directory {
         self.read(|m| m.tokens.get(token).cloned())
     }
 
-    /// Notes a durable claim of a group. On a shared store a placeholder's claim is not cached, because another node
-    /// may take the group back.
+    /// Notes that the store has durably registered `group` to `realm`. On a shared store nothing is cached if `realm`
+    /// is a placeholder, which holds the group ids of a removed workspace, because another node may take the group
+    /// back.
     pub(crate) fn claimed_group(&self, group: GroupId, realm: &RealmId) {
         if self.is_shared && is_placeholder(realm) {
             return;
@@ -513,14 +520,15 @@ impl Directory {
         });
     }
 
-    /// Notes a durable claim of a token. On a shared store it is not cached, because another node may release it.
+    /// Notes that the store has durably registered an invite token to `realm`. On a shared store it is not cached,
+    /// because another node may release the token.
     pub(crate) fn claimed_token(&self, token: Token, realm: &RealmId) {
         if !self.is_shared {
             self.write(|m| m.tokens.insert(token, realm.clone()));
         }
     }
 
-    /// Forgets tokens whose claims were released.
+    /// Forgets invite tokens that have been deleted from the store's directory.
     pub(crate) fn released_tokens(&self, tokens: &HashSet<Token>) {
         self.write(|m| {
             for token in tokens {
@@ -529,7 +537,7 @@ impl Directory {
         });
     }
 
-    /// Notes that a workspace exists, and whether it is the relay's own.
+    /// Notes that a workspace exists. `first` says whether it is the one that the relay created at its first start.
     pub(crate) fn claimed_realm(&self, realm: &RealmId, first: bool) {
         self.write(|m| {
             m.add_realm(realm, first);

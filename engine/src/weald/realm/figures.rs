@@ -51,19 +51,21 @@ impl Sums {
     }
 }
 
-/// A value that changes whenever a workspace's records may have changed without this node's memory showing how.
+/// Tells whether a workspace's cached figures are still valid. It changes whenever the stored records may have changed
+/// since the figures were read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Version {
     /// The generation of the workspace's slot. If it differs, another node may have served the workspace.
     pub(crate) generation: Generation,
-    /// How often the workspace was held for an import, which may have written to it.
+    /// How often the workspace was taken out of service for an import, which may have written to it.
     pub(crate) holds: u32,
     /// Twice the number of the workspace's loads, plus one while it is loaded. If this differs, the workspace may have
     /// been changed and then dropped from memory.
     pub(crate) loads: u32,
 }
 
-/// What the store held of a workspace, and the version from before it was read.
+/// A workspace's figures as they were read from the store. They are valid as long as its [`Version`] still equals
+/// `version`, which was taken before the read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cached {
     pub(crate) version: Version,
@@ -76,7 +78,8 @@ pub const RATE_WINDOW_MS: u64 = 1000;
 /// The longest time over which rates are measured. A longer average would hide a flood that has just begun.
 const RATE_WINDOW_MS_MAX: u64 = 10_000;
 
-/// Measures a workspace's rates between the listings that ask for them, so that its frames cost nothing more.
+/// Measures a workspace's traffic rates from its byte counts at two successive requests for the list of workspaces.
+/// Handling a frame therefore needs no extra work.
 #[derive(Default)]
 pub(crate) struct Rates {
     /// When `bytes` were counted, on the monotonic clock.
@@ -86,7 +89,8 @@ pub(crate) struct Rates {
 }
 
 impl Rates {
-    /// Bytes in and out a second, given those counted so far. `None` if it takes another call, [`RATE_WINDOW_MS`] later.
+    /// The rates in and out in bytes per second, given the total `bytes` in and out so far. Returns `None` if there is
+    /// no usable earlier sample; the caller then has to ask again after [`RATE_WINDOW_MS`].
     pub(crate) fn measure(&mut self, bytes: [u64; 2], mono_ms: u64) -> Option<[u64; 2]> {
         let elapsed_ms = mono_ms.saturating_sub(self.at_ms);
         let is_idle = bytes == self.bytes;

@@ -1,8 +1,9 @@
 //! The size of each control record that a workspace has in the store. Their sum is its `control_bytes`.
 //!
-//! Nothing of this is stored, so it is right for the data of any release. It is filled from two sides: by a *census*,
-//! which reads the workspace's partitions when the sum is first needed, and by every commit. What a commit has noted is
-//! never older than what the census reads, so the two need no order.
+//! The sizes are not stored, so they are also right for data that an earlier release wrote. They come from two sources:
+//! a *census*, which reads the workspace's partitions when the sum is first needed, and every commit. A size that a
+//! commit has noted is never older than the one that the census reads. So the census leaves known sizes alone, and the
+//! two may run at the same time.
 
 use bytes::Bytes;
 use drover_storage::Partition;
@@ -13,7 +14,7 @@ use std::collections::btree_map::Entry;
 
 /// Bytes counted for a record beyond its key and value: the store's framing, and a name in the directory.
 const RECORD_OVERHEAD_BYTES: u64 = 64;
-/// Bytes counted for a group, whose id is a name in the directory without a record.
+/// Bytes counted for a group. It has no control record, but its id takes an entry in the store's directory.
 const GROUP_BYTES: u64 = 32 + RECORD_OVERHEAD_BYTES;
 
 /// A hash of a record's partition and key.
@@ -60,7 +61,7 @@ pub(crate) enum Census {
 #[derive(Debug, Default)]
 pub(crate) struct Footprint {
     pub(crate) census: Census,
-    /// Until the census is complete, a deleted record stays here with a size of 0.
+    /// The size of each record. Until the census is complete, a deleted record stays here with a size of 0.
     sizes: BTreeMap<RecordId, u64>,
     bytes: u64,
     /// What the commits in flight will add.
@@ -103,7 +104,7 @@ impl Footprint {
         }
     }
 
-    /// Starts over, after a commit with an unknown outcome.
+    /// Discards all sizes, so that a new census is needed. It is called after a commit whose outcome is unknown.
     pub(crate) fn forget(&mut self) {
         *self = Self {
             pending_bytes: self.pending_bytes,

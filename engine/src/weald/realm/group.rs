@@ -15,9 +15,9 @@ use hashbrown::HashMap;
 use prefetch_index::prefetch_index;
 use std::collections::VecDeque;
 
-/// The most envelopes that a run reserves in advance.
+/// The most envelopes for which a [`Run`] allocates room in advance.
 const RESERVED_ENVELOPES_MAX: usize = 128;
-/// The most bytes that a run reserves in advance.
+/// The most bytes that a [`Run`] allocates in advance.
 const RESERVED_BYTES_MAX: usize = 64 << 10;
 const CACHE_LINE_BYTES: usize = 64;
 const MINUTE_MS: u64 = 60_000;
@@ -56,13 +56,14 @@ impl Loaded {
 #[derive(Debug)]
 pub(crate) struct Subscriber {
     pub(crate) conn: ConnId,
-    /// The subscriber's replay is still running, and sends it the new envelopes and handshakes too. Meanwhile it
-    /// misses LIVE, but gets CALL.
+    /// Set while stored envelopes are still being replayed to the subscriber. The replay then delivers new envelopes
+    /// and handshakes too. Meanwhile the subscriber gets CALL frames, but no LIVE frames.
     pub(crate) replaying: bool,
     /// A PUSH did not fit in the subscriber's outbox, and it is still owed the downgrade notice (SUB_ACK with head 0)
     /// that tells it to reconcile. The notice must precede any other frame of this group.
     pub(crate) needs_recon: bool,
-    /// A HANDSHAKE is queued among the connection's replies. No frame of this group may overtake it.
+    /// Set while a HANDSHAKE for this subscriber waits among the connection's replies. No frame of this group may
+    /// overtake it.
     pub(crate) held: bool,
     /// The session encodes frames as CBOR maps instead of arrays (docs/reference/map-form.md).
     pub(crate) map: bool,
@@ -70,7 +71,7 @@ pub(crate) struct Subscriber {
     pub(crate) version: u16,
 }
 
-/// One envelope of a run.
+/// One envelope of a [`Run`], with its position in the run's buffer.
 #[derive(Debug)]
 pub(crate) struct RunItem {
     pub(crate) seq: u64,
@@ -93,9 +94,10 @@ pub(crate) struct RunItem {
 pub(crate) struct Run {
     pub(crate) buffer: Vec<u8>,
     pub(crate) items: Vec<RunItem>,
-    /// Distinct writers, so that the common case (a subscriber that wrote nothing) is one slice.
+    /// The connections that wrote these envelopes, each once. A subscriber that is not among them, which is the common
+    /// case, gets the whole buffer as one slice.
     pub(crate) writers: Vec<ConnId>,
-    /// The envelopes of the group's previous run, up to [`RESERVED_ENVELOPES_MAX`].
+    /// The number of envelopes in the group's previous run, capped at [`RESERVED_ENVELOPES_MAX`].
     previous_envelopes: usize,
     /// The bytes of the group's previous run, up to [`RESERVED_BYTES_MAX`].
     previous_bytes: usize,
@@ -123,7 +125,7 @@ impl Run {
         self.previous_envelopes = items.len().min(RESERVED_ENVELOPES_MAX);
         self.previous_bytes = buffer.len().min(RESERVED_BYTES_MAX);
 
-        // Outboxes account for length, not capacity, so release a large excess.
+        // Outbox limits count a buffer's length and not its capacity, so release a large unused capacity.
         if buffer.capacity() > 2 * buffer.len() {
             buffer.shrink_to_fit();
         }
@@ -138,7 +140,7 @@ impl Run {
     }
 }
 
-/// A run whose bytes are fixed: on its way to the store, then to the subscribers.
+/// A [`Run`] that takes no more envelopes. Its buffer goes to the store, and then to the subscribers.
 #[derive(Debug)]
 pub(crate) struct SealedRun {
     pub(crate) group: GroupIdx,
@@ -172,10 +174,12 @@ impl SealedRun {
     }
 }
 
-/// Per device, the bytes it wrote that were neither pushed live to another connection, nor fetched by another device, nor
-/// deleted. A SEND that would take this sum over the backlog limit is refused. Only the newest [`BACKLOG_ENTRIES_MAX`]
-/// envelopes count. Each minute from a sum's first byte forgives a tenth of the limit, or a device that writes alone would
-/// be refused for good.
+/// A group's undelivered bytes, summed for each writing device. An envelope is undelivered until it is pushed live to
+/// another connection, fetched by another device, or deleted. A SEND that would take its device's sum over the backlog
+/// limit is refused. Only the newest [`BACKLOG_ENTRIES_MAX`] envelopes count.
+///
+/// Each minute, counted from the first undelivered byte, a tenth of the limit is subtracted from the sum (*forgiven*).
+/// Otherwise a device that writes to a group which nobody reads would be refused for good.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     /// The undelivered envelopes, ascending by number.
@@ -195,12 +199,12 @@ struct BacklogEntry {
 #[derive(Debug)]
 struct Undelivered {
     bytes: u64,
-    /// The wall time at which the minute that is not forgiven yet began.
+    /// The wall time from which the next minute is measured. `bytes` has already been reduced for all earlier minutes.
     since_ms: u64,
 }
 
 impl Backlog {
-    /// The device's sum, after forgiving the minutes that have passed.
+    /// The device's undelivered bytes, after subtracting a tenth of `limit` for each minute that has passed.
     pub(crate) fn of(&mut self, device: DeviceIdx, wall_ms: u64, limit: u64) -> u64 {
         let Some(sum) = self.by_device.get_mut(&device) else {
             return 0;
@@ -289,7 +293,7 @@ pub(crate) struct Group {
     pub(crate) envelopes: Loaded,
     pub(crate) handshakes: Loaded,
     pub(crate) subscribers: Vec<Subscriber>,
-    /// The group's envelopes in the open batch.
+    /// The group's envelopes in the batch that is still being filled, and has not gone to the store yet.
     pub(crate) run: Run,
     pub(crate) backlog: Backlog,
     /// Ciphertext bytes that each device sent to this group in the current minute, for the rate limit.
@@ -329,7 +333,8 @@ impl Group {
         }
     }
 
-    /// Prefetches an envelope's part of the duplicate filter, so that it loads while the envelope is hashed.
+    /// Prefetches into the CPU cache the part of the duplicate filter that covers `id`, so that it loads while the
+    /// envelope is hashed.
     #[inline]
     pub(crate) fn prefetch_id(&self, id: &Hash) {
         if let Some(index) = self.envelopes.index() {
@@ -337,7 +342,7 @@ impl Group {
         }
     }
 
-    /// Prefetches the run's memory for the envelopes after the one that is being added.
+    /// Prefetches into the CPU cache the spare capacity of `run`, where the next envelopes will be written.
     pub(crate) fn prefetch_run(&self) {
         let Run { buffer, items, .. } = &self.run;
         let spare_lines = (buffer.len()..buffer.capacity()).step_by(CACHE_LINE_BYTES);
@@ -353,7 +358,7 @@ impl Group {
     }
 }
 
-/// What a frame needs of a stream.
+/// How much of a stream's index a frame needs in memory: the highest number, the index, or one evicted page of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
     Head,
@@ -368,9 +373,10 @@ pub(crate) struct IndexRead {
     pub(crate) need: Need,
     pub(crate) ticket: Ticket,
     pub(crate) waiters: Vec<ConnId>,
-    /// The pages so far of an index that is being loaded.
+    /// The part of the index that has been read so far, while the whole index is being loaded.
     pub(crate) partial: Option<Box<Index>>,
-    /// A waiter will read every page, so they stay cached as far as the budget allows.
+    /// Set if a waiting connection will go through every page of the index. The pages then stay cached, as far as the
+    /// memory budget allows.
     pub(crate) is_for_scan: bool,
 }
 

@@ -60,7 +60,7 @@ pub struct LogEntry {
 pub struct TransparencyLog {
     /// All entries, by their number.
     pub entries: Vec<LogEntry>,
-    /// The first entry that does not follow from the one before it.
+    /// The number of the first entry that breaks the chain, by its number or a hash. `None` if the log is intact.
     pub broken_at: Option<u64>,
 }
 
@@ -110,7 +110,7 @@ pub fn read_report(
     Ok(RealmReport::of(&loaded, directory.group_count(realm)))
 }
 
-/// Reads a realm, and has `directory` know its groups. Blocks.
+/// Reads a realm from the store. On a shared store it also caches the realm's groups in `directory`. Blocks.
 pub(crate) fn read_realm(
     store: &dyn Store,
     directory: &Directory,

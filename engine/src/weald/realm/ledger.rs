@@ -1,5 +1,6 @@
-//! A workspace's objects and multipart uploads. Its records are in the main partition, so a manifest and its claims are
-//! one commit. Usage is derived from the records and therefore always matches them.
+//! The *ledger*: the records of a workspace's media objects and multipart uploads. They are in the main partition, so a
+//! manifest and the claims on the objects that it lists are one commit. Usage is derived from the records and therefore
+//! always matches them.
 
 use super::records;
 use crate::core::Cause;
@@ -51,7 +52,7 @@ pub(crate) struct Object {
     #[cbor(n(4), with = "minicbor::bytes")]
     pub(crate) upload: Option<[u8; 16]>,
     /// Whether the object store had the object, with this length, when it was claimed. A client may claim what it never
-    /// uploads. `None` for a reservation, and for a claim of an earlier release or of another relay.
+    /// uploads. `None` if the object is only reserved, or if an earlier release or another relay recorded the claim.
     #[n(5)]
     pub(crate) was_stored: Option<bool>,
 }
@@ -88,7 +89,7 @@ pub(crate) fn imported_object(
 /// a shared store makes marks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Mark {
-    /// When the name may be used again. `None` until the object is known to be gone.
+    /// When the object may be uploaded or claimed again. `None` until the object is known to be gone.
     #[n(0)]
     until_ms: Option<u64>,
 }
@@ -199,7 +200,7 @@ impl Ledger {
     /// The prefix of a multipart upload's key, before its id.
     pub(crate) const UPLOAD: &[u8] = UPLOAD;
 
-    /// The write that sets the workspace's own limit, or with `None` restores the relay's.
+    /// The write that sets the workspace's own limit on media bytes. With `None`, the relay's default applies again.
     pub(crate) fn limit_record(bytes: Option<u64>) -> Write {
         match bytes {
             Some(_) => records::put(QUOTA.to_vec(), &bytes),
@@ -240,9 +241,11 @@ impl Ledger {
         Ok(true)
     }
 
-    /// The bytes of all objects, claimed or reserved, and of the parts that belong to none.
+    /// The bytes that count against the media quota: all objects, claimed or reserved, and the parts of multipart
+    /// uploads that were aborted or no longer belong to an object.
     pub(crate) fn bytes(&self) -> u64 {
-        // The URL of a part outlasts its upload, so the part counts until the collector has deleted it.
+        // A part's upload URL stays valid after its upload has ended, so the part counts until the collector has
+        // deleted it.
         let is_loose = |(id, upload): &(&UploadId, &Upload)| {
             let is_detached = || {
                 let object = self.objects.get(&upload.object());
@@ -265,7 +268,8 @@ impl Ledger {
         }
     }
 
-    /// Adds the object's bytes to the usage of its kind, or subtracts them, as `change` does.
+    /// Applies `change`, an addition or a subtraction of the object's size, to the stored bytes if the object is
+    /// claimed, and otherwise to the reserved bytes.
     fn count(&mut self, object: Object, change: fn(u64, u64) -> u64) {
         let sum = match object.claimed_ms {
             Some(_) => &mut self.usage.stored_bytes,
@@ -301,7 +305,7 @@ impl Ledger {
     }
 }
 
-/// Object requests per device and clock minute. Aborts count as retention requests instead.
+/// The most BLOB requests per device and clock minute. An Abort counts against the limit on retention requests instead.
 const REQUESTS_PER_MINUTE: u64 = 50;
 
 /// Bytes a device may request for download per UTC day.

@@ -17,27 +17,31 @@ type Records = Vec<(Vec<u8>, Bytes)>;
 pub(crate) struct RealmIo {
     /// Whether the load has been requested.
     pub(crate) requested: bool,
-    /// Counts the loads that have ended, so that an abandoned one reads no further page.
+    /// The number of loads that have ended. A page that arrives for an abandoned load is recognised by it, and that
+    /// load reads no further.
     pub(crate) loads: u64,
-    /// Counts the times that the realm was held for an import.
+    /// How often the realm was taken out of service so that an import could write to it.
     pub(crate) holds: u32,
     /// The records that the running load has read so far.
     pub(crate) records: Option<Pages>,
-    /// The log's count of accepted bytes, which is the other half of a load, once it has arrived.
+    /// The log's count of the realm's bytes, once the store has answered. A load needs both this and `records`.
     pub(crate) usage: Option<u64>,
 
-    /// The realm was dropped with a control operation in flight, and is not reloaded before that ends.
+    /// Set if the realm was dropped from memory with a control operation in flight. It is not reloaded before that
+    /// ends.
     pub(crate) is_committing: bool,
-    /// The realm was dropped with this batch in flight, and is not reloaded before that ends.
+    /// The number of the log batch that was in flight when the realm was dropped from memory. The realm is not reloaded
+    /// before that batch ends.
     pub(crate) after_batch: u64,
     /// The generation of the last load. `None` on the embedded store.
     pub(crate) generation: Option<Generation>,
     /// The realm's slot in the cluster, from its first load until it stops.
     pub(crate) slot: Option<Slot>,
-    /// The realm has stopped, and has not been loaded since.
+    /// Set if this node has stopped serving the realm, and has not loaded it since.
     pub(crate) is_stopped: bool,
 
-    /// The realm's last load was only for the operator, or for a former owner's totals.
+    /// Set if the realm was last loaded not for a client, but for an operator's request or to add the usage totals that
+    /// its former owner sent.
     pub(crate) is_visited: bool,
 
     /// The last load found a record that cannot be read.
@@ -57,7 +61,8 @@ pub(crate) struct Pages {
     pub(crate) from: Vec<u8>,
     pub(crate) ledger: Ledger,
     pub(crate) others: Records,
-    /// The key of the newest access set. The record that names it sorts before the sets.
+    /// The key of the newest access set. It comes from the `HEAD` record, which sorts before the sets, so the load can
+    /// skip the older ones.
     pub(crate) newest_set: Vec<u8>,
 }
 
@@ -99,7 +104,8 @@ pub(crate) struct Loads {
     pub(crate) running: usize,
     /// The store requests that were outstanding when a slot stopped, and have not been answered yet.
     pub(crate) unsettled: HashSet<Ticket>,
-    /// Realms without groups, loaded at start so that a founder who reconnects is found. None on a shared store.
+    /// The realms without groups. They are loaded at start, so that a device that was founding one is recognised when
+    /// it reconnects. The list is empty on a shared store.
     pub(crate) preload: Vec<RealmId>,
 }
 
@@ -119,7 +125,7 @@ impl Loads {
         self.io[realm_idx].generation.unwrap_or(Generation::FIRST)
     }
 
-    /// Ends the realm's load, if one is in flight. What is left of its requests is ignored.
+    /// Ends the realm's load, if one is in flight. Later answers to its store requests are ignored.
     pub(crate) fn end(&mut self, realm_idx: RealmIdx) {
         let io = &mut self.io[realm_idx];
         if io.requested {

@@ -69,11 +69,11 @@ impl Totals {
 /// One workspace's usage. It is kept when the realm is dropped from memory.
 #[derive(Default)]
 pub(crate) struct Meter {
-    /// What was used on top of `base`.
+    /// The usage that this shard has counted in memory. The workspace's totals are `base` plus this.
     pub(crate) counted: Totals,
     /// The stored totals, as they were first read under this generation.
     pub(crate) base: Option<(Generation, Totals)>,
-    /// `counted` at the last save that may have been written.
+    /// The value of `counted` at the last save that may have reached the store.
     pub(crate) submitted: Totals,
     /// The last save has failed.
     pub(crate) has_failed: bool,
@@ -101,7 +101,7 @@ impl Meter {
         Some(base.combine(self.counted, u64::saturating_add))
     }
 
-    /// What was counted since the last save that may have been written.
+    /// The usage that has been counted since the last save that may have reached the store.
     pub(crate) fn unsubmitted(&self) -> Totals {
         self.counted.combine(self.submitted, u64::saturating_sub)
     }
@@ -110,8 +110,8 @@ impl Meter {
         !self.is_closed && (self.has_failed || self.counted != self.submitted)
     }
 
-    /// Counts the time since the workspace's calls last changed, and notes how they are now. `joined` is a call that has
-    /// just been joined.
+    /// Adds the call time since the previous count to the usage, and updates the list of open calls and the number of
+    /// those with at least two participants. `joined` is a call that has just been joined.
     pub(crate) fn count_calls(&mut self, calls: &Calls<ConnId>, mono_ms: u64, joined: Option<CallId>) {
         self.counted.call_ms += self.talking * mono_ms.saturating_sub(self.calls_counted_ms);
 

@@ -62,7 +62,7 @@ use wake::Registrations;
 pub(crate) struct Device {
     pub(crate) frames: Minute,
     pub(crate) bytes: Minute,
-    /// Counts retention chain requests.
+    /// The device's retention requests in the current minute, for their rate limit.
     pub(crate) chain: Minute,
     pub(crate) blobs: Budget,
 }
@@ -74,7 +74,8 @@ pub(crate) enum Admission {
     /// The device is in the newest access set.
     #[n(0)]
     InSet,
-    /// The device has a live grant.
+    /// The device has a provisional grant, the temporary admission of an invited device, that is neither expired nor
+    /// voided.
     #[n(1)]
     Provisional,
     /// The workspace has no set yet, and the device has a seat on its bootstrap invite but no live grant. A seat comes
@@ -92,7 +93,8 @@ pub(crate) struct Realm {
     pub(crate) id: RealmId,
     /// The realm's position on this shard. It is set when a shard has loaded the realm.
     pub(crate) index: RealmIdx,
-    /// The generation that the realm's writes carry. It is set together with `index`.
+    /// The cluster generation under which the realm was loaded. Every write carries it, so that the store can refuse
+    /// those of a former owner. It is set together with `index`.
     pub(crate) generation: Generation,
     pub(crate) salt: Salt,
     pub(crate) terms: Terms,
@@ -100,7 +102,8 @@ pub(crate) struct Realm {
     pub(crate) grants: HashMap<EntryHash, Grant>,
     pub(crate) invites: HashMap<Token, Invite>,
     pub(crate) seats: HashMap<(Token, Nonce), Seat>,
-    /// Scopes each seat has committed.
+    /// The groups of an invite (its *scopes*) for which a joining device has sent JOIN's commit step. A seat is
+    /// identified by the invite's token and the joiner's nonce.
     pub(crate) commits: HashSet<(Token, Nonce, GroupId)>,
     pub(crate) attempts: HashMap<(Token, [u8; 32]), Attempt>,
     pub(crate) genesis: Option<Genesis>,
@@ -110,17 +113,18 @@ pub(crate) struct Realm {
     pub(crate) shelves: HashMap<Hash, Shelf>,
     pub(crate) wakes: Registrations,
     pub(crate) receipts: Receipts,
-    /// Media objects.
+    /// The records of the workspace's media objects and multipart uploads.
     pub(crate) ledger: Ledger,
     /// The retention chain of every group that has one.
     retention: HashMap<GroupId, Retention>,
     /// Groups that accept no new envelopes. Derived from `retention`, so that SEND's check is cheap.
     frozen: HashSet<GroupId>,
-    /// Authorized destructions, by group and name.
+    /// The signed authorizations to delete one target each, by group and `destruction_name`.
     pub(crate) destructions: HashMap<(GroupId, Hash), Destruction>,
     /// Next number and last hash of the transparency log.
     pub(crate) transparency: (u64, Hash),
-    /// Bytes accepted, those not yet durable included (log budget).
+    /// The workspace's envelope and handshake bytes, which count against the limit on its log. Bytes that were accepted
+    /// but are not durable yet are included.
     pub(crate) log_bytes: u64,
     /// The sizes of the workspace's control records.
     pub(crate) footprint: Footprint,
@@ -134,13 +138,15 @@ pub(crate) struct Realm {
     /// Bytes that the whole workspace has sent to be stored in the current minute.
     pub(crate) ingress: Minute,
 
-    /// A control operation waits for the store. Only one runs at a time.
+    /// Set while a control operation waits for the store. Only one runs at a time, so the others stay queued.
     pub(crate) busy: bool,
-    /// The running operation has passed the limits. Its further commits are not refused, which would strand the first.
+    /// Set once the running control operation has passed the workspace's limits. Its further commits are then not
+    /// checked, because refusing one would leave the operation half done.
     pub(crate) is_charged: bool,
     /// Throttles the log line about reaching the group limit.
     pub(crate) groups_full: LogThrottle,
-    /// The devices that were removed last, oldest first. Only the cause of their refusal depends on it.
+    /// The devices that were most recently removed from the access set, oldest first. The list only selects the cause
+    /// that is reported when such a device is refused.
     removed: VecDeque<EntryHash>,
 }
 
@@ -168,7 +174,9 @@ impl Realm {
                 realm.salt = Salt::from_slice(value).ok_or(StoreError::Damaged)?;
                 is_salted = true;
             } else if key == records::TERMS || realm.terms.state == State::Deleting {
-                // The terms were read above. What a removal has left need not be consistent, and admits nobody.
+                // There is nothing to apply. The terms were read above. The other records of a workspace that is being
+                // deleted are skipped, because a partial deletion may have left them inconsistent, and it admits
+                // nobody.
             } else if key == records::HEAD {
                 head_version = Some(stored_u64(value)?);
             } else if key == records::UNFINISHED {
@@ -193,7 +201,7 @@ impl Realm {
         Ok(realm)
     }
 
-    /// A realm to which no record but its terms has been applied.
+    /// An empty realm that has only its terms, which are the state and the limits that the operator has set.
     fn empty(id: RealmId, terms: Terms, log_bytes: u64) -> Self {
         Self {
             id,
@@ -331,7 +339,8 @@ impl Realm {
         self.retention.get(group).map(Retention::frozen_refusal)
     }
 
-    /// The groups that have a policy or a destruction. Only they can have had a DROP.
+    /// The groups that have a retention policy or a destruction (an authorization to delete one target). A DROP needs
+    /// one of the two, so no other group can have had envelopes deleted.
     pub(crate) fn groups_with_deletions(&self) -> BTreeSet<GroupId> {
         let with_policy = self.retention.iter().filter(|(_, chain)| chain.policy.is_some());
         let with_destruction = self.destructions.keys().map(|(group, _)| *group);
@@ -341,7 +350,7 @@ impl Realm {
             .collect()
     }
 
-    /// Whether the group has a policy or a destruction that is due.
+    /// Whether the group has a retention policy or a destruction whose `not_before_s` has been reached.
     pub(crate) fn may_delete_in(&self, group: &GroupId, now_s: u64) -> bool {
         let policy = self.retention(group).and_then(|chain| chain.policy.as_ref());
         policy.is_some_and(|policy| policy.not_before_s <= now_s)
@@ -374,7 +383,8 @@ impl Realm {
         }
     }
 
-    /// Device hashes (and expiries) with a running seat on the unspent bootstrap invite.
+    /// The devices that hold an unused, unexpired seat on the bootstrap invite, each with the seat's expiry. There are
+    /// none once that invite has been redeemed.
     pub(crate) fn founders(&self, wall_ms: u64) -> impl Iterator<Item = (EntryHash, u64)> + '_ {
         let token = self
             .genesis
@@ -387,12 +397,13 @@ impl Realm {
             .map(|(_, seat)| (EntryHash(seat.device_hash), seat.expires_ms))
     }
 
-    /// Whether the genesis key is still unspent.
+    /// Whether the workspace has a bootstrap invite that has not been redeemed yet. The *genesis key* is the key that
+    /// signed that invite.
     pub(crate) fn is_unspent(&self) -> bool {
         self.genesis.as_ref().is_some_and(|g| g.redeemed_ms.is_none())
     }
 
-    /// The live invite under this token.
+    /// The invite with this token, unless it is revoked, used up or expired.
     pub(crate) fn live_invite(&self, token: &Token, wall_ms: u64) -> Option<&Invite> {
         self.invites
             .get(token)
@@ -421,8 +432,8 @@ impl Realm {
         }
     }
 
-    /// Removes a connection from the registry. After its last one, the device can be woken, and this returns the events
-    /// that it may not have seen.
+    /// Removes a connection from the registry. If it was the device's last one, the device can be woken from now on,
+    /// and this returns the categories of the events that it may not have seen. Otherwise it returns 0.
     pub(crate) fn leave(&mut self, entry: &EntryHash, conn: ConnId) -> Categories {
         let Some(conns) = self.registry.get_mut(entry) else {
             return 0;
@@ -462,7 +473,7 @@ impl Realm {
 
         let room = GROUPS_PER_WORKSPACE.saturating_sub(directory.group_count(&self.id));
         if unknown.len() > room {
-            // Throttled: every AUTH that names a further group gets here.
+            // The warning is throttled, because every AUTH that names a further group gets here.
             if let Some(suppressed) = self.groups_full.due(now_ms) {
                 tracing::warn!(
                     rows = GROUPS_PER_WORKSPACE,
@@ -482,13 +493,13 @@ fn stored_u64(bytes: &[u8]) -> Result<u64, StoreError> {
     Ok(u64::from_be_bytes(bytes))
 }
 
-/// The generation of writes to a store that no relay has open.
+/// The generation that offline commands use when they write to a store that no relay has open.
 pub(crate) const GENERATION: drover_storage::Generation = drover_storage::Generation::FIRST;
 
 /// A realm's answer to whether it admits the device of an AUTH.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// The admission, and the device's entry hash in that realm.
+    /// The realm's decision, and the device's entry hash in that realm.
     Decided(Admission, EntryHash),
     /// The device is not admitted.
     Refused(Cause),

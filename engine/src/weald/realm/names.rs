@@ -24,11 +24,12 @@ pub(crate) fn token_key(token: &Token) -> DirectoryKey {
 /// The value of the directory entry of a workspace that is marked for deletion.
 pub const DELETING: &[u8] = b"deleting";
 
-/// The name of the placeholders, before their number.
+/// The prefix of a placeholder realm's id, which has the form `removed:NUMBER`. See [`placeholder`].
 const REMOVED: &str = "removed";
 
-/// The realm that takes over a workspace's group ids, whose sequence numbers are used up. It admits nobody. It is in the
-/// workspace's slot, so that the same node may write to both.
+/// The placeholder realm that takes over the group ids of `realm` when that is removed. The ids must stay taken,
+/// because their sequence numbers have been used. A placeholder admits nobody. It is in the same cluster slot as the
+/// workspace, so that one node may write to both.
 pub fn placeholder(realm: &RealmId) -> RealmId {
     let slot = Slot::of(realm);
     let mut candidates = (0_u64..).map(|number| RealmId(format!("{REMOVED}:{number}").into()));

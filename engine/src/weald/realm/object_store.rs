@@ -16,7 +16,7 @@ pub struct Blobs {
     pub unclaimed_grace_ms: u64,
     /// How long an object without a record is kept.
     pub stray_age_ms: u64,
-    /// False if `submit` fails every deletion. No name is then marked as being deleted.
+    /// False if `submit` fails every deletion. The collector then does not mark objects as being deleted.
     pub may_delete: bool,
     /// Called on a shard's thread after each pass of the collector. In a cluster only the node that has led the pass gets
     /// its counts; the others get zeros.
@@ -56,7 +56,7 @@ impl Blobs {
     }
 }
 
-/// Where the output of a job goes.
+/// Identifies the shard and the waiting task to which the output of an object store job is returned.
 pub struct Completion {
     pub(crate) shard: usize,
     pub(crate) ticket: Ticket,
@@ -64,8 +64,9 @@ pub struct Completion {
     pub(crate) unmoved: UnmovedUploads,
 }
 
-/// What [`Job::Lengths`] does about an upload that a bucket has not yet moved to its name. Until then the upload can be
-/// downloaded, but its upload URL can still replace it.
+/// What [`Job::Lengths`] does about an *unmoved* upload: one that is in a bucket, but has not yet been moved from its
+/// temporary key to the object's final name. Until then the upload can be downloaded, but its upload URL can still
+/// replace it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UnmovedUploads {
     /// Waits for the move, and fails if that does.

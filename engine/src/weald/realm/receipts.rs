@@ -16,10 +16,11 @@ const PING_BURST: u64 = 8;
 /// After a burst, a device gets one ping in this time, so that receipts cost a busy workspace little.
 const PING_INTERVAL_MS: u64 = 2_000;
 
-/// A set of categories, as in a registration's mask.
+/// A set of wake categories (call, message, handshake), as a mask of `Category::bit`.
 pub(crate) type Categories = u8;
 
-/// A workspace's events, numbered from 1 since it was loaded.
+/// A workspace's events that can cause a wake: messages, handshakes and calls. They are numbered from 1 since the
+/// workspace was loaded.
 #[derive(Debug, Default)]
 struct Events {
     count: u64,
@@ -28,7 +29,7 @@ struct Events {
 }
 
 impl Events {
-    /// The categories of the events after this one.
+    /// The categories of the events whose number is higher than `event`.
     fn categories_after(&self, event: u64) -> Categories {
         let later = self.newest.iter().filter(|(_, newest)| **newest > event);
         later.fold(0, |all, (category, _)| all | category.bit())
@@ -43,13 +44,15 @@ struct Ping {
     deadline_ms: u64,
 }
 
-/// What is known of one connected device.
+/// The receipt state of one connected device that is registered for wakes.
 #[derive(Debug, Default)]
 struct Listener {
-    /// The device has confirmed every event up to this one, or was woken for it.
+    /// The number of the last event that needs no wake any more: the device has confirmed all events up to it, or was
+    /// woken for them.
     settled_event: u64,
     ping: Option<Ping>,
-    /// When the pings so far would have ended if each had waited for [`PING_INTERVAL_MS`].
+    /// The state of the rate limit on pings. Each ping moves this time [`PING_INTERVAL_MS`] further into the future,
+    /// and a ping is allowed while it is less than [`PING_BURST`] intervals ahead.
     paced_until_ms: u64,
     is_silent: bool,
     /// The time of the device's timer, for [`Timers::arm`](crate::core::Timers::arm).
@@ -65,11 +68,11 @@ pub(crate) enum Step {
     Wait { until_ms: u64 },
     /// The device's connections are to be pinged.
     Ping { deadline_ms: u64 },
-    /// The device has just become silent, and is to be woken for these events.
+    /// The device's pong is overdue, so it now counts as absent and is to be woken for events of these categories.
     Wake(Categories),
 }
 
-/// The receipts of a workspace's devices that are both registered and connected.
+/// Tracks which events have been confirmed by the devices that are both connected and registered for wakes.
 #[derive(Debug, Default)]
 pub(crate) struct Receipts {
     events: Events,
@@ -79,7 +82,8 @@ pub(crate) struct Receipts {
 }
 
 impl Receipts {
-    /// Begins to follow a device, or begins again. A device that has just logged in fetches the earlier events by itself.
+    /// Begins to track a device's receipts, or starts over. All earlier events count as seen, because a device that has
+    /// just logged in fetches them by itself.
     pub(crate) fn follow(&mut self, entry: EntryHash) {
         let listener = self.listeners.entry(entry).or_default();
         listener.settled_event = self.events.count;
@@ -114,7 +118,8 @@ impl Receipts {
         std::mem::take(&mut self.resting)
     }
 
-    /// Takes a device's pong. [`Self::next_step`] has to follow.
+    /// Records a device's pong, which confirms the events sent before the ping. The caller must call
+    /// [`Self::next_step`] afterwards.
     pub(crate) fn confirm(&mut self, entry: &EntryHash) {
         let Some(listener) = self.listeners.get_mut(entry) else {
             return;
@@ -122,13 +127,13 @@ impl Receipts {
         if let Some(ping) = listener.ping.take() {
             listener.settled_event = ping.follows_event;
         }
-        // A silent device was woken for each event.
+        // While the device was silent it was woken for each event, so no wake is owed for any of them.
         if std::mem::take(&mut listener.is_silent) {
             listener.settled_event = self.events.count;
         }
     }
 
-    /// The time of a device's timer.
+    /// The time for which the device's timer is armed, for the caller to update. `None` if the device is not tracked.
     pub(crate) fn timer(&mut self, entry: &EntryHash) -> Option<&mut Option<u64>> {
         Some(&mut self.listeners.get_mut(entry)?.armed_ms)
     }

@@ -10,20 +10,22 @@ use minicbor::{Decode, Encode};
 
 /// The workspace's salt: 32 raw bytes.
 pub(crate) const SALT: &[u8] = b"salt";
-/// The newest access set's version, as 8 bytes big-endian: the compare-and-swap cell.
+/// The key of the newest access set's version, as 8 bytes big-endian. A commit of the next set is conditional on this
+/// value.
 pub(crate) const HEAD: &[u8] = b"head";
-/// The genesis record.
+/// The key of the [`Genesis`] record.
 pub(crate) const GENESIS: &[u8] = b"genesis";
 /// The bootstrap invite sealed to the operator's key; gone once the workspace is founded, or collected after its expiry.
 pub(crate) const HANDOFF: &[u8] = b"handoff";
 /// The state and limits that the operator has set ([`crate::weald::tenant`]).
 pub(crate) const TERMS: &[u8] = b"terms";
-/// Every accepted set under its version, as received.
+/// The key prefix of the accepted access sets. Each is stored under its version, as it was received.
 pub(crate) const SET: &[u8] = b"set/";
 pub(crate) const GRANT: &[u8] = b"grant/";
 pub(crate) const INVITE: &[u8] = b"invite/";
 pub(crate) const SEAT: &[u8] = b"seat/";
-/// Marks a scope that a seat has committed. The value is empty.
+/// The key prefix of the records which show that the holder of an invite's seat has sent JOIN's commit step for one of
+/// the invite's groups. The value is empty.
 pub(crate) const COMMIT: &[u8] = b"commit/";
 pub(crate) const ATTEMPT: &[u8] = b"attempt/";
 pub(crate) const SHELF: &[u8] = b"shelf/";
@@ -33,7 +35,7 @@ pub(crate) const ROTATION: &[u8] = b"rotation/";
 pub(crate) const WAKE: &[u8] = b"wake/";
 /// The state of a group's retention chain ([`retention`](crate::weald::realm::retention)).
 pub(crate) const RETENTION: &[u8] = b"retention/";
-/// A destruction, by its group and name.
+/// The key prefix of the destructions (authorizations to delete one target). The group and `destruction_name` follow.
 pub(crate) const DESTRUCTION: &[u8] = b"destruction/";
 /// The transparency log by its sequence number.
 pub(crate) const TRANSPARENCY: &[u8] = b"transparency/";
@@ -136,7 +138,7 @@ pub(crate) enum VoidReason {
 pub(crate) struct Grant {
     #[n(0)]
     pub(crate) expires_ms: u64,
-    /// The first accepted version that listed the device.
+    /// The version of the first accepted access set that listed the device.
     #[n(1)]
     pub(crate) seen_version: Option<u64>,
     #[n(2)]
@@ -187,7 +189,7 @@ pub(crate) struct Invite {
     pub(crate) code_hash: [u8; 32],
     #[n(7)]
     pub(crate) uses: u8,
-    /// Scopes, back to back, strictly ascending.
+    /// The ids of the groups that the invite covers (its *scopes*), back to back, strictly ascending.
     #[n(8)]
     #[cbor(with = "minicbor::bytes")]
     pub(crate) scopes: Vec<u8>,
@@ -199,7 +201,7 @@ pub(crate) struct Invite {
     pub(crate) issued_epochs: Vec<u64>,
 }
 
-/// A refreshed bundle.
+/// The group, epoch and upload time of an invite's bundle that was uploaded after the invite was created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Refreshed {
     #[n(0)]
@@ -252,7 +254,7 @@ impl Seat {
     }
 }
 
-/// Wrong codes of one source on one token.
+/// Counts the wrong invite codes that one source has sent for one token, for the cooldown on guessing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Attempt {
     #[n(0)]
@@ -270,7 +272,8 @@ impl Attempt {
     }
 }
 
-/// The relay-made key that signed the bootstrap invite; its private half is dropped after signing.
+/// The record of a workspace's *genesis key*, which the relay generated to sign the bootstrap invite. The private half
+/// is dropped after signing.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Genesis {
     #[n(0)]
@@ -319,7 +322,7 @@ pub(crate) struct PriorWrap {
     pub(crate) expires_ms: u64,
 }
 
-/// The current and the previous wrap of one tag.
+/// The current and the previous wrap (a group's secret, encrypted for recovery) that are stored under one tag.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct StoredWrap {
     #[n(0)]
@@ -355,7 +358,7 @@ impl PriorExpiry {
     }
 }
 
-/// A key package on a shelf.
+/// The id and expiry of one stored key package in a device's [`Shelf`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct ShelfEntry {
     #[n(0)]
@@ -364,7 +367,8 @@ pub(crate) struct ShelfEntry {
     pub(crate) expires_ms: u64,
 }
 
-/// A device's shelf of key packages, in fetch order. New and returned ones go to the end.
+/// The list of a device's stored key packages, in the order in which they are handed out. New ones, and fetched ones
+/// that could not be delivered, go to the end.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Shelf {
     #[n(0)]
@@ -414,7 +418,7 @@ impl std::fmt::Debug for WakeRow {
 pub(crate) struct Probation {
     #[n(0)]
     pub(crate) introduced_version: u64,
-    /// Pinned entry hashes, back to back.
+    /// The entry hashes that the device may remove during its probation, back to back.
     #[n(1)]
     #[cbor(with = "minicbor::bytes")]
     pub(crate) pinned: Vec<u8>,
@@ -443,5 +447,5 @@ pub(crate) struct Transparency {
 /// The key of a record that is in the main partition while an import writes the workspace, which cannot be loaded then.
 pub const UNFINISHED: &[u8] = b"importing";
 
-/// A record of the main partition: the lowest number for a new envelope, as 8 bytes big-endian.
+/// The key of a record in the main partition that holds the lowest number for a new envelope, as 8 bytes big-endian.
 pub const FIRST_SEQ: &[u8] = b"first-seq";

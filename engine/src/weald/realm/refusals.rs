@@ -14,7 +14,7 @@ impl Refusals {
         self.0[limit as usize] += 1;
     }
 
-    /// `count` refusals at one limit.
+    /// Counts in which `limit` has `count` refusals, and every other limit has none.
     pub(crate) fn only(limit: Limit, count: u64) -> Self {
         let mut refusals = Self::default();
         refusals.0[limit as usize] = count;

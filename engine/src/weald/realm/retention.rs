@@ -1,7 +1,11 @@
 //! A group's retention state: the newest control, the manifest position, the policy, and the evidence for a freeze
 //! (docs/protocol/retention.md). Pure: the realm applies changes once they are durable.
 //!
-//! It stays in memory, so it holds digests where it can. Whole records are read on demand.
+//! A *control* is a signed record that names the group's retention key (the *verifier*) for one epoch; the controls
+//! form a chain. A *manifest* lists the media objects that the group uses. Two valid controls for one epoch *freeze*
+//! the group, which then refuses new envelopes.
+//!
+//! The state stays in memory, so it holds digests where it can. Whole records are read on demand.
 
 use super::records;
 use crate::core::Cause;
@@ -24,7 +28,8 @@ pub(crate) struct Freeze {
     pub(crate) since_ms: u64,
 }
 
-/// A valid control for an epoch that already had a different one. It is kept as evidence, and its key may end the freeze.
+/// A valid retention control for an epoch that already had a different one. It is kept as evidence, and its key may
+/// sign the record that ends the group's freeze.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Conflicting {
     #[n(0)]
@@ -78,7 +83,8 @@ pub(crate) fn destruction_name(kind: &[u8], target: &Hash) -> Hash {
     Hash::of(&[kind, &target.0])
 }
 
-/// The fields of a policy that later checks need: of the next policy, of a DROP, and of objects due for deletion.
+/// The fields of a retention policy that are kept. They are needed to check the next policy or a DROP, and to decide
+/// when objects are due for deletion.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 struct PolicyTerms {
     #[n(0)]
@@ -116,7 +122,7 @@ struct Stored {
 /// One group's retention state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Retention {
-    /// The newest control.
+    /// The newest accepted retention control, which names the group's key for its epoch.
     pub(crate) control: Option<Control>,
     /// Sequence number and digest of the latest manifest.
     pub(crate) manifest: Option<(u64, Hash)>,
@@ -288,7 +294,7 @@ pub(crate) fn chains_partition(realm: &RealmId) -> Partition {
 
 /// A realm's frozen groups, ascending, as its state records have them. Blocks.
 pub(crate) fn stored_frozen_groups(store: &dyn Store, realm: &RealmId) -> Result<Vec<GroupId>, StoreError> {
-    /// A page is small, since the records that follow the state records are not wanted.
+    /// The bytes read at once. Pages are small, because the last one runs on into other records, which are not wanted.
     const PAGE_BYTES: usize = 4096;
 
     let mut frozen = Vec::new();

@@ -9,13 +9,13 @@ pub(crate) enum Sweep {
     Blobs,
     /// Expired wake registrations.
     Wakes,
-    /// Expired previous values of wraps; only in a listing pass.
+    /// Superseded recovery wraps that have expired. Runs only in a listing pass; see [`Depth::listing`].
     Wraps,
-    /// An expired bootstrap handoff.
+    /// The sealed copy of the bootstrap invite, once it has expired.
     Handoff,
     /// Expired key packages.
     Packages,
-    /// Key packages that are on no shelf; only in a listing pass.
+    /// Stored key packages that no device's shelf lists. Runs only in a listing pass; see [`Depth::listing`].
     Orphans,
     /// Expired seat reservations.
     Seats,
@@ -46,14 +46,15 @@ impl Sweep {
     }
 }
 
-/// How much a pass examines.
+/// How much a collector pass examines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Depth {
-    /// Whether this is a listing pass, which reads the wrap and key package partitions in full. That can be rare, because
-    /// their expired values and crash leftovers only waste space.
+    /// Whether this is a listing pass, which reads the wrap and key package partitions in full. Such passes need not be
+    /// frequent, because what they delete (expired values, and leftovers of a crash) only wastes space.
     #[n(0)]
     pub(crate) listing: bool,
-    /// Whether the object store is listed too. The restore marker prevents that.
+    /// Whether the object store is listed too, to delete objects without a record. It is not while the restore marker
+    /// is set, which protects such objects after a restore.
     #[n(1)]
     pub(crate) lists_objects: bool,
 }

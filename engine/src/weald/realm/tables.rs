@@ -49,7 +49,8 @@ impl<W> RealmTable<W> {
         self.get(realm_idx).map(|realm| realm.terms.state)
     }
 
-    /// Whether the realm is in memory, and its footprint is not known yet.
+    /// Whether the realm is in memory, but the size of its control records is not known yet and has to be read from the
+    /// store.
     pub(crate) fn needs_census(&self, realm_idx: RealmIdx) -> bool {
         let realm = self.get(realm_idx);
         realm.is_some_and(|realm| realm.footprint.census != Census::Complete)
@@ -110,7 +111,7 @@ impl GroupTable {
         self.by_id.get(id).copied()
     }
 
-    /// Adds a group that has no index yet.
+    /// Adds a group that is not in the table yet, and returns its position.
     pub(crate) fn add(&mut self, group: Group) -> GroupIdx {
         let id = group.id;
         let group_idx = self.groups.push(group);

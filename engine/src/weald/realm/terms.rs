@@ -8,10 +8,11 @@ use drover_storage::control::Write;
 use drover_wire::weald::error::Code;
 use minicbor::{Decode, Encode};
 
-/// The highest limit. Every JSON reader represents it exactly.
+/// The highest value that a limit can have. It is the largest integer that every JSON reader represents exactly.
 pub const LIMIT_MAX: u64 = (1 << 53) - 1;
 
-/// What a suspended workspace's clients are told. A `denied` would make an app forget its keys.
+/// The refusal for a suspended workspace's clients. It has the code of a rate limit, because a `denied` code would make
+/// an app forget its keys.
 const fn suspended(cause: Cause) -> Refusal {
     Refusal::plain(Code::RateLimited, cause).after(900)
 }

@@ -132,7 +132,8 @@ impl Registrations {
         }
     }
 
-    /// The wake that one device is due for events of these categories: the most urgent that it has registered for.
+    /// Chooses the wake for one device that has missed `events`: the most urgent category that it has registered for.
+    /// Returns `None` if there is none, or if a wake that is still queued makes it redundant.
     pub(crate) fn wake_one(
         &mut self,
         entry: &EntryHash,
