@@ -2,7 +2,8 @@
 //! (announced by a Put) becomes *claimed*, and is then no longer deleted as an unused upload. The manifest is refused if
 //! such an object is larger than its reservation, or if a listed object is being deleted.
 //!
-//! In a bucket, an upload is claimed only once it has been moved to its name, where no upload URL can replace it.
+//! In a bucket, an upload first arrives under a temporary key. It is claimed only once it has been moved to the
+//! object's final name, where no upload URL can replace it.
 
 use super::deletion::lock_unmarked;
 use super::task::{Objects, Running, StepResult, Task, UNAVAILABLE};
@@ -42,7 +43,7 @@ impl Objects {
     }
 }
 
-/// Whether a claim may wait for uploads to be moved to their names. It waits only once.
+/// Which attempt at a claim this is. Only the first may wait for uploads to be moved to their final names.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Round {
     First,
@@ -73,8 +74,8 @@ fn claim(cx: Running<'_>, named: BTreeSet<Key>, round: Round, then: WithClaims) 
                     cx.hand_back(|realm, cx| then(realm, claims, cx))
                 }
                 Output::Done if round == Round::First => {
-                    // A bucket can stay full for days. The grace period restarts, so that the collector does not delete what
-                    // a client keeps trying to claim.
+                    // Some uploads have not been moved yet, and in a full bucket that can last for days. Restart their
+                    // grace period, so that the collector does not delete what a client keeps trying to claim.
                     let mut renewals = Vec::with_capacity(reserved.len());
                     for (key, mut object) in reserved {
                         object.last_put_ms = cx.wall_ms;

@@ -37,7 +37,8 @@ const RECOVERY_MS: u64 = 7 * DAY_MS;
 const LAST_HASH: Hash = Hash([0xff; 32]);
 
 impl Objects {
-    /// Starts the step, as the realm's running operation. `lists_objects` says whether the pass lists the object store.
+    /// Starts the collector's media step in one workspace, as the realm's running operation. `lists_objects` says
+    /// whether the pass lists the object store.
     pub(crate) fn collect(
         &mut self,
         realm: &mut Realm,
@@ -125,7 +126,8 @@ fn end_uploads(
     })
 }
 
-/// Begins with the group of the first object record from `from` on. Ends the step if there is none, or the shard drains.
+/// Starts to collect the next group, which is that of the first object record at or after `from`. Ends the media step
+/// if there is no such record, or if the shard is draining.
 fn next_group(mut cx: Running<'_>, from: Bound<Key>) -> StepResult {
     let next = cx.ledger().objects.range((from, Unbounded)).next();
     let (first, group) = match next {
@@ -153,7 +155,8 @@ fn next_group(mut cx: Running<'_>, from: Bound<Key>) -> StepResult {
     })
 }
 
-/// Deletes listed objects that have no record and are old enough.
+/// Deletes the objects in `listed`, the object store's listing of `group`, that have no record and are old enough. Then
+/// goes on to the group's recorded objects.
 fn delete_orphans(cx: Running<'_>, group: GroupId, mut listed: Vec<blob::Object>) -> StepResult {
     if listed.is_empty() || cx.env().draining {
         return delete_recorded(cx, group, Included((group, Hash([0; 32]))));

@@ -1,9 +1,10 @@
 //! Deletes objects so that no deletion can remove one that was claimed since (docs/internals/cluster.md).
 //!
-//! Within one process, a task's lock ensures that. But an object store cannot fence a former owner, whose request may
-//! arrive late. So on a shared store a [`Mark`] is committed first, and a marked name can be neither uploaded nor claimed.
-//! The task that made a mark removes it once it knows that the object is gone. Whoever else finds it cannot know where
-//! that request is: it deletes the object itself, and keeps refusing the name for [`REFUSAL_MS`].
+//! Within one process, a task's lock ensures that. But in a cluster, an object store cannot reject the requests of a
+//! workspace's former owner, and its deletion may arrive late. So on a shared store a [`Mark`] is committed first, and
+//! a marked object can be neither uploaded nor claimed. The task that made a mark removes it once it knows that the
+//! object is gone. Any other task that finds the mark cannot know whether the first task's deletion is still on its
+//! way. It therefore deletes the object itself, and keeps the mark for another [`REFUSAL_MS`].
 
 use super::task::BUSY;
 use super::task::{Notice, Running, Step, StepResult, UNAVAILABLE};
@@ -16,9 +17,10 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::ops::Bound::{Excluded, Unbounded};
 
-/// How late another task's deletion may still arrive.
+/// How long an object stays blocked after another task's deletion of it was finished here. That task's own request to
+/// the object store may still arrive within this time.
 const REFUSAL_MS: u64 = 600_000;
-/// Marks handled in one commit.
+/// The most deletion marks that are handled in one commit.
 const PAGE: usize = 256;
 
 /// Deletes objects that the task has locked, and then their records.
@@ -31,14 +33,15 @@ pub(super) fn delete(cx: Running<'_>, keys: BTreeSet<Key>, then: Step) -> StepRe
     cx.commit(marks, |cx| remove(cx, keys, Marker::ThisTask, then))
 }
 
-/// Who has marked the objects.
+/// Which task committed the marks that say that the objects are being deleted.
 #[derive(Clone, Copy)]
 enum Marker {
     ThisTask,
     Another,
 }
 
-/// Deletes the objects from the object store. For each that is gone, it then removes the record and settles the mark.
+/// Deletes the objects from the object store, and then the record of each that is gone. This task's own deletion mark
+/// is removed with the record, while another task's is set to expire after [`REFUSAL_MS`].
 fn remove(cx: Running<'_>, keys: BTreeSet<Key>, marker: Marker, then: Step) -> StepResult {
     if keys.is_empty() {
         return cx.later(then);
@@ -67,7 +70,8 @@ fn remove(cx: Running<'_>, keys: BTreeSet<Key>, marker: Marker, then: Step) -> S
             if ledger.marks.contains_key(&key) {
                 writes.push(match marker {
                     Marker::ThisTask => records::remove(Mark::record_key(key)),
-                    // The other task's request may still arrive, so the name stays refused for a while.
+                    // The other task's deletion may still arrive, so uploads and claims of the object stay refused for
+                    // a while.
                     Marker::Another => Mark::until(cx.wall_ms + REFUSAL_MS).record(key),
                 });
             }
@@ -82,22 +86,23 @@ fn remove(cx: Running<'_>, keys: BTreeSet<Key>, marker: Marker, then: Step) -> S
     })
 }
 
-/// The marks on the names that the task has locked.
+/// The deletion marks on the objects that the task has locked.
 fn locked_marks(cx: &Running<'_>) -> Vec<(Key, Mark)> {
     let marks = cx.ledger().marks.iter();
     let locked = marks.filter(|(key, _)| cx.task.holds(key));
     locked.map(|(key, mark)| (*key, *mark)).collect()
 }
 
-/// Finishes the deletions among `marks`.
+/// Deletes up to [`PAGE`] of the objects in `marks` whose deletion another task has begun but not finished.
 fn finish(cx: Running<'_>, marks: &[(Key, Mark)], then: Step) -> StepResult {
     let unfinished = marks.iter().filter(|(_, mark)| *mark == Mark::UNFINISHED);
     let keys = unfinished.take(PAGE).map(|(key, _)| *key).collect();
     remove(cx, keys, Marker::Another, then)
 }
 
-/// Locks names for an upload or a claim. If one is marked the request is refused, after it has finished the deletion:
-/// the period of refusal must not wait for the next pass to begin.
+/// Locks objects for an upload or a claim. If one has a deletion mark that has not expired, the request is refused. It
+/// first finishes that deletion, because the mark begins to expire only then, and the client would otherwise have to
+/// wait for the collector's next pass.
 pub(super) fn lock_unmarked(cx: Running<'_>, keys: BTreeSet<Key>, then: Step) -> StepResult {
     let check = |cx: Running<'_>| {
         let marks = locked_marks(&cx);

@@ -33,8 +33,8 @@ pub(super) fn new_id(cx: &Running<'_>) -> Result<UploadId, Refusal> {
 }
 
 /// Overwrites the last six bytes of an id with two checksums of the first ten: one plain, one that includes the
-/// workspace. A shard can then tell another workspace's id from an unknown one without asking other shards. This only
-/// selects the error code, and shortens the search for an upload's workspace.
+/// workspace. A shard can then tell another workspace's id from an unknown one without asking other shards. The
+/// checksums are used only to select the error code, and to shorten the search for an upload's workspace.
 pub(super) fn tagged(UploadId(mut id): UploadId, realm: &RealmId) -> UploadId {
     let (random, tag) = id.split_at_mut(RANDOM_BYTES);
     let (plain, of_workspace) = tag.split_at_mut(CHECKSUM_BYTES);
@@ -55,7 +55,8 @@ fn find(cx: &Running<'_>, id: UploadId) -> Result<Upload, Refusal> {
     }
 }
 
-/// Locks the upload's object and continues with both records. The object is `None` if it no longer belongs to the upload.
+/// Locks the upload's object, and calls `then` with the records of the upload and of the object. The object is `None`
+/// if it no longer belongs to the upload.
 fn with_upload(
     id: UploadId,
     then: impl FnOnce(Running<'_>, Upload, Option<Object>) -> StepResult + Send + 'static,

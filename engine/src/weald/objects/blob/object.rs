@@ -45,14 +45,16 @@ fn exists(cx: Running<'_>, key: Key) -> StepResult {
     cx.commit(writes, |cx| cx.answer(Response::Exists))
 }
 
-/// Makes or renews the reservation of an object that is known to be absent. A claim on it is replaced.
+/// Makes or renews the reservation of an object that the object store does not have. If the object was claimed, it
+/// becomes a mere reservation again.
 fn reserve(cx: Running<'_>, key: Key, bytes: u64) -> StepResult {
     let ledger = cx.ledger();
     let reserved = ledger.reservation(key);
     if reserved.is_some_and(|reserved| reserved.bytes != bytes) {
         return Err(Refusal::malformed(Cause::ObjectSizeChanged));
     }
-    // An earlier URL could still store the larger size, of which the quota would know nothing.
+    // Under a quota, refuse a smaller size while an earlier upload URL is valid. That URL could still store the larger
+    // size, which the quota would not count.
     let may_be_larger = |before: &Object| before.bytes > bytes && cx.wall_ms <= before.expires_ms;
     if ledger.objects.get(&key).is_some_and(may_be_larger) && ledger.limit(cx.task.blobs.limit()).is_some() {
         return Err(Refusal::plain(Code::Backpressure, Cause::ObjectSizeChanged));

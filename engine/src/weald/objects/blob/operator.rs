@@ -21,14 +21,16 @@ use drover_storage::{Partition, RealmId, Store, StoreError, wait};
 use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::retention::Manifest;
 
-/// Listing passes that the restore marker suppresses by default.
+/// The default value of the restore marker: for this many listing passes after a restore, the collector does not delete
+/// objects that have no record.
 pub const RESTORE_MARKER_PASSES: u64 = 4;
 const MARKER: &[u8] = b"restore-marker";
 /// The number of objects after which [`References::some_claimed`] reads no further workspace.
 const SAMPLE_OBJECTS: usize = 32;
 /// The most workspaces that [`References::some_claimed`] reads.
 const SAMPLE_WORKSPACES: usize = 1000;
-/// Bytes of records that are read of a workspace for a sample, and in the first page of a listing.
+/// The bytes of a workspace's records that [`References::some_claimed`] reads. It is also the size of the first page
+/// that [`References::internal_claimed`] reads.
 const SAMPLE_BYTES: usize = 1024;
 /// Bytes of records that [`References::internal_claimed`] reads at once in a workspace that has many.
 const PAGE_BYTES: usize = 256 << 10;
@@ -69,7 +71,8 @@ pub(crate) fn commit_restore_marker(passes: u64, reply: Reply<()>, cx: &mut Cont
     commit_unloaded(restore_marker_realm(), marker(passes), reply, cx);
 }
 
-/// Commits to a realm that is no workspace, if it is served here. Calls `applied` only on success.
+/// Commits one write to a realm that is not a workspace and is never loaded. Does nothing unless this node serves the
+/// realm. Calls `applied` only on success.
 pub(crate) fn commit_unloaded<P: Part>(
     realm: RealmId,
     write: Write,
@@ -127,7 +130,7 @@ pub struct ClaimedObject {
     pub was_stored: Option<bool>,
 }
 
-/// The object that a record of this workspace claims.
+/// Decodes a record of this workspace as a claimed object. `None` for any other record, including a reservation.
 fn claim(realm: &RealmId, (key, value): &(Vec<u8>, Bytes)) -> Option<ClaimedObject> {
     let [group, hash] = key.strip_prefix(OBJECT)?.as_chunks().0 else {
         return None;
@@ -208,8 +211,8 @@ impl References<'_> {
         Ok(names)
     }
 
-    /// The next claimed objects of all workspaces or of one, ascending within each. There are fewer than
-    /// `count` only at the end. Leaves out workspaces that are being deleted.
+    /// A page of the claimed objects of one workspace or of all, beginning after `after`, and ascending within each
+    /// workspace. Only the last page has fewer than `count`. Workspaces that are being deleted are left out.
     #[doc(hidden)]
     pub fn internal_claimed(
         &self,
@@ -269,7 +272,8 @@ impl References<'_> {
             return self.realm_of(name);
         };
         for DirectoryEntry { realm, .. } in self.workspaces()? {
-            // The id's checksum saves reading the records of other workspaces.
+            // The id's checksum depends on the workspace, so the store is asked only for workspaces whose checksum
+            // matches.
             if tagged(id, &realm) == id && self.has_record(realm.clone(), Upload::record_key(id))? {
                 return Ok(Some(realm));
             }

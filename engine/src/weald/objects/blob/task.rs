@@ -38,13 +38,13 @@ pub(crate) const BUSY: Refusal = Refusal::plain(Code::Backpressure, Cause::Objec
 pub(crate) struct Objects {
     /// The tasks that wait for the object store or for a later turn, each with its next step.
     jobs: Tickets<(Task, AfterJob)>,
-    /// The sets of names that tasks have locked. Each task owns its set, so a dead reference is a released lock.
+    /// The sets of objects that tasks have locked. Each task owns its set, so a dead reference is a released lock.
     locks: Vec<Weak<BTreeSet<Key>>>,
     /// Blocked tasks, each with the lock that it waits for.
     blocked: Vec<(Weak<BTreeSet<Key>>, Resume)>,
 }
 
-/// What the objects tell other parts.
+/// What the media object part reports to the other parts of Weald.
 pub(crate) enum Notice {
     /// The workspace has reserved this many more bytes.
     Reserved(RealmIdx, u64),
@@ -52,7 +52,8 @@ pub(crate) enum Notice {
     Downloaded(RealmIdx, u64),
     /// The connection's request waits for this job, and the connection may be read meanwhile.
     ReadAhead(ConnId, Ticket),
-    /// This job needs no object store, and ends in a later turn.
+    /// The task with this ticket waits only for a later turn, not for the object store. The router is to resume it
+    /// then.
     JobDone(Ticket),
     /// What the collector's media step has just done.
     Collected(Collected),
@@ -108,9 +109,10 @@ pub(crate) struct Task {
     pub(super) blobs: Arc<Blobs>,
     realm_idx: RealmIdx,
     pub(super) requester: Requester,
-    /// The generation under which the task began. It outlives a stop of its realm, but must not continue under another.
+    /// The cluster generation under which the task began. A task survives when this node stops serving its realm, but
+    /// it fails at its next step unless the generation is still the same.
     generation: Generation,
-    /// The names that the task has locked. They are released when the task is dropped, however it ends.
+    /// The objects that the task has locked. They are released when the task is dropped, however it ends.
     lock: Option<Arc<BTreeSet<Key>>>,
     /// In the collector's task: whether its pass lists the object store.
     pub(super) lists_objects: bool,
@@ -128,7 +130,7 @@ impl Task {
         }
     }
 
-    /// Whether this task has locked the name.
+    /// Whether this task has locked the object.
     pub(super) fn holds(&self, key: &Key) -> bool {
         self.lock.as_ref().is_some_and(|lock| lock.contains(key))
     }
@@ -304,8 +306,8 @@ impl Running<'_> {
         Ok(())
     }
 
-    /// Releases the lock and continues once these uploads have been moved. The client's next request ends the wait, and with
-    /// it the task; see [`read_ahead`](crate::weald::session::read_ahead).
+    /// Releases the lock, and continues once the bucket has moved these uploads to their final names. If the client
+    /// sends another request meanwhile, the task is cancelled; see [`read_ahead`](crate::weald::session::read_ahead).
     pub(super) fn await_moves(
         mut self,
         names: Vec<ObjectName>,
@@ -336,7 +338,8 @@ impl Running<'_> {
         Ok(())
     }
 
-    /// Continues with the length of each object, `None` for an absent one. An upload counts before it is moved.
+    /// Continues with the length of each object, `None` for an absent one. An upload that has not been moved to its
+    /// final name yet counts as present.
     pub(super) fn lengths(
         self,
         names: Vec<ObjectName>,

@@ -16,12 +16,12 @@ use crate::weald::realm::sweep::Depth;
 use drover_storage::RealmId;
 use drover_storage::control::Names;
 
-/// Workspaces that are being swept at once, in the whole cluster.
+/// The most workspaces that are being swept at once, in the whole cluster.
 ///
-/// A pass sweeps each workspace once, so none can hold more than one of these places.
+/// A pass sweeps each workspace once, so a slow workspace cannot take up more than one of them.
 const IN_FLIGHT_MAX: usize = 16;
-/// The pauses before each further attempt at the workspaces whose owner was not reached, or lost them in mid-sweep. Together
-/// they outlast a failover with the default lease.
+/// The pause before each retry of the workspaces whose owning node was not reached, or stopped serving them during the
+/// sweep. Together the pauses outlast a failover with the default lease.
 const PAUSES_MS: [u64; 5] = [0, 1000, 2000, 4000, 8000];
 
 /// The workspaces that a pass has still to sweep.
@@ -77,7 +77,8 @@ impl Collector {
         });
     }
 
-    /// Sends out further workspaces, starts the next round when it is due, or ends the pass.
+    /// Sends sweep orders for further workspaces, up to [`IN_FLIGHT_MAX`] at a time. When all are answered, it
+    /// schedules a retry of the missed ones, or ends the pass.
     pub(super) fn continue_roster(&mut self, cx: &mut Context<'_, Self>) {
         let now_ms = cx.now.mono_ms;
         while let Some(roster) = self.pass.as_mut().and_then(|pass| pass.roster.as_mut()) {
@@ -99,7 +100,8 @@ impl Collector {
                 return;
             }
 
-            // The round is over. What it has missed gets another, as long as a pause is left.
+            // Every order of this round is answered. Missed workspaces are retried in another round, until `PAUSES_MS`
+            // runs out.
             let missed = roster.missed.len();
             match PAUSES_MS.get(roster.rounds) {
                 Some(pause_ms) if missed > 0 && !cx.draining => {
@@ -152,7 +154,8 @@ impl Collector {
         self.continue_roster(cx);
     }
 
-    /// Ends the pass. If it has missed any workspace, those who asked for it get no result, which would mislead them.
+    /// Ends the pass that this node leads. If it has missed any workspace, those who asked for the pass get no result,
+    /// because incomplete counts would mislead them.
     fn end_led_pass(&mut self, missed: u64, cx: &mut Context<'_, Self>) {
         let Some(pass) = &mut self.pass else {
             return;
@@ -173,7 +176,8 @@ impl Collector {
     }
 }
 
-/// Tells the program that another node has ended a pass, whose counts only that node has.
+/// Calls the `on_pass` callback for a pass that another node has led. The counts are zero, since only that node has
+/// them.
 pub(crate) fn pass_ended_elsewhere(env: &Env) {
     if let Some(blobs) = env.directory.blobs() {
         (blobs.on_pass)(&Collected::default());

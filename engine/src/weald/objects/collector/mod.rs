@@ -5,7 +5,7 @@
 //! A *pass* sweeps every workspace once, on a timer or at the operator's request, and a node leads only one at a time. A
 //! *listing* pass (every 96th scheduled one, or on request) also reads the large partitions in full and lists the object
 //! store, to find leftovers. A realm that was loaded only for its sweep is unloaded again, unless it was used meanwhile.
-//! A read-only relay deletes nothing, and neither is a workspace swept that is not active.
+//! A read-only relay deletes nothing, and a workspace that is not active is not swept.
 //!
 //! | Module | Contents |
 //! | --- | --- |
@@ -36,7 +36,7 @@ use drover_storage::cluster::{Owner, Slot};
 use orders::{Asker, Progress};
 use std::sync::Arc;
 
-/// The schedule, and this shard's share of the pass in progress.
+/// A shard's collector: the schedule of passes, and the shard's share of the pass in progress.
 #[derive(Default)]
 pub(crate) struct Collector {
     /// Monotonic time of the next pass. Set only on shard 0, from its first turn.
@@ -53,7 +53,7 @@ pub(crate) struct Collector {
 
 /// A pass over all shards, or over all nodes.
 struct Pass {
-    /// Shards that have not reported.
+    /// The number of shards that have not reported their results yet.
     left: usize,
     /// The workspaces still to be swept. In a cluster, this takes the place of `left`.
     roster: Option<leader::Roster>,
@@ -61,7 +61,8 @@ struct Pass {
     replies: Vec<Reply<Collected>>,
 }
 
-/// One shard's part of a pass. In a cluster, one order.
+/// The work that one shard does for a collector pass. On a single node it covers all realms of the shard; in a cluster
+/// it covers the one workspace that the running order names.
 struct Share {
     depth: Depth,
     /// Realms still to be swept.
@@ -348,7 +349,7 @@ pub(crate) enum Note {
     Continue,
     /// To shard 0: a shard has finished its share, with these counts.
     Done(Box<Collected>),
-    /// In a cluster, from the leading shard: sweep this workspace.
+    /// In a cluster, from the shard that leads the pass to the workspace's shard: sweep this workspace.
     Order(RealmId, Depth),
     /// The answer to `Order`.
     Answer(RealmId, Box<Progress>),
@@ -356,7 +357,7 @@ pub(crate) enum Note {
 
 /// What the collector needs of other parts.
 pub(crate) enum Notice {
-    /// Load this realm, and have it swept then.
+    /// Load this realm, and then start its sweep.
     Load(RealmId),
     /// Unload this realm, unless it has been used since it was loaded.
     Unload(RealmId),
@@ -369,7 +370,7 @@ impl Part for Collector {
     type Reads = TakenPackages;
 }
 
-/// Continues the pass in a later turn, so that a run of realms with nothing to sweep cannot make one turn long.
+/// Continues the pass in a later turn, so that many realms in a row with nothing to sweep cannot make one turn long.
 pub(crate) fn collect_later(cx: &mut Context<'_, Collector>) {
     cx.post(cx.shard, Note::Continue);
 }

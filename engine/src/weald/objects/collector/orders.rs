@@ -1,4 +1,5 @@
-//! An owner's part of a pass in a cluster. Each order names one workspace, and a shard runs one order at a time.
+//! What a node does for a collector pass in a cluster. The node that leads the pass sends an *order* to sweep each
+//! workspace to the node that owns it. A shard runs one order at a time.
 //!
 //! The leader sends the order, and gets back what was deleted. If another node's order takes long, it is answered as
 //! still running, and the leader repeats it to keep waiting. An order for a workspace that is not served here throughout,
@@ -14,7 +15,8 @@ use drover_storage::{Generation, RealmId};
 use minicbor::{Decode, Encode};
 use std::collections::VecDeque;
 
-/// A call is answered after this long even if its sweep goes on, because the link gives up on a call after 20 s.
+/// Another node's order is answered after this long even if its sweep goes on, because the link between nodes gives up
+/// on a request after 20 s.
 const ANSWER_MS: u64 = 10_000;
 /// Orders that may wait on one shard.
 const ORDERS_MAX: usize = 256;
@@ -48,7 +50,7 @@ impl Progress {
     }
 }
 
-/// Who waits for an order.
+/// The leader that waits for the answer to a sweep order: this node or another.
 pub(crate) enum Asker {
     ThisNode,
     Node(Caller),
@@ -57,7 +59,8 @@ pub(crate) enum Asker {
 struct Order {
     realm: RealmId,
     depth: Depth,
-    /// Who waits for the answer. `None` from [`Outcome::Running`] until the order is repeated.
+    /// Who waits for the answer. It is `None` after the leader was told [`Outcome::Running`], until it repeats the
+    /// order.
     asker: Option<Asker>,
     /// Monotonic time at which another node gets [`Outcome::Running`].
     answer_ms: u64,
@@ -80,7 +83,7 @@ impl Orders {
         self.queue.front().map(|order| &order.realm)
     }
 
-    /// When the next call must be answered.
+    /// The earliest monotonic time at which an order from another node must be answered.
     pub(super) fn next_ms(&self) -> Option<u64> {
         let called = |order: &&Order| matches!(order.asker, Some(Asker::Node(_)));
         self.queue
@@ -151,7 +154,7 @@ impl Collector {
         }
     }
 
-    /// Whether the workspace of the running order has been served here since that began.
+    /// Whether this node has served the running order's workspace ever since the order began, and is not draining.
     pub(super) fn is_order_served(&self, env: &Env) -> bool {
         let orders = &self.orders;
         let generation = orders.current().and_then(|realm| env.serving(realm));
@@ -165,7 +168,8 @@ impl Collector {
             return;
         };
 
-        // A workspace that is swept again is examined again, but what was deleted stays deleted.
+        // Unless the order is answered as swept, the workspace may be swept again and would be counted twice. Only the
+        // counts of deletions are kept then, because those do not repeat.
         orders.unreported += if is_served && order.asker.is_some() {
             sum
         } else {

@@ -16,7 +16,7 @@ use drover_storage::{RealmId, StoreError};
 use drover_wire::id::GroupId;
 use drover_wire::weald::envelope::Envelope;
 
-/// The state of this shard's running count.
+/// The state of this shard's count of overdue envelopes, which are those older than the retention window.
 pub(super) struct Count {
     cutoff_ms: u64,
     wall_ms: u64,
@@ -29,7 +29,7 @@ pub(super) struct Count {
     overdue: Overdue,
 }
 
-/// The group being examined.
+/// The group whose overdue envelopes are being counted.
 struct GroupSearch {
     realm: RealmId,
     stream: Stream,
@@ -62,7 +62,7 @@ fn read_oldest(stream: Stream) -> Request {
 }
 
 impl Collector {
-    /// Starts the count, after all realms are swept.
+    /// Starts to count the envelopes that are older than the retention window. It runs after all realms are swept.
     pub(super) fn count_overdue(&mut self, cx: &mut Context<'_, Self>) {
         let window_ms = cx.config.retention_days.map(|days| days.saturating_mul(DAY_MS));
         let Some(window_ms) = window_ms else {
@@ -133,7 +133,8 @@ impl Collector {
             kind: Kind::ENVELOPES,
             key: group.0,
         };
-        // In a cluster, a stream that has not been taken can end in records that are never acknowledged.
+        // In a cluster, take the stream over under this node's generation before reading it. Until then it can end in
+        // records of a former owner that will never be acknowledged.
         let request = match self.orders.generation {
             Some(generation) => Request::Take(realm.clone(), stream, generation),
             None => read_oldest(stream),

@@ -127,7 +127,7 @@ impl Collector {
             }
             Change::Shelves { shelves, packages } => {
                 realm.shelves.extend(shelves);
-                // If this fails, the `Orphans` step deletes them later.
+                // If deleting the key packages fails, the `Orphans` step deletes them later.
                 delete_packages(realm, packages, cx);
             }
             Change::Seats { seats, invites } => {
@@ -158,7 +158,8 @@ impl Collector {
 
         match rest.pop_front() {
             Some(found) => Self::commit_sweep(realm, step, found, rest, cx),
-            // Repeat an in-memory step, since it may have more work than fits in one commit.
+            // A step that is computed from the realm's memory runs again, since it may have more work than fits in one
+            // commit.
             None if steps::whole_partition(step, &realm.id).is_none() => {
                 continue_sweep(realm.index, Some(step), cx);
             }

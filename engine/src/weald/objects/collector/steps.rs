@@ -84,7 +84,7 @@ pub(super) fn in_memory(realm: &Realm, step: Sweep, wall_ms: u64) -> Option<Step
     }
 }
 
-/// Deletes expired wake registrations, and releases their handles.
+/// Deletes expired wake registrations, and frees their push handles in the directory.
 fn wakes(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     let expired: Vec<_> = realm.wakes.expired(wall_ms).take(SWEPT_PER_COMMIT).collect();
     if expired.is_empty() {
@@ -159,7 +159,8 @@ fn packages(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     ))
 }
 
-/// Returns the seats of expired reservations to their invites, up to each invite's number of uses.
+/// Releases the seats whose reservation has expired unused. Each becomes available again on its invite, if that is
+/// live, but an invite never offers more seats than its number of uses.
 fn seats(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     let lapsed = realm
         .seats
@@ -206,7 +207,7 @@ fn seats(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     Some(StepCommit::new(writes, Change::Seats { seats, invites }, counts))
 }
 
-/// Marks expired invites as spent. The grants that they gave are left unchanged.
+/// Marks expired invites as spent. The temporary admissions (grants) of devices that used them are left unchanged.
 fn invites(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     let ended = realm
         .invites
@@ -362,7 +363,8 @@ fn expired_prior_wraps(stored: &[(Vec<u8>, Bytes)], wall_ms: u64) -> Result<Vec<
     Ok(writes)
 }
 
-/// The writes that delete the key packages that are neither on a shelf nor `in_use`.
+/// The writes that delete the key packages that no device's shelf lists. Those in `in_use` are kept, because an
+/// unfinished fetch holds them.
 fn orphaned_packages(
     realm: &Realm,
     stored: &[(Vec<u8>, Bytes)],

@@ -32,7 +32,8 @@ pub(super) fn start_control(realm: &Realm, pending: Box<RetentionRequest>, cx: &
         return;
     };
 
-    // Only a device in the access set may send the first control. An invite's grant is not enough.
+    // Only a device in the access set may send the first control. The temporary admission of an invited device is not
+    // enough.
     if control.epoch == 0 {
         let (admission, _) = realm.admits(&pending.device, wall_ms);
         if admission != Admission::InSet {
@@ -180,8 +181,8 @@ pub(super) fn resolution_read(
     }
 }
 
-/// Ends the freeze if the resolution `is_entitled` to: its key is that of the epoch's accepted control or of a
-/// conflicting one.
+/// Ends the group's freeze, or refuses the resolution unless `is_entitled`. That flag says whether the resolution's key
+/// is that of the epoch's accepted control or of a conflicting one.
 fn resolution_validated(
     realm: &Realm,
     pending: &RetentionRequest,

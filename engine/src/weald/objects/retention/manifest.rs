@@ -18,7 +18,8 @@ use drover_storage::control::Write;
 use drover_wire::weald::blob::{Position, Response};
 use drover_wire::weald::retention::{FIRST_SEQUENCE, Manifest};
 
-/// Commits a manifest together with its claims. It may also name objects that nobody reserved.
+/// Commits a manifest together with `claims`, the writes that mark its reserved objects as claimed. A manifest may also
+/// list objects that nobody reserved.
 pub(super) fn start_manifest(
     realm: &Realm,
     pending: &RetentionRequest,

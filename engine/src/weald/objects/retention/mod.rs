@@ -64,7 +64,8 @@ pub(crate) struct Change {
     next: Retention,
     /// A destruction to record in the same commit.
     destruction: Option<(Hash, StoredDestruction)>,
-    /// A control or manifest to write to the chain partition first.
+    /// The full control or manifest. It is written to the retention chain's own partition before the state is
+    /// committed.
     record: Option<Write>,
     /// The key of a chain record that the change supersedes, deleted afterwards.
     stale: Option<Vec<u8>>,
@@ -106,7 +107,7 @@ fn retention_read(
             resolution_read(realm, &pending, resolution, values, cx);
         }
         Kind::Position => position_read(realm, &pending, values, cx),
-        // These never read the chain partition.
+        // These requests never call `read_chain`, so no answer arrives for them.
         Kind::Manifest(_) | Kind::Policy(_) | Kind::Destruction(_) => {}
     }
 }
@@ -125,7 +126,8 @@ fn store_change(realm: &Realm, mut change: Box<Change>, cx: &mut Context<'_, Obj
     }
 }
 
-/// Commits the group's state record, with the change's destruction and claims, if the stored state is that in memory.
+/// Commits the group's state record, with the change's destruction and claims. The commit is conditional on the stored
+/// record still being equal to the state in memory.
 fn commit_change(realm: &Realm, change: Box<Change>, cx: &mut Context<'_, Objects>) {
     let key = records::retention_key(&change.group);
     let stored = realm

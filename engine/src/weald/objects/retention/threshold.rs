@@ -66,7 +66,8 @@ pub(super) fn start_policy(
 }
 
 /// Records a destruction. The first one for a target stays in force. A repeat is acknowledged without authorizing it
-/// again, because a sole authorizer's "not before" time may no longer be far enough ahead.
+/// again: a sole authorizer must name a "not before" time well in the future, and by the time of the repeat that check
+/// could fail.
 pub(super) fn start_destruction(
     realm: &Realm,
     pending: &RetentionRequest,
