@@ -1,8 +1,10 @@
-//! Checks and writes one workspace.
+//! Checks the archived items of one workspace, and writes them into a store as a new workspace or in place of an
+//! existing one.
 //!
-//! Its first commit takes the workspace off the list and marks it as unfinished, which keeps it from being loaded. What it
-//! had is then cleared, and the new data is written. The last commit removes the mark and lists the workspace. After a
-//! crash the mark is still there, and everything is repeated.
+//! The first commit removes the workspace's directory entry and stores the *mark*, an `UNFINISHED` record that keeps
+//! the workspace from being loaded. Its old data is then cleared, and the new data is written. The last commit removes
+//! the mark and lists the workspace in the directory. After a crash the mark is still there, and everything is
+//! repeated.
 
 use super::transfer::{SALT, TOTALS_PART, abandonment, announce, partition_named, select, streams_of};
 use crate::core::adding::{COMMIT_ITEMS, Frames, Heads, Problem, Target, WRITE_BYTES, invalid};
@@ -21,11 +23,11 @@ use drover_wire::hex;
 use std::collections::{BTreeMap, HashSet};
 use std::io;
 
-/// Has the owner of a placeholder realm call [`give_up`] with these frames. A placeholder owns the groups of a deleted
-/// workspace.
+/// A callback that has the node which owns a placeholder realm call [`give_up`] with the given frames, which list group
+/// ids. A placeholder realm holds the group ids of deleted workspaces.
 pub type Reclaim<'a> = &'a dyn Fn(&RealmId, Vec<u8>) -> Result<(), Problem>;
 
-/// What a first reading of a workspace's items finds.
+/// A summary of a workspace's archived items, gathered in a first pass before anything is written.
 #[derive(Default)]
 struct Outline {
     /// The workspace's directory entries, including the one that lists the workspace itself.
@@ -101,7 +103,8 @@ fn groups(names: &[DirectoryEntry]) -> impl Iterator<Item = [u8; 32]> {
     groups.filter_map(|entry| entry.key.name[..].try_into().ok())
 }
 
-/// The value of the workspace's mark, if it is unfinished.
+/// The value of the workspace's `UNFINISHED` record, which exists while an import of it has not been completed. The
+/// value is the one that the workspace's directory entry is to get.
 pub fn mark(target: &Target<'_>) -> Result<Option<Bytes>, Problem> {
     target.read(|store, done| store.get(target.main(), UNFINISHED.into(), done))
 }
@@ -119,19 +122,22 @@ fn existing(target: &Target<'_>, replaces: bool) -> Result<Option<Bytes>, Proble
     }
 }
 
-/// Refuses a workspace that exists, or one of whose names belongs to another workspace.
+/// Checks that the workspace in `frames` may be added. It is refused if it exists and `replaces` is false, or if one of
+/// its directory names, such as a group id or an invite token, belongs to another workspace.
 pub fn check(target: &Target<'_>, frames: &Frames, replaces: bool) -> Result<(), Problem> {
     check_outline(target, &Outline::of(&target.realm, frames)?, replaces).map(drop)
 }
 
-/// As [`check`]. Returns the entries of groups that a placeholder has.
+/// As [`check`]. Returns the directory entries of the *retired* groups: those of the workspace's groups whose ids a
+/// placeholder realm has held since a deletion.
 fn check_outline(
     target: &Target<'_>,
     outline: &Outline,
     replaces: bool,
 ) -> Result<Vec<DirectoryEntry>, Problem> {
     let existing = existing(target, replaces);
-    // A salt is random, so a workspace that has the file's came from there.
+    // Salts are random, so an existing workspace with the same salt as the archive's is that same workspace, already
+    // added.
     if existing == Err(Problem::Exists)
         && outline.salt.is_some()
         && outline.salt == target.read(|store, done| store.get(target.main(), SALT.into(), done))?
@@ -166,8 +172,8 @@ fn check_outline(
     Ok(retired)
 }
 
-/// Writes the workspace. If a new one fails, what was written of it is removed again. `directory` is that of a running
-/// relay.
+/// Writes the workspace. If writing a workspace that did not exist before fails, what was written is removed again. If
+/// a relay is running on the store, `directory` is its directory, which is told of the workspace.
 pub fn add(
     mut target: Target<'_>,
     frames: &Frames,
@@ -186,7 +192,7 @@ pub fn add(
 
     target.hold()?;
     let written = existing(&target, replaces).and_then(|before| {
-        // Which workspace is the relay's first does not move with the data.
+        // Being the relay's first workspace is a property of this relay, so that flag is never taken from the archive.
         if let Some(value) = &before
             && value == FIRST_WORKSPACE
         {
@@ -203,7 +209,9 @@ pub fn add(
                 commit_mark(&target, None, Some(own.value.clone()), vec![first_seq])
             });
 
-        // Retired groups must never become free, and a commit that failed may have been applied.
+        // Undo only a new workspace that is certainly still unfinished, since a commit that reported failure may have
+        // been applied. Do not undo one that took group ids from a placeholder: that would free ids that must never be
+        // reused.
         if written.is_err() && !has_data && retired.is_empty() && matches!(mark(&target), Ok(Some(_))) {
             let _ = undo(&mut target, &outline.names);
         }
@@ -223,7 +231,8 @@ pub fn add(
     written
 }
 
-/// If the workspace is unfinished, lists it as being deleted.
+/// Gives up an unfinished import: marks the workspace as being deleted, so that the running relay removes it. Does
+/// nothing if the workspace is not unfinished, or without a `directory`.
 pub fn abandon(mut target: Target<'_>, directory: Option<&Directory>) -> Result<(), Problem> {
     let Some(directory) = mark(&target)?.and(directory) else {
         return Ok(());
@@ -236,7 +245,7 @@ pub fn abandon(mut target: Target<'_>, directory: Option<&Directory>) -> Result<
         .map_err(|error| target.failed(error))
 }
 
-/// Releases a placeholder's groups.
+/// Removes the group ids in `names` from the placeholder realm `target`, so that an imported workspace can claim them.
 pub fn give_up(target: &Target<'_>, names: &Frames) -> Result<(), Problem> {
     let mut batch = ControlBatch::default();
     names.items(|item, _| {
@@ -276,7 +285,8 @@ fn put(key: &[u8], value: Option<&[u8]>) -> Write {
     }
 }
 
-/// Sets or removes the mark and the workspace's own directory entry.
+/// Sets the workspace's `UNFINISHED` record to `mark` and its directory entry to `entry`, in one commit with `writes`.
+/// `None` removes either.
 fn commit_mark(
     target: &Target<'_>,
     mark: Option<Bytes>,
@@ -295,7 +305,8 @@ fn commit_mark(
     )
 }
 
-/// Writes everything but the workspace's own entry. Returns a number above all that its clients can have seen.
+/// Writes all of the workspace except the directory entry that lists it. Returns the first sequence number for new
+/// envelopes, which is above any that its clients can have seen.
 fn write(
     target: &mut Target<'_>,
     frames: &Frames,
@@ -304,10 +315,11 @@ fn write(
     retired: &[DirectoryEntry],
     reclaim: Reclaim<'_>,
 ) -> Result<u64, Problem> {
-    // A restored live export can hold records of a workspace that it does not list.
+    // Clear even a workspace that is not listed. A store that was restored from the export of a running relay can hold
+    // records of such a workspace.
     let mut highest = clear(target, has_data)?;
 
-    // What was used stays used, so a restore does not turn the totals back.
+    // Keep the usage totals that the store has for this workspace, so that a restore does not turn them back.
     let totals = Partition::new(target.realm.clone(), TOTALS_PART);
     let has_totals = has_data
         && !target
@@ -336,7 +348,8 @@ fn write(
         .iter()
         .partition(|entry| entry.key.kind == DirectoryKind::Group);
     set_names(target, groups, NameChange::Claim)?;
-    // A free id can have a used stream: after an interrupted removal, or the restore of a live export.
+    // Reset the streams of all groups, because even an unowned group id can have records: after an interrupted removal,
+    // or after the restore of a running relay's export.
     for stream in self::groups(&outline.names).flat_map(streams_of) {
         highest = highest.max(target.reset(stream)?.unwrap_or(0));
     }
@@ -454,7 +467,8 @@ fn set_names<'a>(
     Ok(())
 }
 
-/// Removes everything but the mark and the groups' ids, which other nodes have cached. Returns the highest head.
+/// Removes the workspace's data, except its `UNFINISHED` record and its group ids, which other nodes have cached.
+/// Returns the highest sequence number that any of its streams had.
 fn clear(target: &Target<'_>, keeps_totals: bool) -> Result<u64, Problem> {
     let old = select(target.store, &target.realm).map_err(|error| target.failed(error))?;
     let names = old
@@ -467,7 +481,8 @@ fn clear(target: &Target<'_>, keeps_totals: bool) -> Result<u64, Problem> {
         if keeps_totals && partition.part == TOTALS_PART {
             continue;
         }
-        // Earlier releases allowed a workspace to have the name of another's partition.
+        // Earlier releases allowed a workspace's name to equal the name of another workspace's partition. If such a
+        // workspace exists, the records are its own and must stay.
         let key = realm_key(&partition.name());
         let owner = target.read(|store, done| store.lookup(vec![key], done))?;
         if partition != target.main() && owner.iter().any(Option::is_some) {

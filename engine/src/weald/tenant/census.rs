@@ -1,4 +1,5 @@
-//! Reads all control records of a workspace, page by page, to fill its [footprint](crate::weald::realm::footprint).
+//! The *census*: reads all control records of a workspace, page by page, to fill its
+//! [footprint](crate::weald::realm::footprint), the table of their sizes.
 
 use super::transfer::{PARTS, TOTALS_PART};
 use crate::weald::log::drops::anchors_partition;
@@ -8,9 +9,10 @@ use crate::weald::realm::loads::PAGE_BYTES;
 use crate::weald::realm::records::key_after;
 use drover_storage::{Partition, Records, Store, StoreError, wait};
 
-/// The records that a page should hold. Only their number costs the shard time, so pages of large records are longer.
+/// The number of records that a page should hold. The shard's work depends on the number of records and not on their
+/// size, so the page size in bytes is adjusted to this.
 const PAGE_RECORDS: usize = 512;
-/// The longest page.
+/// The most bytes that one page may request.
 const PAGE_BYTES_MAX: usize = 8 << 20;
 
 /// Whether a partition's records count for their workspace. Only its totals do not, which have a fixed size.
@@ -18,7 +20,7 @@ pub(crate) fn is_counted(partition: &Partition) -> bool {
     partition.part != TOTALS_PART
 }
 
-/// What a census has still to read.
+/// The position of a census: the partitions that are still to be read, and where the next page of the last one starts.
 pub(crate) struct Cursor {
     partitions: Vec<Partition>,
     from: Vec<u8>,
@@ -76,7 +78,7 @@ impl Cursor {
     }
 }
 
-/// Takes the census of a realm that no shard has loaded. Blocks.
+/// Reads the sizes of all control records of a realm that no shard has loaded into its `footprint`. Blocks.
 pub(crate) fn take(store: &dyn Store, realm: &mut Realm) -> Result<(), StoreError> {
     let mut cursor = Cursor::new(realm);
     while let Some((partition, from, bytes_max)) = cursor.next_scan() {

@@ -12,14 +12,16 @@ use crate::weald::realm::{Realm, records};
 use drover_storage::control::{ControlBatch, DirectoryKind};
 use drover_wire::id::Token;
 
-/// When the workspace was created, or the nearest time that its records have.
+/// When the workspace was created. If an earlier release did not record that, the time at which it was founded, or else
+/// the time at which its bootstrap invite was stored.
 pub(super) fn created_ms(realm: &Realm) -> Option<u64> {
     let genesis = realm.genesis.as_ref()?;
     let invited_ms = || Some(realm.invites.get(&Token(genesis.token))?.stored_ms);
     genesis.created_ms.or(genesis.redeemed_ms).or_else(invited_ms)
 }
 
-/// A new invite in the realm's queue, so that it comes either before the founding or after it.
+/// The operation that replaces a workspace's bootstrap invite. It runs in the realm's queue, so it cannot overlap with
+/// the publication of the first access set.
 pub(super) struct ReplaceInvite {
     pub(super) minted: Box<Minted>,
     pub(super) reply: Answered<Option<Banner>>,
@@ -59,7 +61,8 @@ impl Operation for ReplaceInvite {
                 cx.directory.claimed_token(banner.token, &realm.id);
                 cx.directory.set_founders(&realm.id, None);
                 cx.directory.set_handoff(&realm.id, handoff);
-                // This also closes the connections of those who had the old invite.
+                // Reload the realm from its new records. Dropping it also closes the connections of devices that had
+                // the old invite.
                 cx.tell(Notice::Drop(realm.index));
                 cx.tell(Notice::Load(realm.id.clone()));
                 cx.reply(reply, Ok(Some(banner)));

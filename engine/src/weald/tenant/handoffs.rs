@@ -14,8 +14,11 @@ use std::sync::{Mutex, PoisonError, mpsc};
 /// Reads in flight for one search.
 const READS_MAX: usize = 32;
 
-/// Reads handoffs from the store. A new handoff changes its workspace's directory entry, so a search by fingerprint
-/// examines each entry only once, except that of the first workspace. The handoff itself is always read afresh.
+/// Finds handoffs (encrypted bootstrap invites) in the store, and remembers which workspace has which fingerprint.
+///
+/// A new handoff changes its workspace's directory entry, so a search by fingerprint skips the workspaces whose entry
+/// it has seen before. The relay's first workspace is always examined, because its entry never changes. The handoff
+/// itself is always read afresh.
 #[derive(Default)]
 pub struct Handoffs(Mutex<Index>);
 
@@ -28,7 +31,8 @@ struct Index {
 }
 
 impl Handoffs {
-    /// The handoff with this genesis fingerprint, or without one that of the first workspace. It may have expired. Blocks.
+    /// The handoff with this genesis key fingerprint, or the handoff of the relay's first workspace if `fingerprint` is
+    /// `None`. It may have expired. Blocks.
     ///
     /// # Errors
     /// When the store does not answer, or a record cannot be read.

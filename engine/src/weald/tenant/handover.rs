@@ -1,8 +1,8 @@
 //! Passes usage that this node cannot save to the node that serves the workspace.
 //!
-//! The store takes no write for a stopped slot, so what was unsaved at the stop has to go to the next owner. So does what
-//! the requests in flight add afterwards. The owner cannot recognise a repeated call, so a call is repeated only if it
-//! certainly did not arrive.
+//! Once this node has stopped serving a slot, the store refuses its writes for that slot. So the usage that was unsaved
+//! at the stop has to go to the next owner, and so does what the requests in flight add afterwards. The owner would
+//! count a repeated message twice, so one is repeated only if it certainly did not arrive.
 
 use super::Tenants;
 use crate::core::{CallError, Destination};
@@ -16,7 +16,8 @@ use drover_storage::RealmId;
 use drover_storage::cluster::{Owner, Slot};
 use std::collections::BTreeMap;
 
-/// How often a call is made. The link tries each for a second, so all of them take as long as a shard may drain.
+/// The most attempts to send usage to a workspace's owner. The link between nodes tries each for a second, so together
+/// they take as long as a shard may drain.
 const ATTEMPTS_MAX: u32 = 5;
 
 /// A shard's usage on its way to other nodes.
@@ -26,12 +27,13 @@ pub(crate) struct Handovers {
     settling: Vec<RealmIdx>,
     /// Usage that waits for its workspace to have an owner again.
     unsent: Vec<(RealmId, Totals)>,
-    /// The number of open calls for each slot.
+    /// For each slot, the number of usage reports to its owner that have not been answered yet.
     under_way: BTreeMap<Slot, usize>,
 }
 
 impl Tenants {
-    /// Sets aside what was not saved of a stopped realm. Its meter starts afresh, in case the realm returns to this node.
+    /// Moves the unsaved usage of a realm that this node has stopped serving to the list that goes to its next owner.
+    /// Its meter starts afresh, in case the realm returns to this node.
     pub(crate) fn stop_meter(&mut self, realm_idx: RealmIdx) {
         self.set_aside(realm_idx);
         self.handovers.settling.push(realm_idx);
@@ -61,7 +63,8 @@ impl Tenants {
         self.attempt_handover(id, used, 1, cx);
     }
 
-    /// Sends what was set aside to the realms that have an owner again.
+    /// Sends the usage that is waiting in `unsent` to the nodes that now own its workspaces. Usage of a workspace
+    /// without an owner keeps waiting.
     pub(crate) fn hand_over_totals(&mut self, cx: &mut Context<'_, Self>) {
         for (id, used) in std::mem::take(&mut self.handovers.unsent) {
             self.send_to_owner(id, used, cx);
@@ -75,7 +78,8 @@ impl Tenants {
                 self.handovers.unsent.push((id, used));
                 return;
             }
-            // The slot has returned, and a node without links could not call itself.
+            // This node owns the slot again. Add the usage directly, because a node without links could not send it to
+            // itself.
             Owner::Here(_) => {
                 cx.tell(super::Notice::Used(id, used));
                 return;

@@ -33,7 +33,7 @@ pub const KEY_PACKAGE_BYTES_MAX: usize = limits::KEY_PACKAGE_BYTES_MAX;
 pub enum Ended {
     /// An authorizer revoked the invite.
     Revoked,
-    /// The invite was used up or expired; the grant's device was removed from the access set.
+    /// An invite was used up or has expired. For a grant, its device was removed from the access set.
     Otherwise,
 }
 
@@ -95,11 +95,11 @@ impl Invite {
 /// The state of a seat.
 #[derive(Clone, Copy, Debug)]
 pub struct SeatState {
-    /// The seat's device has committed every scope.
+    /// The seat's device has joined every group of the invite, which uses the seat up.
     pub consumed: bool,
     /// The seat was returned to the invite.
     pub released: bool,
-    /// The seat was parked, which extended its reservation.
+    /// The device has extended its reservation until the invite expires, with JOIN's park step.
     pub extended: bool,
 }
 
@@ -111,7 +111,7 @@ pub struct Chain {
 }
 
 impl Chain {
-    /// The newest control so far.
+    /// The newest retention control that has been added to the chain so far.
     pub fn control(&self) -> Option<&Control> {
         self.state.control.as_ref()
     }
@@ -133,7 +133,8 @@ impl Chain {
     }
 }
 
-/// The item of an envelope, whose wire encoding is `encoded`. A group's numbers must ascend.
+/// The archive item of an envelope, whose wire encoding is `encoded`. A group's envelopes must be passed in ascending
+/// order of their sequence numbers.
 pub fn envelope<'a>(envelope: &Envelope<'_>, encoded: &'a [u8]) -> Item<'a> {
     Item::Record {
         stream: Stream {
@@ -173,7 +174,8 @@ impl<'a> Workspace<'a> {
         });
     }
 
-    /// The workspace itself. `is_first` marks the one that the relay would have created at its first start.
+    /// Writes the workspace's directory entry and its salt. `is_first` marks the workspace that the relay would have
+    /// created at its first start.
     pub fn create(&mut self, salt: &Salt, is_first: bool) {
         let key = realm_key(self.realm);
         self.name(key.kind, &key.name, if is_first { FIRST_WORKSPACE } else { &[] });
@@ -234,7 +236,8 @@ impl<'a> Workspace<'a> {
         ));
     }
 
-    /// A provisional grant.
+    /// Writes a provisional grant, which admits an invited device for a limited time although the access set does not
+    /// list it.
     pub fn grant(
         &mut self,
         device: &EntryHash,
@@ -280,7 +283,7 @@ impl<'a> Workspace<'a> {
         hash
     }
 
-    /// A key package on the shelf with this hash of a device's key.
+    /// Writes one key package. `shelf` is the hash of the key of the device that it belongs to.
     pub fn key_package(&mut self, shelf: &Hash, id: u64, package: Vec<u8>) {
         control(
             self.sink,
@@ -289,7 +292,8 @@ impl<'a> Workspace<'a> {
         );
     }
 
-    /// A shelf: the id and expiry of each package, by ascending id.
+    /// Writes a device's *shelf*, the list of its key packages. `packages` has the id and expiry of each, by ascending
+    /// id.
     pub fn shelf(&mut self, shelf: &Hash, packages: &[(u64, u64)]) {
         let entries = packages
             .iter()
@@ -328,7 +332,8 @@ impl<'a> Workspace<'a> {
         self.main(&Ledger::limit_record(Some(limit_bytes)));
     }
 
-    /// An object's reservation, or its claim.
+    /// Writes the record of a media object. It is claimed by a manifest if `claimed_ms` is set, and otherwise only
+    /// reserved.
     pub fn object(&mut self, key: (GroupId, Hash), bytes: u64, expires_ms: u64, claimed_ms: Option<u64>) {
         self.main(&imported_object(key, bytes, expires_ms, claimed_ms));
     }
@@ -338,7 +343,8 @@ impl<'a> Workspace<'a> {
         self.sink.item(Item::Usage(&self.realm.0, bytes));
     }
 
-    /// A bundle that was uploaded after the invite, if [`Invite::takes_bundle`]. Pass the newest first.
+    /// Writes a bundle that was uploaded after the invite was created. Call it only if [`Invite::takes_bundle`], and
+    /// pass the newest bundle first.
     pub fn bundle(&mut self, invite: &mut Invite, group: GroupId, epoch: u64, ct: Vec<u8>, uploaded_ms: u64) {
         let refreshed = records::Refreshed {
             group: group.0,
@@ -351,7 +357,7 @@ impl<'a> Workspace<'a> {
         control(self.sink, &invites_partition(self.realm), &write);
     }
 
-    /// A seat of an invite.
+    /// Writes a seat (one use) of an invite, and counts it as taken unless it was released.
     pub fn seat(
         &mut self,
         invite: &mut Invite,
@@ -379,7 +385,7 @@ impl<'a> Workspace<'a> {
         self.main(&put(records::seat_key(&invite.token, nonce), &seat));
     }
 
-    /// A scope that a seat has committed.
+    /// Records that the holder of the seat `nonce` has joined `group`, one of the invite's groups.
     pub fn scope_commit(&mut self, invite: &Invite, nonce: &Nonce, group: &GroupId) {
         self.main(&put_raw(
             records::commit_key(&invite.token, nonce, group),
@@ -387,7 +393,7 @@ impl<'a> Workspace<'a> {
         ));
     }
 
-    /// The wrong codes of one source.
+    /// Writes the count of wrong codes that one source has sent for the invite.
     pub fn attempts(
         &mut self,
         invite: &Invite,
@@ -404,7 +410,8 @@ impl<'a> Workspace<'a> {
         self.main(&put(records::attempt_key(&invite.token, source), &attempt));
     }
 
-    /// An invite, after its bundles and seats. It offers no more seats than those have left.
+    /// Writes an invite. Call it after [`Self::bundle`] and [`Self::seat`] for that invite. Its remaining seats are
+    /// capped at its number of uses minus the seats that are taken.
     pub fn invite(&mut self, invite: Invite) {
         let Invite {
             token,
@@ -422,12 +429,13 @@ impl<'a> Workspace<'a> {
         self.main(&put(records::invite_key(&token), &stored));
     }
 
-    /// A group.
+    /// Registers a group id to the workspace in the directory.
     pub fn group(&mut self, group: &GroupId) {
         self.name(DirectoryKind::Group, &group.0, &[]);
     }
 
-    /// The highest number that a group has given, if that envelope is not stored. It follows the envelopes.
+    /// Writes the highest sequence number that a group has assigned, for a group that no longer stores that envelope.
+    /// Call it after the group's envelopes.
     pub fn last_seq(&mut self, group: &GroupId, seq: u64) {
         self.sink.item(Item::Head(
             Stream {
@@ -438,7 +446,7 @@ impl<'a> Workspace<'a> {
         ));
     }
 
-    /// A handshake message. A group's are numbered from 0 without gaps. Returns its hash.
+    /// Writes a handshake message and returns its hash. A group's handshakes must be numbered from 0 without gaps.
     pub fn handshake(&mut self, group: &GroupId, seq: u64, message: &[u8]) -> Hash {
         let stream = Stream {
             kind: Kind::HANDSHAKES,
@@ -484,14 +492,15 @@ impl<'a> Workspace<'a> {
         );
     }
 
-    /// The control of a chain's next epoch.
+    /// Writes the retention control of the next epoch, and makes it the newest of `chain`.
     pub fn control(&mut self, chain: &mut Chain, next: Control) {
         let write = put_raw(control_key(&next.group, next.epoch), next.encode());
         control(self.sink, &chains_partition(self.realm), &write);
         chain.state.control = Some(next);
     }
 
-    /// A group's chain, after its controls. The group is frozen only if `is_frozen` and the chain has a conflict.
+    /// Writes a group's retention state and its latest manifest. Call it after [`Self::control`] for all its controls.
+    /// The group is frozen only if `is_frozen` and the chain has a conflict.
     pub fn chain(&mut self, group: &GroupId, mut chain: Chain, is_frozen: bool) {
         if !is_frozen {
             chain.state.frozen = None;

@@ -1,5 +1,8 @@
-//! Notices the workspaces that were deleted, replaced or added while an export read them. An export reads a workspace's parts
-//! at different times, so it could hold some of one incarnation and some of another, or none.
+//! Detects the workspaces that were deleted, replaced or added while an export read them.
+//!
+//! An *incarnation* is one life of a workspace's name, from its creation or import until it is deleted or replaced. An
+//! export reads a workspace's data at different times, so it could mix the data of two incarnations, or miss the
+//! workspace entirely.
 
 use super::transfer::SALT;
 use crate::weald::realm::bootstrap::realm_key;
@@ -11,12 +14,12 @@ use drover_storage::{Partition, RealmId, Store, StoreError, wait};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What only the creation, import or deletion of a workspace changes.
+/// Identifies one life of a workspace, by the values that only its creation, import or deletion changes.
 #[derive(PartialEq, Serialize, Deserialize)]
 struct Incarnation {
     /// A hash of the workspace's salt.
     created: String,
-    /// A hash of the number that each import raises.
+    /// A hash of the workspace's `FIRST_SEQ` record, which each import raises. `None` if it was never imported.
     imported: Option<String>,
     deleting: bool,
 }
@@ -64,8 +67,8 @@ impl Incarnations {
         Ok(Self(all))
     }
 
-    /// The incarnations of a snapshot's workspaces that have objects. Their records are from one moment, but a deletion
-    /// can still take the objects.
+    /// The incarnations of those workspaces in a snapshot that have media objects. A snapshot's records are from one
+    /// moment, but the objects are not in it, so a later deletion of the workspace can still remove them.
     pub fn with_objects(snapshot: &dyn Store) -> Result<Self, StoreError> {
         let mut kept = BTreeMap::new();
         for (name, incarnation) in Self::read(snapshot, None)?.0 {
@@ -96,8 +99,8 @@ impl Incarnations {
         self.0.iter().filter(is_gone).map(|(name, _)| &**name).collect()
     }
 
-    /// The workspaces that were deleted, replaced or added by the time of `later`. One that is merely new does not count: it
-    /// was whole from its first commit.
+    /// The workspaces that were deleted, replaced or imported by the time of `later`. One that was merely created does
+    /// not count, because it was complete from its first commit.
     pub fn changed<'a>(&'a self, later: &'a Self) -> Vec<&'a str> {
         let known = self
             .0

@@ -17,19 +17,21 @@ pub(super) use drover_storage::internal::workspaces::TOTALS_KEY as TOTALS;
 use drover_storage::internal::workspaces::TOTALS_PART;
 use drover_storage::{Generation, Partition, RealmId, StoreError};
 
-/// Workspaces that a shard saves at once.
+/// The most workspaces whose totals a shard saves at once.
 ///
-/// A round saves each workspace once, so none can hold more than one of these places.
+/// A round of saves writes each workspace once, so a slow workspace cannot take up more than one of them.
 const SAVES_MAX: usize = 16;
 
 pub(crate) fn totals_partition(realm: &RealmId) -> Partition {
     Partition::new(realm.clone(), TOTALS_PART)
 }
 
-/// A shard's saving of totals.
+/// The state of a shard's saving of usage totals. It works in *rounds*, each of which saves every workspace whose
+/// totals have changed.
 #[derive(Default)]
 pub(crate) struct Saves {
-    /// Whether the program keeps totals, which it shows by asking for a save.
+    /// Set once the program has asked for a save. Until then the shard assumes that totals are not kept, and neither
+    /// saves them when it drains nor hands them over to other nodes.
     pub(super) is_wanted: bool,
     waiting: Vec<RealmIdx>,
     in_flight: usize,
@@ -64,7 +66,8 @@ impl Tenants {
 
         let request = Request::Get(totals_partition(&self.accounts[realm_idx].id), TOTALS.to_vec());
         cx.ask(request, move |tenants, answer, cx| {
-            // If another read was first, this one may already include a save.
+            // Keep the totals of an earlier read, if one has finished meanwhile. This answer may already include a save
+            // of what was counted, which would then be counted twice.
             if let Answer::Get(Ok(record)) = answer
                 && let Ok(stored) = Totals::stored(record)
                 && cx.serving(&tenants.accounts[realm_idx].id) == Some(generation)
@@ -97,7 +100,7 @@ impl Tenants {
         self.save_totals(cx);
     }
 
-    /// While the shard drains, saves whatever its last commits add.
+    /// Starts a save if the shard is draining, so that the usage of its last commits is not lost.
     #[inline]
     pub(crate) fn save_totals_if_draining(&mut self, cx: &mut Context<'_, Self>) {
         if cx.draining && self.saves.is_wanted {
@@ -158,8 +161,9 @@ impl Tenants {
         });
     }
 
-    /// Treats what a save would have `added` as never submitted, since the store has certainly not written it. That
-    /// happens to every save that is still queued when its slot stops.
+    /// Takes back the usage `added` of a save that the store has certainly not written, as happens to every save that
+    /// is still queued when this node stops serving its slot. The usage counts as unsaved again, or is sent to the
+    /// workspace's new owner.
     fn take_back(
         &mut self,
         realm_idx: RealmIdx,
@@ -182,7 +186,7 @@ impl Tenants {
         if !is_saved {
             let meter = self.meter(realm_idx);
             if cx.draining {
-                // A failing store must not keep the shard from ending.
+                // Give up on this usage, so that a failing store does not keep the draining shard from ending.
                 meter.submitted = meter.counted;
                 meter.has_failed = false;
             } else {

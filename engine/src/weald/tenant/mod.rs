@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | `request`, `public` | what the operator can ask, and the public forms of that |
 //! | `orders`, `operator` | carry out the requests that need the workspace in memory, and those that do not |
-//! | `first_invite` | replaces the invite of a workspace that is unclaimed |
+//! | `first_invite` | replaces the bootstrap invite of a workspace that nobody has founded yet |
 //! | `census` | counts the control records in the store |
 //! | `meter` | saves the usage that was counted in memory |
 //! | `handover` | passes unsaved usage to a workspace's owner on another node |
@@ -72,7 +72,8 @@ pub struct Tenant {
     pub totals: Totals,
     /// The generation under which this node serves the workspace.
     pub generation: Generation,
-    /// An id that differs from that of any other workspace, even one of the same name. It moves with the totals.
+    /// An id that differs from that of any other workspace, even one of the same name. It is derived from the salt, so
+    /// the workspace keeps it, like its totals, when it is moved to another relay.
     pub id: [u8; 16],
     /// When the workspace was created, Unix milliseconds. If that was not recorded, when it was founded or its first
     /// invite was made.
@@ -144,12 +145,12 @@ impl Tenant {
     }
 }
 
-/// What the operator changes in one step. The rest stays.
+/// The changes that the operator makes to a workspace in one step. Whatever is not named here stays as it is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Change {
     /// The new state.
     pub state: Option<State>,
-    /// New limits. `None` restores the relay's.
+    /// The limits to change. A value of `None` makes the relay's default apply again.
     pub limits: Vec<(Limit, Option<u64>)>,
 }
 
@@ -168,9 +169,10 @@ pub enum Refused {
     Unavailable,
 }
 
-/// Whether the stored state of an object's workspace lets a URL be used that was signed earlier. One for a deleted
-/// workspace stays refused when its name is used again. A part of a multipart upload names no workspace; it is the
-/// completion that is refused. Blocks.
+/// Whether a signed URL for the object `name` may still be used, according to the stored state of the object's
+/// workspace. A URL of a deleted workspace stays refused even if a new workspace takes the same name. A part of a
+/// multipart upload is always allowed, because its name does not identify a workspace; the request to complete the
+/// upload is refused instead. Blocks.
 ///
 /// # Errors
 /// Those of the store.
@@ -179,7 +181,8 @@ pub fn allows_transfer(store: &dyn Store, name: &ObjectName, is_upload: bool) ->
         return Ok(name.split().is_none());
     };
 
-    // A deleted workspace's group ids belong to a placeholder.
+    // A deleted workspace's group ids pass to a placeholder realm. So if the object's group has another owner, the URL
+    // may be that of an earlier workspace of the same name.
     let group = Vec::from_iter(name.split().map(|(_, group, _)| group_key(&GroupId(group))));
     let owners = wait(|done| store.lookup(group, done))?;
     if owners.iter().flatten().any(|owner| owner.realm != realm) {
@@ -205,11 +208,12 @@ struct Account {
     id: RealmId,
     meter: Meter,
     rates: Rates,
-    /// What the workspace showed when it was unloaded unused. That holds until the next load, under the same generation.
+    /// The operator's view of the workspace, saved when it was unloaded without having been used. It answers requests
+    /// without a load, and is valid until the next load or a change of generation.
     unloaded: Option<Box<Tenant>>,
 }
 
-/// What the tenants need of other parts.
+/// What `Tenants` asks the other parts of Weald to do.
 pub(crate) enum Notice {
     /// Give this realm its index on the shard.
     Add(RealmId),
@@ -219,13 +223,14 @@ pub(crate) enum Notice {
     LoadFor(RealmId, Request),
     /// Add this usage to a workspace that is served here.
     Used(RealmId, Totals),
-    /// Close the connections that the realm's terms no longer allow.
+    /// The operator has changed the realm's state or limits. Close the connections that they no longer allow.
     TermsChanged(RealmIdx),
     /// Drop the realm from memory.
     Drop(RealmIdx),
     /// Unload the realm if it was loaded only for a request.
     UnloadIfVisited(RealmIdx),
-    /// A removal's last commit has ended.
+    /// The last commit of a workspace's deletion, which frees its name, has ended. `is_applied` says whether it
+    /// succeeded.
     Freed { realm: RealmIdx, is_applied: bool },
 }
 
@@ -235,7 +240,7 @@ impl Part for Tenants {
 }
 
 impl Tenants {
-    /// Adds the account of the shard's next realm.
+    /// Adds the usage account for a realm that is new on this shard. Call it in the order of the realms' indexes.
     pub(crate) fn add(&mut self, id: RealmId) {
         self.accounts.push(Account {
             id,
@@ -256,7 +261,8 @@ impl Tenants {
         meter.active_calls(calls, mono_ms).next().is_some()
     }
 
-    /// What a workspace showed when it was unloaded unused, if that was under this generation.
+    /// The operator's view of a workspace that was saved when it was unloaded unused. `None` if there is none, or if it
+    /// was saved under another generation.
     pub(crate) fn unloaded(&self, realm_idx: RealmIdx, generation: Generation) -> Option<&Tenant> {
         self.accounts[realm_idx]
             .unloaded

@@ -73,8 +73,8 @@ pub(super) fn quota_record(limit: Option<u64>) -> Write {
     records::put(QUOTA.to_vec(), &limit)
 }
 
-/// Sets a workspace's media quota. One that exists is loaded for that. Otherwise the quota is stored, and applies once
-/// the workspace is created.
+/// Sets a workspace's media quota. A workspace that exists is loaded for that. Otherwise the quota is written directly
+/// to the store, and applies once the workspace is created.
 pub(crate) fn set_quota(
     id: RealmId,
     limit: Option<u64>,
@@ -100,7 +100,8 @@ pub(crate) fn set_quota(
         return;
     }
 
-    // On a shared store the directory is a cache, so its miss does not show that there is no such workspace.
+    // On a shared store the directory is only a cache, so ask the store before concluding that the workspace does not
+    // exist.
     cx.ask(lookup, move |_, answer, cx| {
         if let Answer::Lookup(Ok(entries)) = answer {
             cx.directory.learn(entries.iter().flatten());

@@ -1,5 +1,5 @@
-//! Carries out the operator's requests that need the workspace in memory. One that is loaded only for a request is unloaded
-//! again, and what it showed is kept for the next one.
+//! Carries out the operator's requests that need the workspace in memory. A workspace that is loaded only for a request
+//! is unloaded again, and its [`Tenant`] is cached to answer the next request.
 
 use super::first_invite::ReplaceInvite;
 use super::operator::quota_record;
@@ -86,7 +86,8 @@ impl Tenants {
         })
     }
 
-    /// Makes a removal's last commit. Doing that here keeps it in order with a new workspace of the same name.
+    /// Makes the last commit of a workspace's deletion, which frees its name. The shard makes it, so that it is ordered
+    /// with the creation of a new workspace of the same name.
     fn free(&mut self, realm: &Realm, reply: Answered<Tenant>, cx: &mut Context<'_, Self>) {
         let last_seen = self.tenant(realm, cx);
         let batch = removal::last_batch(&realm.id);
@@ -105,7 +106,7 @@ impl Tenants {
     }
 }
 
-/// A [`Change`] in the realm's queue.
+/// The operation that applies the operator's [`Change`] of state or limits, in the realm's queue.
 struct ChangeTerms {
     change: Change,
     reply: Answered<Tenant>,
@@ -144,7 +145,8 @@ impl Operation for ChangeTerms {
                     let tenant = tenants.tenant(realm, cx);
                     if is_deleting {
                         tenants.meter(realm.index).is_closed = true;
-                        // The realm is loaded again, without its contents, once its last write has ended.
+                        // Drop the realm from memory. It is reloaded only once its last write has ended, and a realm
+                        // that is being deleted loads without its contents.
                         cx.tell(Notice::Drop(realm.index));
                     } else {
                         cx.tell(Notice::UnloadIfVisited(realm.index));

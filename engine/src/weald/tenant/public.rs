@@ -67,7 +67,7 @@ pub enum Order {
     Change(Change),
     /// Changes the state to [`State::Deleting`](super::State::Deleting), unless it is that already.
     Delete,
-    /// Frees the name, after the removal has cleared everything else.
+    /// Makes the workspace's name available again, after the removal has cleared everything else.
     Free,
 }
 

@@ -27,11 +27,12 @@ use drover_storage::stream::{Delete, Kind, Part, Stream};
 use drover_storage::{Generation, Partition, RealmId, Store, StoreError, wait};
 use drover_wire::id::GroupId;
 
-/// In the main partition: the group ids that were last released for the placeholder to claim.
+/// The key of a record in the main partition that lists the group ids which are being handed to the placeholder realm.
+/// With it, an interrupted removal can finish that handover.
 const RETIRING: &[u8] = b"retiring";
 /// Records deleted per commit.
 const RECORDS_PER_COMMIT: usize = 128;
-/// Names released per commit. A database changes each with conditional writes of its own.
+/// The most directory names that one commit releases. A database needs separate conditional writes for each name.
 const NAMES_PER_COMMIT: usize = 32;
 /// Bytes of records read at once.
 const PAGE_BYTES: usize = 256 << 10;
@@ -112,22 +113,25 @@ pub struct Removal<'a> {
     pub generation: Generation,
     /// Called before each write. It may wait, or end the removal with an error.
     pub pause: &'a dyn Fn() -> Result<(), StoreError>,
-    /// Whether a stream is emptied in one step, as suits the embedded store. A range of any length is one small record
-    /// there, whereas after a partial deletion its compaction would copy what is about to be deleted.
+    /// Whether a stream is emptied by one range deletion instead of page by page. That suits the embedded store: a
+    /// range of any length is one small record there, whereas after a partial deletion its compaction would copy
+    /// records that are about to be deleted.
     pub deletes_ranges: bool,
 }
 
 impl Removal<'_> {
-    /// Deletes everything except what [`last_batch`] does. The work depends only on the workspace's own size.
+    /// Deletes all of the workspace except its salt, its terms and its own directory entry, which [`last_batch`]
+    /// removes. The work depends only on the workspace's own size.
     ///
     /// # Errors
     /// The store failed, or `pause` did.
     pub fn clear(&self) -> Result<(), StoreError> {
         let realm = self.realm;
-        // A realm's commits and claims are applied in order, so the reads below see all that its shard has handed over.
+        // This commit also acts as a barrier. The store applies a realm's commits and claims in order, so the reads
+        // below see everything that the workspace's shard submitted earlier.
         self.commit(self.main(), mark(realm))?;
 
-        // An earlier attempt may have ended between a release and its claim.
+        // An earlier attempt may have ended after it released some group ids, but before the placeholder claimed them.
         if let Some(ids) = wait(|done| self.store.get(self.main(), RETIRING.to_vec(), done))? {
             self.claim_for_placeholder(&ids)?;
         }
@@ -145,7 +149,8 @@ impl Removal<'_> {
             totals_partition,
         ];
         for partition in partitions.map(|of| of(realm)) {
-            // Earlier releases allowed a workspace to have the name of another's partition.
+            // Earlier releases allowed a workspace's name to equal the name of another workspace's partition. If such a
+            // workspace exists, the records are its own and must stay.
             let owner = wait(|done| self.store.lookup(vec![realm_key(&partition.name())], done))?;
             if owner.iter().all(Option::is_none) {
                 self.clear_partition(&partition)?;
@@ -154,8 +159,8 @@ impl Removal<'_> {
         self.clear_partition(&self.main())
     }
 
-    /// Releases the names that no record led to, such as the tag of a wrap whose commit failed. It reads the whole
-    /// directory.
+    /// Releases the workspace's directory names that [`Self::clear`] could not find through a record, such as the tag
+    /// of a wrap whose commit failed. It reads the whole directory.
     ///
     /// # Errors
     /// As [`Self::clear`].
@@ -176,7 +181,8 @@ impl Removal<'_> {
         Partition::main(self.realm.clone())
     }
 
-    /// Deletes what the groups hold, and hands their ids to the placeholder.
+    /// Deletes the groups' envelopes, handshakes and DROP records, and hands their ids to the placeholder realm, so
+    /// that no workspace can reuse them.
     fn retire_groups(&self, groups: Vec<DirectoryKey>) -> Result<(), StoreError> {
         for group in &groups {
             let group = GroupId::from_slice(&group.name).ok_or(StoreError::Damaged)?;
@@ -226,7 +232,7 @@ impl Removal<'_> {
                     from = page[DELETES_PER_COMMIT - 1].seq + 1;
                     self.append(vec![Delete::Entries(stream, page)], None)?;
                 }
-                // A range also covers records that can no longer be listed.
+                // Delete the rest as one range. That also removes records that a damaged index cannot list.
                 Ok(_) | Err(StoreError::Damaged) => {
                     return self.append(vec![Delete::Range(stream, from.min(head)..=head)], None);
                 }
@@ -235,8 +241,8 @@ impl Removal<'_> {
         }
     }
 
-    /// Deletes a partition's records, after releasing the names that they hold. The salt and the terms are left for
-    /// [`last_batch`].
+    /// Deletes a partition's records, after releasing the directory names that belong to them (invite tokens, push
+    /// handles and wrap tags). The salt and the terms are left for [`last_batch`].
     fn clear_partition(&self, partition: &Partition) -> Result<(), StoreError> {
         each_page(self.store, partition, &[], |page| {
             for stored in page.chunks(RECORDS_PER_COMMIT) {
@@ -308,7 +314,8 @@ fn each_page(
     }
 }
 
-/// The directory name that a record stands for.
+/// The directory name that belongs to a record: an invite's token, a wake registration's handle or a wrap's tag. `None`
+/// for any other record.
 fn name_in(key: &[u8], value: &[u8]) -> Option<DirectoryKey> {
     if key.starts_with(records::WAKE) {
         let row: WakeRow = records::get(value).ok()?;

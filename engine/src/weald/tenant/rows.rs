@@ -1,7 +1,8 @@
 //! The rows of a list of workspaces, found without loading any (docs/reference/hosting.md).
 //!
-//! A listing takes some names from the directory, and has their shards fill in what they know. It reads the rest from the
-//! store, beside the shards. The directory keeps what was read, which holds for as long as the workspace's [`Version`] does.
+//! To build the operator's list, the caller takes some workspace names from the directory, and has their shards fill in
+//! what they know. It reads the rest from the store, outside the shards' threads. The directory caches what was read,
+//! which stays valid as long as the workspace's [`Version`] is unchanged.
 
 pub use crate::weald::realm::figures::{Contents, RATE_WINDOW_MS, Sums};
 
@@ -19,7 +20,7 @@ use drover_storage::{Done, Generation, Partition, RealmId, Store, StoreError, wa
 use drover_wire::weald::access::AccessSet;
 use std::sync::mpsc;
 
-/// Workspaces that are read from the store at once. Clients' reads wait behind them.
+/// The most workspaces that are read from the store at once. It is bounded because clients' reads wait behind them.
 const READS_MAX: usize = 16;
 
 /// Why a row has no figures.
@@ -39,7 +40,8 @@ pub struct Row {
     pub realm: RealmId,
     /// Why the workspace cannot be listed, if it cannot.
     pub unlisted: Option<Unlisted>,
-    /// The workspace's bytes in and out a second. `None` if its shard must be asked again, after a while.
+    /// The workspace's bytes in and out per second. `None` if its shard has no usable earlier sample, and must be asked
+    /// again after [`RATE_WINDOW_MS`].
     pub rates: Option<[u64; 2]>,
     cached: Option<Cached>,
     /// The workspace's version according to its shard. `None` if no shard was asked.
@@ -91,8 +93,10 @@ impl Row {
         Some((self.contents?, sums))
     }
 
-    /// Notes the workspace's version, and takes what is cached of it. Only a save changes the stored totals while the workspace
-    /// stays with this node, and its meter knows them before that.
+    /// Notes the workspace's current version, and fills the row from the cache as far as that is still valid.
+    ///
+    /// The cached contents need the same version. The cached totals also survive loads: while the workspace stays with
+    /// this node, only a save changes them, and a meter that saves has read the totals and supplies them itself.
     pub(crate) fn has_version(&mut self, version: Version) {
         self.version = Some(version);
         if let Some(cached) = self.cached
@@ -141,7 +145,8 @@ impl Row {
 }
 
 impl Tenants {
-    /// Fills in what a workspace's account knows.
+    /// Fills `row` with what this shard knows without loading the workspace: its traffic rates, its usage, and its
+    /// contents if they were cached when it was unloaded.
     pub(crate) fn fill(&mut self, row: &mut Row, realm_idx: RealmIdx, generation: Generation, mono_ms: u64) {
         if let Some(tenant) = self.unloaded(realm_idx, generation) {
             row.contents = Some(Contents {
@@ -226,7 +231,8 @@ fn begin_read(
             page = wait(|done| store.scan(main.clone(), pages.from.clone(), PAGE_BYTES, done))?;
         }
 
-        // What a removal has left need not be consistent.
+        // Do not decode the access set of a workspace that is being deleted, since its remaining records may be
+        // inconsistent.
         let entries = match newest_set {
             Some(set) if terms.state != State::Deleting => {
                 let set = AccessSet::decode(&set).map_err(|_| StoreError::Damaged)?;

@@ -1,5 +1,5 @@
-//! Moving one workspace: finding what it has in a store without listing the others, and keeping it out of memory while
-//! another thread writes it. The functions that take a store block.
+//! Support for exporting and importing one workspace: finds what it has in a store without listing the others, and
+//! updates the directory after it was written. The functions that take a store block.
 
 use super::removal;
 use crate::weald::ids::workspace_name;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// The key of a workspace's salt in its main partition. The value is random and never changes.
 pub const SALT: &[u8] = records::SALT;
 
-/// The part of a workspace's partition that holds the totals of its usage.
+/// The name, within a workspace, of the partition that holds the totals of its usage.
 pub const TOTALS_PART: &str = "\ttotals";
 /// A workspace's partitions, besides the main one and those of its groups.
 pub(super) const PARTS: [&str; 5] = ["invites", "packages", "retention", "wraps", TOTALS_PART];
@@ -55,7 +55,7 @@ pub fn select(store: &dyn Store, realm: &RealmId) -> Result<Selection, StoreErro
         all.streams.extend(streams_of(group.0));
     }
 
-    // The directory lists only the groups of a workspace. Its other names are found through the records that hold them.
+    // The store can list a workspace's groups, but not its other directory names. Those are found through its records.
     let mut keys = vec![realm_key(realm)];
     let wraps = Partition::new(realm.clone(), "wraps");
     for (kind, partition, prefix) in [
@@ -106,7 +106,7 @@ pub fn streams_of(group: [u8; 32]) -> [Stream; 2] {
     [Kind::ENVELOPES, Kind::HANDSHAKES].map(|kind| Stream { kind, key: group })
 }
 
-/// The commit, in the main partition, that turns an unfinished workspace into one that is being deleted.
+/// The commit, in the main partition, that gives up an unfinished import and marks the workspace as being deleted.
 pub fn abandonment(realm: &RealmId) -> ControlBatch {
     let terms = Terms {
         state: State::Deleting,
@@ -121,7 +121,7 @@ pub fn abandonment(realm: &RealmId) -> ControlBatch {
     batch
 }
 
-/// Tells the directory of a workspace that was written with these names.
+/// Updates the in-memory directory after an import has written a workspace with the directory entries `names`.
 ///
 /// # Errors
 /// Those of the store.
