@@ -89,8 +89,8 @@ impl Operation for Creation {
     }
 }
 
-/// Commits the invite and claims its token. A record too large to be inlined was written by the operation's previous
-/// commit, and takes effect only with this one.
+/// Commits the invite and claims its token in the directory. If the signed record is too large to be kept in the
+/// invite, the operation's previous commit has written it, and it takes effect only with this commit.
 fn commit_invite(realm: &Realm, creation: Box<Creation>, cx: &mut Context<'_, Control>) {
     let batch = ControlBatch {
         writes: vec![records::put(
@@ -100,7 +100,7 @@ fn commit_invite(realm: &Realm, creation: Box<Creation>, cx: &mut Context<'_, Co
         directory: vec![(token_key(&creation.token), Some(Bytes::new()))],
         ..ControlBatch::default()
     };
-    // Another workspace may claim the token concurrently.
+    // A conflict means that another workspace has claimed the token since the directory was checked.
     let commit = Commit::new(creation.origin, batch).on_conflict(Refusal::malformed(Cause::InviteTokenTaken));
     cx.commit(realm.index, commit, move |_, realm, cx| {
         created(realm, *creation, cx)

@@ -14,7 +14,8 @@ pub(crate) fn invite_frame(response: &Response<'_>) -> Outbound {
     message::frame(&Frame::Invite { body: &body })
 }
 
-/// The answer to a refresh. With `Directory::set_bare_refresh`, every outcome gets the same answer.
+/// The answer to an INVITE refresh. If `Directory::set_bare_refresh` is on, every outcome gets the same bare answer,
+/// which earlier releases of the client library expect.
 pub(crate) fn refresh_frame(answer: RefreshAnswer, env: &Env) -> Outbound {
     let answer = if env.directory.bare_refresh() {
         RefreshAnswer::Bare

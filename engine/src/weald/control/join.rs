@@ -27,7 +27,8 @@ use drover_wire::weald::invite::canonical_code;
 use drover_wire::weald::join;
 use drover_wire::weald::join::Response;
 
-/// A seat reservation request, carried through all three stages.
+/// A JOIN request to reserve a seat. It is carried through all three stages: counting the attempt, hashing the code,
+/// and taking the seat.
 #[derive(Clone, Debug)]
 pub(crate) struct Reserve {
     pub(crate) origin: Origin,
@@ -54,13 +55,14 @@ impl CodeAttempt {
         }
     }
 
-    /// Refunds the attempt of a code that was not hashed because the queue of hashes is full.
+    /// Continues when the code was not hashed because the queue of hashes is full. The attempt, which was counted as a
+    /// wrong code in advance, is taken back.
     pub(crate) fn unchecked(self, realm: RealmIdx, cx: &mut Context<'_, Control>) {
         cx.enqueue(realm, Refund(self.0));
     }
 }
 
-/// A counted attempt whose commit is in flight.
+/// An attempt at an invite's code whose commit is in flight. It is counted as a wrong code before the code is checked.
 pub(crate) struct CountedAttempt {
     pub(crate) reserve: Reserve,
     attempt: Attempt,
@@ -159,7 +161,8 @@ fn attempt_counted(realm: &mut Realm, counted: CountedAttempt, cx: &mut Context<
     }
 }
 
-/// Applies a committed refund to memory, and tells the client to retry.
+/// Applies to memory the committed record in which an attempt no longer counts as a wrong code, and tells the client to
+/// retry.
 fn refunded(realm: &mut Realm, reserve: &Reserve, attempt: Attempt, cx: &mut Context<'_, Control>) {
     realm.attempts.insert((reserve.token, reserve.source), attempt);
     cx.respond(
@@ -231,7 +234,7 @@ fn failed_attempts(realm: &Realm, token: &Token, except: Option<&[u8; 32]>, wall
         .sum()
 }
 
-/// The source's attempt record with one attempt refunded.
+/// The source's count of wrong codes, without the attempt that was counted in advance for this request.
 fn refund(realm: &Realm, reserve: &Reserve) -> Attempt {
     let mut attempt = realm
         .attempts
@@ -247,7 +250,7 @@ fn refund(realm: &Realm, reserve: &Reserve) -> Attempt {
 
 /// Decides whether a request with the correct code gets a seat.
 fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> SeatDecision {
-    // The code was right, so the attempt is refunded even if the device gets no seat.
+    // The code was right, so the attempt no longer counts as a wrong code, even if the device gets no seat.
     let attempt = Some(refund(realm, &reserve));
     let refused = |reserve: Reserve, cause| SeatDecision {
         reserve,
@@ -317,7 +320,7 @@ fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> SeatDecision {
         },
     ));
 
-    // Never shorten a grant that another invite gave.
+    // If another invite already admits the device for longer, its grant keeps that later expiry.
     let longest = existing
         .filter(|g| g.is_live(wall_ms))
         .map_or(expires_ms, |g| g.expires_ms.max(expires_ms));
@@ -415,7 +418,8 @@ impl Operation for Reserve {
     }
 }
 
-/// Refunds the attempt of a code that could not be hashed. The client gets a retryable error.
+/// The operation that takes back the counted attempt of a code that could not be hashed. The client gets a retryable
+/// error.
 struct Refund(Reserve);
 
 impl Operation for Refund {
@@ -446,7 +450,8 @@ impl Operation for TakeSeat {
         self.0.origin.into()
     }
 
-    /// Commits the attempt's refund together with the seat and the device's grant, if it gets a seat.
+    /// Takes back the attempt that was counted as a wrong code. If the device gets a seat, the same commit stores the
+    /// seat and the device's grant.
     fn decide(self: Box<Self>, _: &mut Control, realm: &mut Realm, cx: &mut Context<'_, Control>) {
         let reserve = self.0;
         let wall_ms = cx.now.wall_ms;

@@ -29,7 +29,7 @@ use drover_wire::weald::frame::{BytesListBuf, Frame, Keys};
 use hashbrown::HashSet;
 use std::sync::{Arc, Weak};
 
-/// The id of a device's shelf.
+/// The id of a device's *shelf*, the list of its stored key packages.
 pub(crate) fn shelf_of(device: &PublicKey) -> Hash {
     Hash::of(&[&device.0])
 }
@@ -86,7 +86,8 @@ fn commit_shelf(
     cx: &mut Context<'_, Control>,
     answer: impl FnOnce(&mut Control, &mut Realm, &mut Context<'_, Control>) + Send + 'static,
 ) {
-    // A shelf grows only by packages that were charged when they were stored.
+    // The commit is exempt from the workspace's limits, because a shelf grows only by packages that were counted
+    // against them when they were stored.
     let commit = Commit::writes(requester, vec![shelf_write(&shelf, &record)]).exempt();
     cx.commit(realm.index, commit, move |control, realm, cx| {
         realm.shelves.insert(shelf, record);
@@ -142,7 +143,7 @@ pub(crate) fn shelf_write(shelf: &Hash, record: &Shelf) -> Write {
     }
 }
 
-/// Stores packages, then the shelf that lists them.
+/// The operation for a KEYS publish: stores a device's key packages, and then the shelf that lists them.
 pub(crate) struct Publish {
     origin: Origin,
     shelf: Hash,
@@ -231,7 +232,7 @@ impl Operation for Publish {
     }
 }
 
-/// Takes packages off a shelf, then reads them.
+/// The operation for a KEYS fetch: takes key packages off a device's shelf, and then reads them from the store.
 pub(crate) struct Fetch {
     origin: Origin,
     shelf: Hash,
@@ -319,7 +320,7 @@ impl Operation for Fetch {
     }
 }
 
-/// Puts back packages that were never delivered.
+/// The operation that puts fetched key packages back on their shelf, because they never reached the client.
 pub(crate) struct Restore(pub(crate) Arc<FetchedPackages>);
 
 impl Operation for Restore {

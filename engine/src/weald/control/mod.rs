@@ -68,7 +68,8 @@ impl Request {
     }
 }
 
-/// The response when the embedded store cannot load the realm: a retryable error, or an empty invite record.
+/// The response when the embedded store cannot load the realm. A JOIN that asks for an invite's record gets an empty
+/// record, as for an unknown invite. Any other request gets a retryable error.
 pub(super) fn load_failure_response(request: &Request) -> ControlResponse {
     if let Request::Join { body, .. } = request
         && let Some(wire_join::Request::Record { .. }) = wire_join::Request::decode(body)
@@ -82,7 +83,8 @@ pub(super) fn load_failure_response(request: &Request) -> ControlResponse {
 /// Handles a request once its realm is loaded.
 pub(crate) fn serve_request(realm: &Realm, origin: Origin, request: Request, cx: &mut Context<'_, Control>) {
     let writes = match &request {
-        // Whether a read-only workspace may publish a set depends on the set.
+        // A publication does not count as a write here, because a read-only workspace may still publish a set that
+        // removes devices. That is checked once the set has been validated.
         Request::Query | Request::Publish { .. } => false,
         Request::Join { body, .. } => {
             wire_join::Request::decode(body).is_some_and(|request| join::writes(&request))
@@ -108,7 +110,7 @@ pub(crate) const fn join_refused(cause: Cause) -> Refusal {
 /// Rate limiter for one device's registrations in the last hour.
 type RegistrationRate = Sliding<WAKE_REGISTRATIONS, WAKE_WINDOW_MS>;
 
-/// What control keeps on a shard, outside the realms.
+/// The state that the handlers of control requests keep on a shard, outside the realms.
 #[derive(Default)]
 pub(crate) struct Control {
     pub(crate) taken: TakenPackages,
@@ -116,13 +118,13 @@ pub(crate) struct Control {
     registered: HashMap<EntryHash, RegistrationRate>,
 }
 
-/// What control tells the sessions.
+/// What the handlers of control requests ask the other parts of Weald to do.
 pub(crate) enum Notice {
-    /// The connection's device was removed, by a request from this origin.
+    /// Close this connection, because a request from the given origin has removed its device or revoked its invite.
     Evict(ConnId, Origin),
     /// The answer to a KEYS fetch. Its packages are deleted from the store once it reaches the outbox.
     Packages(ConnId, Outbound, Arc<FetchedPackages>),
-    /// These packages could not be read, and go back on their shelf.
+    /// The store could not read these key packages. Put them back on their device's shelf.
     Unread(Arc<FetchedPackages>),
     /// A one-time code is to be hashed, off the shard.
     CheckCode(RealmIdx, CodeAttempt, CodeCheck),

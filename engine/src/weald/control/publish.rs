@@ -126,7 +126,8 @@ fn founding_groups_claimed(
     }
 }
 
-/// Validates a set as the next in the realm's chain. While the bootstrap invite is unspent, its seats are taken into account.
+/// Validates a set as the next in the realm's chain. While the bootstrap invite is unredeemed, only a device that holds
+/// a seat on it may publish the first set.
 fn validate_publication(realm: &Realm, set: &AccessSet, wall_ms: u64) -> Result<Acceptance, Refusal> {
     let seats: Vec<(EntryHash, u64)> = realm.founders(wall_ms).collect();
     let gate = realm.is_unspent().then_some(GenesisGate { reservations: &seats });
@@ -227,7 +228,7 @@ fn changes(realm: &Realm, validated: &ValidPublication, wall_ms: u64) -> Changes
 
     let grants = changed_grants(realm, set, acceptance);
 
-    // A recovery rotation puts its device on probation, and a later set clears that.
+    // A recovery rotation puts the device that it adds on probation. A later set ends that probation.
     let mut probations = Vec::new();
     if let Some(rotation) = &acceptance.rotation {
         probations.push((
@@ -251,7 +252,7 @@ fn changes(realm: &Realm, validated: &ValidPublication, wall_ms: u64) -> Changes
         }
     }
 
-    // Only a first set has a founder, whose seat it consumes.
+    // Only a workspace's first set has a founder. Its seat on the bootstrap invite is now used up.
     let genesis = if acceptance.founder.is_some() {
         realm.genesis.as_ref()
     } else {
@@ -280,8 +281,8 @@ fn changes(realm: &Realm, validated: &ValidPublication, wall_ms: u64) -> Changes
     }
 }
 
-/// The grants that a new set changes. A grant records the first set that lists its device. It is voided when a set no
-/// longer lists that device, or removes it.
+/// The grants (temporary admissions of invited devices) that a new set changes. A grant records the version of the
+/// first set that lists its device. It is voided when a set no longer lists that device, or removes it.
 fn changed_grants(realm: &Realm, set: &AccessSet, acceptance: &Acceptance) -> Vec<(EntryHash, Grant)> {
     let mut grants = Vec::new();
     for (hash, grant) in realm.grants.iter().filter(|(_, g)| g.voided.is_none()) {
@@ -433,8 +434,8 @@ fn batch(realm: &Realm, pending: &PendingPublication) -> ControlBatch {
     }
 }
 
-/// The writes that end the bootstrap: they consume the seat, mark the invite spent and the genesis key redeemed, and
-/// delete the sealed handoff.
+/// The writes that complete a workspace's founding: they use up the founder's seat, mark the bootstrap invite as spent
+/// and the genesis key as redeemed, and delete the invite's sealed copy for the operator.
 fn consume(realm: &Realm, token: &Token, nonce: &Nonce, wall_ms: u64) -> Vec<Write> {
     let mut writes = Vec::new();
     if let Some(seat) = realm.seats.get(&(*token, *nonce)) {

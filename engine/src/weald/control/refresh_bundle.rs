@@ -114,7 +114,8 @@ impl Operation for Refresh {
     }
 }
 
-/// Makes the second commit: that of the invite which lists the stored ciphertext.
+/// Makes a refresh's second commit, which stores the invite with the new bundle in its list. The first commit has
+/// stored the bundle's ciphertext.
 fn commit_refresh(realm: &Realm, pending: PendingRefresh, cx: &mut Context<'_, Control>) {
     let writes = vec![records::put(records::invite_key(&pending.token), &pending.invite)];
     let commit = Commit::writes(pending.origin, writes);

@@ -32,7 +32,8 @@ pub(crate) struct CommitScope {
     pub(crate) group: GroupId,
 }
 
-/// A scope commit that is being stored. `consumed` is set if it is the seat's last scope.
+/// A record that a seat's holder has joined a group, while it is being stored. `consumed` is set if that was the last
+/// of the invite's groups, which uses the seat up.
 #[derive(Debug)]
 pub(crate) struct PendingScope {
     pub(crate) commit: CommitScope,
@@ -48,7 +49,7 @@ struct Consumption {
     spent: Option<Invite>,
 }
 
-/// An extended seat whose commit is in flight.
+/// A seat whose reservation is being extended until the invite expires, while that commit is in flight.
 #[derive(Debug)]
 pub(crate) struct PendingParking {
     pub(crate) request: SeatRequest,
@@ -72,7 +73,7 @@ pub(super) fn seat_request(
     })
 }
 
-/// The receipt that answers a scope commit: `H("weald invite scope-commit v1" ‖ token ‖ nonce ‖ group)`.
+/// The hash that acknowledges JOIN's commit step: `H("weald invite scope-commit v1" ‖ token ‖ nonce ‖ group)`.
 fn receipt(commit: &CommitScope) -> Hash {
     Hash::of(&[
         b"weald invite scope-commit v1",
@@ -89,7 +90,8 @@ fn held<'a>(realm: &'a Realm, request: &SeatRequest, wall_ms: u64) -> Option<(&'
 
     let open = match invite.state {
         InviteState::Live => true,
-        // A commit can be repeated, also the one that has spent the invite.
+        // A client may repeat its JOIN commit, even the one that spent the invite, so a consumed seat still counts as
+        // held.
         InviteState::Spent => seat.consumed,
         InviteState::Revoked => false,
     };
@@ -101,7 +103,7 @@ fn held<'a>(realm: &'a Realm, request: &SeatRequest, wall_ms: u64) -> Option<(&'
     holds.then_some((seat, invite))
 }
 
-/// Why the request's seat can be neither committed nor parked.
+/// Why the request's seat is not valid for JOIN's commit or park step.
 fn why_not_held(realm: &Realm, request: &SeatRequest, wall_ms: u64) -> Cause {
     if realm.live_invite(&request.token, wall_ms).is_none() {
         return realm.why_not_live(&request.token, wall_ms);
@@ -113,8 +115,8 @@ fn why_not_held(realm: &Realm, request: &SeatRequest, wall_ms: u64) -> Cause {
     }
 }
 
-/// The device's grant, extended to at least `expires_ms`. `None` if it was voided, which parking or committing cannot
-/// undo.
+/// The device's grant, extended to at least `expires_ms`. `None` if the grant was voided, because JOIN's park and
+/// commit steps must not bring it back.
 fn extended_grant(realm: &Realm, device: &EntryHash, expires_ms: u64, wall_ms: u64) -> Option<Grant> {
     let existing = realm.grants.get(device);
     if existing.is_some_and(|g| g.voided.is_some()) {
@@ -153,7 +155,8 @@ fn consume(realm: &Realm, request: &SeatRequest, seat: &Seat, invite: &Invite, w
     }
 }
 
-/// Applies a stored scope commit to memory and answers it. If it has spent the invite, deletes the invite's bundles.
+/// Records in memory that a seat's holder has joined a group, once that is durable, and answers the request. If this
+/// has spent the invite, it also deletes the invite's bundles.
 fn apply_scope(realm: &mut Realm, pending: PendingScope, cx: &mut Context<'_, Control>) {
     let PendingScope { commit, consumed } = pending;
     let SeatRequest { token, nonce, .. } = commit.seat;

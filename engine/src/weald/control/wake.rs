@@ -1,9 +1,10 @@
 //! WAKE: push registrations, and which devices an event wakes (docs/protocol/wake.md). The realm holds the
 //! registrations; the directory keeps handles unique.
 //!
-//! A device registers one opaque *handle* of the ringer, with the categories of event that it wants and an expiry. It may
-//! register 5 times per hour. An event wakes the devices that are in the access set, have an unexpired
-//! registration for its category, and have no connection or do not [confirm](crate::weald::realm::receipts) it.
+//! A device registers one opaque *handle*, its address at the push gateway, with the categories of event that it wants
+//! and an expiry. It may register 5 times per hour. An event wakes the devices that are in the access set, have an
+//! unexpired registration for its category, and have no connection or do not [confirm](crate::weald::realm::receipts)
+//! the event.
 
 use super::Control;
 use crate::core::Cause;
@@ -37,7 +38,7 @@ pub(crate) enum WakeOp {
         origin: Origin,
         entry: EntryHash,
     },
-    /// Removes a handle that the ringer reported as unknown.
+    /// Removes the registration of a handle that the push gateway reported as unknown.
     Forget(WakeHandle),
 }
 
@@ -142,7 +143,7 @@ impl Operation for WakeOp {
             },
         };
 
-        // Another workspace may hold the handle.
+        // A conflict in the directory means that another workspace holds the handle.
         let commit = Commit::new(op.requester(), batch).on_conflict(HANDLE_TAKEN);
         cx.commit(realm.index, commit, move |_, realm, cx| {
             wake_committed(realm, op, cx)

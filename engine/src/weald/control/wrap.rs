@@ -90,7 +90,7 @@ fn store_wrap(realm: &Realm, wrap_request: Box<WrapRequest>, cx: &mut Context<'_
     let writes = vec![records::put(wrap_key(&wrap_request.tag), &wrap_request.wrap)];
     let mut commit = Commit::writes(wrap_request.origin, writes).in_partition(partition);
 
-    // A wrap without a prior value is the first for its tag, which has to be claimed.
+    // A wrap without a prior value is the first for its tag, so the tag is first claimed in the directory.
     if wrap_request.wrap.prior.is_none() {
         let tag = DirectoryKey {
             kind: DirectoryKind::WrapTag,
