@@ -15,10 +15,10 @@ pub enum Io {
 }
 
 impl Io {
-    /// The valid values of the setting.
+    /// The valid values of `DROVER_IO`.
     pub const WORDS: &'static [&'static str] = &["auto", "uring", "tokio-uring", "epoll"];
 
-    /// Parses a value of the setting.
+    /// Parses a value of `DROVER_IO`.
     pub fn of_word(word: &str) -> Option<Self> {
         Some(match word {
             "auto" => Self::Auto,

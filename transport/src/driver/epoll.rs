@@ -19,7 +19,7 @@ use std::time::Duration;
 
 const ACCEPT: Token = Token(0);
 const WAKE: Token = Token(1);
-/// Tokens of [`Driver::watch_readable`] come next, then sockets.
+/// The first mio token for descriptors of [`Driver::watch_readable`]. The tokens of sockets start at `FIRST_SOCKET`.
 const FIRST_WATCHED: usize = 2;
 const FIRST_SOCKET: usize = 1 << 16;
 /// Maximum events per wait.
@@ -34,9 +34,9 @@ struct Entry {
     ended: bool,
     paused: bool,
     authenticated: bool,
-    /// The last write was short.
+    /// The last write was short, so `Ready::Writable` is reported when the socket has room again.
     blocked: bool,
-    /// Each write is kept apart from the next one. See [`Driver::keep_unsent_short`].
+    /// Writes use `MSG_EOR`, so that the kernel does not merge one with the next. See [`Driver::keep_unsent_short`].
     writes_apart: bool,
 }
 

@@ -91,7 +91,7 @@ pub(crate) struct Write<S> {
     pub(crate) to: usize,
 }
 
-/// One UDP packet, or several of one sender that GRO has joined.
+/// One received UDP packet, or several from one sender that the kernel has joined by generic receive offload (GRO).
 #[derive(Debug)]
 pub(crate) struct Burst {
     pub(crate) meta: quinn_udp::RecvMeta,
@@ -185,8 +185,8 @@ pub(crate) trait Driver: Sized {
         self.with_descriptor(socket, tcp_state::acknowledge);
     }
 
-    /// Runs `work` with the socket's descriptor. `None` if the driver cannot supply one: `uring` must open it, which fails
-    /// at the limit on open files.
+    /// Runs `work` with the socket's file descriptor. Returns `None` if the driver cannot supply one: the `uring`
+    /// driver has to create a descriptor for the call, which fails at the limit on open files.
     fn with_descriptor<R>(&mut self, socket: Self::Socket, work: impl FnOnce(RawFd) -> R) -> Option<R>;
 
     /// Shuts down the write side. Receiving continues.
@@ -195,7 +195,7 @@ pub(crate) trait Driver: Sized {
     /// Closes the socket.
     fn close(&mut self, socket: Self::Socket);
 
-    /// Statistics of the receive pool.
+    /// Statistics of the driver's pool of receive buffers.
     fn buffers(&self) -> Buffers {
         Buffers::default()
     }
@@ -206,14 +206,14 @@ pub(crate) trait Driver: Sized {
 pub(crate) struct Buffers {
     /// Buffers in the pool.
     pub(crate) count: u64,
-    /// Times that a buffer got new memory because received bytes still referenced the old.
+    /// How often a buffer had to be allocated anew, because received bytes still referenced its old memory.
     pub(crate) renewed: u64,
     /// Receives that were restarted because the pool was empty.
     pub(crate) starved: u64,
 }
 
-/// Bytes that a driver may report for an unauthenticated socket before [`Driver::pause`] takes effect. This much may
-/// have to be buffered for it.
+/// The most bytes that a driver may report for an unauthenticated socket before [`Driver::pause`] takes effect. The
+/// shard may have to buffer this much for the connection.
 pub(crate) const PREAUTH_READ_BYTES: usize = 16 << 10;
 
 /// Whether accepting failed because there is no descriptor left, in the process or in the system.

@@ -9,9 +9,10 @@ use std::os::fd::{BorrowedFd, RawFd};
 
 /// The socket option that caps the retransmission timeout. Linux has it since 6.15.
 const TCP_RTO_MAX_MS: c_int = 44;
-/// A limit on unsent bytes that refuses a write while any are left.
+/// A value for `TCP_NOTSENT_LOWAT` with which the socket refuses a write while it has any unsent bytes.
 pub(crate) const NOTHING_UNSENT: u32 = 1;
-/// A limit on unsent bytes that keeps a fast peer busy until the next turn.
+/// A value for `TCP_NOTSENT_LOWAT` that lets the kernel hold enough to keep a fast peer busy until the shard's next
+/// turn.
 pub(crate) const AMPLE_UNSENT: u32 = 128 << 10;
 
 /// A connected socket as the kernel sees it.
@@ -19,7 +20,7 @@ pub(crate) const AMPLE_UNSENT: u32 = 128 << 10;
 pub(crate) struct TcpState {
     /// Bytes in the send buffer that have not been sent yet.
     pub(crate) unsent: usize,
-    /// Data, or more than one probe of a closed window, is not acknowledged.
+    /// The peer has yet to acknowledge sent data, or more than one probe of its closed receive window.
     pub(crate) is_unacknowledged: bool,
     /// Time since the peer's last data or acknowledgement.
     pub(crate) silent_ms: u64,

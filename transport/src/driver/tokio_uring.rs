@@ -25,9 +25,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio_uring::Runtime;
 
-/// Bytes queued per socket for the ring. As many again may be in flight.
+/// The most output bytes that are queued for one socket's send task. As many again may be in a write in flight.
 const WRITE_BYTES_MAX: usize = 262_144;
-/// Passes over the tasks in one wait.
+/// The most times that one wait lets the runtime poll its tasks for further events.
 const PASSES_MAX: usize = 32;
 /// Size of the submission queue.
 const SUBMISSIONS: u32 = 1_024;
@@ -85,7 +85,7 @@ impl TokioUring {
     /// # Errors
     /// A description of what failed.
     pub(crate) fn probe() -> Result<(), String> {
-        // One operation through a ring.
+        // Create a runtime on another thread, and run one no-op through its ring.
         let tried = std::thread::spawn(|| runtime().map(|runtime| runtime.block_on(tokio_uring::no_op())));
         match tried.join() {
             Ok(Ok(Ok(()))) => Ok(()),
@@ -309,7 +309,7 @@ impl Driver for TokioUring {
         let written = match (&*socket.stage.borrow(), socket.writes_apart.get()) {
             (Stage::Polled(stream), false) => Some((&**stream).write_vectored(slices)),
             (Stage::Polled(stream), true) => Some(tcp_state::write_apart(stream.as_raw_fd(), slices)),
-            // Copied output goes first.
+            // Output that was copied for the send task must be written first, so accept nothing for now.
             (Stage::OnRing(_), true) if socket.writing.get() => Some(Ok(0)),
             (Stage::OnRing(stream), true) => Some(tcp_state::write_apart(stream.as_raw_fd(), slices)),
             _ => None,

@@ -2,10 +2,12 @@
 //! of process descriptors, and one submission for a whole batch of writes. [`ring`] wraps the kernel interface;
 //! [`probe`] tests whether it works here; [`packets`] adds UDP.
 //!
-//! An authenticated socket has a multishot receive. Any other receives one buffer at a time, as all do while paused
-//! sockets hold too much. Pausing a socket cancels its receive only once too much has arrived during the pause. Every
-//! operation carries a *tag*: its kind, and the socket's *key*, which is its index in this driver. The `conn_index` of an
-//! entry or an event is not a buffer, but the loop's number for the connection.
+//! An authenticated socket has a multishot receive. An unauthenticated one receives one buffer at a time, and so does
+//! every socket while too many bytes have arrived on paused sockets. Pausing a socket cancels its receive only once too
+//! much has arrived during the pause.
+//!
+//! Every operation carries a *tag*, made of the operation's kind and the socket's *key*, which is its index in this
+//! driver. The `conn_index` of an entry or an event is a different number: the connection's index in the shard's table.
 
 mod packets;
 pub(crate) mod probe;
@@ -53,7 +55,7 @@ enum Receiving {
     Yes,
     /// The receive is being cancelled.
     Ending,
-    /// The receive found the pool empty, and is restarted in the next wait.
+    /// The receive failed because no receive buffer was free. It is restarted in the next wait.
     Starved,
 }
 
@@ -67,7 +69,7 @@ struct Entry {
     /// Bytes reported while paused.
     excess_bytes: usize,
     authenticated: bool,
-    /// Each write is kept apart from the next one. See [`Driver::keep_unsent_short`].
+    /// Writes use `MSG_EOR`, so that the kernel does not merge one with the next. See [`Driver::keep_unsent_short`].
     writes_apart: bool,
     /// EOF or an error was reported.
     ended: bool,
@@ -92,7 +94,7 @@ pub(crate) struct Uring {
     accepting: bool,
     /// The number of open sockets whose peer has authenticated.
     authenticated: usize,
-    /// Sum of `excess_bytes` over all sockets.
+    /// The bytes that have arrived on sockets while they were paused: the sum of every entry's `excess_bytes`.
     held_bytes: usize,
     /// Multishot receives are off; see [`HELD_BYTES_MAX`].
     single_shot: bool,
@@ -295,9 +297,9 @@ impl Uring {
         })
     }
 
-    /// Restarts the receives that found the pool empty; the last turn's buffers have been returned by now. Unless
-    /// multishot receives are off, the pool also doubles, up to two buffers per authenticated socket. It does not grow
-    /// for unauthenticated peers, which take turns.
+    /// Restarts the receives that found no free buffer; the last turn's buffers have been returned by now. Unless
+    /// multishot receives are off, the buffer pool also doubles, up to two buffers per authenticated socket. The pool
+    /// does not grow for unauthenticated sockets, which take turns with the buffers that exist.
     fn restart_starved(&mut self) {
         if self.starved.is_empty() {
             return;
@@ -385,8 +387,9 @@ impl Driver for Uring {
         }
     }
 
-    /// Normally returns what the multishot accept delivered. Before that is (re)armed, plain `accept` calls drain the
-    /// backlog. This matters at the descriptor limit, where each waiting connection has to be accepted and closed.
+    /// Normally returns a socket that the multishot accept has delivered. While no multishot accept is in flight, plain
+    /// `accept` calls first drain the listen backlog, and only then is one started. This matters at the limit on open
+    /// files, where each waiting connection has to be accepted and closed.
     fn accept(&mut self) -> io::Result<Option<(u32, SocketAddr)>> {
         let Some(listener) = &self.listener else {
             return Ok(None);
@@ -434,8 +437,10 @@ impl Driver for Uring {
     }
 
     fn watch_readable(&mut self, mut descriptor: OwnedFd, token: u32) -> io::Result<()> {
-        // A ring outlives a killed process by milliseconds and keeps what it polls open, so a listener would go on accepting.
-        // An epoll instance in between holds no reference; the caller's own descriptor keeps the listener in it.
+        // A ring outlives a killed process by milliseconds and keeps the files that it polls open, so a listener would
+        // go on accepting connections. The ring therefore polls an epoll instance that watches the listener, since
+        // epoll does not keep a file open. The listener stays registered there for as long as the caller's own
+        // descriptor is open.
         if rustix::net::sockopt::socket_acceptconn(&descriptor) == Ok(true) {
             let between = epoll::create(epoll::CreateFlags::CLOEXEC)?;
             epoll::add(

@@ -16,9 +16,9 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
 
-/// Size of a read buffer. Every socket on the ring holds one while it waits.
+/// The size of a read buffer. Every socket that is read through io_uring holds one while it waits for data.
 const READ_BYTES: usize = 4_096;
-/// The most reads per turn from one socket on the ring.
+/// The most reads per turn from one socket that is read through io_uring.
 const READS_MAX: u32 = 4;
 /// A read buffer with less space than this is reclaimed or replaced.
 const SPACE_BYTES_MIN: usize = 1_024;
@@ -57,9 +57,10 @@ impl Events {
 
 /// How a socket's I/O is done.
 pub(super) enum Stage {
-    /// Non-blocking and readiness-based, while it may still migrate.
+    /// The socket is non-blocking, and is read and written when it is ready. This is used while the socket may still
+    /// migrate to another shard.
     Polled(Rc<TcpStream>),
-    /// Through the ring.
+    /// The socket is read and written through io_uring.
     OnRing(Rc<tokio_uring::net::TcpStream>),
     /// Closed or released.
     Gone,
@@ -76,13 +77,15 @@ pub(super) struct Socket {
     pub(super) outgoing: RefCell<Vec<u8>>,
     /// The send task has copied output that is not written yet.
     pub(super) writing: Cell<bool>,
-    /// The send task has failed, and so does every further write.
+    /// A write of the send task has failed, so every further write to this socket returns an error.
     pub(super) failed: Cell<bool>,
-    /// The loop waits to write more.
+    /// A write was short, and the shard loop waits for `Ready::Writable` before it writes more.
     pub(super) blocked: Cell<bool>,
-    /// The loop writes directly, even on the ring. See [`Driver::keep_unsent_short`](crate::driver::Driver::keep_unsent_short).
+    /// The shard loop writes with a system call of its own, bypassing the send task, even once the socket uses
+    /// io_uring. See [`Driver::keep_unsent_short`](crate::driver::Driver::keep_unsent_short).
     pub(super) writes_apart: Cell<bool>,
-    /// A direct write was short, and the send task is to wait for room.
+    /// A write that bypassed the send task was short. The send task is to wait until the socket is writable, and report
+    /// that.
     pub(super) is_full: Cell<bool>,
     /// Shut down the write side once the pending output is written.
     pub(super) ending: Cell<bool>,
@@ -292,7 +295,7 @@ async fn send(socket: Rc<Socket>, events: Rc<Events>) {
         if !socket.writing.get() && socket.is_full.take() {
             match register(stream.clone(), Interest::WRITABLE) {
                 Ok(stream) => drop(stream.writable().await),
-                // The loop tries again by itself after a while.
+                // Writability cannot be awaited, so report nothing. The shard loop retries a blocked write on a timer.
                 Err(_) => socket.blocked.set(false),
             }
         }

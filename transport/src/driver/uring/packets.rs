@@ -1,5 +1,6 @@
-//! The driver's UDP sockets. Each has a multishot receive, which ends when its few buffers are used up. It is then started
-//! again within the turn, until the socket has had its share. What is left waits in the socket's buffer.
+//! The io_uring driver's UDP sockets. Each has a multishot receive, which ends when the socket's few receive buffers
+//! are used up. The receive is then restarted within the same turn, until the socket has delivered [`PACKETS_MAX`]
+//! packets. Further packets wait in the kernel for the next turn.
 
 use super::ring::{Done, PacketPool};
 use super::{PACKETS, READABLE, Uring, tag};
@@ -8,7 +9,8 @@ use std::io;
 use std::mem;
 use std::os::fd::OwnedFd;
 
-/// Packets per socket and turn, rounded up to a whole pool.
+/// The number of packets after which a socket's receive is not restarted in the same turn. A receive that is in flight
+/// may still fill all of the socket's buffers.
 const PACKETS_MAX: usize = 256;
 
 pub(super) struct UdpSocket {
@@ -17,7 +19,8 @@ pub(super) struct UdpSocket {
     pool: PacketPool,
     /// No receive is in flight, and packets may be waiting.
     is_stopped: bool,
-    /// Packets and restarts since the last wait.
+    /// The packets received, plus the restarts of the receive, since the last wait. It is compared with
+    /// [`PACKETS_MAX`].
     used: usize,
 }
 
@@ -31,7 +34,8 @@ impl Uring {
                 is_stopped: true,
                 used: 0,
             }),
-            // The limit on locked memory leaves no room for a pool, so only readiness is reported.
+            // The limit on locked memory leaves no room for this socket's receive buffers. Report only readiness, so
+            // that the socket's owner receives the packets itself.
             Err(_) => self.ring.watch(&socket, tag(READABLE, watched as u32)),
         }
         self.watched.push((socket, token));
@@ -47,7 +51,8 @@ impl Uring {
         }
     }
 
-    /// Gives every UDP socket a new share and restarts its receive. Returns whether the last turn left packets waiting.
+    /// Resets every UDP socket's packet count for a new turn, and restarts its receive if that has stopped. Returns
+    /// whether the last turn may have left packets waiting.
     pub(super) fn restart_packets(&mut self) -> bool {
         let is_behind = self.udp.iter().any(|udp| udp.is_stopped);
         for key in 0..self.udp.len() {
@@ -57,7 +62,8 @@ impl Uring {
         is_behind
     }
 
-    /// Goes on with a socket that has stopped short of its share. `None` if there is none.
+    /// Restarts the receive of one UDP socket that has stopped before reaching [`PACKETS_MAX`] in this turn. Returns
+    /// `None` if there is no such socket.
     pub(super) fn receive_more_packets(&mut self) -> Option<()> {
         let has_more = |udp: &UdpSocket| udp.is_stopped && udp.used < PACKETS_MAX;
         let key = self.udp.iter().position(has_more)?;
@@ -75,7 +81,8 @@ impl Uring {
             None | Some(libc::ENOBUFS | libc::ENOMEM | libc::ECANCELED | libc::EINTR | libc::EAGAIN) => {
                 udp.is_stopped = !done.has_more();
             }
-            // The kernel refuses the operation, so the socket's owner receives from now on.
+            // The kernel refuses this kind of receive. From now on report only readiness, so that the socket's owner
+            // receives the packets itself.
             Some(_) => self.ring.watch(socket, tag(READABLE, udp.watched as u32)),
         }
 

@@ -9,9 +9,9 @@ use std::io::{self, IoSlice, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-/// How long a step may take. Loopback answers within microseconds.
+/// How long one step of the probe may take. Loopback answers within microseconds.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// More bytes than a socket buffers.
+/// The size of a write that is larger than a socket's send buffer, and so is certain to be short.
 const OVERFLOW_BYTES: usize = 64 << 20;
 
 /// Runs the driver's operations on a loopback connection, with one ring per shard.
@@ -116,8 +116,9 @@ fn attempt(shards: usize, sockets: u32) -> Result<(), String> {
     }
 }
 
-/// Sends three bytes, one at a time, and expects each on `conn_index`. The first may complete a receive that was started
-/// earlier; the others show that a new one starts and goes on.
+/// Sends three bytes, one at a time, and expects the driver to report each for `conn_index`. The first byte may
+/// complete a receive that was started earlier. The other two show that the driver starts a new receive and keeps
+/// receiving.
 fn receive(driver: &mut Uring, client: &mut TcpStream, conn_index: u32) -> io::Result<()> {
     for byte in 0..3 {
         client.write_all(&[byte])?;

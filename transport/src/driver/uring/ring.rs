@@ -34,9 +34,10 @@ use std::time::Duration;
 const POOL: u16 = 0;
 /// The size of a buffer of the stream sockets' pool.
 const BUFFER_BYTES: usize = 16_384;
-/// The smallest rest of a buffer that is provided to the kernel again.
+/// After a receive, the unused rest of its buffer is provided to the kernel again if it has at least this many bytes.
 const SPACE_BYTES_MIN: usize = 4_096;
-/// The pool can grow to one buffer per so many files: that many sockets would have to receive in one turn to exhaust it.
+/// The pool of receive buffers can grow to one buffer for every so many registered files. To exhaust the pool, as many
+/// sockets as it has buffers would have to receive in one turn.
 const FILES_PER_BUFFER: usize = 8;
 /// With these flags a send completes at once, or fails.
 const SEND_FLAGS: i32 = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
@@ -45,7 +46,8 @@ const SEND_FLAGS: i32 = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
 pub(super) type Tag = u64;
 /// Tag of operations whose completion is ignored.
 const IGNORED: Tag = u64::MAX;
-/// Tag of operations that a call waits for. The low bits hold the index within a batch.
+/// The tag of operations whose completions are awaited by the method that submits them. The low bits hold the
+/// operation's index within its batch.
 const AWAITED: Tag = 0xff << 56;
 
 /// An index into the ring's table of registered files; not a descriptor of the process.
@@ -84,7 +86,7 @@ pub(super) struct Send {
 
 /// An io_uring instance and its receive pools.
 pub(super) struct Ring {
-    // Dropped before the pools.
+    // Declared before `pools`, so that the ring is dropped before the buffers that the kernel writes to.
     uring: IoUring,
     /// The receive pools, by buffer group ID.
     pools: Vec<Pool>,
@@ -93,7 +95,7 @@ pub(super) struct Ring {
     has_failed: bool,
     /// The message headers of one batch of sends. They are valid only within that batch.
     headers: Vec<libc::msghdr>,
-    /// What the headers of a batch of UDP sends point to.
+    /// The destination addresses and control messages that `headers` point to during a batch of UDP sends.
     envelopes: Vec<udp::Envelope>,
     enter_flags: u32,
     sizes: Sizes,
@@ -294,7 +296,7 @@ impl Ring {
         self.push(accept.build().user_data(tag));
     }
 
-    /// The file of an accept's completion.
+    /// The registered file of the socket that a completed accept has produced.
     pub(super) fn accepted(done: &Done) -> io::Result<File> {
         done.result().map(File)
     }
@@ -323,12 +325,12 @@ impl Ring {
         Some(self.pools[usize::from(POOL)].take(buffer, done.result.max(0) as usize))
     }
 
-    /// The number of buffers, and how often one got new memory.
+    /// Returns the number of receive buffers for stream sockets, and how often one of them had to be allocated anew.
     pub(super) fn buffers(&self) -> (usize, u64) {
         self.pools[usize::from(POOL)].counts()
     }
 
-    /// Doubles the pool, up to `most` buffers.
+    /// Doubles the number of receive buffers for stream sockets, up to `most`.
     pub(super) fn grow_pool(&mut self, most: usize) {
         let (buffers, _) = self.buffers();
         self.pools[usize::from(POOL)].grow((buffers * 2).min(most.max(buffers)));
@@ -385,8 +387,8 @@ impl Ring {
         self.push(skip_success(set.build()));
     }
 
-    /// Shuts down the write side with a plain system call. The ring's own shutdown runs on a worker thread, which looks
-    /// up the file late, when the index may belong to another connection.
+    /// Shuts down the write side with a plain system call. io_uring's shutdown operation is not used because it runs on
+    /// a kernel worker thread, which looks the file up later, when its index may already belong to another connection.
     pub(super) fn end_write(&mut self, file: File) -> io::Result<()> {
         TcpStream::from(self.install(file)?).shutdown(Shutdown::Write)
     }
@@ -428,7 +430,8 @@ impl Ring {
         });
     }
 
-    /// Calls `send` with batches that fit in the submission queue, and with their places in `sent`.
+    /// Splits `sends` into batches that fit in the submission queue, and calls `send` with each batch and the entries
+    /// of `sent` that take its results. Those entries start out as errors, and stay so if the ring has failed.
     fn in_batches<T>(
         &mut self,
         sends: &[T],
@@ -438,7 +441,7 @@ impl Ring {
         for batch in sends.chunks(self.sizes.submissions as usize / 2) {
             let first = sent.len();
             sent.extend(batch.iter().map(|_| Err(io::ErrorKind::BrokenPipe.into())));
-            // Room for all of the batch, so that each entry can be queued.
+            // Submit queued entries until the submission queue has room for the whole batch.
             while !self.has_failed && self.room() < batch.len() {
                 let _ = self.enter(0, None);
             }

@@ -24,11 +24,12 @@ pub(super) struct Pool {
     /// The number of entries written so far, wrapping. [`Pool::publish`] shares it with the kernel.
     tail: u16,
     buffers: Vec<BytesMut>,
-    /// The buffers whose rest is too small to be provided again.
+    /// The buffers whose unused rest is too small to be provided to the kernel again. `provide_spent` restores them to
+    /// full size.
     spent: Vec<u16>,
-    /// How often a buffer has got new memory.
+    /// How often a buffer had to be allocated anew, because received bytes still referenced its old memory.
     renewed: u64,
-    /// Size of a buffer when it gets new memory.
+    /// The size with which a buffer is allocated.
     buffer_bytes: usize,
     /// The unused rest of a buffer is provided again until it is smaller than this.
     space_bytes_min: usize,
@@ -63,12 +64,12 @@ impl Pool {
         self.entries.as_ptr() as u64
     }
 
-    /// The number of buffers, and how often one got new memory.
+    /// Returns the number of buffers, and how often one of them had to be allocated anew.
     pub(super) fn counts(&self) -> (usize, u64) {
         (self.buffers.len(), self.renewed)
     }
 
-    /// Entries of the ring.
+    /// The number of entries in the buffer ring, which is the most buffers that the pool can have.
     pub(super) fn len(&self) -> usize {
         self.layout.size() / size_of::<BufRingEntry>()
     }
@@ -86,9 +87,9 @@ impl Pool {
     fn provide(&mut self, buffer: u16) {
         let place = self.tail as usize & (self.len() - 1);
         let free = self.buffers[buffer as usize].spare_capacity_mut();
-        // SAFETY: the place is within the entries. There are at most as many buffers as entries and each is provided once,
-        // so the kernel has used the entry that is overwritten. Only its three fields are written; the tail shares
-        // memory with a fourth one of the first entry.
+        // SAFETY: `place` is within the entries. There are at most as many buffers as entries and each is provided
+        // once, so the kernel has consumed the entry that is overwritten. Only the entry's address, length and buffer
+        // ID are written, so the ring's tail, which shares memory with the first entry's fourth field, is not touched.
         let entry = unsafe { &mut *self.entries.as_ptr().add(place) };
         entry.set_addr(free.as_mut_ptr() as u64);
         entry.set_len(free.len() as u32);
@@ -126,7 +127,8 @@ impl Pool {
         data
     }
 
-    /// Provides the buffers that were spent.
+    /// Restores the nearly full buffers to their full size, and provides them to the kernel again. A buffer is
+    /// allocated anew if received bytes still reference its memory.
     pub(super) fn provide_spent(&mut self) {
         if self.spent.is_empty() {
             return;

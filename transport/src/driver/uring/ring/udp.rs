@@ -15,21 +15,25 @@ use std::mem;
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 use std::os::fd::{AsRawFd, OwnedFd};
 
-/// Room for the larger kind of address.
+/// The room for the sender's address in a receive buffer. It fits a `sockaddr_in6`, which is larger than a
+/// `sockaddr_in`.
 const NAME_BYTES: usize = 32;
 /// Room for a packet's control messages: its segment size, local address and ECN mark.
 const CONTROL_BYTES: usize = 96;
 /// What precedes the payload in a buffer: the kernel's header of four lengths, the address and the control messages.
 const HEAD_BYTES: usize = 16 + NAME_BYTES + CONTROL_BYTES;
-/// A buffer holds the most that GRO joins. A small packet touches only its first page.
+/// The size of a receive buffer, which fits the most packets that the kernel joins by GRO. A small packet touches only
+/// the buffer's first page.
 const BUFFER_BYTES: usize = HEAD_BYTES + (64 << 10);
 /// Buffers per socket.
 const BUFFERS: usize = 32;
-/// A control message has its length, level and type, then its data, and is padded to a word.
+/// The size of a machine word. A control message has its length (one word), level and type, then its data, and is
+/// padded to a whole word.
 const WORD: usize = size_of::<usize>();
 const CONTROL_HEAD_BYTES: usize = WORD + 2 * size_of::<c_int>();
 
-/// Tells a receive how to divide a buffer.
+/// The `msghdr` that tells a multishot receive how much of each buffer to reserve for the address and the control
+/// messages.
 struct Layout(libc::msghdr);
 
 // SAFETY: its pointers are null, and it is never written to.
@@ -47,7 +51,7 @@ static LAYOUT: Layout = {
 #[derive(Clone, Copy)]
 pub(in crate::driver::uring) struct PacketPool(u16);
 
-/// What the header of a send points to, besides the payload.
+/// The destination address and control messages of one UDP send, which its `msghdr` points to.
 pub(super) struct Envelope {
     address: SockAddr,
     control: [u8; CONTROL_BYTES],
@@ -156,24 +160,26 @@ fn meta(buffer: &[u8]) -> Option<RecvMeta> {
 }
 
 impl Ring {
-    /// Creates the pool of one UDP socket. With a pool of its own, a flooded socket starves no other.
+    /// Creates the receive buffers of one UDP socket. Each socket has a pool of its own, so that a flooded socket
+    /// cannot use up the buffers of another.
     pub(in crate::driver::uring) fn add_packet_pool(&mut self) -> io::Result<PacketPool> {
         let group = self.add_pool(Pool::new(BUFFERS, BUFFER_BYTES, BUFFER_BYTES)?)?;
         self.pools[usize::from(group)].grow(BUFFERS);
         Ok(PacketPool(group))
     }
 
-    /// Starts a multishot receive, with one completion per burst ([`Ring::burst`]). Each uses up a buffer until the next wait
-    /// or [`Ring::receive_more`].
+    /// Starts a multishot receive on a UDP socket. Each completion has one packet, or several that GRO has joined
+    /// ([`Ring::burst`]), and uses up a buffer until the next wait or [`Ring::receive_more`].
     pub(in crate::driver::uring) fn receive_packets(&mut self, socket: &OwnedFd, pool: PacketPool, tag: Tag) {
         let receive = opcode::RecvMsgMulti::new(Fd(socket.as_raw_fd()), &raw const LAYOUT.0, pool.0);
         self.push(receive.build().user_data(tag));
     }
 
-    /// Gives a pool its buffers back, submits the queued entries and collects completions, without waiting.
+    /// Provides the pool's used buffers to the kernel again, submits the queued entries and collects completions,
+    /// without waiting.
     pub(in crate::driver::uring) fn receive_more(&mut self, pool: PacketPool) {
         self.pools[usize::from(pool.0)].provide_spent();
-        // The next wait reports a failure.
+        // An error can be ignored here, because the ring remembers that it has failed and the next wait reports it.
         let _ = self.enter(0, None);
     }
 
