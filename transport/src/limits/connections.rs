@@ -3,8 +3,8 @@
 //! A connection holds a [`Permit`] for as long as it is open. Until it authenticates, the permit also counts against the
 //! *share* of its [source](super::source), so that one address cannot fill the relay with connections that prove nothing.
 //!
-//! A permit is taken before the connection's workspace is known, and is never taken away for another client. What keeps one
-//! workspace from holding all of them is its own limit on connections (docs/reference/hosting.md).
+//! A permit is taken before the connection's workspace is known, and is never revoked in favour of another client. One
+//! workspace is kept from holding all permits by that workspace's own limit on connections (docs/reference/hosting.md).
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};
@@ -17,10 +17,10 @@ const PARTS: usize = 16;
 /// The shortest time between two searches for dead connections while a limit is reached.
 const PROBE_INTERVAL_MS: u64 = 250;
 
-/// Why an upgrade got no permit.
+/// Why a connection was refused a [`Permit`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// The connection's source already holds its share of unauthenticated connections.
+    /// The connection's source (its client address) already has as many unauthenticated connections as one source may.
     Share,
     /// All permits are taken.
     Ceiling,
@@ -28,7 +28,7 @@ pub(crate) enum Refusal {
 
 /// Counts the permits that each peer holds.
 pub(crate) struct Shares {
-    /// Peers are kept as a keyed hash only.
+    /// The random key with which peers are hashed. Only the hash of a peer is stored, never its address.
     key: RandomState,
     held: [Mutex<HashMap<u64, u64>>; PARTS],
 }
@@ -77,7 +77,7 @@ impl Shares {
 
 /// A limit on open connections, over all shards.
 pub struct ConnectionLimit {
-    /// The name of the setting that the ceiling comes from, which the log gives at a refusal.
+    /// The name of the setting that `ceiling` comes from. It is logged when a connection is refused.
     setting: OnceLock<&'static str>,
     refused: AtomicU64,
     next_probe_ms: AtomicU64,
@@ -85,7 +85,7 @@ pub struct ConnectionLimit {
     ceiling: AtomicU64,
     /// The most unauthenticated connections from one source. `u64::MAX` stands for no limit.
     share: AtomicU64,
-    /// Whether `share` was given, and so does not follow the ceiling.
+    /// Whether `share` was set explicitly. If not, it is a quarter of `ceiling` and changes with it.
     is_share_fixed: bool,
     taken: AtomicU64,
     unauthenticated: AtomicU64,
@@ -93,12 +93,14 @@ pub struct ConnectionLimit {
 }
 
 impl ConnectionLimit {
-    /// At most `ceiling` connections, and a quarter of that unauthenticated from one source. `None`: no limit.
+    /// Creates a limit of `ceiling` open connections, of which a quarter may be unauthenticated ones from one source
+    /// (client address). `None` means no limit.
     pub fn new(ceiling: Option<u64>) -> Arc<Self> {
         Self::of(ceiling, ceiling.map(|ceiling| ceiling / 4), false)
     }
 
-    /// At most `ceiling` connections, and `share` (at least 1) unauthenticated ones from one source.
+    /// Creates a limit of `ceiling` open connections, of which `share` (at least 1) may be unauthenticated ones from
+    /// one source (client address). For either, `None` means no limit.
     pub fn with_share(ceiling: Option<u64>, share: Option<u64>) -> Arc<Self> {
         Self::of(ceiling, share, true)
     }
@@ -117,7 +119,7 @@ impl ConnectionLimit {
         })
     }
 
-    /// Names the setting that the ceiling comes from.
+    /// Records the name of the setting that this limit comes from, which is logged when a connection is refused.
     #[doc(hidden)]
     #[must_use]
     pub fn internal_set_by(self: Arc<Self>, setting: &'static str) -> Arc<Self> {
@@ -133,7 +135,7 @@ impl ConnectionLimit {
         Some(self.ceiling.load(Ordering::Relaxed)).filter(|ceiling| *ceiling != u64::MAX)
     }
 
-    /// Changes the ceiling. Connections beyond a lower one keep their permits.
+    /// Changes the most open connections. Lowering it closes none: connections beyond the new limit keep their permits.
     pub(crate) fn set_ceiling(&self, ceiling: Option<u64>) {
         let share = ceiling.map_or(u64::MAX, |ceiling| (ceiling / 4).max(1));
         self.ceiling.store(ceiling.unwrap_or(u64::MAX), Ordering::Relaxed);
@@ -142,7 +144,8 @@ impl ConnectionLimit {
         }
     }
 
-    /// Takes a permit. The source's share is checked before the overall limit.
+    /// Takes a permit for a connection from `source`. The limit on that source's unauthenticated connections is checked
+    /// before the overall limit.
     pub(crate) fn enter(self: &Arc<Self>, source: &str) -> Result<Permit, Refusal> {
         // An early return drops the permit, which gives back what it has taken so far.
         let mut permit = Permit {
@@ -183,7 +186,7 @@ impl ConnectionLimit {
                 .is_ok()
     }
 
-    /// Connections refused at the ceiling so far.
+    /// How many connections have been refused so far because the overall limit was reached.
     pub fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
     }

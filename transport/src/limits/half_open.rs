@@ -1,5 +1,5 @@
-//! Limits *half-open* sockets: accepted, but not upgraded yet. They are cheap to open and could otherwise use up the
-//! descriptors that the store needs.
+//! Limits *half-open* sockets: those that were accepted, but have not completed their handshake, such as the WebSocket
+//! upgrade. They are cheap to open and could otherwise use up the descriptors that the store needs.
 //!
 //! A WebSocket listener's socket holds a permit until its handshake or its bulk transfer ends. One address (for IPv6,
 //! one /64) may hold a quarter of the permits, or any number if proxy hops are trusted. Each QUIC listener has a separate
@@ -16,13 +16,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// it compacts, for the private listener, and for requests to the ringer (the push service). If the process's limit is
 /// below twice this number, half of the limit is reserved.
 pub const DESCRIPTORS_RESERVED: u64 = 512;
-/// The fewest permits. It lets clients beyond a low connection limit still get an HTTP refusal. Transfers keep their
-/// permits, but have places for only half of this number.
+/// The lowest limit on half-open sockets. It applies even if the connection limit is lower, so that clients beyond that
+/// limit still get an HTTP refusal. A bulk transfer counts as half-open until it ends, but transfers are limited to
+/// half of this number.
 const PERMITS_MIN: u64 = 1_024;
-/// The most permits. Below it there are as many as the connection limits add up to, so that all clients can reconnect at
-/// once.
+/// The highest limit on half-open sockets. Up to this value, the limit is the sum of the connection limits, so that all
+/// clients can reconnect at once.
 ///
-/// A socket has no workspace yet, so the shares are those of addresses.
+/// A half-open socket has no workspace yet, so the permits are rationed by client address and not by workspace.
 const PERMITS_MAX: u64 = 4_096;
 
 /// Why an accepted socket got no permit.
@@ -52,7 +53,8 @@ impl HalfOpenLimit {
         let permits = max_connections.map_or(PERMITS_MAX, |ceiling| ceiling.clamp(PERMITS_MIN, PERMITS_MAX));
         Arc::new(Self {
             permits,
-            // A large share, since many clients may sit behind one company's or carrier's NAT.
+            // One address may hold as much as a quarter of the permits, since many clients may sit behind one company's
+            // or carrier's NAT.
             share: (!behind_proxy).then_some(permits / 4),
             sockets_max,
             taken: AtomicU64::new(0),
@@ -60,17 +62,19 @@ impl HalfOpenLimit {
         })
     }
 
-    /// Whether another socket may be opened beside the half-open and the `admitted` ones.
+    /// Whether the limit on client sockets leaves room for one more, given the half-open sockets and the `admitted`
+    /// ones that have completed their handshake.
     pub(crate) fn has_descriptor(&self, admitted: u64) -> bool {
         self.taken.load(Ordering::Relaxed) + admitted < self.sockets_max
     }
 
-    /// The permits that are held.
+    /// The number of half-open sockets, each of which holds a permit.
     pub(crate) fn taken(&self) -> u64 {
         self.taken.load(Ordering::Relaxed)
     }
 
-    /// Takes a permit for a socket from `address`. `admitted`: sockets that have upgraded.
+    /// Takes a permit for a socket from `address`. `admitted` is the number of sockets that have completed their
+    /// handshake, which use descriptors too.
     pub(crate) fn enter(self: &Arc<Self>, address: IpAddr, admitted: u64) -> Result<HalfOpenPermit, Refusal> {
         self.enter_from(Some(address), admitted)
     }
@@ -90,7 +94,7 @@ impl HalfOpenLimit {
             None => None,
         };
 
-        // From here on, an early return drops the permit and so releases the address's share.
+        // From here on, an early return drops the permit, which undoes the count against the address.
         let mut permit = HalfOpenPermit {
             limit: self.clone(),
             share,
@@ -114,8 +118,8 @@ impl HalfOpenLimit {
     }
 }
 
-/// Descriptors that `shards` shards need beyond [`DESCRIPTORS_RESERVED`], which covers two. Each has a listener, a
-/// poller, a waker and a spare.
+/// The descriptors that `shards` shards need beyond [`DESCRIPTORS_RESERVED`], which covers two shards. Each shard has a
+/// listener, a poller, a waker and a spare descriptor.
 pub fn descriptors_of_shards(shards: usize) -> u64 {
     4 * shards.saturating_sub(2) as u64
 }
@@ -126,7 +130,8 @@ pub(crate) fn sockets_max() -> u64 {
     limit.map_or(u64::MAX, |limit| limit - DESCRIPTORS_RESERVED.min(limit / 2))
 }
 
-/// The size for socket tables: upgraded sockets, half-open ones, and a few that are being turned away.
+/// The most sockets that a driver's table must hold: open connections, half-open sockets, and a few that are being
+/// refused.
 pub(crate) fn sockets_at_once(max_connections: Option<u64>) -> u32 {
     const TURNED_AWAY: u64 = 128;
     let admitted = max_connections.unwrap_or(u64::MAX);

@@ -11,12 +11,13 @@
 //! | above that | they are read a page at a time, as the socket takes them; QUIC buffers little beyond what is in flight |
 //! | above half | a connection that holds more than an equal share of the other half gets nothing new, and a page is that share |
 //!
-//! The shares are those of connections, not of workspaces, because a workspace's limit on connections already says how much of
-//! a node it may use. A connection within its share is never throttled, whatever others hold.
+//! The limit is divided among connections, not among workspaces, because a workspace's limit on connections already
+//! bounds how much of a node it may use. A connection within its share is never throttled, whatever others hold.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// The size of a page. Above half of the limit it is a connection's share, clamped to this range.
+/// The largest *page*: the amount that a connection may read ahead from the store while memory is short. Once more than
+/// half of the limit is in use, a page is an equal share of that half, clamped between `PAGE_BYTES_MIN` and this value.
 const PAGE_BYTES_MAX: usize = 512 << 10;
 const PAGE_BYTES_MIN: usize = 16 << 10;
 
@@ -25,7 +26,7 @@ pub(crate) struct OutboundLimit {
     used: AtomicUsize,
 }
 
-/// One connection's part of the total.
+/// The bytes that one connection counts against the [`OutboundLimit`].
 #[derive(Default)]
 pub(crate) struct OutboundUsage {
     queued: u32,
@@ -33,8 +34,8 @@ pub(crate) struct OutboundUsage {
     pub(crate) on_streams: u32,
     /// The bytes reserved for a store read in flight.
     reserved: u32,
-    /// Whether the connection is over its share. This changes only at a flush, so that room that was reported to a protocol
-    /// does not vanish.
+    /// Whether the connection has more queued than its equal share of the limit, and so accepts no new messages. This
+    /// changes only at a flush, so that outbox room that was reported to a protocol does not vanish.
     pub(crate) throttled: bool,
 }
 
@@ -72,7 +73,8 @@ impl OutboundLimit {
             queued > 0 && self.used.load(Relaxed) > half && queued > half / connections().max(1) as usize;
     }
 
-    /// Replaces the connection's reservation. See [`drover_engine::Effects::reserve`].
+    /// Reserves memory for reading up to `wanted` bytes from the store for a connection, in place of its earlier
+    /// reservation. Returns the bytes granted. See [`drover_engine::Effects::reserve`].
     pub(crate) fn reserve(
         &self,
         usage: &mut OutboundUsage,

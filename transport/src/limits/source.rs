@@ -16,12 +16,14 @@ pub(crate) fn site(address: IpAddr) -> IpAddr {
     }
 }
 
-/// The source of a client with this address.
+/// The source of a client with this address, which is the key that per-source limits count it under. All IPv6 addresses
+/// of one /64 have the same source.
 pub fn of_address(address: IpAddr) -> Box<str> {
     site(address).to_string().into()
 }
 
-/// The source of an `X-Forwarded-For` entry. An entry that is not an address, such as `unknown`, is its own name.
+/// The source (the key for per-source limits) of the client in an `X-Forwarded-For` entry. If the entry is not an
+/// address, such as `unknown`, its text is the source.
 pub fn of_forwarded(entry: &[u8]) -> Box<str> {
     forwarded_address(entry).map_or_else(|| String::from_utf8_lossy(entry.trim_ascii()).into(), of_address)
 }
@@ -98,10 +100,10 @@ impl ProxyHeader {
     const V2_LOCAL: u8 = 0x20;
     /// The command of a connection that the proxy makes for a client.
     const V2_PROXY: u8 = 0x21;
-    /// Room for the extensions that load balancers add.
+    /// The longest version 2 header that is accepted. It leaves room for the extensions that load balancers add.
     const V2_BYTES_MAX: usize = 4096;
 
-    /// Parses version 1 or 2. `None`: it is neither.
+    /// Parses a PROXY protocol header of version 1 or 2. Returns `None` if `bytes` cannot be the start of either.
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let begins = |signature: &[u8]| bytes.starts_with(signature) || signature.starts_with(bytes);
         if begins(Self::V1) {

@@ -1,50 +1,58 @@
 //! How much a connection that carries MEDIA hands to the kernel or the QUIC library at a time. It has no I/O and no clock.
 //!
-//! What has been handed over can neither be dropped nor overtaken. So such a connection hands over one *portion*, and the
-//! next only when that has reached the network. The rate at which portions leave is then the rate of the path, and a
-//! portion is what the path carries in [`PORTION_MS`]. A frame's expected wait there counts towards its age.
+//! Bytes that have been handed over can neither be dropped nor overtaken. So such a connection hands over one *portion*
+//! of its output, and the next only when that has reached the network. The rate at which portions leave is then the
+//! rate of the network path, and a portion is sized to what the path carries in [`PORTION_MS`]. The time that a frame
+//! is expected to wait after the hand-over counts towards the age at which it is dropped.
 //!
-//! Queues beyond the next hop take every portion at once. [`Unconfirmed`] finds those, and holds portions back as well.
+//! A queue beyond the next hop, such as a proxy's buffer, accepts every portion at once and so hides a slow path.
+//! [`Unconfirmed`] detects such queues by pinging the peer, and holds portions back as well.
 
 use drover_engine::core::outbox::{Outbox, Room};
 use drover_media::internal::Unconfirmed;
 use drover_media::limits::LANE_AGE_MS_MAX;
 use std::mem;
 
-/// The time that a portion should take to leave.
+/// The time that one portion (the bytes handed to the kernel or QUIC at a time) should take to reach the network.
 const PORTION_MS: u64 = 25;
-/// The smallest portion. With less, packet headers would take more than a tenth of a narrow path.
+/// The fewest bytes that are handed over at a time. With less, packet headers would take more than a tenth of a slow
+/// path's bandwidth.
 const PORTION_BYTES_MIN: u64 = 600;
-/// The portion while the path keeps up, unless its rate allows more. It holds a turn's frames of any ordinary call.
+/// The bytes that are handed over at a time while the network path keeps up, unless its measured rate allows more. This
+/// is enough for the frames that any ordinary call produces in one turn.
 const PORTION_BYTES_USUAL: u64 = 16 << 10;
 const PORTION_BYTES_MAX: u64 = 256 << 10;
-/// What fits one TCP segment on most paths, with the overhead of TLS.
+/// The payload bytes that fit in one TCP segment on most paths, allowing for the overhead of TLS.
 const SEGMENT_BYTES: u64 = 1360;
-/// The largest piece that is never split, which covers any MEDIA frame. A frame's second part would wait for another portion.
+/// The largest piece of queued output that is never split between two writes. Any MEDIA frame fits, so that the second
+/// part of a frame never has to wait for the next write.
 pub(crate) const WHOLE_BYTES_MAX: usize = 1600;
 /// The interval over which the rate is measured.
 const SAMPLE_MS: u64 = 250;
-/// Durable messages that have not advanced for this long go before media, which would otherwise take all of a narrow path.
+/// If the outbox's durable (non-MEDIA) messages have made no progress for this long, the queued media is dropped to let
+/// them through. Media would otherwise take all the bandwidth of a slow path.
 const DURABLE_WAIT_MS: u64 = 500;
 /// Up to this many bytes of durable messages go before media after only [`ANSWER_WAIT_MS`]. A client measures its uplink by
 /// how soon its pings are answered, and would drop its own speech if the answers waited for its downlink.
 const ANSWER_BYTES_MAX: usize = 256;
 const ANSWER_WAIT_MS: u64 = 20;
 
-/// The measured rate and the portion size of one connection that carries MEDIA. Times are monotonic milliseconds.
+/// Limits how many bytes a connection that carries MEDIA hands to the network at a time, according to the rate at which
+/// they are measured to leave. Times are monotonic milliseconds.
 pub(crate) struct UnsentLimit {
     pub(crate) unconfirmed: Unconfirmed,
     portion_bytes: u64,
     /// How long bytes that are handed over now will probably wait before they reach the network.
     wait_ms: u64,
     bytes_per_s: u64,
-    /// The shortest round-trip time, where the congestion window counts segments and not bytes.
+    /// The path's shortest round-trip time. It is set only for transports whose congestion window counts segments and
+    /// not bytes, where it keeps writes from becoming too small to use that window.
     pub(crate) rtt_ms: Option<u64>,
     sample_began_ms: u64,
     sample_bytes: u64,
     sample_blocked_ms: u64,
     blocked_since_ms: Option<u64>,
-    /// The outbox's room before the last write.
+    /// The outbox's free room before the last write. If there is more afterwards, durable messages have made progress.
     room: Room,
     durable_waits_since_ms: Option<u64>,
 }
@@ -70,12 +78,13 @@ impl UnsentLimit {
         self.portion_bytes as usize
     }
 
-    /// The rate at which bytes have left lately.
+    /// The rate at which bytes have recently reached the network.
     pub(crate) fn bytes_per_s(&self) -> u64 {
         self.bytes_per_s
     }
 
-    /// Takes the smallest portion, because the path is known to be slow before anything has had to wait.
+    /// Reduces the bytes handed over at a time to the minimum. This is for a path that is known to be slow before any
+    /// write has had to wait.
     pub(crate) fn shrink(&mut self) {
         self.portion_bytes = PORTION_BYTES_MIN;
     }
@@ -85,7 +94,7 @@ impl UnsentLimit {
         now_ms + self.wait_ms
     }
 
-    /// Notes bytes that have left, and whether more wait for the path.
+    /// Records that `bytes` have left for the network. `is_blocked` says that further output is waiting for the path.
     pub(crate) fn sent(&mut self, bytes: usize, is_blocked: bool, now_ms: u64) {
         if let Some(since_ms) = mem::replace(&mut self.blocked_since_ms, is_blocked.then_some(now_ms)) {
             self.sample_blocked_ms += now_ms.saturating_sub(since_ms);
@@ -98,7 +107,8 @@ impl UnsentLimit {
         }
         self.sample_bytes += bytes as u64;
 
-        // A fast path need not wait for the end of the sample.
+        // If the bytes sent so far already prove a higher rate, enlarge the portion without waiting for the sample to
+        // end.
         let proven_bytes = (self.sample_bytes * PORTION_MS / SAMPLE_MS).min(PORTION_BYTES_MAX);
         self.portion_bytes = self.portion_bytes.max(proven_bytes);
     }
@@ -111,20 +121,21 @@ impl UnsentLimit {
 
         let is_narrow = mem::take(&mut self.sample_blocked_ms) >= elapsed_ms / 2;
         let least_bytes = if is_narrow {
-            // Short segments would waste the window of a long path, which would then seem narrower still.
+            // Short segments would waste the congestion window of a path with a long round trip, which would then seem
+            // even slower.
             bytes_in(self.rtt_ms.unwrap_or(0)).clamp(PORTION_BYTES_MIN, SEGMENT_BYTES)
         } else {
             (2 * self.portion_bytes).min(PORTION_BYTES_USUAL)
         };
         self.portion_bytes = bytes_in(PORTION_MS).clamp(least_bytes, PORTION_BYTES_MAX);
 
-        // One portion waits for the network, and the next may be encrypted already.
+        // A new frame may wait behind two portions: one that waits for the network, and one that is already encrypted.
         let wait_ms = (2 * 1000 * self.portion_bytes / self.bytes_per_s.max(1)).min(LANE_AGE_MS_MAX / 2);
         self.wait_ms = if is_narrow { wait_ms } else { 0 };
     }
 
-    /// Drops the media that would be too old when it reaches the network, or all of it if durable messages have waited
-    /// too long. Returns how many frames.
+    /// Drops the MEDIA frames that would be too old when they reach the network, or all of them if durable messages
+    /// have waited too long. Returns the number of frames dropped.
     pub(crate) fn before_write(&mut self, outbox: &mut Outbox, now_ms: u64) -> usize {
         self.sent(0, self.blocked_since_ms.is_some(), now_ms);
         if outbox.internal_has_media() {
