@@ -13,13 +13,15 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 use tracing::Level;
 
-/// Debug lines of one cause in a [`THROTTLE_WINDOW`]. It is enough for somebody who tries a few times while watching the log.
+/// The most debug lines that are logged for one cause in a [`THROTTLE_WINDOW`]. It is enough for somebody who retries a
+/// few times while watching the log.
 const LINES_MAX: u32 = 20;
 const THROTTLE_WINDOW: Duration = Duration::from_secs(10);
 /// Recent failures that are kept for each cause. Repeats in one workspace and phase share an entry.
 const RECENT_MAX: usize = 8;
 
-/// What a report may say about a connection. Nothing in it identifies a person or a device.
+/// The details of a connection that may appear in logs and failure reports. None of them identifies a person or a
+/// device.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ConnFacts {
     /// The connection's number in this process, which stays the same when it moves to another shard.
@@ -29,7 +31,7 @@ pub(crate) struct ConnFacts {
     pub(crate) tenant: Option<RealmId>,
 }
 
-/// The latest of a run of like failures.
+/// A recent failure. It also stands for earlier ones with the same cause, workspace, phase and protocol.
 #[derive(Clone, Debug)]
 pub struct RecentFailure {
     /// Why the connection ended or the request was refused.
@@ -38,7 +40,7 @@ pub struct RecentFailure {
     pub phase: ConnPhase,
     /// The connection's number, as in the log.
     pub conn: u64,
-    /// The protocol's name, if the connection had come so far.
+    /// The name of the connection's protocol, if its handshake had chosen one.
     pub protocol: Option<&'static str>,
     /// The workspace, if it is known.
     pub tenant: Option<RealmId>,
@@ -52,7 +54,7 @@ pub struct RecentFailure {
     pub times: u64,
 }
 
-/// Limits the lines of one cause.
+/// Limits how many debug lines are logged for one cause.
 #[derive(Debug, Default)]
 struct Throttle {
     window_began: Option<Instant>,
@@ -80,7 +82,7 @@ impl Throttle {
     }
 }
 
-/// What is kept of one cause.
+/// The count, the log throttle and the recent failures of one cause.
 #[derive(Debug, Default)]
 struct Tally {
     count: AtomicU64,
@@ -113,7 +115,7 @@ impl Default for CauseLog {
 }
 
 impl CauseLog {
-    /// The facts of a new connection.
+    /// Assigns a new connection its number, and returns the details with which it will be reported.
     pub(crate) fn new_conn(&self, protocol: Option<Protocol>) -> ConnFacts {
         ConnFacts {
             number: self.last_conn.fetch_add(1, Relaxed) + 1,
@@ -184,9 +186,11 @@ impl CauseLog {
         );
     }
 
-    /// Counts a failure in a workspace's document only.
+    /// Adds a failure to the counts of one workspace, which [`Self::of_tenant`] returns. It is not logged or counted
+    /// anywhere else.
     pub(crate) fn count_for_tenant(&self, tenant: &RealmId, phase: ConnPhase, cause: Cause) {
-        // A new workspace of the same name must not inherit what the clients of a deleted one still try.
+        // Attempts to reach a deleted workspace are not counted, so that a new workspace of the same name does not
+        // inherit them.
         if !cause.is_failure() || cause == Cause::WorkspaceDeleted {
             return;
         }

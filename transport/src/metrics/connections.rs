@@ -20,7 +20,7 @@ pub enum Carrier {
     WebSocket,
     /// QUIC, which includes WebTransport.
     Quic,
-    /// A stream socket with another framing.
+    /// A stream socket with a framing other than WebSocket.
     Stream,
 }
 
@@ -64,7 +64,7 @@ pub struct ConnectionQuery {
 }
 
 impl ConnectionQuery {
-    /// The first `limit` connections of any realm.
+    /// Creates a query for each shard's `limit` highest-ranking connections, of any realm.
     pub fn new(protocols: Vec<Protocol>, ranking: Ranking, limit: usize) -> Self {
         Self {
             protocols,
@@ -95,7 +95,7 @@ pub struct ConnectionReport {
     pub id: ConnId,
     /// The protocol that the connection speaks.
     pub protocol: Protocol,
-    /// The connection's realm, if it has one and the protocol names it.
+    /// The connection's realm, if it has one and its protocol reports it.
     pub realm: Option<RealmId>,
     /// What carries the connection to its client. For a forwarded one, that is the carrier on the node which accepted it.
     pub carrier: Carrier,
@@ -113,7 +113,7 @@ pub struct Traffic {
     pub bytes_in_per_s: u64,
     /// Bytes sent per second, over about four seconds.
     pub bytes_out_per_s: u64,
-    /// The cost of the messages that the connection's socket has not taken: their size, and 256 bytes each.
+    /// The size of the queued messages that the connection's socket has not taken yet, plus 256 bytes for each message.
     pub backlog_bytes: u64,
     /// How long the connection has had a backlog without a break.
     pub backlog_age_ms: u64,
@@ -138,7 +138,7 @@ pub(crate) struct Meter {
     /// Set while the connection is open and served by this shard.
     pub(crate) carrier: Option<Carrier>,
     opened_s: u32,
-    /// The number of the window that `current` belongs to.
+    /// The time window that `current` counts, as monotonic milliseconds divided by [`WINDOW_MS`].
     window: u32,
     /// Bytes in and out in the current window.
     current: [u32; 2],
@@ -183,7 +183,8 @@ impl Meter {
     pub(crate) fn traffic(mut self, now_ms: u64) -> Traffic {
         self.advance(now_ms);
 
-        // The previous window counts for as much as is left of the current one.
+        // Approximate a sliding window: the previous window's bytes are weighted by the fraction of the current window
+        // that has yet to pass.
         let rate = |direction: usize| {
             let earlier = u64::from(self.previous[direction]) * (WINDOW_MS - now_ms % WINDOW_MS) / WINDOW_MS;
             ((earlier + u64::from(self.current[direction])) * 1000).div_ceil(WINDOW_MS)

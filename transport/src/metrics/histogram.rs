@@ -21,7 +21,7 @@ impl Buckets {
     }
 }
 
-/// A distribution.
+/// The distribution of a measured value, in the form of a Prometheus histogram.
 #[derive(Clone, Debug)]
 pub struct Histogram {
     /// Upper bounds with cumulative counts. The last bound is infinite.

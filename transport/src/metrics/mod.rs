@@ -167,7 +167,7 @@ pub struct Snapshot {
     pub upgraded: u64,
     /// Upgrade requests answered 400, 405 or 426, refused handshakes of other framings, and invalid PROXY headers.
     pub refused_malformed: u64,
-    /// Connections refused because the source holds its share of unauthenticated connections.
+    /// Connections refused because their client address already had too many unauthenticated connections.
     pub refused_share: u64,
     /// Connections refused at a connection limit.
     pub refused_ceiling: u64,
@@ -175,7 +175,7 @@ pub struct Snapshot {
     pub refused_stopping: u64,
     /// Connections closed because the request or handshake was not complete in time.
     pub head_deadline: u64,
-    /// HTTP requests that were neither upgraded nor counted as refused above, including bulk transfers.
+    /// HTTP requests that were neither upgraded nor counted in one of the `refused_` fields, including bulk transfers.
     pub http_answers: u64,
     /// TLS handshakes completed.
     pub tls_handshakes: u64,
@@ -191,13 +191,14 @@ pub struct Snapshot {
     pub messages_in: u64,
     /// Messages the engine queued.
     pub messages_out: u64,
-    /// MEDIA frames shed for one recipient, because its lane was full or they were too old.
+    /// MEDIA frames that were dropped for a recipient, because its media queue was full or they were too old.
     pub media_shed: u64,
     /// Bytes of queued messages that were copied on their way to a socket instead of being written in place.
     pub copied_bytes: u64,
     /// Connections moved to another shard.
     pub migrated: u64,
-    /// Connections ended by the engine, as dead or at shutdown, by reason ([`CLOSE_REASON_LABELS`]).
+    /// Connections that were ended by the engine, for a dead peer or at shutdown, counted by reason
+    /// ([`CLOSE_REASON_LABELS`]).
     pub closed: [u64; CLOSE_REASONS],
     /// Connections lost to a reset or a socket error.
     pub peer_lost: u64,
@@ -209,9 +210,9 @@ pub struct Snapshot {
     pub turns: u64,
     /// Gauge: buffers of the pools that bytes are received into (io_uring).
     pub receive_slots: u64,
-    /// Times that a buffer got new memory because a message still referenced the old.
+    /// How often a receive buffer had to be allocated anew, because a message still referenced its old memory.
     pub receive_slots_renewed: u64,
-    /// Receives that were restarted because the pool was empty.
+    /// Receives that were restarted because no receive buffer was free.
     pub receive_starved: u64,
     /// Turns that connections in their handshake spent waiting behind other handshakes.
     pub deferred_fresh: u64,

@@ -1,4 +1,5 @@
-//! Marks the fields of a log line that the program's scrubber must leave alone.
+//! Marks the fields of a log line that are safe to print, so that the program's log scrubber, which redacts sensitive
+//! text, leaves them unchanged.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -8,7 +9,7 @@ thread_local! {
     static SAFE: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
-/// A field the scrubber must leave alone: `info!(listen = %Safe(address))`.
+/// A log field that the program's log scrubber must not redact: `info!(listen = %Safe(address))`.
 pub struct Safe<T>(pub T);
 
 impl<T: fmt::Display> fmt::Display for Safe<T> {
@@ -16,7 +17,8 @@ impl<T: fmt::Display> fmt::Display for Safe<T> {
         let text = self.0.to_string();
         f.write_str(&text)?;
         SAFE.with_borrow_mut(|safe| {
-            // Without a scrubber nobody takes the texts, so the list must not grow for ever.
+            // In a program without a log scrubber, nobody calls `take_safe_texts`. Drop the oldest text so that the
+            // list stays bounded.
             if safe.len() == TEXTS_MAX {
                 safe.remove(0);
             }
