@@ -71,7 +71,8 @@ impl<D: Driver> ShardIo<D> {
 }
 
 impl<D: Driver> Turn<D> {
-    /// The time from which sockets are accepted. `None` on a node that has yet to join its cluster.
+    /// The monotonic time from which new sockets may be accepted; it is in the future during the back-off after an
+    /// error. `None` on a node that has yet to join its cluster.
     pub(crate) fn accepts_from_ms(&self) -> Option<u64> {
         let has_joined = self.cluster.as_ref().is_none_or(|cluster| cluster.has_joined);
         has_joined.then_some(self.accept_from_ms)
@@ -239,8 +240,8 @@ impl<D: Driver> Turn<D> {
                 permit,
             } => {
                 conn.permit = permit.or(conn.permit.take());
-                // Released only after the connection permit was taken: counting a socket twice for a moment cannot exceed
-                // a limit.
+                // The half-open permit is released only after the connection permit was taken. The socket is thus
+                // counted twice for a moment but never left uncounted, so no limit can be exceeded.
                 conn.half_open = None;
                 conn.phase = Phase::Open;
                 conn.reporting.facts.protocol = Some(protocol);

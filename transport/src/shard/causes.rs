@@ -1,7 +1,8 @@
 //! Reports why a connection ends, and why its requests are refused, to the [`CauseLog`](crate::metrics::causes::CauseLog).
 //!
 //! Every connection's end is reported once. The first cause counts, because what follows it, such as a reset while the
-//! last frames are written, is only a consequence. A refusal that ends the connection is one event, and not two.
+//! last frames are written, is only a consequence. If a refused request ends the connection, only the refusal is
+//! reported.
 
 use super::connection::{Conn, Phase};
 use super::io::ShardIo;
@@ -11,7 +12,8 @@ use crate::metrics::causes::ConnFacts;
 use drover_engine::core::ConnId;
 use drover_engine::internal::{Cause, ConnPhase, RefusedRequest};
 
-/// What has been reported of one connection, and what a report may say.
+/// The state for reporting why one connection ends: the details that identify it in reports, and what has been reported
+/// already.
 #[derive(Default)]
 pub(crate) struct Reporting {
     pub(crate) facts: ConnFacts,
@@ -100,7 +102,8 @@ impl<D: Driver> ShardIo<D> {
         }
     }
 
-    /// Reports a refused request, unless it only follows from the connection's end.
+    /// Reports a refused request. Once the connection's end has been reported, refusals are mere consequences and are
+    /// ignored.
     #[cold]
     pub(crate) fn report_refusal(&mut self, id: ConnId, request: RefusedRequest) {
         let Some(conn) = self.conns.get_mut(id).filter(|conn| !conn.reporting.has_ended) else {

@@ -1,5 +1,6 @@
-//! Connects the shard loop to multiplexers: passes their events to connections, and the connections' output to their
-//! channels.
+//! Connects the shard loop to *multiplexers*: front ends, such as QUIC, that carry many connections over sockets of
+//! their own. Each connection has a *channel* there in place of a socket. This module passes the multiplexers' events
+//! to the connections, and the connections' output to their channels.
 
 use super::io::ShardIo;
 use super::sockets::{Channel, Socket};
@@ -54,7 +55,8 @@ impl<D: Driver> Turn<D> {
             Input::Alive => conn.liveness.on_receive(now.mono_ms),
             Input::Activity if is_open => _ = self.deliver(id, ClientEvent::Activity),
             Input::Progress if is_open => _ = self.deliver(id, ClientEvent::Progress),
-            // A protocol answers a violation like a message of the wrong kind.
+            // Report the violation as a text message, so that the protocol answers it as it does any message of the
+            // wrong kind.
             Input::Violation if is_open => {
                 self.io.report_end(id, Cause::QuicMappingViolated);
                 self.deliver(id, ClientEvent::Text);
@@ -72,7 +74,8 @@ impl<D: Driver> Turn<D> {
 }
 
 impl<D: Driver> ShardIo<D> {
-    /// The channel of an open connection, if it has one and its peer is not gone.
+    /// The multiplexer channel that carries this connection. `None` if it uses a stream socket, is not open, or its
+    /// peer is gone.
     #[inline]
     pub(crate) fn channel(&self, id: ConnId) -> Option<Channel> {
         let conn = self.conns.get(id)?;

@@ -18,8 +18,9 @@ use std::io::IoSlice;
 use std::mem;
 
 impl<D: Driver> ShardIo<D> {
-    /// The peer is gone, but what it has sent may still be unread. Until that has been handled, the connection stays open
-    /// and its output is discarded, so that the engine never waits for room. Nothing is reported as written.
+    /// Marks a connection whose peer is gone. What the peer has sent may still be unread, so the connection stays open
+    /// until that input has been handled. Meanwhile its output is discarded, so that the engine never waits for room in
+    /// the outbox, but the engine is never told that the output was written.
     pub(crate) fn lose(&mut self, id: ConnId) {
         let Some(conn) = self.conns.get_mut(id) else {
             return;
@@ -90,7 +91,7 @@ impl<D: Driver> ShardIo<D> {
         self.finish_closing(id);
     }
 
-    /// [`Self::end`] for a connection that has begun to close, and was given its cause then.
+    /// Like [`Self::end`], for a connection whose cause was already reported when it began to close.
     pub(crate) fn finish_closing(&mut self, id: ConnId) {
         if let Some(conn) = self.remove(id) {
             debug_assert!(conn.reporting.has_ended, "a connection ends without a cause");
@@ -165,7 +166,8 @@ impl<D: Driver> ShardIo<D> {
         conn.account.backlogged = false;
 
         if conn.unsent_limit.take().is_some() {
-            // The last frames and the end of TLS must not be refused for a few unsent bytes.
+            // Lift the limit on unsent bytes that MEDIA needed, so that the socket does not refuse the last frames and
+            // TLS's `close_notify`.
             self.sockets.allow_unsent(conn.socket);
             conn.blocked = false;
         }

@@ -19,19 +19,21 @@ use std::any::Any;
 use std::mem;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-/// What the membership and the links post to a shard.
+/// What the cluster's membership and the links to other nodes post to a shard.
 pub(crate) enum ClusterEvent {
-    /// A new view. The shard answers once it is settled.
+    /// A new view of which node owns each slot. The shard answers once nothing is left of the realms that the view
+    /// makes it stop.
     View(Arc<View>, Arc<Answers>),
-    /// See [`Host::renew`]. It shares the mailbox with the views, so that a new lease never revives an old view.
+    /// The node's lease now lasts until this time on the boot clock; see [`Host::renew`]. Renewals pass through the
+    /// same mailbox as views and so stay in order with them: a new lease never makes a shard serve an outdated view.
     Renew(u64),
-    /// The shard answers with its busy slots.
+    /// Asks for the slots that are in use on this shard, for example because one of their realms has a connection.
     Survey(Arc<Answers>),
-    /// The shard answers with its slots that have a call.
+    /// Asks for the slots in which a realm on this shard has a voice or video call.
     Calls(Arc<Answers>),
-    /// A message for the shard's forwarder.
+    /// A message for the shard's forwarder, which carries connections and requests to other nodes.
     Forwarder(Box<dyn Any + Send>),
-    /// A protocol has called another node, but this node has no links.
+    /// A protocol has sent a request to another node, but this node has no links. The request with this ticket fails.
     Unreachable(Ticket),
 }
 
@@ -118,17 +120,18 @@ impl Host for ShardsHost {
 pub(crate) struct ClusterState {
     view: Arc<View>,
     until_boot_ms: u64,
-    /// When the lease lapses, on the monotonic clock. `None` if it has.
+    /// When the node's lease runs out, on the monotonic clock. `None` if it has already run out.
     pub(crate) lapse_ms: Option<u64>,
     /// Set once the node has had a lease. Until then, new sockets wait in the listeners' backlog instead of being answered
     /// with errors.
     pub(crate) has_joined: bool,
-    /// Views that wait for this shard to settle.
+    /// The pending answers to new views. Each is given once nothing is left on this shard of the realms that it had to
+    /// stop.
     unsettled: Vec<Arc<Answers>>,
 }
 
 impl ClusterState {
-    /// A node that has not joined yet: it has lapsed, and every slot is free.
+    /// The state of a node that has not joined its cluster yet: it has no lease, and no slot has an owner.
     pub(crate) fn new() -> Box<Self> {
         let free = Tenure {
             node: None,
@@ -156,7 +159,7 @@ impl ClusterState {
 }
 
 impl<D: Driver> Turn<D> {
-    /// Tells the protocols the current placement.
+    /// Tells the protocols which node owns each slot, and whether this node's lease is valid.
     pub(crate) fn place(&mut self) {
         if let Some(cluster) = &self.cluster {
             let placement = Placement::new(cluster.view.clone(), cluster.lapse_ms.is_none());
@@ -179,7 +182,8 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Whether a call or connection for this slot may reach the protocols. `None` stands for the node itself.
+    /// Whether this node owns `slot`, so that another node's request or forwarded connection for it may reach the
+    /// protocols. `None` stands for a request to the node itself, which is always served.
     pub(crate) fn serves(&self, slot: Option<Slot>) -> bool {
         let Some(slot) = slot else { return true };
         let Some(cluster) = &self.cluster else {
@@ -198,7 +202,8 @@ impl<D: Driver> Turn<D> {
 
                 if self.io.refuses_clients {
                     self.run_deferred();
-                    // Only clients of this node hold a permit.
+                    // Tell this node's own clients to reconnect. They are the connections with a permit: one that
+                    // another node has forwarded here has its permit on that node.
                     self.strand_all(|conn| conn.permit.is_some());
                 }
             }
@@ -219,7 +224,8 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Answers the views that waited, if nothing is left of a stopped realm. Called at the end of a turn.
+    /// Answers the pending views once nothing is left on this shard of the realms that they made it stop. Called at the
+    /// end of a turn.
     #[inline]
     pub(crate) fn report_settled(&mut self) {
         if let Some(cluster) = &mut self.cluster

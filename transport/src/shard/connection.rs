@@ -57,9 +57,11 @@ pub(crate) struct Conn<S> {
     pub(crate) outbox: Outbox,
     pub(crate) framer: Framer,
     pub(crate) tls: Option<Box<TlsSession>>,
-    /// The socket's place under the half-open limit, held until the handshake completes or the connection closes.
+    /// The socket's permit from the limit on half-open sockets, held until the handshake completes or the connection
+    /// closes.
     pub(crate) half_open: Option<HalfOpenPermit>,
-    /// The connection's place under a connection limit. One that another node has forwarded has its permit there.
+    /// The connection's permit from a connection limit. A connection that another node has forwarded here has none,
+    /// because it holds its permit on that node.
     pub(crate) permit: Option<Permit>,
     pub(crate) phase: Phase,
     /// The peer has shut down its write side. This takes effect once all its input has been handled.
@@ -91,8 +93,8 @@ pub(crate) struct Conn<S> {
     pub(crate) authenticated: bool,
     /// Another node serves the connection, through the shard's forwarder.
     pub(crate) forwarded: bool,
-    /// The connection's part of the total that
-    /// [`ShardIo::count_preauth_bytes`](crate::shard::io::ShardIo::count_preauth_bytes) keeps.
+    /// The bytes that this connection contributes to the shard's total of input buffered before authentication. See
+    /// [`ShardIo::count_preauth_bytes`](crate::shard::io::ShardIo::count_preauth_bytes).
     pub(crate) preauth_bytes: usize,
     pub(crate) reporting: Reporting,
 }
@@ -136,7 +138,8 @@ impl<S> Conn<S> {
         }
     }
 
-    /// What carries the connection, if its client is connected to this node.
+    /// Describes the transport by which the client is connected. It is meaningful only if the client is connected to
+    /// this node, and not forwarded from another.
     pub(crate) fn client(&self) -> Client {
         Client {
             is_channel: matches!(self.socket, Socket::Channel(_)),
@@ -154,7 +157,7 @@ impl<S> Conn<S> {
         matches!(self.phase, Phase::Closing | Phase::Lingering)
     }
 
-    /// Whether its input should be handled now.
+    /// Whether the connection's input should be handled now.
     pub(crate) fn accepts_input(&self) -> bool {
         match self.phase {
             Phase::Open => !self.paused,
@@ -163,7 +166,7 @@ impl<S> Conn<S> {
         }
     }
 
-    /// The cost of the queued output, roughly its size in bytes.
+    /// The size of the queued output as the outbox counts it: the payload bytes plus a fixed overhead for each message.
     pub(crate) fn queued(&self) -> usize {
         drover_engine::core::outbox::COST_MAX - self.outbox.room().cost
     }
@@ -174,7 +177,8 @@ impl<S> Conn<S> {
             return usize::MAX;
         };
 
-        // The pongs of a paused connection are not read, and the engine may be waiting for its output to leave.
+        // Do not wait for the peer to confirm earlier output while the connection is paused. Its pongs are not read
+        // then, and the engine may be waiting for the output to leave.
         if self.paused {
             return limit.portion_bytes();
         }
@@ -185,7 +189,8 @@ impl<S> Conn<S> {
         }
     }
 
-    /// Whether the connection's output waits until the peer confirms what it was sent.
+    /// Whether the connection's output is held back until the peer's pong confirms that earlier output has arrived.
+    /// This happens only to connections that carry MEDIA.
     pub(crate) fn awaits_confirmation(&self) -> bool {
         self.portion_bytes() == 0
     }
@@ -198,7 +203,8 @@ impl<S> Conn<S> {
         }
     }
 
-    /// In a call over WebSocket, puts a numbered ping ahead of the next write if one is due.
+    /// On a WebSocket that carries MEDIA, puts a numbered ping ahead of the next write if one is due. Its pong confirms
+    /// that the bytes before the ping have arrived.
     #[inline]
     pub(crate) fn ask_for_confirmation(&mut self, now_ms: u64) {
         if let Some(limit) = &mut self.unsent_limit

@@ -197,7 +197,8 @@ impl<D: Driver> Effects for ShardIo<D> {
     fn ping(&mut self, id: ConnId) {
         self.watch_backlog(id);
 
-        // A channel's ping does not pass through the outbox, and its answer is taken as a receipt for what is queued there.
+        // A ping on a multiplexer's channel bypasses the outbox, yet its answer is taken as proof that the peer has
+        // read everything queued before it. So flush the outbox first.
         if self.channel(id).is_some() {
             self.flush(id);
         }
@@ -259,7 +260,7 @@ impl<D: Driver> Effects for ShardIo<D> {
     fn forward(&mut self, id: ConnId, to: Destination, session: Bytes) {
         let Some(conn) = self.open(id) else { return };
 
-        // No further message may reach the protocol here.
+        // Pause the connection, so that no further message reaches the protocol on this node.
         let is_paused = mem::replace(&mut conn.paused, true);
         let socket = conn.socket;
         self.sockets.pause(socket);

@@ -30,7 +30,8 @@ impl<D: Driver> ShardIo<D> {
         self.flush_each(&mut flushes);
     }
 
-    /// Flushes every connection that is marked dirty, or queues it among the [large outputs](super::output).
+    /// Flushes every connection that is marked dirty. One with a [large output](super::output) is queued to be written
+    /// in turn with the others instead.
     pub(crate) fn flush_dirty(&mut self) {
         let mut flushes = mem::take(&mut self.flushes);
         let mut dirty = mem::take(&mut self.dirty);
@@ -126,7 +127,8 @@ impl<D: Driver> ShardIo<D> {
             if flush.bytes_left > 0 {
                 return false;
             }
-            // The rest waits for a later turn. It says nothing about the reader, so it is not counted as a backlog.
+            // The flush has used up its byte budget, and the rest waits for a later turn. That does not mean that the
+            // peer reads slowly, so the rest is not counted as a backlog.
             self.note_flush(flush.id, flush.has_written);
             self.mark_dirty(flush.id);
             return true;

@@ -1,9 +1,9 @@
-//! Connects the shard loop to other nodes: a forwarded connection's events go to the [`Forwarder`] instead of its
-//! protocol, and calls pass in both directions.
+//! Connects the shard loop to other nodes. A forwarded connection's events go to the [`Forwarder`] instead of its
+//! protocol, and *calls* (requests from a protocol on one node to another node) pass in both directions.
 //!
-//! This node plays both parts: it forwards its own clients to the owners of their realms, and serves connections that
-//! *join* from other nodes, if it owns their slot and is not stopping. A connection that cannot be forwarded, or whose
-//! owner is gone, is *stranded*: its client is told to try again, and it is closed.
+//! A node has two roles. It forwards its own clients to the nodes that own their realms. It also serves connections
+//! that *join* from other nodes, if it owns their slot and is not stopping. A connection that cannot be forwarded, or
+//! whose owning node is gone, is *stranded*: its client is told to try again, and it is closed.
 //!
 //! [`Forwarder`]: crate::front_end::forwarder::Forwarder
 
@@ -29,7 +29,8 @@ use std::any::Any;
 use std::mem;
 use std::time::{Duration, Instant};
 
-/// An effect that concerns another node. The loop carries it out when the protocol's call has returned.
+/// An effect that concerns another node. It is queued, and the loop carries it out after the protocol's handler has
+/// returned.
 pub(crate) enum PeerEffect {
     Forward {
         conn: ConnId,
@@ -53,7 +54,8 @@ impl PeerEffect {
 }
 
 impl<D: Driver> Turn<D> {
-    /// Reports an event to the connection's protocol, here or on its owner.
+    /// Reports an event to the connection's protocol: on this shard, or on the node that owns its realm if the
+    /// connection is forwarded.
     #[inline(always)]
     pub(crate) fn deliver(&mut self, conn: ConnId, event: ClientEvent) -> Flow {
         let now = self.io.now;
@@ -84,7 +86,8 @@ impl<D: Driver> Turn<D> {
         Flow::Continue
     }
 
-    /// Gives an effect to the forwarder. On a node without one, connections are stranded and calls fail.
+    /// Gives an effect to the forwarder. On a node without a forwarder, a connection that was to be forwarded is closed
+    /// with the advice to try again, and a request to another node fails.
     pub(crate) fn apply_peer_effect(&mut self, effect: PeerEffect) {
         match (effect, &mut self.forwarder) {
             (
@@ -120,7 +123,8 @@ impl<D: Driver> Turn<D> {
             (PeerEffect::Forward { conn, .. }, _) => self.strand(conn, Cause::OwnerUnreachable),
             (PeerEffect::Call(ticket, to, request), Some(forwarder)) => forwarder.call(ticket, to, request),
             (PeerEffect::Call(ticket, ..), None) => {
-                // Through the mailbox, so that a protocol that calls again at once cannot hold up the turn.
+                // Report the failure through the mailbox and not directly, so that a protocol that retries at once
+                // cannot keep the turn from ending.
                 self.mailbox
                     .post(ShardEvent::Cluster(ClusterEvent::Unreachable(ticket)));
             }
@@ -156,7 +160,8 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Lets the forwarder report what the sockets have taken, and send this turn's batch.
+    /// Tells the forwarder which forwarded connections were flushed, so that it can report their progress to the nodes
+    /// that serve them. Then has it send what it has collected in this turn.
     #[inline]
     pub(crate) fn flush_forwarder(&mut self) {
         let Some(forwarder) = &mut self.forwarder else {
@@ -191,7 +196,8 @@ impl<D: Driver> Turn<D> {
             .internal_close(id, CloseHow::Restart, CloseReason::Shutdown, cause);
     }
 
-    /// Strands the connections that `is_chosen` selects, because this shard takes no more clients.
+    /// Closes the connections that `is_chosen` selects and tells their clients to try again, because this shard takes
+    /// no more clients.
     pub(crate) fn strand_all(&mut self, is_chosen: impl Fn(&Conn<D::Socket>) -> bool) {
         for id in self.io.conns.ids() {
             if self.io.conns.get(id).is_some_and(&is_chosen) {
@@ -236,7 +242,8 @@ impl<D: Driver> Clients for ShardIo<D> {
 
     fn offer(&mut self, id: ConnId, stream: StreamNumber, lane: Lane, out: &Outbound) -> bool {
         if self.conns.get(id).is_some_and(|conn| conn.lost) {
-            // The message is discarded. The flush lets the owner send more.
+            // The peer is gone, so the message is discarded. The connection is still flushed, because that lets the
+            // node which serves it send more.
             self.mark_dirty(id);
             return true;
         }

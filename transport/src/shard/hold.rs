@@ -13,36 +13,40 @@ use std::mem;
 /// The interval over which the rate of outgoing frames is measured. It is long enough that one key frame for a large call
 /// does not count as load.
 const WINDOW_MS: u64 = 100;
-/// Frames held for one recipient. More would save little, and each keeps a read buffer alive.
+/// The most frames that are held back for one recipient. More would save little, and each keeps a read buffer alive.
 ///
 /// The limit is per recipient, so one call cannot use up another's room.
 const FRAMES_MAX: usize = 8;
-/// Recipients that are released before the shard reads input again. The frames that arrive during a long turn get one
-/// deadline, which makes another long turn; without a limit, a busy shard's turns grow to several milliseconds.
+/// The most recipients whose held frames are sent in one turn, unless the frames are overdue. All frames that arrive
+/// during a long turn get the same deadline, so sending them at once would make another long turn. Without this limit,
+/// a busy shard's turns grow to several milliseconds.
 const RELEASES_MAX: usize = 64;
 /// The most that [`RELEASES_MAX`] may delay a frame, so that turns which are long for other reasons cannot starve calls.
 const OVERDUE_MS: u64 = 4;
 
-/// The frames that one shard holds. Times are monotonic milliseconds.
+/// The MEDIA frames that one shard holds back, so that several for one recipient leave in one write. Times are
+/// monotonic milliseconds.
 pub(crate) struct MediaHold {
     /// The longest time for which a frame is held.
     budget_ms: u64,
-    /// The rate of outgoing frames from which the shard counts as loaded.
+    /// The rate of outgoing frames from which the shard counts as loaded. Frames are held only while it is loaded.
     from_per_s: u64,
     window_began_ms: u64,
     window_frames: u64,
     is_loaded: bool,
     /// The connections that were recently sent frames under load.
     recipients: HashMap<ConnId, Recipient>,
-    /// When each recipient's frames are due, earliest first. An entry stays if its frames leave early.
+    /// When each recipient's held frames are due, earliest first. An entry is not removed if its frames are sent early,
+    /// so it may be stale.
     deadlines: VecDeque<(u64, ConnId)>,
 }
 
 #[derive(Default)]
 struct Recipient {
     last_frame_ms: Option<u64>,
-    /// Frames for this recipient are held only until this time, which advances whenever two come within one budget. In a call
-    /// of two they never do, and waiting would gain nothing.
+    /// Frames for this recipient are held only until this time, which is extended whenever two frames arrive within
+    /// `budget_ms` of each other. In a call with two participants they never do, and holding a frame would gain
+    /// nothing.
     gains_until_ms: u64,
     due_ms: u64,
     frames: Vec<Bytes>,
@@ -62,7 +66,8 @@ impl MediaHold {
         }
     }
 
-    /// Returns whether the frame is held. If not, the caller sends those of [`Self::take`], and then this one.
+    /// Offers a frame for recipient `id`, and returns whether it is held. If not, the caller must first send the frames
+    /// that [`Self::take`] returns, and then this one.
     pub(crate) fn offer(&mut self, id: ConnId, frame: &Bytes, now_ms: u64) -> bool {
         self.count(now_ms);
         if !self.is_loaded || self.budget_ms == 0 {
@@ -92,7 +97,7 @@ impl MediaHold {
         let elapsed_ms = now_ms - self.window_began_ms;
         if elapsed_ms >= WINDOW_MS {
             let per_s = mem::take(&mut self.window_frames) * 1_000 / elapsed_ms;
-            // A loaded shard stays so down to three quarters of the rate.
+            // Hysteresis: a loaded shard counts as loaded until the rate falls below three quarters of `from_per_s`.
             let quarters = if self.is_loaded { 3 } else { 4 };
             self.is_loaded = per_s >= self.from_per_s / 4 * quarters;
 
@@ -119,7 +124,8 @@ impl MediaHold {
         self.deadlines.front().map(|(due_ms, _)| *due_ms)
     }
 
-    /// Takes the frames of one recipient whose budget is spent. `released` recipients were taken before in this turn.
+    /// Takes the frames of one recipient whose deadline has passed. `released` is the number of recipients already
+    /// taken in this turn; from [`RELEASES_MAX`] on, only frames that are [`OVERDUE_MS`] late are taken.
     pub(crate) fn take_due(&mut self, now_ms: u64, released: usize) -> Option<(ConnId, Vec<Bytes>)> {
         let due_by_ms = if released < RELEASES_MAX {
             now_ms

@@ -23,7 +23,8 @@ const DISCARD_BEFORE_UPGRADE_BYTES_MAX: usize = 16 << 10;
 /// The most bytes that are read and discarded from a closing connection, so that its peer can read the reason instead of a
 /// reset. A peer that sends more is not reading.
 const DISCARD_AFTER_UPGRADE_BYTES_MAX: usize = 2 << 20;
-/// The fewest messages of one read that the engine is shown ahead, so that it can hash them together in SIMD lanes.
+/// If a read holds at least this many messages, the engine gets a preview of them before they are handled one by one,
+/// so that it can hash them together with SIMD.
 const PREVIEWED_MIN: usize = 4;
 const PREVIEWED_MAX: usize = drover_wire::weald::envelope_hashes::LANES;
 
@@ -32,7 +33,7 @@ const PREVIEWED_MAX: usize = drover_wire::weald::envelope_hashes::LANES;
 enum Plaintext {
     /// It has just been received or decrypted.
     New,
-    /// It is the connection's own buffer, so a remainder can be put back without a copy.
+    /// The plaintext was taken from the connection's own buffer, so a remainder can be put back without a copy.
     Buffered,
 }
 
@@ -47,7 +48,8 @@ impl<D: Driver> Turn<D> {
         self.input(id, data);
     }
 
-    /// Handles the bytes now if the connection's share of this turn allows that, and otherwise buffers them.
+    /// Handles received bytes now if the connection's share (its allowance of work in this turn) permits, and otherwise
+    /// buffers them.
     fn input(&mut self, id: ConnId, mut data: BytesMut) {
         let turn = self.io.metrics.turns.get();
         let Some(conn) = self.io.conns.get_mut(id) else {
@@ -93,7 +95,8 @@ impl<D: Driver> Turn<D> {
             }
         }
 
-        // The rest of a long message is read only when its fair queue gets to the connection.
+        // In the middle of a long message, pause the socket. The rest is read only when the connection's turn comes in
+        // the queue of `Class::Long`.
         if let Some(conn) = self.io.conns.get_mut(id)
             && conn.is_open()
             && !conn.paused
@@ -169,7 +172,8 @@ impl<D: Driver> Turn<D> {
         self.apply_flow(id, Flow::Pause);
     }
 
-    /// Gives a connection its share of this turn, or queues it.
+    /// Handles a connection's pending input, up to its allowance for this turn. A connection that is expensive to serve
+    /// is put in the fair queue of its class instead.
     pub(crate) fn serve(&mut self, id: ConnId) {
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
@@ -186,7 +190,8 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Serves one fair queue within its time budget. Answers that slow connections wait for come before their input.
+    /// Serves the fair queue of one class within its time budget. For `Class::Slow`, the engine first computes its
+    /// pending expensive answers, and the connections' new input gets the time that is left.
     pub(crate) fn serve_queue(&mut self, class: Class) {
         let answering = |turn: &Self| class == Class::Slow && turn.shard.is_answering();
         let has_answers = answering(self);
@@ -213,7 +218,8 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Gives a connection its share of this turn: handles its backlog, or lets its socket be read again.
+    /// Gives a connection its allowance of work for this turn: handles its buffered input, or lets its socket be read
+    /// again.
     fn share(&mut self, id: ConnId) {
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
@@ -226,7 +232,8 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Runs `work` and charges it to the connection's share of this turn.
+    /// Runs `work`, and counts the frames that it handles and the time that it takes against the connection's allowance
+    /// for this turn.
     fn charged(&mut self, id: ConnId, work: impl FnOnce(&mut Self)) {
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
@@ -258,7 +265,8 @@ impl<D: Driver> Turn<D> {
             conn.paused = true;
             self.io.sockets.pause(conn.socket);
 
-            // If the protocol has just forwarded the connection, the pause holds on the owner.
+            // If the protocol has just asked to forward the connection, record the pause in that effect, so that the
+            // connection starts out paused on the node that will serve it.
             if let Some(is_paused) = self
                 .io
                 .peer_effects
@@ -304,7 +312,8 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Closes with the framing's status for the failure, unless its protocol answers an oversized message with a close of its own.
+    /// Closes a connection whose input broke the framing's rules or was too large. The close carries the framing's
+    /// status for that failure, unless the protocol answers an oversized message with a close of its own.
     fn framing_failed(&mut self, id: ConnId, failure: Failure) {
         if let Some(forwarder) = self.forwarder.as_mut().filter(|forwarder| forwarder.has(id)) {
             forwarder.failed(id, failure);
@@ -330,13 +339,15 @@ impl<D: Driver> Turn<D> {
             Some(channel) if self.io.sockets.of(channel).fail(channel.id, failure) => {
                 self.io.close_after_flush(id, None, cause);
             }
-            // Other channels close gracefully, so outstanding replies are sent first.
+            // The multiplexer has not ended the channel for this failure. Close it gracefully, so that outstanding
+            // replies are sent first.
             Some(_) => self.left(id),
             None => self.io.fail(id, failure, cause),
         }
     }
 
-    /// Handles an item that arrived as a datagram. It counts towards the same share as the connection's stream.
+    /// Handles an item that arrived as a datagram. It counts against the same per-turn allowance as the input on the
+    /// connection's stream.
     pub(crate) fn out_of_band(&mut self, id: ConnId, item: Item) {
         if let Item::Message(message) = &item {
             let bytes = message.payload().len();
@@ -408,9 +419,10 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Handles plaintext: first the handshake, then each message, until the connection pauses or has used its share.
+    /// Handles plaintext: first the handshake, then each message, until the connection pauses or has used its allowance
+    /// for this turn.
     fn messages(&mut self, id: ConnId, mut data: BytesMut, origin: Plaintext) {
-        // The number of messages at the front of `data` that a preview has covered.
+        // The number of messages at the front of `data` that were already considered for a preview to the engine.
         let mut previewed = 0_usize;
         loop {
             let Some(conn) = self.io.conns.get_mut(id) else {
@@ -482,7 +494,8 @@ impl<D: Driver> Turn<D> {
                 Item::Pong => {
                     if let Some(number) = conn.framer.take_pong_number() {
                         self.io.confirm_media(id, number);
-                        // A numbered ping overtakes the queued messages, so its pong is no receipt for them.
+                        // A numbered ping overtakes the queued messages, so its pong does not prove that the peer has
+                        // read them. It is reported only as progress.
                         self.deliver(id, ClientEvent::Progress);
                     } else if !std::mem::take(&mut conn.liveness.own_ping) {
                         self.deliver(id, ClientEvent::Activity);

@@ -11,7 +11,7 @@ use drover_engine::internal::Cause;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// Meters that are ranked in one turn. Each takes a few nanoseconds.
+/// The most connections whose traffic meters are ranked in one turn. Each takes a few nanoseconds.
 const SLICE_METERS: usize = if cfg!(test) { 2 } else { 16_384 };
 
 /// A request from the operator.
@@ -21,13 +21,13 @@ pub(crate) enum Inspection {
     Close(ConnId, Vec<Protocol>, Box<dyn FnOnce(bool) + Send>),
 }
 
-/// A query and its progress.
+/// A query for the shard's highest-ranking connections, and its progress, since answering it may take several turns.
 pub(crate) struct Rank {
     query: ConnectionQuery,
     reply: Box<dyn FnOnce(ConnectionPage) + Send>,
     next_index: usize,
     total: u64,
-    /// The best figures so far with their indexes, the lowest on top.
+    /// The highest figures so far, each with its connection's index. The lowest of them is on top of the heap.
     best: BinaryHeap<Reverse<(u64, u32)>>,
 }
 
@@ -77,7 +77,7 @@ impl<D: Driver> Turn<D> {
     #[inline]
     fn meter(&self, index: u32, protocols: &[Protocol]) -> Option<&Meter> {
         let meter = self.io.meters.0.get(index as usize)?;
-        // The shard finds the protocol by the index alone.
+        // `speaks` looks only at the index, so any generation will do.
         let protocol = self.shard.speaks(ConnId {
             slot: index,
             generation: 0,

@@ -22,10 +22,12 @@ use std::sync::Arc;
 /// Bytes of an incomplete message that an unauthenticated connection may buffer without being counted. Every useful
 /// message before AUTH is shorter: a CONNECT with 256 groups has 9 KiB.
 const PREAUTH_ALLOWANCE_BYTES: usize = 64 << 10;
-/// Limit on what all unauthenticated connections of a shard buffer beyond their allowance. A 1 MiB message is parsed
-/// before AUTH too, so that it gets the proper response, but not for hundreds of connections at once.
+/// The most bytes that all unauthenticated connections of a shard together may buffer beyond
+/// [`PREAUTH_ALLOWANCE_BYTES`] each. A 1 MiB message is parsed before AUTH too, so that it gets the proper response,
+/// but not for hundreds of connections at once.
 ///
-/// Only a connection beyond its allowance is closed at this limit, so it cannot keep a workspace's devices out.
+/// At this limit, only a connection that exceeds its own allowance is closed. Ordinary logins stay within the
+/// allowance, so reaching the limit cannot keep a workspace's devices out.
 const PREAUTH_BYTES_MAX: usize = 16 << 20;
 
 /// A shard's connections and queues. It implements the engine's `Effects` over real sockets and stores.
@@ -161,7 +163,8 @@ impl<D: Driver> ShardIo<D> {
         self.conns.get_mut(id).filter(|conn| conn.is_open())
     }
 
-    /// The connection, if it is open and within its share of the outbound limit.
+    /// The connection, if it accepts new outgoing messages: it is open, and not throttled by the relay-wide limit on
+    /// queued bytes.
     pub(super) fn accepting(&mut self, id: ConnId) -> Option<&mut Conn<D::Socket>> {
         self.open(id).filter(|conn| !conn.usage.throttled)
     }

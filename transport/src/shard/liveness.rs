@@ -15,20 +15,23 @@ use std::mem;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-/// Connections that one shard probes at a time.
+/// The most connections that one shard pings at a time to find dead ones when a connection limit is reached.
 const PROBES_MAX: usize = 32;
-/// The connections that a shard examines to choose whom to probe, so that the choice takes no longer on a large shard.
+/// The most connections that a shard examines when it chooses which to probe, so that the choice takes no longer on a
+/// large shard.
 const PROBE_CANDIDATES_MAX: usize = 4096;
-/// Keep-alives are due only at so many moments in each ping interval, so that those of many connections share a turn.
+/// Keep-alive deadlines are rounded up to this many steps per ping interval, so that those of many connections fall
+/// into the same turn.
 const KEEP_ALIVE_STEPS: u64 = 256;
-/// Time to answer a probe.
+/// How long a peer has to answer a probe, which is a ping that tests whether it is alive, before it is dropped.
 const PROBE_MS: u64 = 2_500;
 /// A connection is probed at most this often, and not this soon after its socket was full.
 const PROBE_AGAIN_MS: u64 = 10_000;
 /// How often an authenticated connection's full socket is written to anyway. The kernel reports it writable only once a
 /// third of its buffer is free, which takes a slow reader longer than the protocols' timeouts.
 const RETRY_WRITE_MS: u64 = 500;
-/// The smallest backlog in the kernel that is watched. A smaller one delays a ping too little to be worth a system call.
+/// The fewest possibly unsent bytes in the kernel for which the send buffer is sampled while a ping waits behind them.
+/// Fewer bytes delay the ping too little to be worth a system call.
 const BACKLOG_BYTES_MIN: usize = 16 << 10;
 
 /// The times and flags that track whether a connection's peer is alive.
@@ -40,11 +43,11 @@ pub(crate) struct Liveness {
     written_ms: u64,
     /// The earliest time at which the connection may be probed.
     probe_from_ms: u64,
-    /// What the kernel held unsent at the last sample, plus what was written since.
+    /// The unsent bytes in the kernel's send buffer at the last sample, plus the bytes written since.
     unsent: usize,
     /// A [`Deadline::Backlog`] is pending.
     sampling: bool,
-    /// While a probe is unanswered: its deadline.
+    /// The time by which the peer must answer a probe. `None` if no probe is outstanding.
     probe_deadline_ms: Option<NonZeroU64>,
     /// A [`Deadline::Silence`] is pending for a TCP write.
     watching: bool,
@@ -52,7 +55,7 @@ pub(crate) struct Liveness {
     was_blocked: bool,
     /// A [`Deadline::RetryWrite`] is pending.
     retrying: bool,
-    /// The next pong answers a ping that the protocol did not ask for.
+    /// The next pong answers a ping of the transport's own, so it is not reported to the protocol as activity.
     pub(crate) own_ping: bool,
 }
 
@@ -109,20 +112,22 @@ impl<D: Driver> ShardIo<D> {
         }
     }
 
-    /// Has a waiting connection written to again, although nothing has reported room. See [`RETRY_WRITE_MS`].
+    /// Schedules another write to a connection whose output is waiting, although the socket has not been reported
+    /// writable. See [`RETRY_WRITE_MS`].
     pub(crate) fn retry_write(&mut self, id: ConnId) {
         let Some(conn) = self.conns.get_mut(id) else {
             return;
         };
         conn.liveness.retrying = false;
-        // The wait for a confirmation also ends by time, or by a pause of the input.
+        // A connection that carries MEDIA may be waiting for a pong to confirm its output. That wait also ends on a
+        // timeout, or when its input is paused, so try it again too.
         if mem::take(&mut conn.blocked) || (conn.unsent_limit.is_some() && conn.has_output()) {
             self.mark_dirty(id);
         }
     }
 
-    /// Starts to sample the kernel's backlog before a ping is sent. A slow reader cannot answer the ping while megabytes wait
-    /// ahead of it, so their draining counts as activity.
+    /// Starts to sample the unsent bytes in the kernel's send buffer, before a ping is sent. A slow reader cannot
+    /// answer the ping while megabytes wait ahead of it, so a shrinking buffer counts as activity.
     pub(crate) fn watch_backlog(&mut self, id: ConnId) {
         if self
             .conns
@@ -133,7 +138,8 @@ impl<D: Driver> ShardIo<D> {
         }
     }
 
-    /// Counts a backlog that has shrunk since the last sample as activity, and samples again until it is gone.
+    /// Samples the unsent bytes in the kernel's send buffer. If there are fewer than at the last sample, the peer
+    /// counts as active. Schedules another sample unless none are left.
     pub(crate) fn sample_backlog(&mut self, id: ConnId) {
         let Some(conn) = self.conns.get_mut(id) else {
             return;
@@ -306,7 +312,8 @@ impl<D: Driver> ShardIo<D> {
         }
     }
 
-    /// Drops the connection if it has not answered its probe, unless its input is paused or waits for a share.
+    /// Drops the connection if it has not answered its probe. It is spared if its input is paused or postponed, since
+    /// the answer may then be unread.
     pub(crate) fn probe_expired(&mut self, id: ConnId) {
         if let Some(conn) = self.conns.get(id)
             && conn

@@ -27,9 +27,9 @@ use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Capacity of the queue. Further events go to the overflow list.
+/// The capacity of the mailbox's queue. Further events go to the overflow list.
 ///
-/// Nothing is refused or lost here, so workspaces need no shares of it.
+/// No event is ever refused or lost, so the capacity need not be divided among workspaces.
 const EVENTS_MAX: usize = 1024;
 
 /// What can be posted to a shard.
@@ -44,7 +44,7 @@ pub(crate) enum ShardEvent {
     MigratingConn(Box<MigratingConn>),
     /// A message for the multiplexer with this index.
     Multiplexer(u8, Box<dyn Any + Send>),
-    /// From the membership or another node.
+    /// An event from the cluster's membership or from another node.
     Cluster(ClusterEvent),
     /// The operator asks about connections.
     Inspect(Box<Inspection>),

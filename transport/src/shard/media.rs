@@ -1,5 +1,6 @@
-//! The way of a MEDIA frame from the engine to its recipient's outbox or channel. Under load it first waits in the shard's
-//! [`MediaHold`](super::hold::MediaHold). Whatever else is sent to the recipient takes the held frames along, ahead of it.
+//! The path of a MEDIA frame from the engine to its recipient's outbox or channel. Under load the frame first waits in
+//! the shard's [`MediaHold`](super::hold::MediaHold). If anything else is sent to the recipient meanwhile, the held
+//! frames are sent too, ahead of it.
 
 use super::io::ShardIo;
 use super::sockets::Socket;
@@ -9,21 +10,23 @@ use bytes::Bytes;
 use drover_engine::ConnId;
 
 impl<D: Driver> ShardIo<D> {
-    /// Holds a MEDIA frame for an open connection, or queues it behind the frames that were held.
+    /// Sends a MEDIA frame to an open connection. Under load the frame may be held back briefly to share a write with
+    /// later ones. Otherwise it is queued now, behind any frames that were held.
     pub(crate) fn send_media(&mut self, id: ConnId, message: &Bytes) {
         let Some(conn) = self.conns.get(id).filter(|conn| conn.is_open()) else {
             return;
         };
         self.turn_media += 1;
 
-        // A client of another node has its permit there, and its frames are held there.
+        // A connection without a permit was forwarded by another node. That node holds its frames back, so this one
+        // does not.
         if conn.permit.is_none() || !self.hold.offer(id, message, self.now.mono_ms) {
             self.release_media(id);
             self.queue_media(id, message.clone());
         }
     }
 
-    /// Queues the frames that are held for a connection.
+    /// Stops holding back a connection's MEDIA frames, and queues them for writing.
     #[inline]
     pub(crate) fn release_media(&mut self, id: ConnId) {
         for message in self.hold.take(id) {
@@ -31,7 +34,7 @@ impl<D: Driver> ShardIo<D> {
         }
     }
 
-    /// Queues this turn's share of the frames whose budget is spent.
+    /// Queues the held MEDIA frames whose deadline has passed, for as many recipients as one turn may serve.
     pub(crate) fn release_due_media(&mut self) {
         let mut released = 0;
         while let Some((id, messages)) = self.hold.take_due(self.now.mono_ms, released) {
@@ -42,7 +45,8 @@ impl<D: Driver> ShardIo<D> {
         }
     }
 
-    /// Takes the pong to a numbered ping, which may let the connection's output go on.
+    /// Handles the pong to a numbered ping, which confirms that earlier output has arrived. If further output was
+    /// waiting for that, the connection is flushed again.
     pub(crate) fn confirm_media(&mut self, id: ConnId, number: u8) {
         let Some(conn) = self.conns.get_mut(id) else {
             return;
@@ -71,7 +75,8 @@ impl<D: Driver> ShardIo<D> {
             return;
         };
         if !conn.outbox.carries_media() {
-            // From its first frame on, the connection hands over little at a time: what has left cannot be dropped.
+            // From its first MEDIA frame on, the connection hands only a little output to the network at a time,
+            // because a frame that has been handed over can no longer be dropped when it grows stale.
             self.sockets.keep_unsent_short(conn.socket, self.now.mono_ms);
             if let Socket::Stream(_) = conn.socket {
                 conn.unsent_limit = Some(Box::new(UnsentLimit::new(self.now.mono_ms)));

@@ -8,12 +8,13 @@ use std::thread;
 /// Capacity of the job queue. With one thread and its running job, eight devices can redeem an invite at once, the last
 /// after about 150 ms. A hash takes about 20 ms and 19 MiB. When the queue is full, clients are told to retry.
 ///
-/// The engine gives the pool one code of each workspace at a time, so no workspace holds more of it than another.
+/// The engine submits only one invite code per workspace at a time, so no workspace can take more of the queue than
+/// another.
 const QUEUED_MAX: usize = 7;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// The pool. Its threads exit once this is dropped and the queue is empty.
+/// The thread pool that hashes invite codes. Its threads exit once this is dropped and the queue is empty.
 pub(crate) struct Offload {
     jobs: Sender<Job>,
 }

@@ -13,12 +13,14 @@ use crate::driver::Driver;
 use drover_engine::ConnId;
 use drover_storage::internal::shares::Shares;
 
-/// The largest output that is never postponed. It equals a connection's share of input.
+/// The most queued bytes with which a connection is always written at the end of the turn, without waiting in the queue
+/// of large outputs. It equals the input bytes that a connection may have handled per turn.
 const SMALL_BYTES_MAX: usize = 64 << 10;
-/// A turn begins no further large write after this many bytes, and no write is longer. Writing them takes some 300 µs.
+/// The budget for large outputs: a turn begins no further large write after this many bytes, and no single write is
+/// longer. Writing this much takes some 300 µs.
 const TURN_BYTES: usize = 512 << 10;
 
-/// The connections of a shard whose large output waits.
+/// The connections of a shard that have much output queued, and wait for their turn to write it.
 #[derive(Default)]
 pub(crate) struct LargeOutputs {
     /// The connections that were postponed in this turn, whose tenants have yet to be looked up.
@@ -27,7 +29,8 @@ pub(crate) struct LargeOutputs {
 }
 
 impl LargeOutputs {
-    /// Queues the connection if its output is large. Returns whether it waits here now.
+    /// Puts the connection in the queue if its output is large. Returns whether it is queued, in which case the caller
+    /// must not flush it.
     #[inline]
     pub(crate) fn postpone<S>(&mut self, id: ConnId, conn: &mut Conn<S>) -> bool {
         if !conn.has_large_output() {
@@ -47,8 +50,9 @@ impl LargeOutputs {
 }
 
 impl<S> Conn<S> {
-    /// Whether a large output could be written now. A connection with MEDIA must not wait, and writes in small portions
-    /// anyway. A multiplexer limits what each of its channels sends in a turn.
+    /// Whether the connection has a large output that could be written now, and so has to take turns with others. Two
+    /// kinds of connection are exempt. One that carries MEDIA must not wait, and writes in small portions anyway. For a
+    /// channel, its multiplexer already limits what is sent in a turn.
     #[inline]
     fn has_large_output(&self) -> bool {
         self.queued() > SMALL_BYTES_MAX

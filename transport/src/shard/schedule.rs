@@ -19,25 +19,29 @@ pub(crate) use fair_queue::FairQueue;
 use std::mem;
 use std::time::Duration;
 
-/// Receives per share.
+/// The most receives that are handled for one connection in one turn.
 const RECEIVES_MAX: u32 = 4;
-/// Frames per share. One receive can hold ten thousand small ones.
+/// The most frames that are handled for one connection in one turn. One receive can hold ten thousand small ones.
 const FRAMES_MAX: usize = 64;
-/// Message bytes per share. A share ends with the message that exceeds them.
+/// The message bytes that are handled for one connection in one turn. The message that crosses this limit is still
+/// handled whole.
 const BYTES_MAX: usize = 64 << 10;
-/// A share is slow if it takes longer than this, plus [`SLOW_FRAME`] per productive frame and [`SLOW_BYTE`] per byte. A full
-/// share of ordinary SENDs must stay well below that, decryption included.
+/// A connection's share (its input of one turn) counts as slow if handling it takes longer than this, plus
+/// [`SLOW_FRAME`] per productive frame and [`SLOW_BYTE`] per byte. A full share of ordinary SENDs must stay well below
+/// that, decryption included.
 const SLOW: Duration = Duration::from_micros(100);
 const SLOW_FRAME: Duration = Duration::from_micros(5);
 const SLOW_BYTE: Duration = Duration::from_nanos(1);
-/// Consecutive slow shares that make a connection [`Class::Slow`]. A single one may be a preempted thread.
+/// A connection becomes [`Class::Slow`] after its input was slow to handle this many times in a row. A single time may
+/// only mean that the thread was preempted.
 const SLOW_SHARES: u8 = 3;
 /// Buffered bytes of an incomplete message that make a connection [`Class::Long`].
 const LONG_BYTES: usize = 128 << 10;
-/// Unproductive frames in one share that make a connection [`Class::Unproductive`]. Real clients send far fewer.
+/// A connection becomes [`Class::Unproductive`] with this many unproductive frames, such as pings or refused messages,
+/// in one turn. Real clients send far fewer.
 const UNPRODUCTIVE_FRAMES: usize = 32;
-/// A refused message counts as one more unproductive frame for every so many of its bytes, so that a share that is full of
-/// refused bytes is unproductive too.
+/// A refused message counts as one more unproductive frame for every so many of its bytes. A connection that spends its
+/// turn's [`BYTES_MAX`] on a few large refused messages thus becomes unproductive too.
 const REFUSED_BYTES: usize = BYTES_MAX / UNPRODUCTIVE_FRAMES;
 /// The shortest fragment of a message that counts as productive. Clients that fragment do so by the KiB.
 const FRAGMENT_BYTES: usize = 64;
@@ -51,7 +55,7 @@ pub(crate) type Tenant = Option<RealmId>;
 pub(crate) enum Class {
     /// The connection is in its handshake, which costs hundreds of microseconds; all clients may reconnect at once.
     Fresh,
-    /// The connection's recent shares were slow.
+    /// The connection's input was slow to handle several times in a row.
     Slow,
     /// The connection is in the middle of a long message. Buffering is quick, but not for sixty connections at once.
     Long,
@@ -76,17 +80,19 @@ impl Class {
     fn queue(self) -> FairQueue {
         let (budget_us, pause_factor) = match self {
             Self::Fresh => (500, 0),
-            // At most a quarter of the shard: the store's threads need a core too.
+            // Pausing for three times the time spent limits this class to a quarter of the shard's time. The store's
+            // threads need a core too.
             Self::Slow => (500, 3),
             Self::Long => (250, 0),
-            // At most a twentieth, which still answers some hundred thousand pings a second.
+            // Pausing for 19 times the time spent limits this class to a twentieth of the shard's time, which still
+            // answers some hundred thousand pings a second.
             Self::Unproductive => (250, 19),
         };
         FairQueue::new(Duration::from_micros(budget_us), pause_factor)
     }
 }
 
-/// The part of its share that a connection has used in one turn.
+/// How much a connection has used of its *share*: the frames and bytes of input that it may have handled in one turn.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Share {
     frames: usize,
@@ -127,7 +133,7 @@ impl Share {
 /// The scheduling state of one connection.
 #[derive(Default)]
 pub(crate) struct Account {
-    /// The connection has buffered input that waits for a share.
+    /// The connection has buffered input that was postponed to a later turn.
     pub(crate) backlogged: bool,
     /// The connection is in one of the fair queues.
     pub(crate) queued: bool,
@@ -142,7 +148,8 @@ pub(crate) struct Account {
 }
 
 impl Account {
-    /// Returns what is used of this turn's share, starting afresh if the turn is new.
+    /// Returns how much the connection has used of its allowance of input in `turn`. The counts are reset if that is a
+    /// new turn.
     pub(crate) fn share(&mut self, turn: u64) -> Share {
         if mem::replace(&mut self.turn, turn) != turn {
             self.receives = 0;
@@ -158,7 +165,8 @@ impl Account {
         self.receives <= RECEIVES_MAX && !self.backlogged && self.class().is_none()
     }
 
-    /// Records the updated [`Self::share`] and the time that the work took, and reclassifies the connection.
+    /// Records `used`, the connection's updated usage in this turn, and the time that the work took. Then decides anew
+    /// whether the connection is slow or unproductive.
     pub(crate) fn charge(&mut self, used: Share, elapsed: Duration) {
         let before = mem::replace(&mut self.used, used);
 
@@ -176,7 +184,8 @@ impl Account {
         }
     }
 
-    /// The fair queue that the connection's recent shares put it in, if any.
+    /// The class whose fair queue the connection must wait in, because its recent input was unproductive or slow to
+    /// handle. `None` if it can be served at once.
     pub(crate) fn class(&self) -> Option<Class> {
         if self.unproductive {
             Some(Class::Unproductive)
@@ -193,7 +202,7 @@ impl Account {
     }
 }
 
-/// The connections of a shard that wait for a share.
+/// The connections of a shard whose input waits to be handled: in the next turn, or when their fair queue gets to them.
 pub(crate) struct Schedule {
     backlog: Vec<ConnId>,
     queues: [FairQueue; 4],
@@ -241,7 +250,8 @@ impl Schedule {
         &mut self.queues[class as usize]
     }
 
-    /// Time until a queue is due. `answering`: the engine has expensive answers to compute, which count as [`Class::Slow`].
+    /// The time until the next fair queue may be served, or `None` if all are idle. `answering` says that the engine
+    /// has expensive answers to compute, which count as work of [`Class::Slow`].
     pub(crate) fn due_in(&self, answering: bool) -> Option<Duration> {
         let due_in = |class| self.queues[class as usize].opens_in(answering && class == Class::Slow);
         Class::ALL.into_iter().filter_map(due_in).min()

@@ -1,4 +1,5 @@
-//! What carries a connection's bytes: a stream socket of the driver, or a channel of a multiplexer.
+//! What carries a connection's bytes: a stream socket of the driver, or a *channel*, which is one connection of a
+//! multiplexer such as QUIC.
 
 use crate::driver::{Driver, tcp_state};
 use crate::front_end::framing::Framer;
@@ -16,14 +17,14 @@ pub(crate) enum Socket<S> {
     Channel(Channel),
 }
 
-/// A channel, with the index of its multiplexer.
+/// One connection of a multiplexer such as QUIC, with the index of that multiplexer.
 #[derive(Clone, Copy)]
 pub(crate) struct Channel {
     pub(crate) multiplexer: u8,
     pub(crate) id: ChannelId,
 }
 
-/// A socket that belongs to no shard.
+/// A socket or channel that its shard has given up, on its way to another shard or to a front end that takes it over.
 pub(crate) enum Released {
     Stream(TcpStream),
     Channel(Channel, Box<dyn Any + Send>),
@@ -94,8 +95,9 @@ impl<D: Driver> Sockets<D> {
         Some(self.driver.with_descriptor(socket, tcp_state::of)??.rtt_ms)
     }
 
-    /// Acknowledges at once if the framing has only a record's length. A peer that writes length and body separately, with
-    /// Nagle's algorithm on, holds the body back until the length is acknowledged, and the kernel delays that by 40 ms.
+    /// Sends a TCP acknowledgement at once if only a record's length prefix may have arrived. A peer that writes length
+    /// and body separately, with Nagle's algorithm on, holds the body back until the length is acknowledged, and the
+    /// kernel would delay that by 40 ms.
     #[inline]
     pub(crate) fn await_rest(&mut self, socket: Socket<D::Socket>, framer: &Framer) {
         if framer.has_only_a_length()

@@ -4,26 +4,26 @@ use drover_engine::ConnId;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// The kinds of deadline, each described by what holds if it still applies when it expires.
+/// The kinds of deadline that the transport sets for a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Deadline {
-    /// The handshake is not complete.
+    /// The handshake must be complete by now, or the connection is closed.
     Handshake,
-    /// The outbox is not empty.
+    /// A closing connection must have written its queued output by now, or it is closed without that.
     Flush,
-    /// The peer has not closed.
+    /// The peer must have closed its side by now, after ours was shut down, or the socket is closed anyway.
     Linger,
-    /// The peer is gone, and its input has not all been handled.
+    /// The input of a peer that is gone must have been handled by now, or the connection is closed without that.
     Lost,
-    /// The peer has not answered a probe.
+    /// The peer must have answered a liveness probe by now, or it is dropped.
     Probe,
-    /// The peer may have been silent for too long.
+    /// Time to check whether the peer has been silent for too long.
     Silence,
-    /// The peer may have been sent nothing for the ping interval.
+    /// Time to ping the peer, if it was sent nothing for the ping interval.
     KeepAlive,
-    /// The socket was full, or output waited for a confirmation.
+    /// Time to retry a write that found the socket full, or that waited for the peer to confirm earlier output.
     RetryWrite,
-    /// A ping waits in the kernel behind other bytes.
+    /// Time to check again whether the kernel's send buffer is draining, while a ping waits in it behind other bytes.
     Backlog,
 }
 

@@ -33,21 +33,22 @@ use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Outgoing MEDIA frames that count as one incoming message when the batching delay is computed. 80 calls of five
-/// participants (20,000 frames in, 80,000 out per second) get 0.3 ms and 20 calls get none: at low load, waiting for a
-/// batch costs more than it saves.
+/// This many outgoing MEDIA frames count as one incoming message when the batching delay is computed. With that weight,
+/// 80 calls of five participants (20,000 frames in and 80,000 out per second) give turns of 0.3 ms, and 20 such calls
+/// give no delay. At low load, waiting for a batch costs more than it saves.
 const MEDIA_PER_MESSAGE: u64 = 5;
 /// A long turn flushes after this many messages, so that the disk and the clients work while it handles the rest.
 const FLUSH_MESSAGES: u64 = 1024;
 /// Mailbox events read at a time.
 const EVENTS_MAX: usize = 8_192;
-/// Time for handling mailbox events, after which the rest wait. A connection that arrives from another shard costs far more
-/// than other events.
+/// How long mailbox events are handled at a stretch, after which the rest wait. Their number alone is no good measure,
+/// because a connection that arrives from another shard costs far more than other events.
 const EVENTS_TIME: Duration = Duration::from_millis(1);
-/// The transport's deadlines that are handled in one turn.
+/// The most expired deadlines of the transport that are handled in one turn.
 const DEADLINES_MAX: usize = 256;
 
-/// The driver's tokens for watched descriptors: listeners have the first block of this size, each multiplexer a further one.
+/// The tokens of the descriptors that the driver watches are allotted in blocks of this size. The listeners have the
+/// first block, and each multiplexer has one of the following blocks.
 const TOKENS_PER_BLOCK: u32 = 1 << 10;
 
 /// Registers the listeners and the multiplexers' sockets with the driver.
@@ -81,13 +82,13 @@ pub(crate) struct Turn<D: Driver> {
     pub(crate) stop: Arc<Stop>,
     pub(crate) listeners: Vec<Listener>,
     pub(crate) schedule: Schedule,
-    /// What the connection being served has used of its share in this turn.
+    /// The frames and bytes that the connection being served has used of its allowance of input in this turn.
     pub(crate) used: Share,
     /// Events that were taken from the mailbox and are not handled yet, the oldest last.
     events: Vec<ShardEvent>,
     batching: Batching,
-    /// The batching for multiplexers. One runs in the loop what the kernel does for TCP, and gains from turns of twice the
-    /// length.
+    /// Chooses the batching delay from the work of the multiplexers, such as QUIC. A multiplexer does in the shard loop
+    /// what the kernel does for TCP, so it gains from turns that are twice as long.
     multiplexer_batching: Batching,
     pub(crate) spare: SpareDescriptor,
     /// Accepting is suspended until this time, after an error.
@@ -327,7 +328,8 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Gives the engine's batch to the store, and writes what is queued.
+    /// Has the engine submit the writes that it has collected to the store, and writes the queued output to the
+    /// network.
     fn flush(&mut self) {
         self.run_deferred();
         self.shard.end_of_turn(self.io.now, &mut self.io);
@@ -346,7 +348,8 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Flushes in the middle of a long turn, once it has handled `at_messages`, and sets the next such point.
+    /// Flushes in the middle of a long turn, once the turn has handled `at_messages` messages. Then raises
+    /// `at_messages` to the count at which to flush next.
     fn flush_if_due(&mut self, at_messages: &mut u64) {
         if self.io.turn_messages >= *at_messages {
             self.read_events();

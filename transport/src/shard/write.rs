@@ -19,11 +19,13 @@ use std::ops::Range;
 
 /// Connections written to with one call of the driver.
 const BATCH_MAX: usize = 256;
-/// Approximate limit on the bytes encrypted per driver call, so that they are still cached when the kernel copies them.
+/// Approximate limit on the bytes encrypted per driver call, so that they are still in the CPU cache when the kernel
+/// copies them.
 const BATCH_SEALED_BYTES: usize = 128 << 10;
 /// Slices per vectored write.
 const SLICES_MAX: usize = 64;
-/// Bytes converted for one connection at a time: four full records. This also bounds what is buffered after a short write.
+/// The most bytes that are encrypted or reframed for one connection at a time: four full TLS records. This also bounds
+/// what is buffered after a short write.
 const SEAL_BYTES_MAX: usize = 4 * (RECORD_BYTES + RECORD_OVERHEAD);
 /// The largest buffer that is kept for the next write.
 const REUSED_BYTES_MAX: usize = 16_384;
@@ -144,7 +146,8 @@ pub(crate) fn write<D: Driver>(
         driver.write_each(&writes, &slices, &mut scratch.outcomes);
     }
 
-    // Take what was written off the outbox. Converted bytes have left it already, so their unwritten rest is kept apart.
+    // Remove what was written from the outbox. Encrypted or reframed bytes have left the outbox already, so their
+    // unwritten rest is stored in the TLS session or the framer for the next write.
     for (offer, outcome) in offers.into_iter().zip(scratch.outcomes.drain(..)) {
         let flush = &mut flushes[offer.place];
         let buffer = &mut buffers[offer.place];
@@ -176,8 +179,9 @@ pub(crate) fn write<D: Driver>(
     copied
 }
 
-/// Converts queued output, if the connection needs that, and removes it from the outbox: reframes it into `buffer`, or
-/// encrypts it into `cipher` from `sealed` on, which it advances. Returns the bytes copied.
+/// Prepares a connection's queued output for the wire, if it cannot be written as it is, and removes it from the
+/// outbox. The output is either reframed into `buffer`, or encrypted into `cipher` at the offset `sealed`, which is
+/// then advanced. Returns the number of bytes copied.
 fn convert<S>(
     conn: &mut Conn<S>,
     buffer: &mut Vec<u8>,

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 /// A queue of connections with a shared time budget.
 pub(crate) struct FairQueue {
     waiting: Shares<Tenant, ConnId>,
-    /// End of the current pause.
+    /// The queue is not served before this time, which is the end of the pause that follows each round.
     from: Instant,
     /// Time budget per turn for the whole queue. At least one connection is served, even if it exceeds the budget.
     turn: Duration,
@@ -53,8 +53,8 @@ impl FairQueue {
         })
     }
 
-    /// Whether the budget allows more of the work besides connections. Call [`Self::next`] afterwards, since it starts the
-    /// pause.
+    /// Whether the round's time budget allows another piece of the other work that was announced to [`Self::open`]. The
+    /// first piece of a round is always allowed. Call [`Self::next`] afterwards, since only that starts the pause.
     pub(crate) fn has_time(&self, round: &mut Round) -> bool {
         let is_first = !std::mem::replace(&mut round.served, true);
         is_first || round.began.elapsed() < self.turn
