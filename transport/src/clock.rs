@@ -37,7 +37,7 @@ pub(crate) fn boot_ms() -> u64 {
     time.tv_sec as u64 * 1_000 + time.tv_nsec as u64 / 1_000_000
 }
 
-/// A turn that lasts this long has its CPU time measured.
+/// A turn that lasts at least this long has its CPU time measured.
 const LONG_TURN: Duration = Duration::from_millis(1);
 
 /// The CPU time that the calling thread has used.
@@ -46,10 +46,11 @@ fn thread_cpu() -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// Measures the CPU time of a thread's long turns, which tells a shard that had much to do from one that had no core.
+/// Measures the CPU time of a thread's long turns. That shows whether a turn was long because the shard had much to do,
+/// or because the thread was not running.
 ///
-/// Reading the thread's CPU clock is a system call, so it is read at most once in [`LONG_TURN`]. A result may therefore
-/// include that much of earlier turns, but it is never too low.
+/// Reading the thread's CPU clock is a system call, so it is read at most once per [`LONG_TURN`]. A result may
+/// therefore include up to that much CPU time of earlier turns, but it is never too low.
 pub(crate) struct TurnCpu {
     read_at: Instant,
     used: Duration,
@@ -81,8 +82,9 @@ impl TurnCpu {
 
 /// Messages per second up to which a shard does not batch.
 const LOW_LOAD_PER_S: u64 = 10_000;
-/// Messages per second from which a turn has its full length. In between the length grows linearly, so that a few clients
-/// with one request in flight each are not slowed to one request per full turn.
+/// The message rate, per second, from which a shard batches for the longest allowed turn. Between [`LOW_LOAD_PER_S`]
+/// and this rate the turn's length grows linearly, so that a few clients with one request in flight each are not slowed
+/// to one request per full-length turn.
 const HIGH_LOAD_PER_S: u64 = 50_000;
 /// Sampling interval of the message rate.
 const WINDOW: Duration = Duration::from_millis(20);
@@ -98,7 +100,7 @@ pub(crate) struct Batching {
 }
 
 impl Batching {
-    /// Turns of at most `turn_max`; zero disables batching.
+    /// Creates a batching policy whose turns last at most `turn_max`. Zero disables batching.
     pub(crate) fn new(turn_max: Duration) -> Self {
         Self {
             turn_max,

@@ -36,7 +36,7 @@ pub struct RelayConfig {
     pub public: Option<Arc<dyn PublicPages>>,
     /// See [`RelayOptions::engine`].
     pub engine: Arc<Config>,
-    /// The two halves of [`RelayOptions::store`].
+    /// The log store and the control store, which together form [`RelayOptions::store`].
     pub stores: Stores,
     /// See [`RelayOptions::directory`].
     pub directory: Arc<Directory>,
@@ -45,7 +45,7 @@ pub struct RelayConfig {
 }
 
 impl Relay {
-    /// [`Bound::new`] with a [`PublicListener`].
+    /// Calls [`Bound::new`], and adds a [`PublicListener`] on the address `config.listen`.
     ///
     /// # Errors
     /// The address, the certificate or the driver cannot be used.

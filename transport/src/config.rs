@@ -10,8 +10,9 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Outgoing MEDIA frames per second from which a shard holds them: about 40 % of a core if each has a write of its own. It
-/// stops again at three quarters of that.
+/// The rate of outgoing MEDIA frames, per second, from which a shard briefly delays them so that several leave in one
+/// write. This rate takes about 40 % of a core if each frame has a write of its own. The shard stops delaying frames
+/// when the rate falls below three quarters of this value.
 pub(crate) const HOLD_FROM_PER_S: u64 = 40_000;
 
 /// The settings of a relay's shards, and those that its listeners share.
@@ -20,7 +21,7 @@ pub(crate) const HOLD_FROM_PER_S: u64 = 40_000;
 pub struct RelayOptions {
     /// The store of all shards and protocols.
     pub store: Arc<dyn Store>,
-    /// Which realm owns a name.
+    /// Maps relay-wide names, such as group ids and invite tokens, to the realms that own them.
     pub directory: Arc<Directory>,
     /// The engine's settings. The relay runs one thread for each of `engine.shards`.
     pub engine: Arc<Config>,
@@ -29,23 +30,25 @@ pub struct RelayOptions {
     pub turn_us_max: u64,
     /// The I/O driver.
     pub io: Io,
-    /// On a WebSocket without TLS, adjacent queued messages shorter than this many bytes are copied into one buffer. 0:
-    /// none is.
+    /// On a WebSocket without TLS, adjacent queued messages shorter than this many bytes are copied into one buffer
+    /// before they are written. 0 turns the copying off.
     pub copy_below: usize,
     /// The certificate of the public listener.
     pub tls: TlsSource,
-    /// The connection limit. With `None`, a source's unauthenticated connections are not limited either.
+    /// The most open connections. `None` removes this limit, and also the limit on unauthenticated connections from one
+    /// client address.
     pub max_connections: Option<u64>,
     /// How many proxies in front of the relay are trusted to have written `X-Forwarded-For`.
     pub trusted_proxy_hops: usize,
-    /// Further pages of the public listener.
+    /// Extra HTTP pages that the public listener serves.
     pub pages: Option<Arc<dyn PublicPages>>,
-    /// Takes the devices to be woken by a push notification. It is called on shard threads, and must not block.
+    /// The callback that is given the devices to be woken by a push notification. It is called on shard threads, and
+    /// must not block.
     pub wakes: Option<WakeSink>,
 }
 
 impl RelayOptions {
-    /// The defaults: no TLS, no connection limit and no trusted proxy.
+    /// Creates options with the defaults: no TLS, no connection limit and no trusted proxy.
     pub fn new(store: Arc<dyn Store>, directory: Arc<Directory>, engine: Config) -> Self {
         Self {
             store,
@@ -84,7 +87,7 @@ pub enum TlsSource {
     File {
         /// The certificate chain, leaf first.
         cert: PathBuf,
-        /// Its private key.
+        /// The certificate's private key.
         key: PathBuf,
     },
     /// A self-signed certificate for the hostname, `localhost` and the loopback addresses, made in this directory.
@@ -105,16 +108,16 @@ pub struct ConnectionPolicy {
     pub ping_interval_ms: u64,
     /// The soft limit on bytes queued for all connections together: it slows senders, and drops nothing that is queued.
     pub outbound_bytes_max: usize,
-    /// While messages flow, all bulk transfers together are limited to this rate times the number of shards. 0 is
-    /// unlimited.
+    /// While the relay is also carrying messages, all bulk transfers (file uploads and downloads over HTTP) together
+    /// are limited to this rate times the number of shards. 0 means no limit.
     pub transfer_bytes_per_s: u64,
-    /// An existing folder for what listeners keep across restarts: the key of QUIC's stateless resets. Set it before adding
-    /// them. Without it, that key changes with the TLS key.
+    /// An existing folder in which listeners keep state across restarts, namely the key for QUIC's stateless resets.
+    /// Set it before adding the listeners. Without a folder, the reset key changes whenever the TLS key does.
     pub state_dir: Option<PathBuf>,
-    /// How long a shard that is busy with calls may hold a recipient's MEDIA frames, so that several leave together. 0
-    /// holds none.
+    /// How long a shard that is busy with calls may delay a recipient's MEDIA frames, so that several leave together. 0
+    /// turns the delay off.
     pub media_hold_ms: u64,
-    /// The outgoing MEDIA frames per second from which a shard holds them. Only tests change it.
+    /// The rate of outgoing MEDIA frames, per second, from which a shard applies `media_hold_ms`. Only tests change it.
     pub(crate) media_hold_from_per_s: u64,
     /// Silence after which a peer counts as dead. Only tests change it.
     pub(crate) dead_after_ms: u64,

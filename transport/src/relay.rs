@@ -41,7 +41,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// The ceiling to which any connection limit can be raised while the relay runs, however low it was at the start.
+/// Any connection limit can be raised to at least this value while the relay runs, however low it was at the start.
 const RAISED_CEILING_MIN: u64 = 3000;
 
 /// The inputs from which a shard creates its driver, on its own thread.
@@ -106,7 +106,8 @@ pub struct Relay {
     shared: Arc<Shared>,
     /// Whether other nodes use the same store. See [`Bound::share_store`].
     is_shared: bool,
-    /// For each connection limit, the highest ceiling that the driver has room for. `None` if it has room for any.
+    /// For each connection limit, the highest value that it can be raised to, given the size of the driver's socket
+    /// table. `None` if the driver sets no such bound.
     ceilings_max: Option<Vec<u64>>,
     certificates: Option<Arc<Certificates>>,
     stop: Arc<Stop>,
@@ -114,7 +115,8 @@ pub struct Relay {
     engine_metrics: Vec<Arc<EngineMetrics>>,
     limit_metrics: Vec<Arc<LimitMetrics>>,
     threads: Vec<JoinHandle<()>>,
-    /// The index of the QUIC multiplexer and its listeners, for reports.
+    /// The index of QUIC among a shard's multiplexers, and the profile of each QUIC listener. They are used for
+    /// reports.
     quic: Option<(u8, Vec<Arc<Profile>>)>,
 }
 
@@ -176,7 +178,8 @@ impl Relay {
         Histogram { buckets, sum }
     }
 
-    /// Asks every shard for its first connections. Each calls `reply` once, on its own thread, unless it has stopped.
+    /// Asks every shard for its connections that rank highest in `query`. Each shard calls `reply` once, on its own
+    /// thread, unless it has stopped.
     pub fn connections(
         &self,
         query: &ConnectionQuery,
@@ -188,8 +191,9 @@ impl Relay {
         }
     }
 
-    /// Closes a connection that [`Relay::connections`] would report for `protocols`. Its client is told to connect again,
-    /// as at a shutdown. `reply` gets whether there was one, unless the shard has stopped.
+    /// Closes a connection that [`Relay::connections`] would report for `protocols`. Its client is told to connect
+    /// again, as at a shutdown. `reply` is told whether the connection was found, and is not called if the shard has
+    /// stopped.
     pub fn close_connection(
         &self,
         shard: usize,
@@ -208,8 +212,8 @@ impl Relay {
     /// Changes [`RelayOptions::max_connections`]. A lower limit closes no connection.
     ///
     /// # Errors
-    /// The highest limit that is possible without a restart, if this one is above it. Only io_uring has one: twice the limit
-    /// at the start, and at least 3000.
+    /// If `limit` is above the highest limit that is possible without a restart, returns that highest limit. Only the
+    /// io_uring driver has such a bound: twice the limit at the start, and at least 3000.
     pub fn set_max_connections(&self, limit: Option<u64>) -> Result<(), u64> {
         self.set_ceiling(&self.shared.connection_limit, limit)
     }
@@ -271,7 +275,7 @@ impl Relay {
         }
     }
 
-    /// [`Relay::post`] as a value for other threads. It does nothing once the relay is gone.
+    /// Returns a function with which other threads can call [`Relay::post`]. It does nothing once the relay is gone.
     pub fn poster(&self) -> impl Fn(usize, Mail) + Clone + Send + Sync + use<> {
         let shared = Arc::downgrade(&self.shared);
         move |shard, message| {
@@ -283,8 +287,9 @@ impl Relay {
         }
     }
 
-    /// The shards and links, for the membership to drive. `None` without [`Bound::share_store`]. Once the relay has
-    /// stopped, no view settles and no survey is answered.
+    /// The handle through which the cluster's membership controls this relay's shards and its links to other nodes.
+    /// `None` without [`Bound::share_store`]. Once the relay has stopped, the callbacks given to the handle's `publish`
+    /// and `survey` are never called.
     pub fn host(&self) -> Option<Arc<dyn Host>> {
         let host = ShardsHost(Arc::downgrade(&self.shared));
         self.is_shared.then(|| Arc::new(host) as Arc<dyn Host>)
@@ -358,7 +363,7 @@ impl Bound {
             .collect();
         let sum = ceilings_max.iter().flatten().copied().reduce(u64::saturating_add);
         let sockets = half_open::sockets_at_once(sum);
-        // Only io_uring has such a table.
+        // Only the io_uring driver has a socket table of fixed size, so with the others a limit can be raised freely.
         let ceilings_max = if self.io.name == "uring" {
             ceilings_max
         } else {
@@ -433,7 +438,7 @@ impl Bound {
             relay.threads.push(thread);
         }
 
-        // The results end when every shard has reported and dropped its sender.
+        // Drop this sender, so that the loop below ends once every shard has reported and dropped its own.
         drop(started);
         for result in start_results {
             result?;
