@@ -1,8 +1,9 @@
 //! The links between the nodes of a cluster (docs/internals/cluster.md): QUIC connections on which both ends prove a key derived from
 //! the cluster's secret. Every node dials every member, and uses that connection for what it forwards and asks.
 //!
-//! QUIC runs on threads of its own, and each dials every member. The first also reads the socket and makes the calls. A shard
-//! exchanges at most one batch per turn with each.
+//! QUIC runs on dedicated *link threads*, not on the shards, and each link thread dials every member. The first link
+//! thread also reads the socket and makes the calls (requests to another node that get one reply). A shard exchanges at
+//! most one batch per turn with each link thread.
 //!
 //! | Module | Thread | Contents |
 //! | --- | --- | --- |
@@ -64,13 +65,14 @@ pub struct LinkMetrics {
     pub links_lost: u64,
     /// Incoming handshakes that failed, as they do when the peer lacks the secret.
     pub peers_refused: u64,
-    /// Gauge: clients of this node that an owner serves through a link.
+    /// Gauge: clients connected to this node whose connections are forwarded over a link to the node that owns their
+    /// realm.
     pub connections_out: u64,
     /// Gauge: connections that were forwarded to this node.
     pub connections_in: u64,
     /// Connections that this node began to forward.
     pub forwarded: u64,
-    /// Forwarded connections that found no owner, or lost it.
+    /// Forwarded connections that no node took, or whose serving node went away.
     pub stranded: u64,
     /// Calls that this node made.
     pub calls: u64,
@@ -83,14 +85,16 @@ pub struct LinkMetrics {
 }
 
 impl Link {
-    /// Creates links that prove the first of `secrets` and accept any of them. A link that is silent for half of `lease`
-    /// counts as broken. The links start with the relay that has their [listener](Self::listener).
+    /// Creates a node's links. The node authenticates itself with the first of `secrets`, and accepts peers that hold
+    /// any of them. A link that is silent for half of `lease` counts as broken. The links start when the relay to which
+    /// their [listener](Self::listener) was added starts.
     pub fn new(secrets: &[String], lease: Duration) -> Self {
         let seeds = secrets.iter().map(|secret| keys::seed(secret)).collect();
         Self(Arc::new(State::new(seeds, lease)))
     }
 
-    /// The front end for one relay, on this UDP host and port. It implies [`Bound::share_store`].
+    /// The front end that runs these links on the UDP host and port `listen`. It can be added to only one relay, and
+    /// calls [`Bound::share_store`] on it.
     pub fn listener(&self, listen: impl Into<String>) -> LinkListener {
         LinkListener {
             state: self.0.clone(),
@@ -98,12 +102,13 @@ impl Link {
         }
     }
 
-    /// Sets whom to tell when a peer knows a newer map, or denies that this node is a member.
+    /// Sets the membership service that is told when a peer knows a newer cluster map, or denies that this node is a
+    /// member.
     pub fn set_membership(&self, membership: Arc<dyn Membership>) {
         *lock(&self.0.membership) = Some(membership);
     }
 
-    /// The newest view that the relay's host was given.
+    /// This node's newest view of the cluster's map, or `None` if the relay has not been given one yet.
     pub fn view(&self) -> Option<Arc<View>> {
         self.0.view.borrow().clone()
     }
@@ -203,7 +208,8 @@ impl Transport for LinkListener {
         let _ = socket2::SockRef::from(&socket).set_send_buffer_size(SOCKET_BUFFER_BYTES);
         let address = socket.local_addr()?;
 
-        // By default 1.6 ms: the longest period with which forwarding adds less than 2 ms to a frame.
+        // The longest time for which forwarded messages are held to form a batch. By default it is 1.6 ms, the most
+        // with which forwarding still adds less than 2 ms to a frame's latency.
         let period_max = Duration::from_micros(relay.options.turn_us_max) * 16 / 5;
         let batch = Arc::new(batch::Batch::new(period_max));
         let mut multiplexer = 0;
@@ -272,11 +278,11 @@ impl Peers for LinkThread {
         let stage = mem::replace(&mut *lock(&self.stage), Stage::Stopped);
         if let Stage::Running(thread) = stage {
             let _ = self.state.commands[0].send(vec![Command::Stop]);
-            // A panic was reported when it happened.
+            // `join` fails only if the thread panicked, and that was reported when it happened.
             let _ = thread.join();
         }
 
-        // The membership and the handler may each hold a clone of the link.
+        // The membership and the handler may each hold a clone of the link. Drop them to break that reference cycle.
         let held = (
             lock(&self.state.membership).take(),
             lock(&self.state.handler).take(),

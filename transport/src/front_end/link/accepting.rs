@@ -1,4 +1,5 @@
-//! A shard's clients that other nodes serve, and its calls. The socket, TLS, framing and keep-alive stay here.
+//! The accepting node's side of forwarding: a shard's clients whose connections another node (the owner) serves, and
+//! the shard's calls to other nodes. The socket, TLS, framing and keep-alive stay on this node.
 
 use super::CALL_BYTES_MAX;
 use super::batch::Batch;
@@ -25,18 +26,21 @@ use std::time::Instant;
 const WINDOW_BYTES: u64 = 1 << 20;
 /// Replaces [`WINDOW_BYTES`] while outbound memory is short.
 const LOW_MEMORY_WINDOW_BYTES: u64 = 32 << 10;
-/// The progress of a further stream is reported in steps of this size.
+/// The owner is told how much of an extra outbound stream, such as a group's QUIC stream, has been passed on to the
+/// client only once this many bytes have accumulated.
 const STREAM_STEP_BYTES: u64 = 8 << 10;
-/// Activity is not subject to the window, and is therefore reported at most this often.
+/// Reports of a client's activity do not count against the flow-control window, so each kind is sent to the owner at
+/// most this often.
 const ACTIVITY_PAUSE_MS: u64 = 50;
-/// A client's datagrams follow one of its messages on the stream for this long, since they may depend on it.
+/// For this long after a client's message, its datagrams are forwarded on the ordered stream too. They may depend on
+/// that message, and so must not overtake it.
 const AFTER_MESSAGE_MS: u64 = 20;
 
-/// The output that waits for one of the client's further streams.
+/// The output that waits for one of the client's extra outbound streams, such as a group's QUIC stream.
 #[derive(Default)]
 struct Stream {
     queue: VecDeque<Queued>,
-    /// Bytes that have left the queue and are not reported yet.
+    /// Bytes that have left the queue, and that the owner has not been told about yet.
     taken: u64,
 }
 
@@ -45,12 +49,13 @@ enum Queued {
     /// Opens the stream with this name and first message.
     Open([u8; 32], Outbound),
     Send(Lane, Outbound),
-    /// The first message after a restart, where the transport stream could not be restarted. It is outside the window.
+    /// The first message of a restarted stream, queued because the client's transport stream could not be restarted.
+    /// Its bytes are not reported to the owner, which does not count them against the stream's window.
     Notice(Outbound),
 }
 
 impl Stream {
-    /// Passes queued output to the client's connection, until that takes no more.
+    /// Passes queued output to the client's connection, until the connection takes no more.
     fn feed(&mut self, conn: ConnId, number: StreamNumber, clients: &mut dyn Clients) {
         while let Some(queued) = self.queue.front() {
             self.taken += match queued {
@@ -71,7 +76,8 @@ impl Stream {
     fn restart(&mut self, conn: ConnId, number: StreamNumber, first: Outbound, clients: &mut dyn Clients) {
         let is_essential =
             |queued: &Queued| matches!(queued, Queued::Open(..) | Queued::Send(Lane::Essential, _));
-        // As on the transport stream, the restart must not overtake essential messages that are next.
+        // If essential messages are at the front of the queue, `first` must not overtake them, so it is queued behind
+        // them. The QUIC front end applies the same rule to its own streams.
         let is_essential_next = self.queue.front().is_some_and(is_essential);
 
         self.queue.retain(|queued| {
@@ -101,17 +107,18 @@ struct Forwarded {
     input_bytes: u64,
     /// The owner's limit on `input_bytes`.
     input_limit: u64,
-    /// The client's last input was sent.
+    /// Set once the client has left or broken its framing. No more of its input is read.
     has_left: bool,
     /// Total bytes of output that were received from the owner.
     output_bytes: u64,
     /// The limit on `output_bytes` that the owner was last told.
     output_limit: u64,
-    /// The owner waits for [`Record::Written`].
+    /// Set while the owner waits for a [`Record::Written`], which is sent once the client's socket has taken all
+    /// output.
     is_watched: bool,
     /// Pongs before this time are not reported to the owner.
     pongs_quiet_until_ms: u64,
-    /// Other activity before this time is not reported to the owner.
+    /// Until this time, [`ClientEvent::Progress`] is not reported to the owner.
     progress_quiet_until_ms: u64,
     streams: HashMap<StreamNumber, Stream>,
     /// Whether the connection is listed in [`Accepting::dirty`].
@@ -128,7 +135,8 @@ impl Forwarded {
         }
     }
 
-    /// Moves the owner's output window with what the socket has taken, if that changes it by at least `step`.
+    /// Recomputes how much output the owner may send in total, from what the client's socket has taken. Tells the owner
+    /// the new limit if it differs from the last one by at least `step`.
     fn move_window(&mut self, backlog: &Backlog, step: WindowStep) {
         let window = if backlog.is_memory_short {
             LOW_MEMORY_WINDOW_BYTES
@@ -148,9 +156,11 @@ impl Forwarded {
         }
     }
 
-    /// Applies the owner's effects. `None` if one is malformed.
+    /// Applies the records that the owner has sent, such as output or a close, to the client's connection. Returns
+    /// `None` if a record is malformed or unexpected.
     fn apply(&mut self, conn: ConnId, records: &Bytes, clients: &mut dyn Clients) -> Option<()> {
-        // The cost of output is its length here, so that the outbox tells how many bytes are left.
+        // Queue each piece of output with its length as its `cost`. The outbox's total cost is then the number of
+        // unsent bytes, which `move_window` needs.
         let outbound = |Frames(frames)| Outbound {
             bytes: records.slice_ref(frames),
             messages: messages(frames).count() as u32,
@@ -210,7 +220,7 @@ impl Forwarded {
         Some(())
     }
 
-    /// Queues output for a further stream, and passes on as much as the client's connection takes.
+    /// Queues output for one of the client's extra streams, and passes on as much as the client's connection takes.
     fn on_stream(&mut self, conn: ConnId, number: StreamNumber, queued: Queued, clients: &mut dyn Clients) {
         let stream = self.streams.entry(number).or_default();
         stream.queue.push_back(queued);
@@ -229,9 +239,10 @@ pub(super) struct Accepting {
     /// The number of messages and calls that `commands` carry.
     messages: u64,
     batch: Arc<Batch>,
-    /// See [`Forwarder::due`].
+    /// When the shard must call `transmit` again to send the held batch. See [`Forwarder::due`].
     due: Option<Instant>,
-    /// For each call that a protocol has yet to answer, its link's stream and its id there.
+    /// The incoming calls that a protocol has yet to answer. Each has the writer of the stream for its reply, and the
+    /// id that the calling node gave it.
     callers: HashMap<Caller, (Writer, u64)>,
     /// The number of calls that have arrived, which makes each [`Caller`] unique.
     calls: u64,
@@ -265,7 +276,8 @@ impl Accepting {
         Some((client, &mut self.commands))
     }
 
-    /// Applies what has arrived for a connection. Returns whether that left it open and without an owner.
+    /// Applies the records that have arrived for a connection. Returns `true` if the connection is stranded: the
+    /// owner's stream has ended or is malformed, but the client is still connected.
     fn receive(&mut self, conn: ConnId, clients: &mut dyn Clients) -> bool {
         let Some(client) = self.clients.get_mut(conn) else {
             return false;
@@ -311,7 +323,7 @@ impl Accepting {
     }
 }
 
-/// The key of a forwarded connection's inbox.
+/// Packs a connection's id into the key by which the link thread names that connection's inbox to the shard.
 fn key_of_conn(conn: ConnId) -> u64 {
     u64::from(conn.slot) << 32 | u64::from(conn.generation)
 }
@@ -393,7 +405,8 @@ impl Forwarder for Accepting {
                 client.progress_quiet_until_ms = now_ms + ACTIVITY_PAUSE_MS;
                 pipe.put(NO_PONG);
                 pipe.put(Record::Activity);
-                // A slow reader makes progress in small steps, and the protocol's timeouts must see them.
+                // Tell the owner of every change of the window: a slow reader advances in small steps, and the
+                // protocol's timeouts on the owner must see them.
                 if let Some(backlog) = clients.backlog(conn) {
                     client.move_window(&backlog, WindowStep::AnyChange);
                 }
@@ -460,7 +473,7 @@ impl Forwarder for Accepting {
         };
 
         let record = match &reply {
-            // The caller's time limit ends the call.
+            // The reply is too large to send. Drop it, and let the call time out on the calling node.
             Some(body) if body.len() > CALL_BYTES_MAX => return,
             Some(body) => Record::Reply { id, body },
             None => Record::Declined {

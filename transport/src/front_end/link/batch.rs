@@ -1,16 +1,16 @@
 //! Collects what a node's shards forward into one batch for the link's thread.
 //!
-//! A batch wakes that thread, the owner's link thread and shard, and all three again with the answer. That costs far more
-//! than the messages in it. So a busy node sends one batch per period, for all its shards together. This is the only place
-//! where a forwarded message waits for others: the answers come back batched already.
+//! A batch wakes the link thread, then the owning node's link thread and shard, and all three again with the answer.
+//! That costs far more than the messages in it. So a busy node sends one batch per period, for all its shards together.
+//! This is the only place where a forwarded message waits for others: the answers come back batched already.
 
 use super::state::{Command, State, lock};
 use crate::clock::Batching;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// A forwarded message counts as this many local ones for the length of the period. The node holds nothing up to about 600
-/// messages a second, and reaches the full period at about 3000.
+/// When the batching period is derived from the load, a forwarded message counts as this many local ones. As a result,
+/// the node holds nothing back up to about 600 messages a second, and reaches the full period at about 3000.
 const MESSAGE_WEIGHT: u64 = 16;
 
 /// The commands that a node holds back. All its shards share one batch.
@@ -24,7 +24,8 @@ struct Held {
 }
 
 impl Batch {
-    /// The period grows with the load up to `period_max`. With zero, nothing is held.
+    /// Creates an empty batch. The period between two sends grows with the load, up to `period_max`. If that is zero,
+    /// nothing is held back.
     pub(super) fn new(period_max: Duration) -> Self {
         Self(Mutex::new(Held {
             commands: Vec::new(),
@@ -35,8 +36,9 @@ impl Batch {
 
     /// Adds a shard's commands, which carry `messages` messages, and sends the batch if it is due.
     ///
-    /// Otherwise the shard that began the batch gets the time at which to call again, so that only one shard wakes for
-    /// it. `has_begun` says that the calling shard got such a time from its last call.
+    /// If the batch is still held, the shard that added its first commands is returned the time at which to call again.
+    /// The other shards get `None`, so that only one shard wakes for the batch. `has_begun` says that the calling shard
+    /// got such a time from its last call.
     pub(super) fn add(
         &self,
         state: &State,

@@ -1,4 +1,5 @@
-//! The calls that this node's shards have made, until each has its one outcome.
+//! Tracks the calls (requests to another node) that this node's shards have made, until each has ended with exactly one
+//! reply or error.
 //!
 //! A shard's calls for one slot must arrive in order. They share a stream, so only a retry could reorder them. A declined
 //! call is therefore sent again only if every later one was declined too, and fails if one of them may have arrived.
@@ -15,15 +16,17 @@ use std::time::{Duration, Instant};
 
 /// A call without a reply after this long has an unknown outcome. It leaves the callee time for a slow database.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The limit on the requests of one protocol's open calls, each counted with [`CALL_COST`]. Its further calls are not
-/// delivered. Each protocol has its own, so that a flood of anonymous pushes cannot keep another's clients from logging in.
+/// The limit on the total size of one protocol's unanswered calls, where each counts as its request plus [`CALL_COST`].
+/// Calls beyond it fail as not delivered. Each protocol has its own limit, so that a flood of anonymous pushes in one
+/// cannot keep the clients of another from logging in.
 ///
-/// A member's frames need no calls, since its connection is forwarded. A connection that is logging in or joining waits
-/// for its calls before it causes more, and each source may have only a share of such connections.
+/// One client cannot use up the limit. The frames of a workspace's member need no calls, since its connection is
+/// forwarded. A connection that is logging in or joining waits for its calls before it causes more, and each client
+/// address may have only a fraction of such connections.
 const BYTES_MAX: usize = 128 << 20;
 const CALL_COST: usize = 512;
 
-/// The calls that must keep their order: those of one shard to one slot or node.
+/// Identifies a queue of calls that must keep their order: the calls of one shard to one slot or node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct QueueKey {
     shard: usize,
@@ -52,7 +55,8 @@ struct Call {
 struct Queue {
     waiting: BTreeMap<u64, Call>,
     sent: BTreeMap<u64, Call>,
-    /// The newest call that may have arrived.
+    /// The id of the newest finished call that may have reached the callee. Older calls are not sent any more, since
+    /// they would arrive out of order.
     arrived: u64,
 }
 
@@ -71,9 +75,10 @@ pub(super) struct Calls {
     /// The queue of each open call, by the call's id.
     keys: HashMap<u64, QueueKey>,
     last_id: u64,
-    /// What the open calls count against [`BYTES_MAX`], by protocol number.
+    /// The size of the open calls as it counts against [`BYTES_MAX`], by protocol number.
     bytes: HashMap<u8, usize>,
-    /// The calls that have ended. Whoever calls a method takes them afterwards.
+    /// The outcomes of calls that have ended. The caller of any method must drain this afterwards, and pass them to the
+    /// shards.
     pub(super) outcomes: Vec<Outcome>,
 }
 
@@ -215,7 +220,8 @@ impl Calls {
                 continue;
             }
 
-            // While a later call is on its way, this one must wait until that has been declined too.
+            // A later call was sent and is unanswered. Resending this one now could reorder the two, so it must wait
+            // until the later call has been declined too.
             let is_overtaken = queue.sent.last_key_value().is_some_and(|(last, _)| *last > id);
             if is_overtaken || now < next.get().due {
                 return;
@@ -231,7 +237,7 @@ impl Calls {
                 protocol: call.ticket.protocol(),
                 body: &call.request,
             };
-            // If the link has just ended, `link_lost` follows.
+            // A failure can be ignored: it means that the link has just ended, and `link_lost` will then end the call.
             let _ = peer.control.send(record.encode());
             call.link = peer.connection.stable_id();
             queue.sent.insert(id, call);

@@ -22,29 +22,32 @@ use std::time::Duration;
 
 /// What precedes the seed of an Ed25519 key in PKCS #8 (RFC 8410).
 const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
-/// Streams that a dialler may open at first. The library allocates for all of them, so the limit grows with their use.
+/// How many streams the dialling node may open on a new link. quinn allocates state for every allowed stream, so the
+/// limit starts low and is raised as streams are used.
 pub(super) const STREAMS_AT_FIRST: u32 = 128;
-/// Handshakes in progress, and first packets that wait for one.
+/// The most incoming handshakes in progress. It also limits the connection attempts that wait for their handshake to
+/// begin.
 pub(super) const HANDSHAKES_MAX: usize = 128;
 /// The limit on the packets that are buffered for each handshake that has not begun.
 const HANDSHAKE_BUFFER_BYTES: u64 = 16 << 10;
-/// Unacknowledged stream data of one link.
+/// The most stream data that one link may have sent without an acknowledgement.
 ///
 /// Each forwarded connection has a stream with a window of its own, and QUIC sends the streams in turn. The other node
-/// always reads them, so a client that stops reading holds none of this.
+/// always reads them, so a client that stops reading uses up none of this shared window.
 const SEND_WINDOW_BYTES: u64 = 32 << 20;
-/// Datagrams that wait on one link, in each direction. The oldest are dropped.
+/// The most bytes of datagrams that may wait on one link, in each direction. Beyond that the oldest are dropped.
 const DATAGRAM_BUFFER_BYTES: usize = 4 << 20;
-/// Packets that need no acknowledgement of their own. Each one costs both nodes a system call.
+/// How many packets a node may receive before it has to send an acknowledgement. Acknowledgements are kept rare because
+/// each costs both nodes a system call.
 const UNACKNOWLEDGED_PACKETS: u32 = 8;
-/// The smallest congestion window. It holds a turn's batch, and several times [`UNACKNOWLEDGED_PACKETS`], so that the link
-/// never waits for a delayed acknowledgement.
+/// The smallest congestion window. It holds what a shard forwards in one turn, and several times
+/// [`UNACKNOWLEDGED_PACKETS`] packets, so that the link never waits for a delayed acknowledgement.
 const CONGESTION_WINDOW_BYTES_MIN: u64 = 32 * PACKET_BYTES_MAX as u64;
 /// The largest packet that a link probes for, since networks between servers often carry jumbo frames. The library writes ten
 /// packets at a time, which together must fit the 64 KiB of one UDP write.
 const PACKET_BYTES_MAX: u16 = 6400;
 
-/// The seed of a secret's key.
+/// Derives the seed of the links' Ed25519 key from a cluster secret.
 pub(super) fn seed(secret: &str) -> [u8; 32] {
     blake3::derive_key("drover cluster link key, version 1", secret.as_bytes())
 }
@@ -55,7 +58,8 @@ fn key(seed: &[u8; 32]) -> Result<CertifiedKey, Error> {
     Ok(CertifiedKey::new(vec![public.into()], key))
 }
 
-/// The settings of both ends. They sign with the first of `seeds`, and accept all.
+/// The QUIC settings for dialling and for accepting links. Both sign with the key of the first of `seeds`, and accept a
+/// peer that signs with the key of any of them.
 pub(super) fn configs(
     seeds: &[[u8; 32]],
     lease: Duration,
@@ -104,7 +108,8 @@ pub(super) fn endpoint() -> Result<EndpointConfig, ConfigError> {
 fn transport(lease: Duration, streams: u32) -> Result<Arc<TransportConfig>, quinn::VarIntBoundsExceeded> {
     let mut acknowledgements = AckFrequencyConfig::default();
     acknowledgements.ack_eliciting_threshold(UNACKNOWLEDGED_PACKETS.into());
-    // The first unanswered keep-alive restarts the idle timer, so the two add up to half a lease.
+    // The first unanswered keep-alive restarts the idle timer. So the idle timeout below is shortened by one keep-alive
+    // interval, and a silent link is detected after half a lease in all.
     let keep_alive = lease / 16;
     let mut discovery = MtuDiscoveryConfig::default();
     discovery.upper_bound(PACKET_BYTES_MAX);

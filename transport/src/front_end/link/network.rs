@@ -1,4 +1,5 @@
-//! A thread of the link: it carries out the shards' commands, keeps a link to every member, and serves its share of theirs.
+//! A link thread. It carries out the shards' commands, keeps a link to every member of the cluster, and serves some of
+//! the links that the other members dial.
 
 use super::calls::{Calls, Outcome};
 use super::keys::{self, HANDSHAKES_MAX, STREAMS_AT_FIRST};
@@ -28,7 +29,7 @@ use tokio::time::{Instant, sleep, timeout};
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause before a node is dialled again.
 const DIAL_PAUSE: Duration = Duration::from_millis(200);
-/// The time allowed for the shards' last records to leave when the relay stops.
+/// When the relay stops, the time allowed for the last data of forwarded connections to be sent to the other nodes.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 /// The time allowed for the packets that close the links to leave when the relay stops.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(20);
@@ -39,23 +40,23 @@ const THREAD_NAME: &str = "drover-link";
 
 /// The code with which a link is closed when there is no special reason.
 const CLOSED: u8 = 0;
-/// The close code for a dialler that is not in the map.
+/// The close code for a dialling node that the cluster's map does not list as a member.
 const NOT_A_MEMBER: u8 = 1;
 /// The close code for a dialler that expected another node at this address.
 const OTHER_NODE: u8 = 2;
 
-/// What the threads start with.
+/// What the link threads need in order to start.
 pub(super) struct Inputs {
     pub(super) socket: UdpSocket,
     pub(super) configs: (ClientConfig, ServerConfig),
     /// The receivers of the shards' commands, one for each thread.
     pub(super) commands: Vec<UnboundedReceiver<Vec<Command>>>,
     pub(super) shards: usize,
-    /// The index of the shards' multiplexer for forwarded connections.
+    /// The index, among each shard's multiplexers, of the one that serves connections forwarded to this node.
     pub(super) multiplexer: u8,
 }
 
-/// What a thread's tasks share.
+/// The state that the tasks of one link thread share.
 pub(super) struct Network {
     pub(super) state: Arc<State>,
     pub(super) thread: usize,
@@ -75,14 +76,15 @@ pub(super) struct Notices {
     pub(super) owning: Vec<GuestNotice>,
 }
 
-/// Starts the first thread, which starts the others.
+/// Starts the first link thread, which starts the other link threads. Returns once they are ready.
 pub(super) fn spawn(
     state: Arc<State>,
     inputs: Inputs,
     shards: Arc<dyn Shards + Send + Sync>,
 ) -> io::Result<JoinHandle<()>> {
     let (started, result) = std::sync::mpsc::channel();
-    // The runtime is made on its own thread, since the caller's may not drop one.
+    // The Tokio runtime is created on the new thread. The caller may be in an async context, where dropping a runtime
+    // is not allowed.
     let run = move || {
         let further: Vec<_> = (1..inputs.commands.len())
             .map(|_| FurtherThread::start())
@@ -119,7 +121,8 @@ pub(super) fn spawn(
                 let runtime = &network.runtime;
                 runtime.spawn(network.clone().post_notices(shards.clone(), inputs.multiplexer));
                 runtime.spawn(network.clone().follow_views());
-                // The command loop is a task like the others, so that it runs in their order.
+                // The command loop is spawned instead of being run by `block_on`, so that it is scheduled in order with
+                // the other tasks.
                 running.push(runtime.spawn(network.clone().run(commands)));
             }
             tokio::spawn(threads[0].clone().retry_calls());
@@ -146,7 +149,7 @@ fn new_runtime() -> io::Result<Runtime> {
     Builder::new_current_thread().enable_all().build()
 }
 
-/// A thread beside the first. It ends when this is dropped.
+/// A link thread other than the first. The thread ends when this handle is dropped.
 struct FurtherThread {
     runtime: Handle,
     _stop: oneshot::Sender<()>,
@@ -230,7 +233,8 @@ impl Network {
         let _ = timeout(CLOSE_TIMEOUT, self.endpoint.wait_idle()).await;
     }
 
-    /// The shard that a stream or call is for. Notes the version of the sender's map.
+    /// Returns the index of the shard that an incoming stream or call is for. Also has the cluster's map read again if
+    /// the sender's is newer.
     pub(super) fn shard_of(&self, target: Target) -> usize {
         self.state.note_version(target.version);
         (target.shard_key % self.notices.len() as u64) as usize
@@ -242,7 +246,8 @@ impl Network {
         self.has_notices.notify_one();
     }
 
-    /// Posts the notices. It runs after the tasks that the same packets have woken, so each shard gets one batch.
+    /// Posts the queued notices to the shards. This task runs after the other tasks that the same packets have woken,
+    /// so each shard gets their notices in one batch.
     async fn post_notices(self: Arc<Self>, shards: Arc<dyn Shards + Send + Sync>, multiplexer: u8) {
         loop {
             self.has_notices.notified().await;
@@ -330,9 +335,11 @@ impl Network {
         Some(SocketAddr::new(ip, address.port()))
     }
 
-    /// Dials `node`, and dials it again whenever that fails or the link ends. Only the first thread counts and reports.
+    /// Dials `node`, and dials it again whenever that fails or the link ends. Every link thread does this, but only the
+    /// first counts lost links and logs failures.
     async fn keep_link(self: Arc<Self>, me: NodeId, node: NodeId, address: SocketAddr) {
-        // The first attempts may go to a node that has restarted, until the map says so.
+        // Delay the warning about failures. The first attempts may go to a node that has restarted, and then fail until
+        // the map shows the restart.
         let mut report_at = Some(Instant::now() + DIAL_TIMEOUT);
         loop {
             let attempt = timeout(DIAL_TIMEOUT, self.dial(me, node, address)).await;
@@ -382,7 +389,8 @@ impl Network {
             .map_or("a malformed answer".into(), Into::into))
     }
 
-    /// Tells the membership if the peer closed the link that `me` dialled because the two maps differ.
+    /// Acts on the code with which the peer closed a link that this node dialled as `me`. The membership is told if the
+    /// peer denies that `me` is a member, and is asked to read the map again after any other special code.
     fn note_close(&self, me: NodeId, connection: &Connection) {
         let Some(ConnectionError::ApplicationClosed(close)) = connection.close_reason() else {
             return;
@@ -397,7 +405,8 @@ impl Network {
         }
     }
 
-    /// Offers a link that this node has dialled to the shards, until it ends.
+    /// Makes a link that this node has dialled available for forwarding and calls, and handles its replies and
+    /// datagrams until it ends.
     async fn use_link(&self, node: NodeId, connection: &Connection, send: SendStream, mut reader: Reader) {
         let (peer, written) = new_peer(connection);
         lock(&self.state.peers).insert((node, self.thread), peer.clone());
@@ -429,13 +438,14 @@ impl Network {
         }
     }
 
-    /// Spreads the links of each other node over the `threads`.
+    /// Accepts the links that other nodes dial, and spreads each node's links over the link `threads`.
     async fn accept_links(self: Arc<Self>, threads: Vec<Arc<Self>>) {
         let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
         let mut links = Vec::<AcceptedLink>::new();
         while let Some(incoming) = self.endpoint.accept().await {
             if handshakes.available_permits() < HANDSHAKES_MAX / 2 && !incoming.remote_address_validated() {
-                // Packets with forged addresses can then take only half of the handshakes.
+                // Make the peer prove its address first, so that packets with forged addresses can take only half of
+                // the handshake permits.
                 let _ = incoming.retry();
             } else if let Ok(permit) = handshakes.clone().try_acquire_owned() {
                 links.retain(|link| !link.task.is_finished());
@@ -485,7 +495,8 @@ impl Network {
         connection.close(code.unwrap_or(CLOSED).into(), reason.as_bytes());
     }
 
-    /// Serves a peer that has proved the key. Returns the code to close with, if there is a special one.
+    /// Serves a link whose peer has proved that it holds the cluster's key, until the link ends. Returns the close code
+    /// if this node refuses the link, and otherwise `None`.
     async fn serve_link(self: &Arc<Self>, connection: &Connection) -> Option<u8> {
         let (send, receive) = connection.accept_bi().await.ok()?;
         let mut reader = Reader::new(receive);
@@ -507,7 +518,8 @@ impl Network {
         let (peer, written) = new_peer(connection);
         peer.control.send(Record::Accepted.encode()).ok()?;
 
-        // The link is served until it ends, or until the current view or a later one objects to it.
+        // The link is served until it ends, or until this node's view of the map, now or later, gives a reason to
+        // refuse it.
         let objected = async { objection(&*views.wait_for(|view| objection(view).is_some()).await.ok()?) };
         tokio::select! {
             biased;
@@ -560,7 +572,8 @@ impl Network {
     }
 }
 
-/// Whether either end has refused the other in the handshake (RFC 9001 §4.8). A member merely abandons one when its map changes.
+/// Whether `error` is a TLS alert, with which either end has refused the other in the handshake (RFC 9001 §4.8). Other
+/// errors do not count as refusals, because a member also abandons a handshake when its map changes.
 fn is_tls_alert(error: &ConnectionError) -> bool {
     let code = match error {
         ConnectionError::TransportError(error) => error.code,
@@ -574,7 +587,8 @@ fn is_member(view: &View, node: NodeId) -> bool {
     view.map.members.iter().any(|member| member.id == node)
 }
 
-/// A peer, and the receiver of what is written to its first stream.
+/// Creates the [`Peer`] for a link. Also returns the receiver of the records that are queued for the link's first
+/// stream.
 fn new_peer(connection: &Connection) -> (Arc<Peer>, UnboundedReceiver<Bytes>) {
     let (control, written) = mpsc::unbounded_channel();
     let peer = Peer {
@@ -586,7 +600,8 @@ fn new_peer(connection: &Connection) -> (Arc<Peer>, UnboundedReceiver<Bytes>) {
     (Arc::new(peer), written)
 }
 
-/// Withdraws a dialled link when its task ends or is aborted. That ends its streams and calls.
+/// A guard that removes a dialled link from the working links when its task ends or is aborted. It also closes the
+/// link, which ends its streams and calls.
 struct Linked<'a> {
     network: &'a Network,
     peer: &'a Arc<Peer>,
@@ -595,7 +610,7 @@ struct Linked<'a> {
 impl Drop for Linked<'_> {
     fn drop(&mut self) {
         lock(&self.network.state.peers).retain(|_, peer| !Arc::ptr_eq(peer, self.peer));
-        // Closing would replace the peer's reason.
+        // If the peer has closed the connection, closing it again would replace the peer's close reason.
         if self.peer.connection.close_reason().is_none() {
             self.peer.connection.close(CLOSED.into(), b"");
         }

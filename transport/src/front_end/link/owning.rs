@@ -1,5 +1,7 @@
-//! The connections that other nodes have forwarded to a shard, as a [`Multiplexer`]. A channel's byte stream is the records
-//! of the client's input. Its output becomes records too, as far as the accepting node's window allows.
+//! The owner's side of forwarding: the connections that other nodes have forwarded to a shard (*guests*), as a
+//! [`Multiplexer`]. Each guest is a channel, whose byte stream consists of the link records that carry the client's
+//! input. Its output is sent back as records too, as far as the flow-control window of the node that accepted the
+//! client allows.
 
 mod input;
 mod output;
@@ -30,7 +32,7 @@ use std::{io, mem};
 /// What the link's thread tells a shard's [`Owning`].
 pub(super) enum GuestNotice {
     Opened(Box<Opened>),
-    /// The inbox with this key has something.
+    /// Records have arrived in the inbox with this key, or its stream has ended.
     Readable(u64),
 }
 
@@ -45,31 +47,35 @@ pub(super) struct Opened {
     pub(super) session: Bytes,
 }
 
-/// One forwarded connection.
+/// One connection that another node has accepted and forwarded to this shard.
 struct Guest {
     pipe: Pipe,
-    /// `None` until the loop has taken the connection.
+    /// The connection's id in the shard loop. `None` until the loop has taken the connection.
     conn: Option<ConnId>,
     client: Client,
     input: Incoming,
     output: Outgoing,
-    /// The record that ends the stream. Without one, the accepting node tells the client to try again.
+    /// The record to send when the connection closes, which tells the accepting node how to close the client. Without
+    /// one, the accepting node tells the client to try again.
     last: Option<Record<'static>>,
     /// Whether the guest is listed in [`Owning::dirty`].
     is_dirty: bool,
 }
 
 impl Guest {
-    /// Takes the records that have arrived. Input is queued for the loop, and all others take effect at once.
+    /// Takes the records that have arrived from the accepting node. Those with the client's input are queued for the
+    /// shard loop. All others, such as window updates, take effect at once.
     fn receive(&mut self) {
         let (mut records, is_ended) = self.pipe.receive();
         let input = &mut self.input;
         input.is_lost |= is_ended;
-        // Output that waits must fail, or the protocol might never resume the input.
+        // If the stream has ended, have the loop try to write, so that waiting output fails. Otherwise a protocol that
+        // has paused the input until its output drains might never resume it.
         input.due.writable |= is_ended;
 
         loop {
-            // Usually everything is input, and is passed on in the buffer in which it came.
+            // Skip over the leading records of client input. Usually there are no others, and the whole buffer is
+            // passed on without a copy.
             let mut rest = &records[..];
             while let Some(after) = after_input(rest) {
                 rest = after;
@@ -79,7 +85,7 @@ impl Guest {
                 return;
             }
 
-            // Queue the input in front of the first other record, and then apply that record.
+            // A record that is not client input comes next. Queue the input that precedes it, and then apply it.
             let input_bytes = records.len() - rest.len();
             let length = record::length(rest);
             input.push(records.split_to(input_bytes));
@@ -111,7 +117,8 @@ impl Guest {
     }
 }
 
-/// The bytes after the first record, if that record is input which counts against the window.
+/// If the first of `records` is client input that counts against the flow-control window, returns the bytes after it.
+/// Otherwise returns `None`.
 fn after_input(mut records: &[u8]) -> Option<&[u8]> {
     match Record::take(&mut records) {
         Ok(Record::Message { .. } | Record::Ping { .. } | Record::Text | Record::Failed { .. }) => {
@@ -127,17 +134,19 @@ impl From<ChannelId> for u64 {
     }
 }
 
-/// The [`Multiplexer`] of one shard. A channel's id is the key of its inbox.
+/// One shard's [`Multiplexer`] for the connections that other nodes have forwarded to it. A channel's id is the key of
+/// that connection's inbox.
 pub(super) struct Owning {
     state: Arc<State>,
     guests: HashMap<u64, Box<Guest>>,
     opened: VecDeque<Box<Opened>>,
-    /// Guests that may have an event.
+    /// The keys of the forwarded connections that may have an event for the shard loop.
     ready: VecDeque<u64>,
-    /// Guests that may have records to send.
+    /// The keys of the forwarded connections that may have records to send.
     dirty: Vec<u64>,
     commands: Vec<Command>,
-    /// Batches that have arrived. The loop counts the messages in them.
+    /// The batches of notices that have arrived since the last [`Multiplexer::take_work`]. The messages in them are not
+    /// included, because the shard loop counts those itself.
     work: u64,
 }
 
@@ -154,7 +163,8 @@ impl Owning {
         }
     }
 
-    /// Runs `work` on a guest, and marks it as having records to send.
+    /// Runs `work` on the forwarded connection with this key, and marks it as having records to send. `None` if there
+    /// is no such connection.
     fn with<R>(&mut self, key: impl Into<u64>, work: impl FnOnce(&mut Guest) -> R) -> Option<R> {
         let key = key.into();
         let guest = self.guests.get_mut(&key)?;
@@ -238,7 +248,7 @@ impl Multiplexer for Owning {
     fn begin_turn(&mut self) {}
 
     fn next_event(&mut self, _: &Context<'_>) -> Option<Event> {
-        // One at a time, since each may pause the connection or move it to another shard.
+        // Return one event at a time, since handling it may pause the connection or move it to another shard.
         while let Some(&key) = self.ready.front() {
             let event = self.with(key, |guest| Some(Event::Input(guest.conn?, guest.input.next()?)));
             if let Some(event) = event.flatten() {
@@ -276,7 +286,8 @@ impl Multiplexer for Owning {
     }
 
     fn is_closing(&self) -> bool {
-        // The link's thread outlives the shards, and delivers the last records.
+        // The shard need not wait for closed channels: the link thread outlives the shards, and delivers their last
+        // records.
         false
     }
 
@@ -335,7 +346,8 @@ impl Multiplexer for Owning {
                 return None;
             }
 
-            // A closing connection ignores the windows, and waits for its client on the accepting node.
+            // A closing connection sends all its output regardless of the flow-control windows. The accepting node then
+            // does the waiting for the client to read it.
             let amount = if guest.last.is_some() {
                 Amount::Everything
             } else {
@@ -351,13 +363,15 @@ impl Multiplexer for Owning {
             return;
         }
 
-        // The accepting node watches the client, and the link watches that node.
+        // A mere liveness probe is answered here at once: the accepting node detects a dead client, and the link
+        // detects a dead accepting node.
         self.with(channel, |guest| guest.input.due.alive = true);
         self.ready.push_back(channel.into());
     }
 
     fn closing(&mut self, channel: ChannelId, how: CloseHow, reason: CloseReason, code: Option<u16>) {
-        // When the shard exits without draining, the client is better served by the accepting node's message.
+        // When the shard exits without draining, send no close record. The accepting node then tells the client to try
+        // again, which serves the client better.
         let is_exit = (how, reason) == (CloseHow::Evict, CloseReason::Shutdown);
         self.with(channel, |guest| {
             guest.last = (!is_exit).then_some(Record::Close { how, reason, code });

@@ -1,8 +1,8 @@
-//! The way of one forwarded connection between its shard and the link's thread.
+//! Passes one forwarded connection's records between its shard and the link thread, which has its QUIC stream.
 //!
-//! Both nodes always read the stream, so that a close or a window is never stuck behind data. Windows of the connection's
-//! own bound what is sent. Records that may be lost are dropped while the link is [behind](BEHIND_MS), so that they do not
-//! grow old in the library's buffers.
+//! Both nodes always read the stream, so that a close or a window update is never stuck behind data. What is sent is
+//! bounded by the forwarded connection's own flow control (`Record::Window`) instead. Records that may be lost, such as
+//! media, are dropped while the link is [behind](BEHIND_MS), so that they do not grow old in quinn's buffers.
 
 use super::record::{HEAD_BYTES, Record};
 use super::state::{Command, Writer, lock};
@@ -15,17 +15,20 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 
-/// The index of the stream, at the start of a datagram.
+/// The size of the prefix of each datagram, which is the index of the QUIC stream whose connection the datagram belongs
+/// to.
 pub(super) const INDEX_BYTES: usize = 8;
-/// Records that may be lost are dropped while this much waits for the link or for the shard.
+/// Records that may be lost, such as media, are dropped while this many bytes of the connection wait to be sent on the
+/// link, or to be read by the shard.
 const BACKLOG_BYTES_MAX: usize = 2 << 20;
 /// After a record that was too large for a datagram, the next ones follow it on the stream for this long, to keep their order.
 const STREAM_FOR_MS: u64 = 1_000;
-/// A link is behind when something has waited this long for it: half of a MEDIA frame's greatest age.
+/// A link counts as behind, and media for it is dropped, once data has waited this long to be sent. This is half of the
+/// age at which a MEDIA frame is discarded.
 const BEHIND_MS: u64 = 100;
 /// How long the other node may delay an acknowledgement.
 const ACK_DELAY_MS: u64 = 25;
-/// The least time between two writes of a stream whose acknowledgement is awaited.
+/// The least time between two [`Tracked`] writes, whose acknowledgements are watched to detect that the link is behind.
 const TRACK_PAUSE_MS: u64 = 10;
 
 /// Sends the datagrams of one link.
@@ -84,7 +87,8 @@ impl Datagrams {
     }
 }
 
-/// How to send datagrams for a stream.
+/// What is needed to send datagrams for a forwarded connection: the link's datagram sender, and the index of the
+/// connection's QUIC stream.
 pub(super) struct Route {
     pub(super) datagrams: Arc<Datagrams>,
     pub(super) index: u64,
@@ -100,7 +104,7 @@ pub(super) struct Inbox {
     received: Mutex<Received>,
     /// Bytes that the shard has sent and QUIC has not taken yet.
     pub(super) unsent: AtomicUsize,
-    /// Set once the stream is open.
+    /// How to send the connection's datagrams. It is set once the connection's QUIC stream is open.
     pub(super) route: OnceLock<Route>,
 }
 
@@ -109,7 +113,8 @@ struct Received {
     records: BytesMut,
     is_ended: bool,
     shard: usize,
-    /// The shard was told, and has not looked yet.
+    /// Set when the shard has been notified of new records and has not taken them yet, so that it is notified only
+    /// once.
     is_announced: bool,
 }
 
@@ -141,7 +146,8 @@ impl Inbox {
     }
 }
 
-/// A write that the library keeps, and with it a clone of the token, until the other node has acknowledged it.
+/// The bytes of one write, with a token that shows when they are acknowledged. quinn keeps this value until the other
+/// node has acknowledged the bytes, and the token's reference count drops then.
 struct Tracked {
     records: Vec<u8>,
     _token: Arc<()>,
@@ -159,9 +165,10 @@ pub(super) struct Pipe {
     writer: Writer,
     /// This turn's records.
     out: Vec<u8>,
-    /// Until this time, records that may be lost use the stream too.
+    /// Until this time, records that may be lost are sent on the ordered stream instead of as datagrams.
     stream_until_ms: u64,
-    /// Writes are tracked until this time, because records that may be lost have taken the stream. 0 if none is tracked.
+    /// Until this time, writes are [`Tracked`] to detect that the link is behind, because records that may be lost have
+    /// been sent on the stream. 0 while nothing is tracked.
     track_until_ms: u64,
     /// The time and token of each [`Tracked`] write, oldest first.
     tracked: VecDeque<(u64, Arc<()>)>,
@@ -199,7 +206,8 @@ impl Pipe {
         (mem::take(&mut received.records), received.is_ended)
     }
 
-    /// Announces further records to another shard, which must call [`Self::receive`] once by itself.
+    /// Has new records announced to `shard`, to which the connection migrates. That shard must call [`Self::receive`]
+    /// once without being notified, since a notice may already have gone to the old shard.
     pub(super) fn move_to(&self, shard: usize) {
         lock(&self.inbox.received).shard = shard;
     }
@@ -209,12 +217,14 @@ impl Pipe {
         record.put(&mut self.out)
     }
 
-    /// Keeps datagrams from overtaking what was just queued.
+    /// Sends records that may be lost on the ordered stream until `at_ms`, so that no datagram overtakes what was just
+    /// queued.
     pub(super) fn use_stream_until(&mut self, at_ms: u64) {
         self.stream_until_ms = self.stream_until_ms.max(at_ms);
     }
 
-    /// Sends a record with a body of `body_bytes` that may be lost, as a datagram if it fits. `false` if it was dropped.
+    /// Sends a record that may be lost, such as media: as a datagram if possible, and otherwise on the stream.
+    /// `body_bytes` is the length of its body. Returns `false` if the record was dropped because the link is congested.
     pub(super) fn put_unreliable(
         &mut self,
         record: Record<'_>,
@@ -253,7 +263,8 @@ impl Pipe {
         has_room
     }
 
-    /// Whether a write of the stream is still unacknowledged, [`BEHIND_MS`] after that was to be expected.
+    /// Whether the oldest tracked write is still unacknowledged [`BEHIND_MS`] after its acknowledgement was expected,
+    /// which is one round trip and [`ACK_DELAY_MS`] after the write.
     fn is_behind(&mut self, now_ms: u64) -> bool {
         // The library drops its clone of a write's token when the write is acknowledged.
         while let Some((_, token)) = self.tracked.front()
@@ -274,7 +285,8 @@ impl Pipe {
         u128::from(late_ms) > rtt.unwrap_or_default().as_millis()
     }
 
-    /// Takes this turn's records, and tracks them if that is due.
+    /// Takes the queued records for one write. While tracking is on, the write is made a [`Tracked`] one, at most once
+    /// per [`TRACK_PAUSE_MS`].
     fn take_out(&mut self, now_ms: u64) -> Bytes {
         let records = mem::take(&mut self.out);
         if now_ms >= self.track_until_ms {

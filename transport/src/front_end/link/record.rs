@@ -13,7 +13,7 @@ use drover_wire::quic::Features;
 
 /// The application protocol of the TLS handshake.
 pub(super) const ALPN: &[u8] = b"drover-link/1";
-/// The tag and the length.
+/// The size of a record's header: one byte of tag and four of length.
 pub(super) const HEAD_BYTES: usize = 5;
 /// The longest body: well above the largest call, and the largest message that any protocol can be set to.
 const BODY_BYTES_MAX: usize = 64 << 20;
@@ -99,7 +99,7 @@ impl<'a> Field<'a> for Frames<'a> {
     }
 }
 
-/// Implements [`Field`] for a type through another one.
+/// Implements [`Field`] for a type by converting it to and from another type that implements it.
 macro_rules! fields {
     ($($type:ty as $wire:ty: $put:expr, $get:expr;)+) => {$(
         impl Field<'_> for $type {
@@ -223,7 +223,7 @@ macro_rules! records {
 }
 
 records! {
-    // The first record of a stream, and the answers to it.
+    // Records that begin a stream or make a call, and the answers to them.
     /// Begins the link's first stream, which then carries calls between shards. `version` is that of the dialler's map.
     1 Hello { from: NodeId, to: NodeId, version: u64 },
     /// Begins a forwarded connection. `window` is the first [`Record::Window`] for its output.
@@ -231,18 +231,22 @@ records! {
     /// A call to the node's handler. The answer is a [`Record::Reply`] with the id 0.
     3 Request { target: Target, body: &'a [u8] },
     4 Accepted,
-    /// The receiver did nothing with the stream (id 0) or call. `version` is that of its map.
+    /// The receiver has refused a call, or with the id 0 a new stream, without acting on it. The sender may therefore
+    /// try again. `version` is that of the receiver's cluster map.
     5 Declined { id: u64, version: u64 },
     6 Call { id: u64, target: Target, protocol: Protocol, body: &'a [u8] },
     7 Reply { id: u64, body: &'a [u8] },
 
-    // A forwarded connection, in both directions.
-    /// The receiver may begin a further message while it has sent less than this in total. The limit can fall.
+    // Records of a forwarded connection that either node may send.
+    /// Flow control: the receiver of this record may begin another message as long as it has sent fewer than `limit`
+    /// bytes in total. A later limit can be lower than an earlier one.
     16 Window { limit: u64 },
-    /// To the owner: the client broke its framing. From the owner: close as the framing does.
+    /// Sent to the owner, this says that the client broke its framing. Sent by the owner, it has the client closed in
+    /// the way that its framing prescribes for `failure`.
     17 Failed { failure: Failure },
 
-    // To the owner. The first three count against the window with their whole length.
+    // Records that the accepting node sends to the owner. `Message`, `Ping` and `Text` count against the flow-control
+    // window with their whole length.
     32 Message { payload: &'a [u8] },
     33 Ping { payload: &'a [u8] },
     34 Text,
@@ -251,10 +255,12 @@ records! {
     37 Left,
     /// The client's socket has taken this many bytes of [`Record::Send`] in total.
     38 Written { bytes: u64 },
-    /// This many more bytes of a further stream have left the accepting node's queue.
+    /// This many more bytes of an extra outbound stream have left the accepting node's queue, so the owner may send
+    /// more on it.
     39 StreamTook { stream: StreamNumber, bytes: u64 },
 
-    // From the owner: its effects. The frames of `Send` count against the window.
+    // Records that the owner sends to the accepting node, which carries them out on the client's connection. The frames
+    // of `Send` count against the flow-control window.
     48 Send { frames: Frames<'a> },
     49 Media { frames: Frames<'a> },
     50 SendDatagram { frames: Frames<'a> },
@@ -268,8 +274,8 @@ records! {
     58 Close { how: CloseHow, reason: CloseReason, code: Option<u16> },
 }
 
-/// Comes before a [`Record::Activity`] that is no pong. Releases that do not tell them apart ignore it, since it names no
-/// stream and no bytes.
+/// A marker that is sent before a [`Record::Activity`] to say that it reports other progress of the client, not a pong.
+/// It is encoded as a `StreamTook` of no stream and no bytes, so that releases that do not know the marker ignore it.
 pub(super) const NO_PONG: Record<'static> = Record::StreamTook {
     stream: StreamNumber(u32::MAX),
     bytes: 0,
@@ -322,7 +328,7 @@ impl<'a> Record<'a> {
     }
 }
 
-/// The decoder's properties, for the fuzz target.
+/// Checks of the record decoder, and sample inputs, for the fuzz target.
 #[cfg(any(test, feature = "simulation"))]
 pub mod fuzzing {
     use super::*;

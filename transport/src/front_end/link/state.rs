@@ -1,4 +1,4 @@
-//! What the shards, the link's thread and the program share, and the messages between them.
+//! The state that the shards, the link threads and the holders of a `Link` share, and the messages between them.
 
 use super::pipe::{Datagrams, Inbox};
 use super::record::Target;
@@ -21,24 +21,26 @@ pub(super) const RETRY_FOR: Duration = Duration::from_secs(1);
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// The membership is asked to read the map at most this often, unless a peer names a new version.
 const REFRESH_PAUSE: Duration = Duration::from_millis(200);
-/// Calls of other nodes' programs that run here at once. Further ones are declined.
+/// The most calls made with `Link::call` that this node handles at once. Further ones are declined.
 ///
-/// These are the operator's requests, so no tenant can take them.
+/// These calls carry the operator's requests, so no tenant can use up the limit.
 const REQUESTS_MAX: usize = 256;
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Queues records for one stream. Windows and the limits on calls bound what it holds.
+/// Queues encoded records for one QUIC stream of a link. The channel is unbounded, but flow control and the limits on
+/// calls bound what it holds.
 pub(super) type Writer = UnboundedSender<Bytes>;
 
-/// Starts the program's handler for a request.
+/// Starts the handler that was set with `Link::serve` on a request, and returns the task that yields its reply.
 pub(super) type Handler = Arc<dyn Fn(Bytes) -> tokio::task::JoinHandle<Bytes> + Send + Sync>;
 
 /// Work for the link's thread. A shard sends a turn's commands together, so that they cost one wake-up.
 pub(super) enum Command {
-    /// Finds the owner of a connection, and tells it the first window for its output.
+    /// Finds the node that is to serve a client's connection, and forwards the connection to it. `window` is how many
+    /// bytes of output that node may send at first.
     Forward {
         forwarding: Box<Forwarding>,
         window: u64,
@@ -64,7 +66,7 @@ pub(super) enum Command {
         to: Destination,
         request: Bytes,
     },
-    /// Makes a call for the program.
+    /// Makes a call for `Link::call`, which the handler of the called node answers instead of a shard.
     Request {
         to: Destination,
         request: Bytes,
@@ -86,7 +88,7 @@ impl Command {
 
 /// What the link's thread tells a shard's forwarder.
 pub(super) enum Notice {
-    /// The [`Inbox`] with this key has something.
+    /// Records have arrived in the [`Inbox`] with this key, or its stream has ended.
     Readable(u64),
     Called {
         id: u64,
@@ -147,13 +149,14 @@ pub(super) struct State {
     /// The number of threads that the listener uses.
     pub(super) threads: AtomicUsize,
     pub(super) view: watch::Sender<Option<Arc<View>>>,
-    /// The working links that were dialled, by node and thread. A node also has one to itself, so that a slot that arrives
-    /// here during the retries is no special case.
+    /// The working links that this node has dialled, by the dialled node and the link thread. A node also has a link to
+    /// itself, so that no special case is needed if it becomes a slot's owner while it retries a call or a forwarding
+    /// for that slot.
     pub(super) peers: Mutex<HashMap<(NodeId, usize), Arc<Peer>>>,
     pub(super) membership: Mutex<Option<Arc<dyn Membership>>>,
     pub(super) handler: Mutex<Option<Handler>>,
     pub(super) counters: Counters,
-    /// The key of the last connection that was forwarded here.
+    /// A counter that gives each connection forwarded to this node a unique inbox key.
     pub(super) last_guest: AtomicU64,
     pub(super) requests: Semaphore,
     refreshed: Mutex<LastRefresh>,
@@ -183,7 +186,7 @@ impl State {
     pub(super) fn submit(&self, commands: &mut Vec<Command>) {
         while let Some(thread) = commands.first().map(Command::thread) {
             let others = Vec::from_iter(commands.extract_if(.., |command| command.thread() != thread));
-            // This fails only after the shards have exited.
+            // Sending fails only if the link thread has stopped, which happens after the shards have exited.
             let _ = self.commands[thread].send(mem::replace(commands, others));
         }
     }
@@ -223,7 +226,8 @@ impl State {
         }
     }
 
-    /// Asks the membership to read the map, which has at least this version.
+    /// Asks the membership to read the cluster's map again. `version` is a version that the map is known to have
+    /// reached, or 0. Unless it is higher than any before, requests are at least [`REFRESH_PAUSE`] apart.
     pub(super) fn refresh(&self, version: u64) {
         let mut last = lock(&self.refreshed);
         let now = Instant::now();

@@ -1,4 +1,5 @@
-//! The streams of a link, on its thread. Each forwarded connection has one, and so has each call of the program.
+//! The tasks that serve a link's QUIC streams on a link thread. Each forwarded connection has a stream of its own, and
+//! so has each call made with `Link::call`.
 
 use super::CALL_BYTES_MAX;
 use super::network::Network;
@@ -21,7 +22,8 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// Time for an owner to take or decline a connection. Only a shard that hangs needs it.
+/// How long the owning node may take to accept or decline a forwarded connection. It runs out only if a shard there
+/// hangs.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most chunks of a stream that are read at a time. A chunk is about one packet's data.
 const CHUNKS_MAX: usize = 16;
@@ -46,7 +48,7 @@ impl Reader {
         Some(self.take(length).freeze())
     }
 
-    /// Like [`Self::record`], but all records that are complete.
+    /// Like [`Self::record`], but returns all complete records in one buffer.
     async fn records(&mut self) -> Option<BytesMut> {
         let mut length = self.fill().await?;
         while let Ok(Some(next)) = record::length(&self.buffer[length..]) {
@@ -87,7 +89,8 @@ impl Reader {
     }
 }
 
-/// Writes what arrives on `written` to the stream, and ends that when every writer is gone. `took` gets each length.
+/// Writes the records that arrive on `written` to the stream, and ends the stream when every sender of that channel is
+/// gone. `took` is called with the length of each write that quinn has taken.
 pub(super) async fn write(
     state: &State,
     mut send: SendStream,
@@ -112,7 +115,7 @@ pub(super) enum Side {
 }
 
 impl Side {
-    /// Tells `shard`, if there is one, that the inbox has something.
+    /// Notifies `shard` that `inbox` has new records or has ended. `None` means that the shard was notified already.
     fn announce(self, network: &Network, inbox: &Inbox, shard: Option<usize>) {
         let Some(shard) = shard else { return };
         network.notify(shard, |notices| match self {
@@ -181,7 +184,8 @@ impl Stream {
         let write = async {
             let took = |length| _ = inbox.unsent.fetch_sub(length, Relaxed);
             write(&network.state, send, written, took).await;
-            // Only the end of the other node's half ends the connection.
+            // Never complete this branch. When this node has finished writing, it goes on reading until the other node
+            // ends its half too.
             future::pending().await
         };
         tokio::select! {
@@ -253,7 +257,8 @@ pub(super) async fn forward(
     Side::Accepting.announce(&network, &inbox, inbox.end());
 }
 
-/// Makes a call of the program.
+/// Makes a call for `Link::call` on a stream of its own, and sends the outcome to `done`. Gives up if the caller stops
+/// waiting.
 pub(super) async fn request(
     network: Arc<Network>,
     to: Destination,
@@ -329,7 +334,8 @@ pub(super) async fn serve(network: Arc<Network>, peer: Arc<Peer>, mut send: Send
     }
 }
 
-/// Runs the program's handler, or declines. `None` if the handler gave no reply that can be sent.
+/// Answers a request with the handler that was set with `Link::serve`, or declines it. Returns the encoded answer, or
+/// `None` if the handler gave no reply that can be sent.
 async fn answer(network: &Network, target: Target, request: Bytes) -> Option<Bytes> {
     let state = &network.state;
     state.note_version(target.version);

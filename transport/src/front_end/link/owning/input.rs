@@ -1,4 +1,5 @@
-//! A forwarded connection's input on its owner: the buffer that stands for a socket's, and the framing that reads it.
+//! A forwarded connection's input on the node that serves it: a buffer that takes the place of a socket's receive
+//! buffer, and the framing that decodes the link records in it.
 
 use crate::front_end::framing::{Failure, Framing, Handshake, Item, PEEKED_BYTES_MAX};
 use crate::front_end::link::record::{self, HEAD_BYTES, Record};
@@ -8,10 +9,10 @@ use drover_engine::core::Inbound;
 use drover_wire::ws;
 use std::mem;
 
-/// What the accepting node may send beyond what the loop has read.
+/// The flow-control window for input: how many bytes the accepting node may send beyond what the shard loop has read.
 const WINDOW_BYTES: u64 = 256 << 10;
 
-/// Events that the loop has yet to get.
+/// The events that are pending for the shard loop. Each flag becomes one [`Input`].
 #[derive(Default)]
 pub(super) struct Due {
     pub(super) written: bool,
@@ -35,7 +36,8 @@ pub(super) struct Incoming {
     limit: u64,
     is_paused: bool,
     pub(super) due: Due,
-    /// The last record was [`record::NO_PONG`].
+    /// Set after a [`record::NO_PONG`] marker. The next `Activity` record then reports the client's progress, not a
+    /// pong.
     pub(super) expects_progress: bool,
     /// The stream has ended, or has carried a malformed record.
     pub(super) is_lost: bool,
@@ -46,14 +48,15 @@ pub(super) struct Incoming {
 impl Incoming {
     /// Adds records that count against the window.
     pub(super) fn push(&mut self, records: BytesMut) {
-        // An empty part would keep its whole buffer alive.
+        // Skip an empty `records`, which would keep alive the whole buffer that it was split from.
         if !records.is_empty() {
             self.received += records.len() as u64;
             self.records.unsplit(records);
         }
     }
 
-    /// Datagrams are outside the window, and dropped if the connection is behind.
+    /// Adds a datagram's record. Datagrams do not count against the window, so the record is dropped if a window's
+    /// worth of input is already unread.
     pub(super) fn push_datagram(&mut self, record: BytesMut) {
         if (self.records.len() as u64) < WINDOW_BYTES {
             self.records.unsplit(record);
@@ -66,8 +69,9 @@ impl Incoming {
         !is_paused && !self.records.is_empty()
     }
 
-    /// The window's new limit, if it should be sent. The first one waits until the connection is not paused at the end of
-    /// a turn, so that the accepting node reads nothing before the protocol has set its message limit.
+    /// Advances the input window, and returns its new limit if the accepting node should be told. The first limit is
+    /// held back while the connection is paused at the end of a turn, so that the accepting node reads nothing from the
+    /// client before the protocol has set its message size limit.
     pub(super) fn move_window(&mut self) -> Option<u64> {
         let limit = self.read + WINDOW_BYTES;
         let has_moved_enough = limit - self.limit >= WINDOW_BYTES / 4;
@@ -107,10 +111,11 @@ impl Incoming {
     }
 }
 
-/// Turns the records of [`Incoming`] back into what the client's framing found.
+/// Turns the link records in [`Incoming`] back into the items, such as messages and pings, that the accepting node
+/// parsed from the client's input.
 pub(super) struct RecordFraming {
-    /// The message size limit. The accepting node applies a new limit only to what it has not read yet, so it is applied
-    /// here too. `None` if the client's framing has a fixed one.
+    /// The message size limit. The accepting node applies a new limit only to input that it has not read yet, so the
+    /// limit is checked here too. `None` if the client's framing has a fixed limit.
     bytes_max: Option<usize>,
 }
 
@@ -139,7 +144,8 @@ impl Framing for RecordFraming {
                 if self.bytes_max.is_some_and(|bytes_max| body_bytes > bytes_max) {
                     return Err(Failure::Oversize);
                 }
-                // With a WebSocket head in place of the record's, media is passed on without a copy.
+                // Overwrite the record's header with a WebSocket header. The message is then in the format of an
+                // outbox, so media can be passed on without a copy.
                 let head_at = ws::head_before(body_bytes, &mut bytes[..HEAD_BYTES]);
                 bytes.advance(head_at.unwrap_or(HEAD_BYTES));
                 Item::Message(match head_at {

@@ -1,5 +1,5 @@
-//! A forwarded connection's output on its owner. The outbox and each further stream have a window of their own, so a
-//! stalled stream delays no other.
+//! A forwarded connection's output on the node that serves it. The outbox and each extra outbound stream, such as a
+//! group's QUIC stream, have a flow-control window of their own, so a stalled stream delays no other.
 
 use crate::front_end::framing::messages;
 use crate::front_end::link::pipe::Pipe;
@@ -11,7 +11,8 @@ use drover_engine::core::streams::{Lane, SHARED_COST_MAX, StreamNumber, StreamQu
 use hashbrown::HashMap;
 use std::collections::VecDeque;
 
-/// A stream may have in flight this fraction of what all streams have left of [`SHARED_COST_MAX`]: 700 KiB if it is alone.
+/// Sets a stream's flow-control window: the part of [`SHARED_COST_MAX`] that all the connection's streams together do
+/// not have in flight, divided by this number. That comes to 700 KiB for a stream that is alone.
 const STREAM_SHARE: u64 = 16;
 
 /// How much of the waiting output is sent.
@@ -21,12 +22,13 @@ pub(super) enum Amount {
     Everything,
 }
 
-/// One further stream of the client.
+/// One of the client's extra outbound streams, such as a group's QUIC stream.
 #[derive(Default)]
 struct Stream {
     name: [u8; 32],
     queue: StreamQueue,
-    /// The messages in the queue that (re)open the stream. They are essential, so they leave it in this order.
+    /// The messages in `queue` that open or reopen the stream, and so must be sent as [`Record::OpenStream`]. They are
+    /// queued as essential and never dropped, so they leave the queue in this order.
     openings: VecDeque<Bytes>,
     /// Bytes that were sent, and that the accepting node has not passed on.
     in_flight: u64,
@@ -35,13 +37,14 @@ struct Stream {
 /// The totals of a connection's streams.
 #[derive(Default)]
 struct Totals {
-    /// The cost of what is in their queues.
+    /// The size of all messages in the streams' queues, in outbox cost: their payload bytes plus a fixed amount per
+    /// message.
     queued: usize,
     in_flight: u64,
 }
 
 impl Stream {
-    /// Whether the stream has less than its share in flight.
+    /// Whether the stream may send more, because it has less in flight than [`STREAM_SHARE`] allows.
     fn has_window(&self, totals: &Totals) -> bool {
         let left = (SHARED_COST_MAX as u64).saturating_sub(totals.in_flight);
         self.in_flight < left / STREAM_SHARE
@@ -78,14 +81,15 @@ pub(super) struct Outgoing {
     pub(super) limit: u64,
     /// The part of `sent` that the client's socket is known to have taken.
     pub(super) written: u64,
-    /// What `written` must reach for the protocol's watch. `None` until the outbox has been sent.
+    /// The value that `written` must reach before the protocol, which has called `watch_written`, is told that its
+    /// output was written. `None` until the outbox has been sent to the accepting node.
     pub(super) awaited: Option<u64>,
     streams: HashMap<StreamNumber, Stream>,
     totals: Totals,
-    /// A stream was opened behind messages of the outbox. A client without stream credit gets both on one stream, so the
-    /// streams wait until the outbox is sent.
+    /// Set when a stream is opened, until the outbox is empty. The streams send nothing meanwhile: if the client allows
+    /// no new QUIC stream, it gets their messages on the same stream as the outbox's, which they must not overtake.
     is_behind_outbox: bool,
-    /// Bytes that were sent to make room, which the next flush reports.
+    /// Bytes that [`Self::room`] has sent since the last flush. The next flush includes them in its count.
     unreported: usize,
 }
 
@@ -97,14 +101,15 @@ impl Outgoing {
         }
     }
 
-    /// Sends whole messages from the outbox, and then from the further streams.
+    /// Sends whole messages to the accepting node: first from the outbox, and then from the extra streams.
     pub(super) fn flush(&mut self, outbox: &mut Outbox, amount: Amount, pipe: &mut Pipe) -> Flushed {
         let room = match amount {
             Amount::WithinWindow => self.limit.saturating_sub(self.sent),
             Amount::Everything => u64::MAX,
         };
 
-        // Each run becomes one record. A message that begins within the window is sent whole.
+        // Each buffer of the outbox (a run of messages) becomes one record. A message that begins within the window is
+        // sent whole.
         let mut bytes = 0;
         for run in outbox.pieces() {
             let start = bytes;
@@ -142,7 +147,8 @@ impl Outgoing {
         self.totals.queued > 0 || !outbox.is_empty()
     }
 
-    /// Whether the client's socket has taken what had been sent at the first call after the watch began.
+    /// Whether the client's socket has taken the output that the protocol waits for. The first call after `awaited` was
+    /// reset fixes that output as everything sent so far, and asks the accepting node to report when it is written.
     pub(super) fn is_written(&mut self, pipe: &mut Pipe) -> bool {
         if self.awaited.is_none() && self.written < self.sent {
             pipe.put(Record::WatchWritten);
@@ -150,7 +156,8 @@ impl Outgoing {
         self.written >= *self.awaited.get_or_insert(self.sent)
     }
 
-    /// See [`Record::StreamTook`].
+    /// Notes that the accepting node has passed on `bytes` more of a stream, which frees that much of the stream's
+    /// window. See [`Record::StreamTook`].
     pub(super) fn took(&mut self, number: StreamNumber, bytes: u64) {
         if let Some(stream) = self.streams.get_mut(&number) {
             let bytes = bytes.min(stream.in_flight);
@@ -175,7 +182,8 @@ impl Outgoing {
         }
     }
 
-    /// The room of a stream after sending what fits. `None` if its messages go to the outbox.
+    /// The free capacity of a stream's queue. If the queue is short of room, what the window allows is sent first.
+    /// `None` if the stream was never opened, so that its messages go to the outbox.
     pub(super) fn room(&mut self, number: StreamNumber, pipe: &mut Pipe) -> Option<Room> {
         let stream = self.streams.get_mut(&number)?;
         if !self.is_behind_outbox && !stream.queue.room(self.totals.queued).is_half() {
@@ -184,7 +192,8 @@ impl Outgoing {
         Some(stream.queue.room(self.totals.queued))
     }
 
-    /// Queues a message for a further stream, or in the outbox if there is no such stream. `false` if it does not fit.
+    /// Queues a message for an extra stream, or in the outbox if that stream was never opened. Returns `false` if the
+    /// message does not fit.
     pub(super) fn send(
         &mut self,
         number: StreamNumber,
@@ -204,7 +213,8 @@ impl Outgoing {
     }
 
     pub(super) fn restart(&mut self, number: StreamNumber, first: &Outbound, pipe: &mut Pipe) -> bool {
-        // The restart must overtake neither an opening, nor essential messages that are next.
+        // The restart is sent ahead of the queue. So refuse it while a message that opens the stream is queued, or
+        // essential messages are next: it must overtake neither.
         let may_restart = |stream: &&mut Stream| {
             stream.openings.is_empty() && !matches!(stream.queue.front(), Some((_, Lane::Essential)))
         };
