@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 
 /// Round trips for which a delivery rate and a loss are remembered, as in BBR's own filter.
 const ROUNDS: usize = 10;
-/// The bound in per cent of the bandwidth-delay product: BBR's own gain, and a smaller one after a loss.
+/// The upper bound on the congestion window, in per cent of the measured bandwidth-delay product. It equals BBR's own
+/// gain. After a loss, [`GAIN_PERCENT_AFTER_LOSS`] applies instead.
 const GAIN_PERCENT: u64 = 200;
 const GAIN_PERCENT_AFTER_LOSS: u64 = 150;
 /// Added to the shortest round-trip time, since both ends handle packets in batches.
@@ -80,7 +81,8 @@ impl Controller for Bounded {
 
         let round = rtt.get() + BATCHING;
         if now >= self.round_began + round {
-            // A round in which the sender had little to send shows nothing about the path, so it displaces no other.
+            // Keep the finished round's sample, which pushes out the oldest. If the sender had little to send, the
+            // sample says nothing about the path, so it is kept only if it is the highest.
             if !app_limited || self.delivered[0] == self.most_delivered() {
                 self.delivered.rotate_right(1);
             }

@@ -12,7 +12,7 @@ pub(super) fn of_handshake_error(error: &ConnectionError) -> Cause {
             Some(alert) => of_clients_alert(alert),
             None => Cause::QuicHandshakeFailed,
         },
-        // This side has found the error.
+        // The relay's own QUIC stack has found the error, not the client's.
         ConnectionError::TransportError(error) => match alert_in(error.code) {
             Some(AlertDescription::NoApplicationProtocol) => Cause::TlsNoCommonAlpn,
             Some(AlertDescription::HandshakeFailure) => Cause::TlsNoCommonCipher,

@@ -12,7 +12,7 @@ const ACK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Decides whether one connection's packets are marked.
 pub(super) struct EcnFallback {
-    /// The connection's statistics are read at most once per [`ACK_TIMEOUT`].
+    /// When the connection's statistics are read next. That happens at most once per [`ACK_TIMEOUT`].
     next_sample: Instant,
     /// The ACK frames that had been received at the last sample.
     acks: u64,
@@ -44,7 +44,8 @@ impl EcnFallback {
 
             let is_silent = acks == self.acks;
             self.has_stopped = is_silent && self.awaits_ack;
-            // The first packet may be a mere ACK, but the handshake follows it at once.
+            // Before any ACK has arrived, always expect one. The relay's first packet may hold only an ACK, which needs
+            // no answer, but its handshake data follows at once.
             self.awaits_ack = is_silent && (acks == 0 || ack_eliciting > self.ack_eliciting);
 
             self.acks = acks;

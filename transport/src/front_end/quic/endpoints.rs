@@ -1,4 +1,4 @@
-//! The endpoints of one shard on one port, which act as one.
+//! Several quinn-proto endpoints that together act as one shard's endpoint on one UDP port.
 //!
 //! An endpoint of quinn-proto finds connections in hash tables, with several ids for each. A table that grows is rebuilt at
 //! once, which would stop a shard with tens of thousands of connections for tens of milliseconds. So the connections are
@@ -14,14 +14,16 @@ use quinn_proto::{
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The average time between two stateless resets of all endpoints together. After a restart every former client needs one.
+/// The shortest average time between two stateless resets, over all endpoints together. It is short because after a
+/// restart, every client of the previous process needs a reset.
 const RESET_INTERVAL: Duration = Duration::from_micros(100);
 
 /// One shard's endpoints on a port. The handles that the methods take and return are unique among all of them.
 pub(super) struct Endpoints {
     endpoints: Vec<Endpoint>,
     key: EndpointKey,
-    /// The endpoint that makes the next stand-in.
+    /// The index of the endpoint that makes the next stand-in: a handle under which it serves a connection that another
+    /// shard accepted (see [`ids::stand_in`]). The endpoints take turns.
     next_for_stand_in: usize,
 }
 
@@ -113,7 +115,8 @@ impl Endpoints {
         &mut self.endpoints[self.key.endpoint_of_address(incoming.remote_address())]
     }
 
-    /// See [`ids::stand_in`].
+    /// Reserves a handle under which one of these endpoints can serve a connection that another shard accepted. See
+    /// [`ids::stand_in`].
     pub(super) fn stand_in(&mut self, tls: Arc<dyn crypto::ServerConfig>) -> Option<ConnectionHandle> {
         let index = self.next_for_stand_in;
         self.next_for_stand_in = (index + 1) % ENDPOINTS;

@@ -1,9 +1,14 @@
-//! Keeps the output of a link in a call out of the library until it can leave, because the library drops nothing for its age.
+//! Holds back the output of a QUIC connection that takes part in a voice or video call, until it can be sent. Data that
+//! has been *handed over* to quinn-proto (the library) can no longer be dropped when it grows too old.
 //!
-//! Datagrams wait here, and are handed over about a packet at a time. From the first MEDIA frame on, the streams get one
-//! [portion](crate::limits::unsent) whenever the library has sent everything. After a probe timeout nothing is handed over
-//! until the peer acknowledges a packet: it might wait for the next probe, and those come at ever longer intervals. Nor is
-//! anything while too much is unconfirmed, which shows a queue in the network that the congestion controller would fill.
+//! Datagrams wait here, and are handed over about a packet at a time. From the first MEDIA frame on, the streams may
+//! hand over one [portion](crate::limits::unsent), which is what the path carries in a short time, whenever the library
+//! has sent everything.
+//!
+//! After a probe timeout, nothing is handed over until the peer acknowledges a packet: the data might have to wait for
+//! the next probe, and probes come at ever longer intervals. Nothing is handed over either while too many bytes are
+//! *unconfirmed*, which means that the peer has not answered a ping sent after them. That shows a queue in the network,
+//! which the congestion controller would fill.
 
 use super::window_floor::{observe, with_window_max};
 use crate::clock;
@@ -16,36 +21,44 @@ use std::collections::VecDeque;
 use std::mem;
 use std::time::{Duration, Instant};
 
-/// The most bytes of datagrams in the library: more than a packet, and less than the two probes of one timeout.
+/// The most bytes of datagrams that quinn-proto holds at a time. It is more than one packet, and less than the two
+/// probe packets that one probe timeout sends.
 const HANDED_BYTES_MAX: usize = 2000;
-/// Streams of lower priority keep this fraction of a portion, so that media cannot starve them.
+/// Streams of higher priority cannot reduce a lower class's send allowance below one portion divided by this number, so
+/// that media cannot starve the other streams.
 const RESERVED_SHARE: usize = 8;
-/// A download that has used up the limit on unconfirmed bytes must not silence the call. So the classes above it may exceed
-/// that limit by as much as the download has sent, up to this many bytes.
+/// A download that has used up the limit on bytes that the peer has not confirmed must not silence the call. So streams
+/// of a higher [`Class`] than the download may exceed that limit by as much as the download has sent, up to this many
+/// bytes.
 const CREDIT_BYTES_MAX: usize = 4096;
 
-/// Below this rate a path holds so few packets that a controller, which counts in full ones, keeps overflowing it. Media on
-/// a stream would then wait for one retransmission after another. The rate includes the packets that are lost.
+/// The rate below which a path can count as slow, so that the bytes in flight are bounded. Such a path holds so few
+/// packets that a congestion controller, which counts in full-sized ones, keeps overflowing it. Media on a stream would
+/// then wait for one retransmission after another. The rate includes the packets that are lost.
 const SLOW_BYTES_PER_S: u64 = 40_000;
 /// A slow path has overflowed if two losses come within this time, while packets queue for [`SLOW_QUEUE_MS`].
 const OVERFLOW_MS: u64 = 500;
-/// How long portions stay small, and the bytes in flight stay bounded, after a slow path has overflowed. The bound is what
-/// the path carries in a round trip and [`SLOW_FLIGHT_MS`], and at least [`SLOW_FLIGHT_BYTES_MIN`].
+/// How long a path counts as slow after its queue has overflowed. Meanwhile streams hand quinn-proto only small
+/// portions, and the bytes in flight are bounded. The bound is what the path carries in a round trip plus
+/// [`SLOW_FLIGHT_MS`], and at least [`SLOW_FLIGHT_BYTES_MIN`].
 const SLOW_FOR_MS: u64 = 5_000;
 /// The queueing delay from which a loss counts as an overflow of the path.
 const SLOW_QUEUE_MS: u64 = 40;
-/// The time beyond a round trip for which a slow path may have bytes in flight. It covers a delayed acknowledgement.
+/// A slow path may have as many bytes in flight as it carries in a round trip plus this time, which covers a delayed
+/// acknowledgement.
 const SLOW_FLIGHT_MS: u64 = 70;
 /// The lowest bound on the bytes in flight on a slow path.
 const SLOW_FLIGHT_BYTES_MIN: u64 = 700;
-/// With more bytes than this in flight, the peer acknowledges at once. [`SLOW_QUEUE_MS`] then takes the place of
-/// [`SLOW_FLIGHT_MS`], which would overflow a short queue.
+/// With more bytes than this in flight, the peer acknowledges at once, so no margin for a delayed acknowledgement is
+/// needed. Above this size, the bound on a slow path's bytes in flight therefore uses [`SLOW_QUEUE_MS`] in place of the
+/// longer [`SLOW_FLIGHT_MS`], which would overflow a short queue.
 const PROMPT_ACK_BYTES: u64 = 1600;
 /// The time after an overflow in which its lost packets are sent again. The tighter bound that [`PROMPT_ACK_BYTES`]
 /// describes begins only afterwards.
 const REPAIR_MS: u64 = 2_000;
 
-/// The streams that share an allowance, by priority.
+/// The kinds of stream, from the highest priority to the lowest. All streams of a class share one allowance of bytes
+/// that they may pass to quinn-proto.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 pub(super) enum Class {
     Media,
@@ -53,7 +66,8 @@ pub(super) enum Class {
     Groups,
 }
 
-/// The limits on a link's output, and its waiting datagrams. A link has a gate from its first datagram or MEDIA frame on.
+/// Limits how much of a QUIC connection's output is passed to quinn-proto at a time, and queues its datagrams until
+/// then. A connection gets a gate with its first datagram or MEDIA frame.
 pub(super) struct Gate {
     pub(super) limit: UnsentLimit,
     /// The datagrams that wait, each with the time at which it was queued.
@@ -61,40 +75,46 @@ pub(super) struct Gate {
     datagram_bytes: usize,
     /// The room of the library's buffer for datagrams when it is empty. It bounds `datagram_bytes` too.
     buffer_bytes: usize,
-    /// Datagrams that were dropped and are not reported yet.
+    /// The number of datagrams that were dropped since the last [`Self::take_shed`].
     shed: usize,
-    /// By [`Class`], the bytes that may be handed over. `None` while the streams are not limited.
+    /// The bytes that the streams of each [`Class`] may still pass to quinn-proto. `None` while the streams are not
+    /// limited.
     allowances: Option<[usize; 3]>,
     /// Media travels on a stream, where a lost packet delays the frames behind it.
     pub(super) has_stream_media: bool,
-    /// The number of classes that overtake a download which the library may still hold from before the streams were limited.
-    /// `None` once the library has run empty.
+    /// quinn-proto may still hold much of a download from before the streams were limited. Until that is sent, this
+    /// many of the highest classes get their allowances renewed as packets leave, and so overtake it. `None` once
+    /// quinn-proto has sent everything.
     overtaking: Option<usize>,
-    /// Stream data was handed over, and no packet has left since.
+    /// Set when stream data was passed to quinn-proto, until it has built the next packet.
     awaits_packet: bool,
-    /// An allowance that was spent has been renewed.
+    /// Set when streams that had to wait may write again. The link clears it, and reports the connection as writable.
     pub(super) is_renewed: bool,
-    /// The congestion window or pacing holds something back.
+    /// Whether quinn-proto has data that the congestion window or pacing keeps it from sending.
     is_blocked: bool,
-    /// A probe was sent, and nothing has been acknowledged since.
+    /// Set when a probe timeout has made quinn-proto send a probe, until the peer acknowledges a packet. No new output
+    /// is passed on meanwhile.
     is_silent: bool,
     counts: Counts,
-    /// Output was waiting for a confirmation when that was last checked.
+    /// Whether, at the last check, output was held back because the peer had not confirmed enough of the earlier
+    /// output.
     was_holding: bool,
-    /// The first class that may carry a download.
+    /// The highest-priority class that may carry a download: `Groups` if the connection has group streams, and
+    /// otherwise `Control`.
     downloads: Class,
-    /// See [`CREDIT_BYTES_MAX`].
+    /// The bytes by which the classes above `downloads` may currently exceed the limit on unconfirmed output. See
+    /// [`CREDIT_BYTES_MAX`].
     credit_bytes: usize,
-    /// When a packet was last lost while others queued.
+    /// When a packet was last lost while the round-trip time showed a queue on the path.
     lost_at_ms: Option<u64>,
     /// The time until which the path counts as [slow](SLOW_BYTES_PER_S).
     slow_until_ms: u64,
     slow_since_ms: u64,
 }
 
-/// Totals of a connection.
+/// A snapshot of a connection's packet and frame counters. Comparing two shows what was sent or lost in between.
 struct Counts {
-    /// The frames sent that call for an acknowledgement, as far as a probe may consist of them.
+    /// The number of ack-eliciting frames sent, counting only the kinds that a probe packet may consist of.
     eliciting_frames: u64,
     mtu_probes: u64,
     lost_packets: u64,
@@ -142,7 +162,8 @@ impl Gate {
         })
     }
 
-    /// Limits the streams from now on. The classes above `downloads` are sent before whatever the library holds already.
+    /// Limits from now on how much the streams may pass to quinn-proto at a time. The classes with a higher priority
+    /// than `downloads` are sent before whatever quinn-proto holds already.
     pub(super) fn limit_streams(&mut self, downloads: Class) {
         if self.allowances.is_none() {
             self.allowances = Some([0; 3]);
@@ -151,7 +172,7 @@ impl Gate {
         }
     }
 
-    /// Lets the streams hand over everything.
+    /// Ends the limit on the streams, so that they may pass all their data to quinn-proto.
     pub(super) fn release_streams(&mut self) {
         self.allowances = None;
         self.overtaking = None;
@@ -162,24 +183,26 @@ impl Gate {
         self.allowances.is_some()
     }
 
-    /// Whether streams may be waiting for an allowance.
+    /// Whether some class of streams has used up its allowance, so that its streams may be waiting for a new one.
     pub(super) fn is_spent(&self) -> bool {
         self.allowances.is_some_and(|allowances| allowances.contains(&0))
     }
 
-    /// Whether output waits for an acknowledgement, which must then be handled at once.
+    /// Whether output is held back until the peer acknowledges something. An incoming acknowledgement must then be
+    /// handled at once.
     pub(super) fn is_shut(&self) -> bool {
         self.is_blocked || self.is_silent || self.limit.unconfirmed.is_holding()
     }
 
-    /// The bytes that streams of this class may hand over now.
+    /// The bytes that streams of this class may pass to quinn-proto now.
     pub(super) fn allowance(&self, class: Class) -> usize {
         self.allowances
             .map_or(usize::MAX, |allowances| allowances[class as usize])
             .min(self.unconfirmed_allowance(class))
     }
 
-    /// The bytes that the limit on unconfirmed output leaves to this class.
+    /// The bytes that this class may send under the limit on output that the peer has not confirmed. Once that limit is
+    /// used up, a class above the downloads may still use `credit_bytes`.
     fn unconfirmed_allowance(&self, class: Class) -> usize {
         match self.limit.unconfirmed.allowance() {
             0 if class < self.downloads => self.credit_bytes,
@@ -187,7 +210,8 @@ impl Gate {
         }
     }
 
-    /// Counts bytes that were handed over as unconfirmed.
+    /// Counts bytes that were passed to quinn-proto as not yet confirmed by the peer. Those of a download add to
+    /// `credit_bytes`, and those that a higher class sends beyond the limit use it up.
     fn note_unconfirmed(&mut self, class: Class, bytes: usize) {
         if class >= self.downloads {
             self.credit_bytes = (self.credit_bytes + bytes).min(CREDIT_BYTES_MAX);
@@ -197,7 +221,8 @@ impl Gate {
         self.limit.unconfirmed.sent(bytes);
     }
 
-    /// Notes bytes that were handed over. They count against the lower classes too.
+    /// Deducts bytes that were passed to quinn-proto from the allowance of `class`, and from those of the classes with
+    /// a lower priority.
     pub(super) fn spend(&mut self, class: Class, bytes: usize) {
         self.note_unconfirmed(class, bytes);
 
@@ -223,7 +248,8 @@ impl Gate {
         self.probe_if_silent(quic);
     }
 
-    /// Sends a PING in place of new output, so that a path that has come back is found as early as with that output.
+    /// Queues a PING if the peer has not answered since a probe timeout. New output is held back then, and the PING
+    /// takes its place, so that a path that works again is noticed just as early.
     pub(super) fn probe_if_silent(&self, quic: &mut Connection) {
         if self.is_silent {
             quic.ping();
@@ -254,7 +280,7 @@ impl Gate {
         }
     }
 
-    /// Fills the library's next packet with datagrams. Returns whether it got any.
+    /// Passes about one packet's worth of waiting datagrams to quinn-proto. Returns whether any left the queue.
     fn hand_over(&mut self, quic: &mut Connection, now_ms: u64) -> bool {
         self.expire(now_ms);
         if self.unconfirmed_allowance(Class::Media) == 0 {
@@ -281,7 +307,8 @@ impl Gate {
         self.datagrams.len() < waiting_before
     }
 
-    /// Runs `handle`, which gives the library a packet.
+    /// Runs `handle`, which gives quinn-proto a received packet, and updates the gate with what that packet
+    /// acknowledged.
     pub(super) fn receive(&mut self, handle: impl FnOnce()) {
         let ((), seen) = observe(handle);
         self.is_silent &= !seen.has_acknowledged;
@@ -294,7 +321,8 @@ impl Gate {
         }
     }
 
-    /// Puts a PING into the next packet if one is due. Called before anything is handed over.
+    /// Queues a PING if one is due, whose acknowledgement will confirm that the output before it has arrived. Called
+    /// before any output is passed to quinn-proto.
     pub(super) fn ask_for_confirmation(&mut self, quic: &mut Connection, now_ms: u64) {
         let unconfirmed = &mut self.limit.unconfirmed;
         unconfirmed.advance(now_ms);
@@ -319,7 +347,8 @@ impl Gate {
         let now_ms = clock::mono_ms(now);
         self.ask_for_confirmation(quic, now_ms);
 
-        // Streams that wait for the library to run empty would wait for ever behind a steady supply of datagrams.
+        // Streams get a new allowance only when quinn-proto has sent everything, which a steady supply of datagrams
+        // would prevent for ever. So pass on no datagrams while streams are waiting.
         let do_streams_wait = self.is_spent() && self.overtaking.is_none() && !self.was_holding;
         if !self.is_silent && !do_streams_wait {
             self.hand_over(quic, now_ms);
@@ -367,7 +396,7 @@ impl Gate {
         };
         let flight = bytes_with(extra_ms).max(least);
 
-        // The library wants room for a full packet before it sends any.
+        // Add one MTU, because quinn-proto sends nothing unless the window has room for a full packet.
         flight + u64::from(quic.current_mtu())
     }
 
@@ -383,7 +412,8 @@ impl Gate {
         }
 
         if is_slow && self.limit.bytes_per_s() < SLOW_BYTES_PER_S {
-            // Packets still queue, so the path would overflow as soon as the bound ended.
+            // Packets still queue on the path, so it would overflow as soon as the bound on its window ended. Keep
+            // treating it as slow.
             self.slow_until_ms = now_ms + SLOW_FOR_MS;
         }
         if packets == 0 {
@@ -410,7 +440,8 @@ impl Gate {
     fn note_packets(&mut self, quic: &Connection, bytes: usize, has_asked_window: bool, now_ms: u64) {
         let before = mem::replace(&mut self.counts, Counts::of(quic));
 
-        // Only probes call for an acknowledgement whatever the window says.
+        // Detect a probe timeout. Only a probe carries ack-eliciting frames without quinn-proto consulting the
+        // congestion window. MTU probes do so too, and are excluded.
         self.is_silent |= !has_asked_window
             && self.counts.eliciting_frames > before.eliciting_frames
             && self.counts.mtu_probes == before.mtu_probes;
@@ -425,12 +456,13 @@ impl Gate {
         if !self.is_silent
             && let Some(classes) = self.overtaking
         {
-            // The overtaking classes get half of what leaves, so that they build no queue of their own.
+            // The classes that overtake an earlier download may write half as many bytes as were just sent, so that
+            // they build no queue of their own in quinn-proto.
             self.renew(classes, bytes / 2);
         }
     }
 
-    /// Adds to the allowances of the first classes, up to a portion.
+    /// Adds `bytes` to the allowance of each of the `classes` highest-priority classes, up to one portion.
     fn renew(&mut self, classes: usize, bytes: usize) {
         for allowance in self.allowances.iter_mut().flatten().take(classes) {
             self.is_renewed |= *allowance == 0;

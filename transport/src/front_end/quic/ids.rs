@@ -1,12 +1,13 @@
 //! Connection ids, by which the kernel gives a packet to the shard that its connection lives on.
 //!
-//! An id names the shard whose endpoint issued it. A connection's first id names its home, because its realm is not known
-//! yet. It gets no other until it is authenticated. Then the endpoint of its owner issues them, and the client is asked to
-//! retire the first.
+//! An id names the shard whose endpoint issued it. A connection's first id names its *home*, the shard that accepted
+//! it, because its realm is not known yet. It gets no other id until it is authenticated. Then the endpoint of its
+//! *owner*, the shard of its realm, issues the ids, and the client is asked to retire the first.
 //!
-//! quinn-proto offers neither step. An endpoint issues ids only for a connection that it made, so the owner's makes a
-//! stand-in ([`stand_in`]). And it retires ids only periodically, for the life of a connection, so the request is added to
-//! its packets as they are encrypted ([`retire_first`]).
+//! quinn-proto offers neither step. An endpoint issues ids only for a connection that it made, so the owner's endpoint
+//! makes a dummy connection whose handle the real one then uses ([`stand_in`]). And quinn-proto retires ids only
+//! periodically, for the life of a connection, so the request to retire the first id is added to the packets as they
+//! are encrypted ([`retire_first`]).
 
 use super::padding::{NEW_CONNECTION_ID, skip_frame};
 use hashbrown::DefaultHashBuilder;
@@ -24,16 +25,19 @@ use std::time::{Duration, Instant};
 const ID_BYTES: usize = 8;
 /// The byte of an id that names its endpoint. The two before it name the shard.
 const ENDPOINT_BYTE: usize = 2;
-/// The [endpoints](super::endpoints) of a shard on one port. It is a power of two, so that it takes whole bits of an id.
+/// The number of [endpoints](super::endpoints) that a shard has on one port. It is a power of two, so that an
+/// endpoint's index takes whole bits of a connection id.
 pub(super) const ENDPOINTS: usize = 16;
 
-/// Assigns ids and addresses to a shard's endpoints. The key is random, so that the ids of one connection have no further
-/// bits in common by which an observer could follow it to a new address.
+/// A keyed hash that maps connection ids and client addresses to a shard's endpoints. The key is random, so that the
+/// endpoint's index does not show as bits that all ids of one connection have in common. An observer could use those to
+/// follow the connection to a new address.
 #[derive(Clone, Default)]
 pub(super) struct EndpointKey(DefaultHashBuilder);
 
 impl EndpointKey {
-    /// The endpoint that issued the id at the start of `bytes`. `None` if they are too few.
+    /// The index of the endpoint that issued the connection id at the start of `bytes`. `None` if `bytes` is shorter
+    /// than an id.
     pub(super) fn endpoint_of_id(&self, bytes: &[u8]) -> Option<usize> {
         let id: &[u8; ID_BYTES] = bytes.first_chunk()?;
         let mask = self.0.hash_one(&id[ENDPOINT_BYTE + 1..]) as u8;
@@ -82,7 +86,8 @@ impl ConnectionIdGenerator for ShardIds {
     }
 }
 
-/// Starts TLS sessions that say nothing and so cost no key exchange: a server's, which waits for a ClientHello.
+/// A client TLS configuration for the dummy connection of [`stand_in`]. It starts a server's session, which only waits
+/// for a ClientHello, and so costs no key exchange.
 struct Silent(Arc<dyn crypto::ServerConfig>);
 
 impl crypto::ClientConfig for Silent {
@@ -96,8 +101,9 @@ impl crypto::ClientConfig for Silent {
     }
 }
 
-/// Makes a handle under which `endpoint` serves a connection of another endpoint that has had only its first id. The
-/// connection that comes with the handle is dropped unused, so nothing is sent.
+/// Makes a *stand-in*: a handle under which `endpoint` can issue ids for, and route packets to, a connection that
+/// another endpoint accepted. That connection must have had only its first id. The handle comes from a dummy outgoing
+/// connection, which is dropped unused, so nothing is sent.
 pub(super) fn stand_in(
     endpoint: &mut Endpoint,
     tls: Arc<dyn crypto::ServerConfig>,
@@ -109,8 +115,9 @@ pub(super) fn stand_in(
     Some(handle)
 }
 
-/// Raises Retire Prior To from 0 to 1 in the NEW_CONNECTION_ID frames of an outgoing packet. That is valid in every such
-/// frame, since none carries id 0 (RFC 9000, section 5.1.1). They precede a packet's datagrams and stream data.
+/// Asks the client to retire the connection's first id, by raising Retire Prior To from 0 to 1 in the NEW_CONNECTION_ID
+/// frames of an outgoing packet. That is valid in every such frame, since none carries id 0 (RFC 9000, section 5.1.1).
+/// These frames precede a packet's datagrams and stream data, so the search can stop at the first unknown frame.
 pub(super) fn retire_first(mut payload: &mut [u8]) {
     while let Some(rest) = skip_frame(payload).map(<[u8]>::len) {
         let (frame, after) = payload.split_at_mut(payload.len() - rest);

@@ -1,4 +1,5 @@
-//! One QUIC connection without I/O: what it has received, and how it closes.
+//! One client's QUIC connection (a *link*, not to be confused with the links between nodes), without I/O: what it has
+//! received, and how it closes.
 //!
 //! CONNECTION_CLOSE discards stream data in flight. So a link first finishes its streams, or resets them for an eviction,
 //! and sends the close code once the peer has acknowledged that.
@@ -38,7 +39,7 @@ const MALFORMED_MAX: u8 = 10;
 const UNREADABLE_BYTES_MAX: u64 = 256 << 10;
 const LINGER: Duration = Duration::from_millis(LINGER_MS);
 
-/// What a link has for the loop.
+/// An event on a QUIC connection, which [`Link::poll`] returns for the shard loop.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Input {
     /// The TLS handshake is complete.
@@ -49,11 +50,11 @@ pub(super) enum Input {
     Datagram(Bytes),
     /// A datagram without a well-formed message, which was dropped.
     Malformed,
-    /// The peer has answered a probe.
+    /// The peer has answered the PING that [`Link::ping`] sent.
     Activity,
     /// Output that was blocked may fit now.
     Writable,
-    /// The peer has broken a rule of the mapping.
+    /// The peer has broken a rule of how the protocol uses QUIC, for example by opening a forbidden stream.
     Violation,
     /// A WebTransport request was answered with 404.
     UnknownPath,
@@ -70,7 +71,8 @@ enum State {
     Open,
     /// Waiting for the peer to acknowledge the end of the streams.
     Closing(Instant),
-    /// Waiting for a browser to act on the end of its session.
+    /// The WebTransport session has been closed, and the browser is given time to act on that before the connection
+    /// closes.
     SessionClosed(Instant),
     /// Repeating CONNECTION_CLOSE to a peer that still sends.
     Closed(Instant),
@@ -78,7 +80,7 @@ enum State {
     Gone,
 }
 
-/// Inputs that may be due.
+/// The events that are pending for the shard loop. Each flag leads to an [`Input`].
 #[derive(Default)]
 struct Due {
     data: bool,
@@ -95,31 +97,34 @@ pub(crate) struct Link {
     pub(super) config: Arc<QuicListener>,
     pub(crate) output: Output,
     pub(super) web: Option<Box<WebTransport>>,
-    /// The loop's connection. A link is not forgotten while it has one.
+    /// The connection's id in the shard loop, while the loop serves it. The link is not dropped as long as this is set.
     pub(crate) conn: Option<ConnId>,
     /// The link's events for an endpoint, held back until it is decided which endpoint will issue its [ids](super::ids).
     pub(super) withheld: Option<Vec<EndpointEvent>>,
-    /// The link's stand-in, if its ids are issued by another endpoint than that of its home shard.
+    /// The handle under which another shard's endpoint issues this connection's ids. `None` while the shard that
+    /// accepted the connection issues them.
     pub(super) stand_in: Option<LinkId>,
-    /// The address that the handshake validated.
+    /// The client's address at the time of the handshake, which validated it.
     pub(super) peer: SocketAddr,
     /// The link's number in reports and qlog file names.
     pub(super) serial: u64,
     pub(super) began: Instant,
     pub(super) trace: Option<Trace>,
-    /// The link's place among the half-open connections, held until the peer is authenticated.
+    /// Counts the connection against the limit on half-open connections, until the peer is authenticated.
     pub(crate) half_open: Option<HalfOpenPermit>,
-    /// Counts the handshake at first, and the connection while it closes.
+    /// During the TLS handshake, the permit that counts it among the handshakes in progress. While the link closes, its
+    /// permit of the connection limit. In between, the shard loop holds the latter.
     pub(super) permit: Option<Permit>,
-    /// The control stream and datagrams are not read.
+    /// Set while the shard loop has paused the input. The control stream and datagrams are not read then.
     pub(crate) paused: bool,
     /// A packet has arrived since the last [`Input::Alive`](crate::front_end::multiplexer::Input::Alive).
     pub(super) has_received: bool,
-    /// The library has panicked.
+    /// Set after a panic in a call on this connection. Its QUIC state is not used again.
     pub(super) broken: bool,
     /// The code that the link will close with.
     pub(super) code: u32,
-    /// The loop has said why the link closes. Violations no longer matter then.
+    /// Set once the shard loop has given the reason for closing. Later protocol violations by the peer are not
+    /// reported.
     pub(super) has_close_reason: bool,
     /// The cause to report if the link ends now. `None` once its handshake is complete: the loop reports its end then.
     pub(super) handshake_failure: Option<Cause>,
@@ -134,7 +139,8 @@ pub(crate) struct Link {
     /// The number of malformed datagrams since the last well-formed one.
     malformed: u8,
     bytes_read: u64,
-    /// While a probe is unanswered: the ACK and PING frames received before it.
+    /// While a [`Self::ping`] is unanswered, the number of ACK and PING frames that had been received before it. Any
+    /// more count as the answer.
     probe: Option<u64>,
 }
 
@@ -236,7 +242,8 @@ impl Link {
         Some(transmit)
     }
 
-    /// Called after sending. Returns whether that has made room for streams that wait; [`Self::poll`] must then follow.
+    /// Called after sending. Returns whether streams that the gate held back may write again. If so, [`Self::poll`]
+    /// must be called, which reports [`Input::Writable`].
     pub(super) fn has_made_room(&mut self) -> bool {
         let Some(gate) = &mut self.output.gate else {
             return false;
@@ -252,7 +259,7 @@ impl Link {
         self.quic.ping();
     }
 
-    /// Sends a PING whose answer is not activity.
+    /// Sends a PING whose answer is not reported as [`Input::Activity`].
     pub(crate) fn keep_alive(&mut self) {
         self.quic.ping();
     }
@@ -276,7 +283,8 @@ impl Link {
                     self.due.ended |= matches!(reason, ConnectionError::ApplicationClosed(_));
                     self.due.lost = true;
                     self.state = State::Gone;
-                    // Output that waits must fail, or the protocol might never resume the input.
+                    // Have the loop try to write, so that waiting output fails. Otherwise a protocol that has paused
+                    // the input until its output drains might never resume it.
                     self.due.writable = true;
                 }
                 Event::Stream(StreamEvent::Readable { id }) if Some(id) == self.output.control.id => {
@@ -435,7 +443,8 @@ impl Link {
         Some(Input::Malformed)
     }
 
-    /// The loop is done with the link, which now closes by itself.
+    /// Begins a graceful close, once the shard loop is done with the connection. [`Self::advance`] takes the remaining
+    /// steps.
     pub(super) fn close(&mut self, now: Instant) {
         self.conn = None;
         if let State::Open = self.state {
@@ -473,7 +482,8 @@ impl Link {
                     return;
                 };
                 let had_session = web.close(&mut self.quic, self.code);
-                // A browser that is turned away can learn the code only on a session.
+                // A browser sees a close code only through a WebTransport session. So if there is no session yet, and
+                // the code is not the generic error code, wait until the deadline for the browser to open one.
                 let awaits_session = now < until && self.code != self.config.error_code;
                 if had_session {
                     self.state = State::SessionClosed(now + LINGER);
@@ -489,7 +499,8 @@ impl Link {
 
     /// Whether an unauthenticated peer has sent more than [`UNREADABLE_BYTES_MAX`] that could not be read.
     fn buffers_too_much(&self) -> bool {
-        // A peer may send ahead while the relay is not reading, so only flow control bounds that.
+        // While the relay itself is not reading, unread data is not the peer's fault, and only QUIC's flow control
+        // limits it.
         let is_waiting_for_us = self.due.data || self.paused;
         self.half_open.is_some()
             && !is_waiting_for_us
@@ -508,7 +519,7 @@ impl Link {
         own.into_iter().chain(paced).chain(self.quic.poll_timeout()).min()
     }
 
-    /// Whether the link can be forgotten.
+    /// Whether the connection is over and the shard loop is done with it, so that its state can be dropped.
     pub(super) fn is_finished(&self, now: Instant) -> bool {
         self.conn.is_none()
             && match self.state {

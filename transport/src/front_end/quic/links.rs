@@ -20,30 +20,37 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-/// Unread [`ShardMessage`]s per port and shard above which packets for that shard are dropped.
+/// Packets for another shard are dropped while it has this many unread [`ShardMessage`]s of the same listener.
 ///
-/// Packets are still encrypted here, so they have no workspace. A sender whose packets are dropped slows down and repeats
-/// them, as on any congested path.
+/// The limit cannot be per workspace, because packets are still encrypted here and their workspace is unknown. A sender
+/// whose packets are dropped slows down and repeats them, as on any congested path.
 const FORWARDED_MAX: usize = 4096;
-/// Sends per connection and turn.
+/// The most UDP sends, each of one or more packets, that one connection makes in one turn.
 const SENDS_MAX: usize = 8;
-/// The least time per turn for the links whose output [may wait](super::output::Output::may_wait). A large fan-out takes
-/// many turns: acknowledgements find their link still cached, and new commits join the bursts of the links that wait.
+/// The least time per turn for sending on the queued connections, whose output [may
+/// wait](super::output::Output::may_wait). It is short so that a large fan-out is spread over many turns.
+/// Acknowledgements then arrive while their connection is still in the CPU cache, and newly committed messages join the
+/// output of the connections that still wait.
 const QUEUE_TIME_MIN: Duration = Duration::from_micros(100);
 /// The most time per turn for the links whose output may wait.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(2);
 /// Time per turn for sending, after which links with [little output](super::output::Output::is_small) are postponed.
 const SEND_TIME: Duration = Duration::from_micros(1500);
-/// Timers that are run in one turn.
+/// The most connection timers that are run in one turn.
 const TIMERS_MAX: usize = 256;
 /// Time per port and turn for starting handshakes.
 const ACCEPT_TIME: Duration = Duration::from_micros(500);
-/// The most endpoint events that a link withholds. A handshake causes two or three; with more, the home issues the ids after all.
+/// The most endpoint events that a connection holds back until it is known which shard will issue its ids. A handshake
+/// causes two or three. With more, the shard that accepted the connection issues the ids after all.
 const WITHHELD_MAX: usize = 8;
-/// How long the answer to a packet below [`LARGE_BYTES`] may wait for a datagram to travel with: one audio frame. Peers are promised 25 ms.
+/// During a voice or video call, how long the acknowledgement of a packet smaller than [`LARGE_BYTES`] may wait to
+/// share a packet with the next outgoing datagram. It is the length of one audio frame, and below the 25 ms of
+/// acknowledgement delay that peers are promised.
 const ANSWER_MS: u64 = 20;
 
-/// Names a QUIC connection on every shard, by its handle in its home's endpoint. A stand-in is named in the same way.
+/// Identifies a QUIC connection on every shard: by its port, the shard that accepted it (`home`), and its handle in
+/// that shard's endpoint. A stand-in, which is a second handle for the connection in another shard's endpoint, is
+/// identified in the same way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct LinkId {
     pub(super) port: u16,
@@ -69,13 +76,16 @@ impl From<ChannelId> for LinkId {
 
 /// A packet or event that one shard passes to another.
 pub(crate) enum ShardMessage {
-    /// To the home: a packet that the kernel gave to another shard's socket of this port.
+    /// A packet that the kernel gave to the wrong shard, with the index of its port. It goes to the shard that its
+    /// connection id names.
     Packet(u16, Packet),
-    /// To the owner: an event for the connection, and whether the answer to it may wait.
+    /// An event for a connection, sent to the shard that the connection lives on. The flag says whether the
+    /// acknowledgement may be delayed.
     ForConnection(LinkId, ConnectionEvent, bool),
-    /// To the shard whose endpoint issues the ids.
+    /// An event of a connection, sent to the shard whose endpoint issues that connection's ids.
     ForEndpoint(LinkId, EndpointEvent),
-    /// To the home: the connection has a new owner.
+    /// Tells the shard whose endpoint routes a connection's packets that the connection has moved to the shard with
+    /// this index.
     Moved(LinkId, u16),
 }
 
@@ -97,7 +107,9 @@ struct Entry {
     dirty: bool,
     /// The link waits in `Links::queue`.
     is_queued: bool,
-    /// The link last sent datagrams, in small packets. So more will follow soon, and no transfer waits for it.
+    /// Whether the connection seems to be in a voice or video call, because it last sent datagrams in small packets.
+    /// More will follow soon and no bulk transfer depends on its acknowledgements, so those may wait for the next
+    /// datagram.
     is_in_call: bool,
 }
 
@@ -126,11 +138,12 @@ pub(crate) struct Links {
     pub(crate) ready: VecDeque<LinkId>,
     /// The links that may have packets to send.
     dirty: VecDeque<LinkId>,
-    /// The links that were dirty when an earlier turn ran out of time. They send first in the next.
+    /// The connections that had packets to send when an earlier turn ran out of time. They send first in the next turn.
     postponed: VecDeque<LinkId>,
-    /// The links that wait for their turn to send. An id stays here if its link sends earlier.
+    /// The connections whose output may wait, in the order in which they will send. If one sends earlier, its id stays
+    /// here and is skipped later.
     queue: VecDeque<LinkId>,
-    /// When the last turn left links in the queue.
+    /// When the previous turn finished sending, if it left connections in `queue`.
     queue_left_at: Option<Instant>,
     /// For each shard, the messages that are posted to it at the end of the turn.
     messages: Vec<Vec<ShardMessage>>,
@@ -177,8 +190,9 @@ impl Links {
         self.with_input(id, false, work)
     }
 
-    /// [`Self::with`] for input. If it `may_wait`, a link in a call is not polled for packets until its next datagram,
-    /// which then carries the acknowledgement.
+    /// Like [`Self::with`], for handling input. If `may_wait` is set and the connection is in a voice or video call, it
+    /// does not send at the end of the turn. Its acknowledgement then leaves with its next datagram, or after
+    /// [`ANSWER_MS`].
     pub(super) fn with_input<R>(
         &mut self,
         id: LinkId,
@@ -200,7 +214,8 @@ impl Links {
         result
     }
 
-    /// A link for reading and writing fields, even after a panic.
+    /// Returns a link without scheduling it to send, even if it is broken after a panic. Meant for access to its
+    /// fields.
     pub(super) fn get(&mut self, id: LinkId) -> Option<&mut Link> {
         self.entries.get_mut(&id).map(|entry| &mut *entry.link)
     }
@@ -249,14 +264,15 @@ impl Links {
         Some(entry.link)
     }
 
-    /// Routes a released link's packets to its new shard.
+    /// Has the packets of a connection that [`Self::release`] took off this shard routed to `shard`.
     pub(crate) fn moved(&mut self, id: LinkId, link: &Link, shard: usize) {
         for id in link.stand_in.into_iter().chain([id]) {
             self.send_to_shard(id.home.into(), ShardMessage::Moved(id, shard as u16));
         }
     }
 
-    /// Settles a link on this shard, whose endpoint issues its ids from now on.
+    /// Makes this shard's endpoint issue a connection's ids from now on, so that the kernel delivers its packets here.
+    /// Called once the connection is authenticated. Does nothing if the issuing endpoint is decided already.
     pub(super) fn settle(&mut self, id: LinkId) {
         let Some(events) = self.get(id).and_then(|link| link.withheld.take()) else {
             return;
@@ -485,13 +501,14 @@ impl Links {
         }
     }
 
-    /// Serves the queue for as long as the shard's other work took, so that it gets about half of a busy shard.
+    /// Lets the connections in `queue` send for as long as the shard's other work took since the last time, so that
+    /// they get about half of a busy shard's time.
     fn transmit_queued(&mut self, mut sender: Option<&mut (dyn PacketSender + '_)>) {
         let began = Instant::now();
         let time = (began - self.queue_left_at.unwrap_or(began)).clamp(QUEUE_TIME_MIN, QUEUE_TIME_MAX);
         while let Some(id) = self.queue.pop_front() {
             if let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.is_queued) {
-                // Marked, so that the work on it does not list it again.
+                // Mark the connection as dirty, so that `with` does not add it to the `dirty` list while it sends.
                 entry.dirty = true;
                 self.transmit_or_fail(id, sender.as_deref_mut());
                 if began.elapsed() >= time {
@@ -512,7 +529,8 @@ impl Links {
     /// Sends one link's packets. Then forgets the link if it has finished, and otherwise sets its timer.
     fn transmit_one(&mut self, id: LinkId, mut sender: Option<&mut (dyn PacketSender + '_)>) {
         while let Some(event) = self.with(id, |link| link.quic.poll_endpoint_events()).flatten() {
-            // The handle must stay taken until the link is forgotten.
+            // Do not pass on the `drained` event, which would free the connection's handle for reuse. The handle is
+            // part of the `LinkId`, so it must stay taken until `forget` frees it.
             if !event.is_drained() {
                 self.tell_endpoint(id, event);
             }
@@ -562,7 +580,7 @@ impl Links {
         entry.set_timer(id, timer_ms, &mut self.timers);
     }
 
-    /// The shard ends: every peer is told to reconnect.
+    /// Closes every connection at once, with the code that tells its peer to reconnect. Called when the shard exits.
     pub(crate) fn close_all(&mut self) {
         self.dirty.append(&mut self.postponed);
         for id in self.ids() {

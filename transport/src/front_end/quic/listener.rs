@@ -34,11 +34,12 @@ pub struct Application {
     pub framing: NewFraming,
     /// The application's own connection limit. With `None`, the relay's limit applies.
     pub limit: Option<Arc<ConnectionLimit>>,
-    /// Further streams of each kind that a client may open, which are reset. With 0, opening one is a protocol error.
+    /// How many streams of each kind (bidirectional and unidirectional) a client may open besides the one for messages.
+    /// The relay resets them. With 0, opening one is a protocol error.
     pub spare_streams: u32,
 }
 
-/// A UDP port with one application and one transport profile.
+/// A QUIC listener: a UDP port with one application and one profile, which is a named set of transport settings.
 #[non_exhaustive]
 pub struct QuicListener {
     /// Host and port.
@@ -81,7 +82,8 @@ impl QuicListener {
     }
 
     pub(super) fn transport(&self) -> TransportConfig {
-        // Stream credit is announced before the ALPN identifier is known.
+        // Allow enough streams for WebTransport if the listener offers it, even to clients that will not use it. The
+        // stream limits are announced before the client's ALPN identifier is known.
         let (bidi, uni) = self.webtransport.map_or((1, 0), |_| webtransport::CLIENT_STREAMS);
         let spare = self.application.spare_streams;
         let idle = VarInt::from_u64(self.idle_timeout_ms.saturating_add(IDLE_MARGIN_MS));

@@ -7,7 +7,8 @@ use std::sync::mpsc;
 /// Links that are reported in one turn. Each takes a few cache misses.
 const LINKS_PER_TURN: usize = 1024;
 
-/// A list that is being made. It leaves out the connections that open or close meanwhile.
+/// A list of the shard's QUIC connections that is being collected for the operator. It leaves out the connections that
+/// open or close meanwhile.
 pub(super) struct Listing {
     unlisted: Vec<LinkId>,
     paths: Vec<PathReport>,
@@ -40,7 +41,7 @@ impl Listing {
         if remaining > 0 {
             return Some(self);
         }
-        // The operator may have stopped waiting.
+        // A failure can be ignored: it means that the requester has stopped waiting for the list.
         let _ = self.reply.send(self.paths);
         None
     }

@@ -9,7 +9,7 @@ use drover_wire::weald::frame::{FRAME_BYTES_MAX, Frame};
 use std::sync::Arc;
 
 impl Application {
-    /// The Weald mapping, under the relay's connection limit.
+    /// The application that serves Weald over QUIC. Its connections count against the relay's connection limit.
     pub fn weald() -> Self {
         Self {
             alpn: quic::ALPN,
@@ -59,7 +59,7 @@ impl Framing for ControlStream {
     }
 }
 
-/// Whether a datagram is a well-formed frame of a kind that was granted.
+/// Whether `message` is a well-formed Weald frame of a kind that the negotiated `features` allow in a datagram.
 pub(super) fn is_datagram(features: Features, message: &[u8]) -> bool {
     features.is_datagram(message) && Frame::decode(message).is_ok()
 }

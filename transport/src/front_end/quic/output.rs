@@ -20,9 +20,11 @@ use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 
-/// A chunk ends with the message that exceeds this.
+/// The target size of a chunk, which is the data passed to quinn-proto in one write. Messages are added until a chunk
+/// has reached this size, so the last one may exceed it.
 const CHUNK_BYTES: usize = 4096;
-/// The largest run of live messages that becomes one chunk.
+/// The most bytes of `Lane::Live` messages, sent together, that may bypass an idle group's queue and be passed to
+/// quinn-proto in one piece. Larger batches go through the queue.
 const RUN_BYTES_MAX: usize = 64 << 10;
 /// What the library may buffer beyond what is in flight.
 const BURST_BYTES: u64 = 1 << 20;
@@ -37,12 +39,13 @@ const MEDIA_PRIORITY: i32 = 2;
 #[derive(Default)]
 pub(super) struct Sender {
     pub(super) id: Option<StreamId>,
-    /// The rest of the chunk being written.
+    /// The bytes that were taken from the queue for this stream, and that quinn-proto has not accepted yet.
     unsent: Bytes,
 }
 
 impl Sender {
-    /// Opens a unidirectional stream. Without stream credit, `id` stays `None`.
+    /// Opens a unidirectional stream that begins with `header` and `first`. If the peer's limit allows no more streams,
+    /// the result's `id` is `None`.
     fn open(
         quic: &mut Connection,
         session: Option<StreamId>,
@@ -64,8 +67,8 @@ impl Sender {
         }
     }
 
-    /// Writes chunks until the stream is blocked, the gate allows no more, or `next` returns an empty one. `next` is given the
-    /// gate's allowance. Returns the bytes written.
+    /// Writes the chunks of data that `next` returns, until the stream is blocked, the gate allows no more, or a chunk
+    /// is empty. `next` is given the number of bytes that the gate still allows. Returns the bytes written.
     fn write(
         &mut self,
         quic: &mut Connection,
@@ -84,7 +87,8 @@ impl Sender {
                 return bytes;
             }
 
-            // The last frame of a chunk may exceed the allowance.
+            // On the control and media streams, a chunk may exceed the allowance by one short frame, so that the frame
+            // is not split.
             let excess_max = if let Class::Groups = class {
                 0
             } else {
@@ -128,7 +132,8 @@ impl Sender {
 /// hold a clone, and the library drops a chunk when it is acknowledged.
 type Fence = Arc<()>;
 
-/// A chunk that keeps its fences raised until the library drops it.
+/// A chunk of stream data that holds clones of [`Fence`]s. quinn-proto drops the chunk when the peer has acknowledged
+/// it, so a fence's reference count shows whether such data is still unacknowledged.
 struct FencedChunk {
     bytes: Vec<u8>,
     _fences: Vec<Fence>,
@@ -140,11 +145,12 @@ impl AsRef<[u8]> for FencedChunk {
     }
 }
 
-/// The last run of live messages, and the same as a chunk. All subscribers of a group get the same run in turn, and share
-/// that chunk until it is acknowledged.
+/// A cache of the last batch (run) of live messages, converted to the framing of a QUIC stream. All subscribers of a
+/// group are sent the same batch one after another, so they share one converted buffer until they have acknowledged it.
 #[derive(Default)]
 pub(super) struct SharedChunk {
-    /// The run that `chunk` was made from. It is kept so that no other run gets its address.
+    /// The batch of messages that `chunk` was converted from. Batches are compared by address, so this one is kept
+    /// alive to prevent another from getting its address.
     run: Bytes,
     chunk: Bytes,
 }
@@ -166,7 +172,8 @@ impl SharedChunk {
     }
 }
 
-/// One subscribed group. While its sender has no stream, it uses the control stream.
+/// The output of one group that the client has subscribed to. While `sender` has no QUIC stream, the group's messages
+/// use the control stream.
 struct Group {
     header: StreamHeader,
     /// The message that a new stream begins with.
@@ -174,7 +181,8 @@ struct Group {
     sender: Sender,
     queue: StreamQueue,
 
-    /// Shared with each chunk that holds an essential message, until the peer has acknowledged it.
+    /// Each chunk with an essential message holds a clone of this until the peer has acknowledged it. A reference count
+    /// above 1 thus means that such a message is in flight.
     essentials_sent: Fence,
     fence: Fence,
     /// The group is in `Output::active`.
@@ -210,7 +218,9 @@ impl Group {
         })
     }
 
-    /// Whether essential messages are in flight or next, as in a replay of handshakes. A reset would lose or overtake them.
+    /// Whether essential messages, which the peer could not recover, are unacknowledged or next in the queue, as while
+    /// stored handshake messages are replayed. The stream must not be reset then, since that would lose or overtake
+    /// them.
     fn is_sending_essentials(&self) -> bool {
         Arc::strong_count(&self.essentials_sent) > 1
             || matches!(self.queue.front(), Some((_, Lane::Essential)))
@@ -237,14 +247,16 @@ struct MediaStream {
     queue: Outbox,
 }
 
-/// The outbound queues of a QUIC connection. `outbox` is always the connection's own, which feeds the control stream.
+/// The outbound queues of a QUIC connection. The `outbox` parameter of the methods is the connection's main outbox,
+/// which the shard loop owns and which feeds the control stream.
 #[derive(Default)]
 pub(crate) struct Output {
     pub(super) features: Features,
     /// The WebTransport session that streams and datagrams belong to.
     pub(super) session: Option<StreamId>,
     pub(super) control: Sender,
-    /// The gate, which the first datagram or MEDIA frame creates.
+    /// Limits how much output quinn-proto holds during a voice or video call. It is created with the first datagram or
+    /// MEDIA frame.
     pub(super) gate: Option<Box<Gate>>,
     /// A datagram was queued since the link last sent.
     pub(super) has_datagram: bool,
@@ -254,11 +266,13 @@ pub(crate) struct Output {
     groups: HashMap<StreamNumber, Group>,
     /// Groups with something to write.
     active: VecDeque<StreamNumber>,
-    /// The cost of all group queues.
+    /// The size of all messages in the groups' queues, in outbox cost: their payload bytes plus a fixed amount per
+    /// message.
     pub(super) shared: usize,
-    /// Bytes that were written to make room, which the next write reports.
+    /// Bytes that [`Self::room`] has written since the last [`Self::write`], which includes them in its next result.
     unreported: usize,
-    /// The fences of the groups that have messages in the outbox.
+    /// The [`Fence`]s of the groups that have messages in the connection's outbox. They are attached to every chunk of
+    /// the control stream until the outbox is empty.
     fences: Vec<Fence>,
     media: Option<Box<MediaStream>>,
 }
@@ -298,21 +312,24 @@ impl Output {
                 .is_some_and(|media| !media.sender.unsent.is_empty())
     }
 
-    /// Whether the link may wait behind others, so that its next messages leave in the same burst. Short answers and calls
-    /// never wait. Nor does a full send or a backlog, so a writer cannot outrun a fan-out that only lacks its turn.
+    /// Whether sending may be put off behind other connections, so that this one's next messages leave in the same
+    /// burst. Short answers and voice or video calls never wait. Nor does a connection that has enough for a full UDP
+    /// send, or a backlog. Otherwise a fast publisher could overflow the queues of a subscriber that is only waiting
+    /// for its turn to send.
     pub(super) fn may_wait(&self) -> bool {
         (LARGE_BYTES..SEND_BYTES).contains(&self.new_bytes)
             && !(self.has_datagram || self.has_backlog())
             && !self.gate.as_ref().is_some_and(|gate| gate.limits_streams())
     }
 
-    /// Whether the new output is less than a full send, with no backlog. The queues are then far from full, so the link may be left
-    /// for the next turn.
+    /// Whether the new output is less than one full UDP send, with no backlog. The queues are then far from full, so
+    /// sending may be left for the next turn.
     pub(super) fn is_small(&self) -> bool {
         self.new_bytes < SEND_BYTES && !self.has_backlog()
     }
 
-    /// Media travels on a stream from now on, so the library may buffer little more than it can send.
+    /// Notes that media travels on a stream from now on, and lets quinn-proto buffer little more stream data than it
+    /// can send at once.
     pub(super) fn carry_media(&mut self, quic: &mut Connection, now_ms: u64) {
         let downloads = self.download_class();
         let gate = self.gate.get_or_insert_with(|| Gate::new(quic, now_ms));
@@ -359,7 +376,8 @@ impl Output {
         group.activate(stream, &mut self.active);
     }
 
-    /// The room of a stream after writing what fits. `None` if it uses the control stream.
+    /// The free capacity of a group stream's queue. If the queue is short of room, what quinn-proto takes is written
+    /// first. `None` if the group uses the control stream.
     pub(super) fn room(&mut self, quic: &mut Connection, stream: StreamNumber) -> Option<Room> {
         let group = self
             .groups
@@ -432,7 +450,7 @@ impl Output {
         group.first = first.bytes;
         group.activate(stream, &mut self.active);
 
-        // There was no credit for a new stream, so the group falls back to the control stream.
+        // The peer's limit allowed no new stream, so the group falls back to the control stream.
         if group.sender.id.is_none() {
             group.raise_fence(&mut self.fences);
             while let Some((bytes, _)) = group.queue.pop(&mut self.shared) {
@@ -446,7 +464,8 @@ impl Output {
         true
     }
 
-    /// Sends a message as a datagram if that was granted and it fits. Returns how many were dropped since the last.
+    /// Queues a message as a datagram. Returns how many datagrams were dropped since the previous call, or `None` if
+    /// the message is too large or the negotiated features do not allow it in a datagram.
     pub(super) fn datagram(&mut self, quic: &mut Connection, message: &Bytes, now_ms: u64) -> Option<usize> {
         let frame = payload(message);
         if !self.features.is_datagram(frame) {
@@ -454,7 +473,7 @@ impl Output {
         }
         let datagram = match self.session {
             Some(session) => webtransport::datagram(session, frame),
-            // A copy: it may wait for long, and must not pin the buffer that it was read into.
+            // Copy the frame: it may wait for long, and must not keep alive the buffer that it was read into.
             None => Bytes::copy_from_slice(frame),
         };
         if datagram.len() > quic.datagrams().max_size()? {
@@ -465,7 +484,8 @@ impl Output {
         let downloads = self.download_class();
         let gate = self.gate.get_or_insert_with(|| Gate::new(quic, now_ms));
         if (self.features & Features::MEDIA_DATAGRAMS).is_datagram(frame) {
-            // Datagrams overtake a download in the library, but not in the network's queue, which it would fill.
+            // Limit the streams too. Datagrams overtake a download inside quinn-proto, but not in the network's queue,
+            // which an unlimited download would fill.
             gate.limit_streams(downloads);
             gate.limit.unconfirmed.note_media(now_ms);
         }
@@ -518,7 +538,8 @@ impl Output {
         (bytes, shed)
     }
 
-    /// Hands the library what it takes. Returns the bytes written.
+    /// Passes as much queued output to quinn-proto as it takes: first media, then the control stream, then the groups.
+    /// Returns the bytes written.
     pub(super) fn write(
         &mut self,
         quic: &mut Connection,
@@ -579,7 +600,7 @@ impl Output {
             group.active
         });
 
-        // The groups take turns at a scarce send window.
+        // Start with another group next time, so that the first does not always use up a scarce send window.
         if bytes > 0 && !self.active.is_empty() {
             self.active.rotate_left(1);
         }

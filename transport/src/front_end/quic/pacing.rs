@@ -12,9 +12,10 @@ use quinn_proto::{Connection, FrameStats, Transmit};
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-/// The time whose bytes may leave at once. Timers count in milliseconds and fire up to two late, which must not lower the rate.
+/// A connection may send in one burst what its rate allows in this time. Timers count in milliseconds and fire up to
+/// two late, and the burst makes up for that.
 const BURST: Duration = Duration::from_millis(2);
-/// The longest wait for the next packet, so that no rate silences a connection.
+/// The longest wait for the next packet, so that even a very low pacing rate does not silence a connection.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The `max_ack_delay` that quinn announces.
 const ACK_DELAY_MAX: Duration = Duration::from_millis(25);
@@ -59,7 +60,8 @@ pub struct Pacer {
     ack_due_at: Option<Instant>,
 }
 
-/// The received frames that call for an acknowledgement, as far as a sender's progress depends on it.
+/// Counts the received frames that call for an acknowledgement. Only the kinds on whose acknowledgement the peer's
+/// progress depends are counted.
 fn frames_to_acknowledge(received: &FrameStats) -> u64 {
     received.stream + received.datagram + received.ping + received.immediate_ack
 }
@@ -108,7 +110,8 @@ impl Pacer {
             self.credit_bytes -= transmit.as_ref().map_or(0.0, |transmit| transmit.size as f64);
             transmit
         } else {
-            // What leaves now is not charged, or the acknowledgements of a fast download could use up a low rate.
+            // The connection is ahead of its rate, so only acknowledgements and probes can leave. They are not charged,
+            // or the acknowledgements of a fast incoming transfer could use up a low rate.
             holding(|| poll(quic, 1))
         };
 

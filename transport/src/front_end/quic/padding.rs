@@ -1,6 +1,6 @@
-//! Drops trailing padding from packets as they are decrypted. quinn-proto parses each padding byte as a frame, and a client's
-//! first packets and MTU probes would cost a fifth of the CPU time of its handshake. The same keys apply
-//! [`retire_first`] to the packets that they encrypt.
+//! Drops trailing padding from packets as they are decrypted. quinn-proto parses each padding byte as a frame, so the
+//! padding in a client's first packets and MTU probes would cost a fifth of the CPU time of its handshake. The packet
+//! keys that do this also apply [`retire_first`] to the packets that they encrypt.
 
 use super::ids::retire_first;
 use quinn_proto::VarInt;
@@ -18,7 +18,7 @@ const ACK_ECN: u8 = 0x03;
 const RESET_STREAM: u8 = 0x04;
 const STOP_SENDING: u8 = 0x05;
 const CRYPTO: u8 = 0x06;
-/// STREAM with a length and without an offset.
+/// The type of a STREAM frame that has a length and no offset, as the first frame of a stream does.
 const FIRST_STREAM: u8 = 0x0a;
 const MAX_DATA: u8 = 0x10;
 const MAX_STREAM_DATA: u8 = 0x11;
@@ -65,8 +65,9 @@ fn unpadded(payload: &[u8]) -> &[u8] {
     }
 }
 
-/// What follows the first frame (RFC 9000, section 19). Known are those of a handshake, and all that quinn-proto writes
-/// ahead of NEW_CONNECTION_ID.
+/// Returns what follows the first frame in `bytes` (RFC 9000, section 19), or `None` if that frame is incomplete or of
+/// an unknown type. The known types are those used in a handshake, and all that quinn-proto writes ahead of
+/// NEW_CONNECTION_ID.
 pub(super) fn skip_frame(bytes: &[u8]) -> Option<&[u8]> {
     let mut rest = bytes;
     // Reads `count` varints and returns the last.

@@ -24,16 +24,19 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Handshakes in progress from which on every address is validated. It is half the smallest per-source limit, so spoofed
-/// packets cannot lock a source out.
+/// With this many handshakes in progress, every new client must first prove its address with a Retry. It is half the
+/// smallest per-source limit, so packets that spoof an address cannot use up that address's limit.
 const UNVALIDATED_MAX: u64 = 128;
-/// Packets buffered for a handshake that waits for its turn. A post-quantum ClientHello takes two.
+/// The most bytes that are buffered for a handshake that has not been started yet. A post-quantum ClientHello takes two
+/// packets.
 const WAITING_BYTES_MAX: u64 = 8 << 10;
-/// Packets that the driver has received and that wait for a later turn. The socket's buffer holds about as many.
+/// The most packets that the driver has received and that may wait for a later turn. The socket's own buffer holds
+/// about as many.
 const RECEIVED_MAX: usize = 4096;
-/// A batch is sent when it has this many sends.
+/// The UDP sends that are collected for the driver are submitted once there are this many.
 const BATCH_SENDS: usize = 128;
-/// A batch is also sent when it has this many bytes, so that they are still cached.
+/// The collected UDP sends are also submitted once they have this many bytes, so that the data is still in the CPU
+/// cache.
 const BATCH_BYTES: usize = 128 << 10;
 
 /// Where the packets of a connection handle go.
@@ -48,7 +51,7 @@ pub(super) struct Route {
 pub(super) struct WaitingHandshake {
     incoming: Incoming,
     half_open: HalfOpenPermit,
-    /// The handshake's place in `Profile::handshakes`.
+    /// Counts the handshake in `Profile::handshakes`, among those in progress.
     permit: Permit,
     began: Instant,
     first_datagram_bytes: u64,
@@ -59,7 +62,7 @@ pub(crate) struct Port {
     pub(crate) profile: Arc<Profile>,
     shard: usize,
     pub(super) udp: Udp,
-    /// Packets may be waiting.
+    /// Whether the socket may have packets that have not been read yet.
     pub(super) readable: bool,
     /// Packets that are not routed yet.
     pub(super) received: VecDeque<Packet>,
@@ -71,14 +74,16 @@ pub(crate) struct Port {
     pub(super) routes: Vec<Route>,
     /// The handshakes that wait for [`Self::accept`], oldest first.
     pub(super) waiting: VecDeque<WaitingHandshake>,
-    /// Why handshakes have failed, until the end of the turn reports them.
+    /// The causes of the handshakes that have failed in this turn. They are reported, and removed, at the end of the
+    /// turn.
     pub(super) failed_handshakes: Vec<Cause>,
     /// The TLS configuration that `server` was made from.
     tls: Arc<rustls::ServerConfig>,
     server: Arc<ServerConfig>,
 }
 
-/// The listener's TLS configuration. Early data stays off.
+/// Derives the listener's QUIC TLS configuration from `tls`, with the listener's ALPN identifiers. Early data (0-RTT)
+/// stays off.
 pub(super) fn crypto(config: &QuicListener, tls: &rustls::ServerConfig) -> Arc<QuicServerConfig> {
     let mut tls = tls.clone();
     tls.alpn_protocols = vec![config.application.alpn.to_vec()];
@@ -136,7 +141,9 @@ impl Port {
         }
     }
 
-    /// The shard whose endpoint must see a packet. During the handshake the kernel chooses by address, which is fixed.
+    /// The shard whose endpoint must handle a packet. After the handshake, the connection id names it. A handshake
+    /// packet is always handled here: the kernel chooses the shard for those by the client's address, which cannot
+    /// change yet.
     pub(super) fn home_of(&self, packet: &Packet) -> usize {
         match packet.data.split_first() {
             // A first byte below 0x80 marks a short header, which is used after the handshake.
@@ -178,7 +185,8 @@ impl Port {
 
         for ((transmit, (_, sent)), outcome) in self.batch.iter().zip(&sends).zip(outcomes) {
             let outcome = match outcome {
-                // This happens on a network device without GSO, for example. A plain send learns from the error what to leave out.
+                // These errors occur on a network device without GSO, for example. Repeat the send through quinn-udp,
+                // which learns from the error which feature to stop using.
                 Err(error) if matches!(error.raw_os_error(), Some(libc::EIO | libc::EINVAL)) => {
                     self.udp.send(transmit, sent.contents)
                 }
@@ -214,12 +222,14 @@ impl Port {
         self.routes[handle.0] = route;
     }
 
-    /// See [`super::ids::stand_in`].
+    /// Reserves a handle under which this shard's endpoint can serve a connection that another shard accepted. See
+    /// [`super::ids::stand_in`].
     pub(super) fn stand_in(&mut self) -> Option<ConnectionHandle> {
         self.endpoints.stand_in(self.server.crypto.clone())
     }
 
-    /// Handles a packet. One that belongs to a connection is returned.
+    /// Passes a packet to the endpoint. If it belongs to an existing connection, returns that connection's handle and
+    /// the event for it. New handshakes and stateless responses are dealt with here.
     pub(super) fn handle(
         &mut self,
         now: Instant,
@@ -262,7 +272,8 @@ impl Port {
                 .ceiling()
                 .is_some_and(|ceiling| unauthenticated > ceiling / 4);
 
-        // Under load, a client first has to prove its address, so that spoofed packets take no places.
+        // Under load, a client first has to prove its address with a Retry, so that spoofed packets do not use up the
+        // limits on handshakes.
         if is_crowded && !incoming.remote_address_validated() {
             self.stats()[Count::Retries].add(1);
             return self.endpoints.of(&incoming).retry(incoming, buffer).ok();
@@ -302,7 +313,8 @@ impl Port {
             self.tls = tls;
         }
 
-        // The shards' numbers interleave, so that each is unique within the listener.
+        // Each shard counts its own handshakes. Interleaving those counts makes the serial number unique within the
+        // listener.
         let serial =
             self.stats()[Count::Handshakes].get() * self.profile.stats.len() as u64 + self.shard as u64;
         self.stats()[Count::Handshakes].add(1);
@@ -324,7 +336,7 @@ impl Port {
             Ok((handle, quic)) => {
                 let mut link = Link::new(quic, config.clone(), serial, began);
                 if let Some(trace) = &trace {
-                    // The first datagram is not in quinn's count.
+                    // quinn's statistics leave out the connection's first datagram, so add its size for the trace.
                     trace.received(first_datagram_bytes + link.quic.stats().udp_rx.bytes);
                 }
                 link.trace = trace;

@@ -1,6 +1,7 @@
 //! qlog traces: one JSON-SEQ file per chosen connection, with packet and congestion events and no payload.
 //!
-//! A thread corrects the events and writes the files, so a shard never waits for the disk. Events are dropped when it falls behind.
+//! A dedicated thread fixes up the events for the qvis viewer (see `qvis`) and writes the files, so a shard never waits
+//! for the disk. Events are dropped when that thread falls behind.
 
 use super::qvis::Corrector;
 use crossbeam::channel::{Sender, bounded};
@@ -16,9 +17,9 @@ use std::{fs, mem};
 
 const PREFIX: &str = "drover-";
 const SUFFIX: &str = ".sqlog";
-/// A trace's events are handed to the thread once they have this size.
+/// A trace's buffered events are passed to the writing thread once they have this size.
 const BATCH_BYTES: usize = 16 << 10;
-/// A trace's events are also handed to the thread once the last batch is this old.
+/// A trace's buffered events are also passed to the writing thread once the previous batch is this old.
 const BATCH_AGE: Duration = Duration::from_secs(1);
 /// The most batches that wait for the thread. Further ones are dropped.
 const BATCHES_MAX: usize = 512;
@@ -30,10 +31,11 @@ struct Batch {
     bytes: Vec<u8>,
 }
 
-/// A batch, and the state of its trace.
+/// The work for the writing thread: a batch of events, and the [`Corrector`] of its trace, which converts them before
+/// they are written.
 type Job = (Batch, Arc<Mutex<Corrector>>);
 
-/// A directory of traces with a size limit. The oldest traces are deleted to keep it.
+/// A directory of qlog traces with a size limit. The oldest traces are deleted to stay within the limit.
 pub struct Qlog {
     /// The queue of the writing thread. Sending `None` ends the thread.
     batches: Sender<Option<Job>>,
@@ -145,9 +147,9 @@ impl Directory {
 pub struct QlogFilter {
     /// Where traces go.
     pub qlog: Arc<Qlog>,
-    /// The share of connections, 0 to 100.
+    /// The percentage of connections that are traced, from 0 to 100.
     pub percent: u32,
-    /// Only connections from this address.
+    /// If set, only connections from this address are traced.
     pub source: Option<IpAddr>,
 }
 
@@ -178,7 +180,8 @@ impl QlogFilter {
             corrector: Arc::new(Mutex::new(Corrector::new(side, began_ms))),
             bytes: Vec::new(),
             flushed: None,
-            // A server's connection begins with a received packet.
+            // A server's connection begins with a received packet, so its first events wait until that packet's size is
+            // reported.
             awaits_size: side.is_server(),
         })));
 
@@ -192,7 +195,8 @@ impl QlogFilter {
     }
 }
 
-/// The trace of one connection. quinn does not log the sizes of received packets, so they pass through here.
+/// The qlog trace of one connection. quinn does not log the sizes of received packets, so packets must be passed
+/// through [`Trace::handle_event`], which adds them.
 pub struct Trace(Arc<Mutex<Events>>);
 
 impl Trace {
@@ -228,7 +232,8 @@ struct Events {
     corrector: Arc<Mutex<Corrector>>,
     bytes: Vec<u8>,
     flushed: Option<Instant>,
-    /// Set until the size of the received packets is stated, to keep them in one batch with it.
+    /// Set while the events of received packets wait for `Trace::received` to add their size. Nothing is flushed
+    /// meanwhile, so that the events and the size are in the same batch.
     awaits_size: bool,
 }
 

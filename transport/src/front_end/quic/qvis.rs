@@ -15,13 +15,14 @@ use serde_json::{Value, json};
 const SEPARATOR: u8 = 0x1e;
 const ROUND_TRIP_TIMES: [&str; 4] = ["min_rtt", "smoothed_rtt", "latest_rtt", "rtt_variance"];
 
-/// The state of one trace.
+/// Rewrites the qlog records of one connection into the form that the qvis viewer expects.
 pub(super) struct Corrector {
     side: Side,
     /// When the connection began, in Unix milliseconds.
     began_ms: u64,
     latest_ms: f64,
-    /// The destination connection id of the client's first packet, in hexadecimal. It matches the traces of the two ends.
+    /// The destination connection id of the client's first packet, in hexadecimal. Both ends know it, so it serves to
+    /// pair the client's trace with the relay's.
     pub(super) original_id: Option<String>,
 }
 

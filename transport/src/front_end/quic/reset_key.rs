@@ -1,5 +1,5 @@
-//! The key of stateless resets (RFC 9000, section 10.3). A restarted relay needs the key of its predecessor to tell that
-//! one's clients to reconnect.
+//! The key of stateless resets (RFC 9000, section 10.3). A restarted relay needs the same key as the previous process,
+//! so that it can tell that process's clients to reconnect.
 
 use crate::config::TlsSource;
 use crate::front_end::tls::dev;

@@ -28,15 +28,18 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 use std::{io, mem, vec};
 
-/// Packets per port and turn, rounded up to a whole batch.
+/// The most packets that are read from one port in one turn. The last batch is read whole, and may exceed this.
 const PACKETS_MAX: usize = 256;
 /// Time per port and turn for handling packets. A packet of a handshake costs twenty times as much as others.
 const READ_TIME: Duration = Duration::from_micros(1500);
-/// A datagram sent counts as this many messages for the length of a turn. It costs about twice a TCP write.
+/// When the shard derives its batching delay from its load, a sent datagram counts as this many messages. It costs
+/// about twice a TCP write.
 const DATAGRAM_WEIGHT: u64 = 2;
-/// A packet forwarded to another shard counts as this many messages. Alone in its turn, it costs a wake-up of both shards.
+/// When the shard derives its batching delay from its load, a packet forwarded to another shard counts as this many
+/// messages. If it is not batched with others, it costs a wake-up of both shards.
 const FORWARDED_WEIGHT: u64 = 16;
-/// A packet of a peer that is not authenticated yet counts as this many messages, so that a storm of reconnects is batched.
+/// When the shard derives its batching delay from its load, a packet of a peer that is not authenticated yet counts as
+/// this many messages, so that a storm of reconnects is batched.
 const HANDSHAKE_WEIGHT: u64 = 16;
 
 /// What other threads send to a shard's [`Quic`].
@@ -80,7 +83,7 @@ pub(crate) struct Quic {
     /// Messages from another shard that are not applied yet.
     messages: vec::IntoIter<ShardMessage>,
     reading: Option<Reading>,
-    /// The operator's requests, of which the first advances in each turn.
+    /// The operator's pending requests for a list of connections. In each turn, only the first one is worked on.
     listings: VecDeque<Listing>,
     last_run: SharedChunk,
     /// The weighted work since [`Multiplexer::take_work`] was last called.
@@ -101,13 +104,14 @@ impl Quic {
         }
     }
 
-    /// The index of this multiplexer among those of a shard, and its listeners.
+    /// Finds the QUIC multiplexer among a shard's `multiplexers`. Returns its index, and the shared state of each of
+    /// its listeners.
     pub(crate) fn find(multiplexers: &[Box<dyn Multiplexer>]) -> Option<(u8, Vec<Arc<Profile>>)> {
         let quic: &Self = multiplexers
             .iter()
             .find_map(|existing| (&**existing as &dyn Any).downcast_ref())?;
         let mut profiles: Vec<_> = quic.links.ports.iter().map(|port| port.profile.clone()).collect();
-        // A name with several addresses has a port for each.
+        // A listener whose host name resolves to several addresses has a `Port` for each, so remove the duplicates.
         profiles.dedup_by(|a, b| Arc::ptr_eq(a, b));
         Some((quic.index, profiles))
     }
@@ -152,7 +156,8 @@ impl Quic {
 
         let has_packets = !links.ports[reading.port].received.is_empty();
         if has_packets && Instant::now() < reading.until {
-            // One burst at a time, so that datagrams and stream data reach the engine in the order they arrived.
+            // Route only the packets that GRO joined into one receive, and then return so that their events are
+            // reported. Datagrams and stream data thus reach the engine in the order in which they arrived.
             while let Some(packet) = links.ports[reading.port].received.pop_front() {
                 let more = packet.more;
                 links.route(reading.at, reading.port, packet);
@@ -190,7 +195,8 @@ impl Quic {
         }
     }
 
-    /// The event that follows a link's last input: that the link has failed, or that its peer is alive.
+    /// Called when a connection has no more input to report. Returns `Failed` if it broke in a panic, `Alive` if a
+    /// packet has arrived since the last such event, and otherwise nothing.
     fn last_event(&mut self, id: LinkId) -> Option<Event> {
         let link = self.links.get(id)?;
         if link.half_open.is_some() {
@@ -232,7 +238,8 @@ impl Quic {
         })
     }
 
-    /// The TLS handshake is complete: applies the connection limit.
+    /// Applies the connection limit to a connection whose TLS handshake is complete. Returns the event that offers it
+    /// to the shard loop, or starts to close it and returns `None`.
     fn admit(&mut self, id: LinkId, context: &Context<'_>) -> Option<Event> {
         let profile = self.links.ports[usize::from(id.port)].profile.clone();
         let shard = self.links.me;
@@ -414,7 +421,8 @@ impl Multiplexer for Quic {
                 link.output.abort(&mut link.quic, link.code);
             }
             if !matches!(reason, CloseReason::Client | CloseReason::Protocol) {
-                // The peer may be gone, or the relay in a hurry.
+                // Wait only briefly for the last data to be acknowledged: with these reasons the peer may be gone, or
+                // the relay may be shutting down.
                 link.grace = link
                     .grace
                     .min(Duration::from_millis(LINGER_MS) + 3 * link.quic.rtt());

@@ -60,7 +60,7 @@ fn server_tls(chain: Vec<CertificateDer<'static>>) -> rustls::ServerConfig {
         .expect("a matching key")
 }
 
-/// The bytes that steer a run. Zeros follow their end.
+/// The bytes from which a simulation takes all its decisions. Once they are used up, every decision is 0.
 struct Script<'a>(&'a [u8]);
 
 impl<'a> Script<'a> {

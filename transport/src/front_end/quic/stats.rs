@@ -1,4 +1,4 @@
-//! What the QUIC front end counts, per profile and per connection. No report holds a peer's address.
+//! What the QUIC front end counts, per listener (profile) and per connection. No report holds a peer's address.
 
 use super::link::Link;
 use super::listener::Profile;
@@ -89,7 +89,7 @@ enum Measure {
     Window,
 }
 
-/// What one shard counts of one profile.
+/// One shard's counters and histograms for one QUIC listener.
 #[derive(Default)]
 #[repr(align(128))] // Shards share no cache line.
 pub(super) struct Stats {
@@ -98,10 +98,10 @@ pub(super) struct Stats {
     histograms: [Buckets; SCALES.len()],
 }
 
-/// A link's last sample.
+/// When a connection's path statistics are sampled next, and its loss counters at the last sample.
 #[derive(Default)]
 pub(super) struct Sampled {
-    /// `None` during the handshake, when the path has not been measured.
+    /// When the next sample is due. `None` during the handshake, when the path has not been measured.
     next: Option<Instant>,
     lost_packets: u64,
     congestion_events: u64,
@@ -159,7 +159,7 @@ impl Stats {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ProfileReport {
-    /// The profile's name.
+    /// The listener's name, as set in `QuicListener::name`.
     pub name: String,
     /// The address that the listener is bound to.
     pub address: SocketAddr,
@@ -193,9 +193,9 @@ impl Profile {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct PathReport {
-    /// The profile's name.
+    /// The name of the listener that accepted the connection.
     pub profile: String,
-    /// The connection's number within the profile, as in the name of its qlog file.
+    /// The connection's serial number within its listener, as in the name of its qlog file.
     pub id: u64,
     /// The shard that the connection lives on.
     pub shard: usize,

@@ -1,4 +1,4 @@
-//! The transport settings of one profile.
+//! The QUIC transport settings of one listener, and the choice of its congestion controller.
 
 use super::bbr::BoundedBbr;
 use super::window_floor::Floor;
@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 /// The smallest step of MTU discovery. By default, two probes then decide between 1200, 1326 and 1452 bytes.
 const MTU_STEP: u16 = 126;
-/// Queueing delay up to which the smallest congestion window holds in full. More is taken as a sign of a narrow path.
+/// The queueing delay up to which [`Tuning::min_window_bytes`] applies in full. A longer delay is taken as a sign of a
+/// narrow path, and lowers that minimum.
 const FLOOR_DELAY_MAX: Duration = Duration::from_millis(25);
 
 /// A congestion controller.
@@ -106,7 +107,7 @@ impl ControllerFactory for Factory {
     }
 }
 
-/// The transport settings of one profile.
+/// The QUIC transport settings of one listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Tuning {

@@ -1,4 +1,5 @@
-//! One shard's UDP socket: batched receives with GRO, sends with GSO. A driver may do both in its place.
+//! One shard's UDP socket: batched receives with GRO, and sends with GSO. The shard's I/O driver may instead receive
+//! and send on the socket itself.
 
 use crate::driver::{Outgoing, steer};
 use bytes::BytesMut;
@@ -12,13 +13,15 @@ use std::os::fd::AsFd;
 
 /// Requested size of each socket buffer, which all connections of the shard share. The kernel may grant less.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
-/// Receives per system call.
+/// The most messages, each of one or more packets, that one system call receives.
 const BATCH: usize = 16;
 /// The most that GRO puts in one receive.
 const RECEIVE_BYTES: usize = 64 << 10;
-/// Packets up to this size are read even if peers were told to send smaller ones. Others are dropped.
+/// Packets up to this size are accepted even if peers were told to send smaller ones. A packet that exceeds both sizes
+/// is dropped.
 const TOLERATED_BYTES: usize = 2048;
-/// A packet of this size is part of a transfer or probes a path, and is answered at once.
+/// A packet of at least this size is taken to be part of a bulk transfer or a probe of the path, so its acknowledgement
+/// is not delayed.
 pub(super) const LARGE_BYTES: usize = 1200;
 /// The most that one send takes with GSO.
 pub(super) const SEND_BYTES: usize = 65_000;
@@ -128,7 +131,8 @@ impl Udp {
         }
     }
 
-    /// The send of the packets at the start of `buffer`.
+    /// Describes, for the driver or quinn-udp, how to send the packets of `transmit`, which are at the start of
+    /// `buffer`.
     pub(super) fn outgoing<'a>(&'a self, transmit: &Transmit, buffer: &'a [u8]) -> Outgoing<'a> {
         let transmit = quinn_udp::Transmit {
             destination: transmit.destination,
@@ -147,7 +151,7 @@ impl Udp {
         self.state.try_send((&self.socket).into(), &outgoing)
     }
 
-    /// Packets per send.
+    /// The most packets that one send can carry with GSO.
     pub(super) fn segments_max(&self) -> usize {
         self.state
             .max_gso_segments()

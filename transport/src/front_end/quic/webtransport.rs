@@ -13,7 +13,7 @@ use web_transport_proto::{ConnectRequest, ConnectResponse, Settings};
 pub(super) const ALPN: &[u8] = b"h3";
 /// Bidirectional and unidirectional streams that a client needs.
 pub(super) const CLIENT_STREAMS: (u32, u32) = (2, 3);
-/// H3_NO_ERROR.
+/// The HTTP/3 error code H3_NO_ERROR, which closes a stream or connection without an error.
 pub(super) const NO_ERROR: u32 = 0x100;
 
 const DATA_FRAME: u64 = 0;
@@ -70,7 +70,8 @@ fn headers_frame(mut bytes: &[u8]) -> Option<&[u8]> {
 }
 
 impl WebTransport {
-    /// Sends the server's settings. A client that has no credit for these few bytes runs into the handshake deadline.
+    /// Starts HTTP/3 by sending the server's SETTINGS. The write is not retried: a client whose flow control does not
+    /// admit these few bytes runs into the handshake deadline.
     pub(super) fn start(quic: &mut Connection, path: &'static str) -> Box<Self> {
         let mut settings = Settings::default();
         settings.enable_webtransport(1);
@@ -86,7 +87,8 @@ impl WebTransport {
         })
     }
 
-    /// The number of our HTTP/3 streams, which stay open while the application's are finished.
+    /// The number of streams on which the relay sends HTTP/3 itself. They stay open when the application's streams are
+    /// finished, so closing must not wait for them.
     pub(super) fn open_streams(&self) -> usize {
         let settings_streams = 1;
         settings_streams + [self.session, self.pending].iter().flatten().count()
@@ -143,7 +145,8 @@ impl WebTransport {
         self.buffer = Vec::new();
     }
 
-    /// Discards what the client's unidirectional streams carry. `false` if the application opened one.
+    /// Discards what the client's unidirectional streams carry. Returns `false` if one of them is a WebTransport
+    /// stream, which clients may not open.
     fn read_others(&mut self, quic: &mut Connection) -> bool {
         while let Some(id) = quic.streams().accept(Dir::Uni) {
             self.others.push((id, Vec::new()));

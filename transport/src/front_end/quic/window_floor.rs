@@ -1,4 +1,5 @@
-//! Lower bounds on the congestion window, in a controller that wraps every other and so also [observes](observe) the library.
+//! Lower bounds on the congestion window. They are applied by a wrapper around every congestion controller, which is
+//! also used to [`observe`] what quinn-proto (the library) asks of the controller.
 //!
 //! A call sends many small packets, so a little random loss causes several congestion events a second. A loss-based
 //! controller then stays at its minimum of two full packets, and audio queues behind the window. On a narrow path
@@ -19,7 +20,7 @@ use std::time::{Duration, Instant};
 /// The window of a handshake that has lost a packet: more than the longest chain that clients accept, and its retransmissions.
 const HANDSHAKE_BYTES: u64 = 256 << 10;
 
-/// What the library has asked of a controller.
+/// What quinn-proto has asked of, or told, the congestion controller during one [`observe`] call.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Observed {
     /// The library has asked for the window. While it builds packets, it does so exactly if it has something to send that the
@@ -78,7 +79,8 @@ pub(super) fn with_window_max<R>(bytes_max: u64, call: impl FnOnce() -> R) -> R 
 pub(crate) struct Floor {
     pub(crate) inner: Arc<dyn ControllerFactory + Send + Sync>,
     pub(crate) bytes: u64,
-    /// With more queueing delay than this, the floor sinks in inverse proportion.
+    /// The queueing delay up to which the minimum window `bytes` applies in full. Above it, the minimum falls in
+    /// inverse proportion to the delay.
     pub(crate) delay_max: Duration,
 }
 
@@ -100,7 +102,7 @@ struct Floored {
     inner: Box<dyn Controller>,
     bytes: u64,
     delay_max: Duration,
-    /// What is left of `bytes` at the present queueing delay.
+    /// The minimum window that applies now: `bytes`, reduced if the queueing delay exceeds `delay_max`.
     floor_bytes: u64,
     has_lost: bool,
     /// Whether the handshake is in progress. It is shared with clones, since a connection gives out only a clone of its controller.

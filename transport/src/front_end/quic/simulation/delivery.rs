@@ -23,7 +23,8 @@ const DATA: u8 = 0;
 /// The kind of a downgrade notice, which carries the number of the last message before it.
 const NOTICE: u8 = 1;
 
-/// How often the interesting things happened.
+/// Counts how often the runs reached each case of interest, such as a stream's restart, so that a test can check that
+/// all cases were exercised.
 #[derive(Debug, Default)]
 pub struct Coverage {
     pub(super) restarts: usize,
@@ -178,10 +179,10 @@ impl Group {
     }
 }
 
-/// Runs one script.
+/// Runs one scenario of publishing to the client. The bytes of `script` decide everything that happens.
 ///
 /// # Panics
-/// If a rule of the module is broken.
+/// If the relay breaks one of the rules that this module's documentation lists.
 pub fn delivery(script: &[u8], coverage: &mut Coverage) {
     let script = &mut Script(&script[..script.len().min(2000)]);
     let mut transport = TransportConfig::default();

@@ -10,10 +10,11 @@ use drover_wire::quic::{self, Features};
 use drover_wire::weald::frame::Frame;
 use quinn_proto::{Dir, Side, StreamId};
 
-/// Runs one script: a byte for the protocol, then actions of a kind, a stream, a length and so many bytes.
+/// Runs the scenario that the bytes of `script` describe. The first byte chooses QUIC or WebTransport. Each action of
+/// the client that follows is a byte for its kind, a byte for the stream, a length byte, and that many bytes of data.
 ///
 /// # Panics
-/// If a rule of the module is broken.
+/// If the relay breaks one of the rules that this module's documentation lists.
 pub fn hostile(script: &[u8]) {
     let script = &mut Script(&script[..script.len().min(4000)]);
     let is_web = script.below(2) == 1;
