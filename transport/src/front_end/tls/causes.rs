@@ -12,7 +12,7 @@ pub(super) fn of_error(error: &Error, unread: &[u8]) -> Cause {
             PeerIncompatible::SupportedVersionsExtensionRequired
             | PeerIncompatible::Tls12NotOffered
             | PeerIncompatible::Tls12NotOfferedOrEnabled
-            // Before version 1.2 there was no such extension.
+            // The `signature_algorithms` extension came with TLS 1.2, so a client that lacks it is older than that.
             | PeerIncompatible::SignatureAlgorithmsExtensionRequired,
         ) => Cause::TlsVersionTooOld,
         Error::PeerIncompatible(_) => Cause::TlsNoCommonCipher,

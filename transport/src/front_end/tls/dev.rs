@@ -13,7 +13,8 @@ use std::time::Duration;
 
 pub(super) const CERT_FILE: &str = "dev-cert.pem";
 pub(crate) const KEY_FILE: &str = "dev-key.pem";
-/// Lists the names in the certificate, so that one made for another hostname is recognised.
+/// The file that lists the names in the development certificate, so that a certificate made for another hostname is
+/// recognised and reissued.
 const NAMES_FILE: &str = "dev-cert.names";
 
 /// The validity period, a day below the browsers' limit.
@@ -58,7 +59,8 @@ pub(super) fn issue(dir: &Path, hostname: &str, now_s: u64) -> Result<(), TlsErr
     params.not_before =
         rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(now_s.saturating_sub(BACKDATED_S));
     params.not_after = params.not_before + Duration::from_secs(LIFETIME_S);
-    // Firefox refuses a certificate with the issuer and serial number of another, and rcgen's default depends only on the key.
+    // Use a random serial number. Firefox refuses a certificate with the issuer and serial number of another, and
+    // rcgen's default depends only on the key, which is reused.
     params.serial_number = Some(getrandom::u64().unwrap_or(now_s).into());
 
     replace_file(

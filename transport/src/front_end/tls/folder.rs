@@ -12,12 +12,14 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Far above any chain. It keeps a stray large file out of memory.
+/// The size limit of a certificate or key file. It is far above any real chain, and keeps a stray large file out of
+/// memory.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Warnings of one scan that are given in full. Thousands at once would overflow the log's queue.
+/// The most warnings of one scan that are logged in full; the rest are only counted. Thousands at once would overflow
+/// the log's queue.
 const WARNINGS_MAX: usize = 20;
 
-/// What tells whether a file has changed.
+/// The metadata of a file that is compared between two scans to tell whether the file has changed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Stamp {
     device: u64,
@@ -45,7 +47,7 @@ fn stamp(path: &Path) -> io::Result<Stamp> {
 pub(super) struct Files {
     cert: PathBuf,
     key: PathBuf,
-    /// The stamps of `cert` and `key`. `None` if one of them cannot be examined.
+    /// The metadata of `cert` and `key` by which a change is detected. `None` if one of the files cannot be examined.
     stamps: Option<[Stamp; 2]>,
 }
 
@@ -83,7 +85,7 @@ impl Files {
     fn read(&self) -> Result<[Vec<u8>; 2], TlsError> {
         let read = |path: &PathBuf| {
             let mut content = Vec::new();
-            // `stamp` refuses all but regular files. Opening a named pipe would block.
+            // Call `stamp` first because it refuses all but regular files. Opening a named pipe would block.
             let read =
                 stamp(path).and_then(|_| File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut content));
             read.map(|_| content).map_err(|source| TlsError::File {
@@ -112,7 +114,8 @@ impl Files {
 /// What is known about one host of a folder.
 #[derive(Default)]
 struct Entry {
-    /// The stamps of the files that were parsed last. `None` if they could not be read: every scan then tries again.
+    /// The metadata of the certificate and key files when they were last parsed. `None` if they could not be read:
+    /// every scan then tries again.
     stamps: Option<[Stamp; 2]>,
     /// The certificate in use, and its file.
     usable: Option<(Identity, PathBuf)>,
@@ -149,7 +152,8 @@ impl Folder {
         }
     }
 
-    /// The names that may be hosts. Hidden ones are left out: editors and Kubernetes keep their own files there.
+    /// Lists the host names that the folder's entries may stand for. Hidden entries are left out, because editors and
+    /// Kubernetes keep their own files under such names.
     fn names(&self) -> io::Result<HashSet<Box<str>>> {
         let mut names = HashSet::new();
         for entry in self.path.read_dir()? {

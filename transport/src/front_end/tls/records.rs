@@ -19,7 +19,8 @@ pub(super) const HEADER_BYTES: usize = 5;
 const TRAILER_BYTES: usize = 1 + 16;
 /// The longest record that a peer may send, with its header.
 const RECEIVED_BYTES_MAX: usize = HEADER_BYTES + RECORD_BYTES + 256;
-/// A shorter slice is copied, to share a record with its neighbours: a record costs about as much as copying this.
+/// Plaintext slices of at least this size are encrypted straight from where they are. A shorter one is copied, to share
+/// a record with its neighbours: an extra record costs about as much as copying this many bytes.
 const DIRECT_BYTES_MIN: usize = 2048;
 /// The most records in a row without data. A peer that sends more is only keeping the relay busy.
 const EMPTY_RECORDS_MAX: u8 = 64;
@@ -33,7 +34,7 @@ const DATA: u8 = 23;
 const LEVEL_WARNING: u8 = 1;
 const LEVEL_FATAL: u8 = 2;
 
-/// A KeyUpdate message that asks for none in return. With a last byte of 1, it would ask for one.
+/// A TLS KeyUpdate message that does not ask the peer to update its own key. With a last byte of 1, it would.
 const KEY_UPDATE: [u8; 5] = [24, 0, 0, 1, 0];
 
 /// A fatal error, with the alert that tells the peer of it.
@@ -47,7 +48,7 @@ const OVERFLOW: Fatal = Fatal(Some(AlertDescription::RecordOverflow));
 /// What a received record held.
 pub(super) enum Content {
     Data(BytesMut),
-    /// Nothing that concerns the caller.
+    /// A record without application data, such as a KeyUpdate. The caller has nothing to do for it.
     Control,
     CloseNotify,
 }
@@ -99,7 +100,8 @@ impl Key {
         Ok(Self { aead, iv, sequence })
     }
 
-    /// The only source of nonces, so that none is used twice.
+    /// Returns the nonce for the next record, and advances the sequence number. All nonces come from here, so that none
+    /// is used twice.
     fn next_nonce(&mut self) -> Result<aead::Nonce, Fatal> {
         let nonce = Nonce::new(&self.iv, self.sequence);
         self.sequence = self.sequence.checked_add(1).ok_or(Fatal(None))?;
@@ -128,7 +130,7 @@ impl Key {
     }
 }
 
-/// Both directions of an established connection.
+/// The keys and state with which an established TLS connection encrypts and decrypts its records.
 pub(super) struct Records {
     secrets: KernelConnection<ServerConnectionData>,
     sending: Key,
@@ -262,7 +264,7 @@ impl Records {
             }
             (ALERT, &[_, alert]) => match alert.into() {
                 AlertDescription::CloseNotify => return Ok(Content::CloseNotify),
-                // `user_canceled` only announces `close_notify`.
+                // Ignore `user_canceled`, which only announces that `close_notify` will follow.
                 AlertDescription::UserCanceled => {}
                 _ => return Err(Fatal(None)),
             },
@@ -289,7 +291,8 @@ impl Records {
 
         match part.strip_prefix(head) {
             Some([0]) => {}
-            // The peer asks for an update in return, which is sent before the next data. One covers all requests until then.
+            // The peer asks for a KeyUpdate in return, which is sent before the next data. A single one answers all
+            // requests that arrive until then.
             Some([1]) => self.update_at = 0,
             Some([_]) => return Err(Fatal(Some(AlertDescription::IllegalParameter))),
             _ => return Err(UNEXPECTED),

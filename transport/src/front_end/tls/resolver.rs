@@ -11,12 +11,13 @@ use rustls_pki_types::PrivateKeyDer;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The only protocol that a validating authority offers.
+/// The ALPN identifier of the TLS-ALPN-01 challenge. An ACME authority that validates a name offers only this one.
 pub(super) const ACME_ALPN: &[u8] = b"acme-tls/1";
 
 type ByHost = ArcSwap<HashMap<Box<str>, Arc<CertifiedKey>>>;
 
-/// The certificates that depend on the server name. They outlive a renewal of the relay's own.
+/// The certificates that are chosen by the client's server name: those of individual hosts, and the answers to ACME
+/// challenges. They are kept when the relay's own certificate is renewed.
 #[derive(Debug, Default)]
 pub(super) struct Hosts {
     pub(super) certificates: ByHost,

@@ -11,8 +11,8 @@ use rustls::{AlertDescription, ServerConfig};
 use std::mem;
 use std::sync::Arc;
 
-/// Limit on the ciphertext buffered for an incomplete handshake message. One may span records, but is never much longer
-/// than a record.
+/// The limit on the ciphertext buffered for an incomplete handshake message. Such a message may span records, but is
+/// never much longer than one record.
 const INCOMPLETE_BYTES_MAX: usize = 65_536;
 
 /// The result of [`TlsSession::open`].
@@ -201,7 +201,8 @@ impl TlsSession {
     }
 }
 
-/// Splits off the next whole record. Only one that began in an earlier read is copied.
+/// Splits off the next whole record from the buffered `incoming` and the newly read `cipher`. A record is copied only
+/// if it began in an earlier read.
 fn next_record(incoming: &mut BytesMut, cipher: &mut BytesMut) -> Result<Option<BytesMut>, Fatal> {
     if incoming.is_empty() {
         let bytes = records::needed_bytes(cipher)?;
@@ -244,8 +245,8 @@ struct Handshake {
 }
 
 impl Handshake {
-    /// Returns whether the handshake is complete. rustls gets one record at a time, so that all after the peer's Finished
-    /// stay in `cipher`.
+    /// Feeds `cipher` to rustls, and returns whether the handshake is complete. rustls gets one record at a time, so
+    /// that the records after the peer's Finished stay in `cipher`, for [`Records`] to decrypt.
     fn advance(&mut self, cipher: &mut BytesMut, unsent: &mut Vec<u8>) -> Result<bool, Fatal> {
         self.has_input |= !cipher.is_empty();
         let mut offered = self.whole_bytes;
@@ -290,7 +291,8 @@ impl Handshake {
                             offered = end;
                             self.whole_bytes = end;
                         }
-                        // Even a part of a record shows whether this is TLS at all.
+                        // Offer the incomplete record too: its first bytes are enough for rustls to refuse input that
+                        // is not TLS.
                         _ => offered = cipher.len(),
                     }
                 }

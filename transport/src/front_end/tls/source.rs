@@ -31,12 +31,14 @@ type FileStamps = [Option<(u64, u64, i64, i64)>; 2];
 pub struct Certificates {
     current: ArcSwap<ServerConfig>,
     files: Files,
-    /// The folder of a development certificate, which is renewed from here.
+    /// The folder that holds the development certificate, if one is used. This type then reissues the certificate
+    /// itself.
     dev_dir: Option<PathBuf>,
     state: Mutex<State>,
     leaf: ArcSwap<Leaf>,
     failures: AtomicU64,
-    /// The folders of further certificates. The first that has one for a host wins. Shards never take this lock.
+    /// The folders of certificates for further hosts. If several have one for a host, the first folder's is used.
+    /// Shards never take this lock.
     folders: Mutex<Vec<Folder>>,
     hosts: Arc<Hosts>,
     /// The earliest expiry in the folders, in Unix seconds.
@@ -56,7 +58,8 @@ struct State {
     stamped_ms: u64,
     /// The development certificate is not reissued before this Unix time.
     next_issue_s: u64,
-    /// Hashes of the contents that were tried last; `None` if they could not be read.
+    /// The hashes of the certificate and key files at the last attempt to load them, so that unchanged files are not
+    /// loaded again. `None` if they could not be read.
     tried: Option<[blake3::Hash; 2]>,
     /// What was logged last, so that it is not repeated.
     warnings: Vec<String>,
@@ -264,8 +267,8 @@ impl Certificates {
         Some((until as f64 - now_s() as f64) / DAY_S as f64)
     }
 
-    /// The start and the earliest expiry of the chain that is served for `host`, in Unix seconds. `None` if it is for
-    /// other names.
+    /// When the certificate that is served for `host` becomes valid, and the earliest expiry in its chain, in Unix
+    /// seconds. `None` if no loaded certificate covers `host`.
     #[doc(hidden)]
     pub fn internal_validity(&self, host: &str) -> Option<[u64; 2]> {
         let folders = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
@@ -327,7 +330,8 @@ impl Certificates {
         self.reload(&mut state);
     }
 
-    /// Writes a new development certificate if the one in use is due. After a failure the old one stays in use.
+    /// Writes a new development certificate if the one in use is due for renewal. After a failure the old one stays in
+    /// use.
     fn renew_dev(&self, state: &mut State, now_s: u64) {
         let Some(dir) = &self.dev_dir else { return };
         if now_s < state.next_issue_s {
@@ -412,8 +416,8 @@ fn server_config(resolver: Resolver) -> Result<ServerConfig, TlsError> {
     // The module `records` takes over the traffic keys after the handshake.
     config.enable_secret_extraction = true;
     config.alpn_protocols = vec![b"http/1.1".to_vec(), ACME_ALPN.to_vec()];
-    // One stateless ticket. It needs no server state, and since it follows the client's last handshake message, it
-    // carries the ACK for which a client with Nagle's algorithm would otherwise wait 40 ms.
+    // Send one stateless session ticket. It needs no server state. And since it follows the client's last handshake
+    // message, it carries the TCP ACK for which a client with Nagle's algorithm would otherwise wait 40 ms.
     config.send_tls13_tickets = 1;
     config.ticketer = aws_lc_rs::Ticketer::new()?;
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
