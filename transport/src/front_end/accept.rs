@@ -20,7 +20,8 @@ use std::sync::Arc;
 ///
 /// A shard waits until the descriptor is readable, and then accepts on its own thread.
 pub trait Acceptor: AsFd + Send + 'static {
-    /// Accepts one connection, and returns its socket and the address that per-source limits count it against.
+    /// Accepts one connection. Returns its socket, and the client address under which per-source limits count the
+    /// connection.
     ///
     /// # Errors
     /// [`io::ErrorKind::WouldBlock`] if none is waiting. After an aborted connection the shard goes on; other errors
@@ -36,7 +37,7 @@ impl Acceptor for TcpListener {
 
 /// One listening socket of one shard.
 pub(crate) struct Listener {
-    /// `None` if the shard's driver has the socket and accepts from it.
+    /// Accepts from the socket. `None` if the shard's I/O driver owns the socket and accepts from it itself.
     pub(crate) acceptor: Option<Box<dyn Acceptor>>,
     pub(crate) admission: Arc<dyn Admission>,
     /// Whether connections may be waiting to be accepted.
@@ -51,11 +52,11 @@ pub(crate) trait Shards {
     /// The number of admitted connections of all listeners.
     fn connections(&self) -> u64;
 
-    /// Called when a client was refused. If `limit` is reached, makes every shard probe for dead connections, at most
-    /// four times a second.
+    /// Called when a client was refused. If `limit` is reached, makes every shard probe for dead connections, whose
+    /// permits new clients can then take. This happens at most four times a second.
     fn make_room(&self, limit: &Arc<ConnectionLimit>, now_ms: u64);
 
-    /// Sends a message to the multiplexer with this index on another shard.
+    /// Sends a message to another shard. `multiplexer` is the index of the receiver among that shard's multiplexers.
     fn post(&self, shard: usize, multiplexer: u8, message: Box<dyn Any + Send>);
 
     /// Sends a message to a shard's [`Forwarder`](super::forwarder::Forwarder).
@@ -68,7 +69,7 @@ pub(crate) struct Context<'a> {
     /// This shard's counters.
     pub(crate) metrics: &'a Metrics,
     pub(crate) now_ms: u64,
-    /// The relay opens no connections: it is stopping, or is a node that takes no clients.
+    /// Set while new connections are refused, because the relay is stopping or is a cluster node that takes no clients.
     pub(crate) draining: bool,
     /// The cause to report for a refusal while `draining`: whether the relay is stopping or takes no clients.
     pub(crate) why_draining: Cause,
@@ -76,7 +77,8 @@ pub(crate) struct Context<'a> {
 
 /// Applies a listener's limits to new sockets.
 pub(crate) trait Admission: Send + Sync {
-    /// Admits a socket, or counts and returns why it is refused. `is_proxy`: a PROXY protocol header will name the client.
+    /// Admits a socket, or counts the refusal in the metrics and returns its cause. `is_proxy` says that `peer` is a
+    /// proxy, which will name the real client in a PROXY protocol header.
     fn admit(
         self: Arc<Self>,
         peer: SocketAddr,
@@ -91,11 +93,11 @@ pub(crate) struct Admitted {
     pub(crate) handshaker: Arc<dyn Handshaker>,
     pub(crate) framer: Framer,
     pub(crate) tls: Option<Box<TlsSession>>,
-    /// Released when the handshake is complete.
+    /// Counts the socket against the limit on unfinished handshakes. It is released when the handshake is complete.
     pub(crate) half_open: Option<HalfOpenPermit>,
     /// The permit of the connection limit. `None` if the handshake takes one later.
     pub(crate) permit: Option<Permit>,
-    /// When the socket was accepted, or a channel's first packet arrived.
+    /// When the socket was accepted or, for a connection of a multiplexer such as QUIC, when its first packet arrived.
     pub(crate) accepted_ms: u64,
     /// Time allowed for the handshake, from `accepted_ms`.
     pub(crate) timeout_ms: u64,
@@ -111,7 +113,8 @@ pub(crate) trait Handshaker: Send + Sync {
 pub(crate) struct Attempt<'a> {
     pub(crate) peer: SocketAddr,
     pub(crate) accepted_ms: u64,
-    /// The length of the data at the previous call.
+    /// How many bytes of input the previous call of [`Handshaker::advance`] saw, so that they need not be scanned
+    /// again.
     pub(crate) scanned_bytes: usize,
     /// The connection's framing. The handshake may replace it.
     pub(crate) framer: &'a mut Framer,
@@ -121,26 +124,26 @@ pub(crate) struct Attempt<'a> {
 pub(crate) enum Outcome {
     /// More bytes are needed.
     Partial,
-    /// Messages of `protocol` follow, after `reply` is sent.
+    /// The handshake is complete. `reply` is sent, and then the connection carries messages of `protocol`.
     Open {
         protocol: Protocol,
         opening: Opening,
         reply: Option<Bytes>,
-        /// `None` if the connection got its permit at admission.
+        /// The permit of the connection limit. `None` if the connection got its permit at admission.
         permit: Option<Permit>,
     },
-    /// These bytes are sent, and the connection is closed.
+    /// The connection is closed for this cause, after the bytes, if any, have been sent.
     Close(Option<Bytes>, Cause),
     /// The connection is dropped because the relay is stopping.
     Stopping,
-    /// The connection leaves the loop.
+    /// The shard loop stops serving the connection and passes it to this function, as it does for a bulk transfer.
     TakeOver(TakeOver),
 }
 
-/// Takes over a connection. It is called on the shard's thread, and must not block.
+/// A function that takes a connection over from the shard loop. It is called on the shard's thread, and must not block.
 pub(crate) type TakeOver = Box<dyn FnOnce(Detached)>;
 
-/// A connection that has left the loop during its handshake.
+/// A connection that the shard loop gave up during its handshake, so that a [`TakeOver`] function can serve it.
 pub(crate) struct Detached {
     pub(crate) socket: TcpStream,
     pub(crate) tls: Option<Box<TlsSession>>,
@@ -148,11 +151,12 @@ pub(crate) struct Detached {
     pub(crate) received: BytesMut,
     pub(crate) half_open: Option<HalfOpenPermit>,
     pub(crate) facts: ConnFacts,
-    /// Whoever takes the connection over reports its end here.
+    /// The log of why connections end. Whoever takes the connection over must report its end there.
     pub(crate) causes: Arc<CauseLog>,
 }
 
-/// What a protocol is told about a new connection: its source, what it asked for, and the key that it proved to hold.
+/// Builds what a protocol is told about a new connection: the client's address as per-source limits count it, what the
+/// client asked for (such as a URL path), and the public key that the client proved to hold.
 pub(super) fn opening(source: Box<str>, target: Box<str>, identity: Option<[u8; 32]>) -> Opening {
     let mut opening = Opening::from(Peer { source });
     opening.target = target;

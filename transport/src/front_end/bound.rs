@@ -40,7 +40,8 @@ pub trait Transport {
 #[derive(Default)]
 pub(crate) struct FrontEnds {
     pub(crate) listeners: Vec<Listener>,
-    /// The socket of the listener without an acceptor.
+    /// The listening socket from which the shard's I/O driver accepts directly. It belongs to the entry of `listeners`
+    /// whose `acceptor` is `None`.
     pub(crate) driver_socket: Option<TcpListener>,
     /// The front ends that do their own I/O, in the same order on every shard.
     pub(crate) multiplexers: Vec<Box<dyn Multiplexer>>,
@@ -60,11 +61,12 @@ pub struct Bound {
     /// Maximum client sockets, derived from the limit on open files when the relay was created.
     pub(crate) sockets_max: u64,
     pub(crate) protocols: Vec<RulesFactory>,
-    /// See [`Bound::share_store`].
+    /// Whether other processes may use the same store. Set by [`Bound::share_store`].
     pub(crate) is_shared: bool,
     /// The front end that reaches other nodes.
     pub(crate) peers: Option<Arc<dyn Peers>>,
-    /// The public listener's site. It is assembled from the fields below at the start.
+    /// The routes and pages that the public listener serves. They are assembled from `routes`, `bulk` and
+    /// `certificates` when the relay starts.
     pub(super) public: Arc<PublicSite>,
     certificates: Option<Arc<Certificates>>,
     inherited: Arc<InheritedSockets>,
@@ -142,8 +144,9 @@ impl Bound {
         self.inherited = sockets;
     }
 
-    /// Makes the relay a node on a store that other processes may share. It accepts no socket and serves no realm until its
-    /// [host](crate::Relay::host) has a view and a lease.
+    /// Makes the relay a cluster node, whose store other processes may share. The relay then accepts no socket and
+    /// serves no realm until its [host](crate::Relay::host) has been given a view of the cluster's map and a lease on
+    /// its membership.
     pub fn share_store(&mut self) {
         self.is_shared = true;
     }
@@ -179,7 +182,8 @@ impl Bound {
         self.add_listeners(acceptors, Arc::new(service));
     }
 
-    /// Binds one socket per shard to each address of `listen`, unless it is inherited. Returns them, and the first address.
+    /// Binds one socket per shard to each address of `listen`, or uses the sockets that the process inherited for it.
+    /// Returns the sockets and the first address.
     pub(super) fn bind_tcp(&self, listen: &str) -> Result<(Vec<Listening>, SocketAddr), BindError> {
         if let Some(inherited) = self.inherited.take(listen, self.shards())? {
             return Ok(inherited);
@@ -211,7 +215,8 @@ impl Bound {
     }
 
     /// Like [`Self::add_listeners`], but each shard's driver accepts from one of the sockets itself, which is faster on
-    /// io_uring. A driver has room for one socket. It gets no inherited one, since it could not stop accepting from it.
+    /// io_uring. A driver can do that for only one socket. It is never given an inherited socket, because accepting
+    /// from those must be able to pause, which a driver cannot do.
     pub(super) fn add_main_listener(
         &mut self,
         sockets: Vec<Listening>,
@@ -238,7 +243,8 @@ impl Bound {
         self.address = address;
     }
 
-    /// A shard's multiplexer of this type. If it has none yet, `new` makes one from its index.
+    /// Returns the multiplexer of type `M` on `shard`. If the shard has none yet, `new` creates one, and is given the
+    /// index that it will have among the shard's multiplexers.
     pub(super) fn multiplexer<M: Multiplexer>(&mut self, shard: usize, new: impl FnOnce(u8) -> M) -> &mut M {
         let all = &mut self.front_ends()[shard].multiplexers;
         if !all.iter().any(|existing| (&**existing as &dyn Any).is::<M>()) {
@@ -269,7 +275,8 @@ impl Bound {
         }
     }
 
-    /// Completes the public listener at the start. Bulk transfers are paced by the shards' `metrics`.
+    /// Assembles the public listener's routes, pages and bulk services when the relay starts. The message counts in the
+    /// shards' `metrics` decide when bulk transfers are rate-limited.
     pub(crate) fn finish(&mut self, metrics: &[Arc<Metrics>]) {
         let pacer = Arc::new(Pacer::new(self.policy.transfer_bytes_per_s, metrics.to_vec()));
         let site = Site {

@@ -1,6 +1,7 @@
-//! HTTP requests with large bodies. The shard that read the head gives the connection to a thread of its own, which uses
-//! blocking I/O at a low priority, so a transfer never delays a turn. The connection keeps its half-open permit, which
-//! bounds the number of threads, and closes after one response.
+//! HTTP requests with large bodies. The shard that read the request's head gives the connection to a new thread, which
+//! uses blocking I/O at a low priority, so a transfer never delays the shard's event loop. The connection stays counted
+//! against the limit on unfinished handshakes (its half-open permit), which bounds the number of threads. It closes
+//! after one response.
 //!
 //! The program supplies the [`BulkService`] that answers. [`HttpExchange`] gives it the body, sized or chunked, and sends
 //! `100 Continue` at the first read if the client expects it. A request whose body length is ambiguous gets 400. While
@@ -94,7 +95,7 @@ impl RequestHead {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Body {
     Sized(u64),
-    /// With 0, the next chunk's size line has yet to be read.
+    /// The bytes left of the current chunk. 0 means that the next chunk's size line has yet to be read.
     Chunked(u64),
 }
 
@@ -117,12 +118,13 @@ impl HttpExchange {
         }
     }
 
-    /// Whether transfers currently give way to messages.
+    /// Whether the rate of transfers is limited at the moment, because the relay is busy with messages.
     pub fn is_paced(&self) -> bool {
         self.stream.get_ref().pacer.is_limiting()
     }
 
-    /// While the rate of transfers is limited, all that are given the same `turn` get one share of it together.
+    /// Puts this transfer in a group with all others that are given the same `turn` mutex. While the rate of transfers
+    /// is limited, the whole group gets only as much of it as a single transfer would.
     #[doc(hidden)]
     pub fn internal_pace_in(&mut self, turn: Arc<Mutex<()>>) {
         self.stream.get_mut().pacing_turn = turn;
@@ -140,7 +142,8 @@ impl HttpExchange {
         }
     }
 
-    /// Says why the request is refused, and for which workspace it was. The operator is told when the exchange ends.
+    /// Records why the request is refused, and which workspace it was for. Both are reported to the operator when the
+    /// exchange ends.
     #[doc(hidden)]
     pub fn internal_refuse(&mut self, cause: Cause, tenant: Option<RealmId>) {
         self.refusal = Some((cause, tenant));
@@ -206,7 +209,7 @@ impl Read for HttpExchange {
         let (Body::Sized(left) | Body::Chunked(left)) = &mut self.body;
         let most = self.stream.get_ref().piece(*left);
         let read = (&mut self.stream).take(most as u64).read(buffer)?;
-        // Uploaded bytes count twice, since they occupy the disk too.
+        // Uploaded bytes count twice against the rate limit, since they occupy the disk as well as the network.
         self.stream.get_ref().pace(2 * read);
         if read == 0 && *left > 0 && !buffer.is_empty() {
             return Err(ErrorKind::UnexpectedEof.into());
@@ -221,7 +224,8 @@ impl Read for HttpExchange {
     }
 }
 
-/// A request whose connection is about to leave its shard.
+/// An HTTP request for a [`BulkService`]. Its head is parsed, and its connection is about to move from the shard to a
+/// transfer thread.
 pub(crate) struct BulkRequest {
     service: Arc<dyn BulkService>,
     head: RequestHead,
@@ -243,7 +247,7 @@ impl BulkRequest {
 
     /// Answers the request on the calling thread, reports how it has ended, and closes the connection.
     fn serve(&self, stream: Stream, mut facts: ConnFacts, causes: &CauseLog) -> io::Result<()> {
-        // Linux applies this to the calling thread only.
+        // Lower the priority of this transfer. On Linux, `nice` affects only the calling thread.
         #[cfg(target_os = "linux")]
         if drover_storage::internal::priority::may_set_priority() {
             let _ = rustix::process::nice(NICENESS);

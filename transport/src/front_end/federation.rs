@@ -28,7 +28,8 @@ pub fn websocket(listen: String, tls: TlsSource, config: &Config) -> WebSocketLi
     }
 }
 
-/// A QUIC listener. Any stream after an edge's first is reset.
+/// Creates the federation hub's QUIC listener. An edge relay uses the first stream that it opens, and any further one
+/// is reset.
 pub fn quic(listen: String, tls: TlsSource, config: &Config) -> QuicListener {
     let bytes_max = config.limits.max_frame_bytes as usize;
     let application = Application {

@@ -1,8 +1,8 @@
 //! The interface of the front end that reaches other nodes of a cluster (docs/internals/cluster.md).
 //!
-//! On the node that accepted a client, a [`Forwarder`] takes the place of the protocol: it gets the connection's events,
-//! and applies the owner's effects. On the owner, the connection is a channel of a
-//! [`Multiplexer`](super::multiplexer::Multiplexer).
+//! A client may connect to a node that does not own its realm. On that *accepting* node, a [`Forwarder`] takes the
+//! place of the protocol: it passes the connection's events to the owning node, and applies the effects that come back.
+//! On the owner, the connection is a channel of a [`Multiplexer`](super::multiplexer::Multiplexer).
 
 use super::accept::Shards;
 use super::framing::Failure;
@@ -19,12 +19,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The part of the front end that all shards share.
+/// The links to the other nodes of a cluster, as the relay starts, stops and queries them. All shards share one
+/// instance.
 pub(crate) trait Peers: Send + Sync {
-    /// Called once, when the shards run.
+    /// Starts the links. Called once, when the shards are running.
     fn start(&self, shards: Arc<dyn Shards + Send + Sync>) -> io::Result<()>;
 
-    /// Follows a new view.
+    /// Passes on a new view of the cluster's map, so that links are kept to the members that it lists.
     fn publish(&self, view: Arc<View>);
 
     /// Whether there is a working link to this member.
@@ -47,28 +48,28 @@ pub(crate) enum ClientEvent {
     Text,
     /// A pong.
     Activity,
-    /// Part of a message has arrived, or a full socket drains.
+    /// The client is alive: part of a message has arrived, or the client is reading from a socket that was full.
     Progress,
     Left,
     Closed,
 }
 
-/// A connection that a protocol gives to another node.
+/// A client connection that its protocol wants another node to serve, with what that node needs to take it over.
 pub(crate) struct Forwarding {
     pub(crate) protocol: Protocol,
     pub(crate) to: Destination,
     pub(crate) session: Bytes,
-    /// The owner delivers no message until its protocol resumes the connection.
+    /// If set, the owning node delivers none of the client's messages until its protocol resumes the connection.
     pub(crate) is_paused: bool,
     pub(crate) client: Client,
 }
 
-/// What carries a forwarded connection between its client and the accepting node.
+/// How a forwarded connection's client is connected to the node that accepted it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Client {
     /// The client uses a multiplexer's channel, not a stream socket.
     pub(crate) is_channel: bool,
-    /// The client's framing follows [`Effects::message_limit`].
+    /// Whether the protocol can change the client's message size limit with [`Effects::message_limit`].
     pub(crate) has_variable_limit: bool,
     pub(crate) features: Features,
 }
@@ -85,13 +86,13 @@ impl Client {
     }
 }
 
-/// A connection's output after a flush.
+/// How much of a connection's output is still waiting after an attempt to write it.
 pub(crate) struct Backlog {
-    /// The cost of what is in the connection's outbox.
+    /// The size of what waits in the connection's outbox, as the sum of each entry's `Outbound::cost`.
     pub(crate) cost: usize,
     /// The socket has taken everything.
     pub(crate) is_written: bool,
-    /// More than an eighth of the outbound limit is in use.
+    /// Whether more than an eighth of the memory allowed for outbound messages is in use.
     pub(crate) is_memory_short: bool,
 }
 
@@ -100,8 +101,9 @@ pub(crate) trait Clients: Effects {
     /// Queues messages regardless of the outbox's limits.
     fn force(&mut self, conn: ConnId, out: Outbound);
 
-    /// Like [`Effects::send_on`], but first writes what it can if there is no room, and has no effect if it fails.
-    /// Always fails unless the connection is a channel, or its peer is gone.
+    /// Like [`Effects::send_on`], but first writes what it can if there is no room. Returns `false`, and has no effect,
+    /// if the messages were not taken. Only a multiplexer's channel has streams, so any other connection returns
+    /// `false`, except when its peer is gone.
     fn offer(&mut self, conn: ConnId, stream: StreamNumber, lane: Lane, out: &Outbound) -> bool;
 
     /// Asks for [`Forwarder::flushed`] as soon as the socket can be written to.
@@ -110,15 +112,16 @@ pub(crate) trait Clients: Effects {
     /// The state of a connection's output. `None` unless the connection is open.
     fn backlog(&self, conn: ConnId) -> Option<Backlog>;
 
-    /// Closes the connection as its framing does after this failure.
+    /// Closes the connection in the way that its framing prescribes for `failure`, such as with a WebSocket close
+    /// status.
     fn fail(&mut self, conn: ConnId, failure: Failure, cause: Cause);
 }
 
-/// What a [`Forwarder`] has for the shard's protocols.
+/// An event from another node, which a [`Forwarder`] reports to the shard's protocols.
 pub(crate) enum PeerEvent {
-    /// The forwarded connection has no owner.
+    /// No node has taken this forwarded connection, or the node that served it went away without closing it.
     Stranded(ConnId),
-    /// A call, which the loop declines if it is for a slot that is not served here.
+    /// Another node has sent a request. If it names a `slot` that this node does not serve, the shard loop declines it.
     Called {
         protocol: Protocol,
         slot: Option<Slot>,
@@ -128,7 +131,8 @@ pub(crate) enum PeerEvent {
     Replied(Ticket, Result<Bytes, CallError>),
 }
 
-/// One shard's forwarded connections and calls. No method blocks.
+/// The part of a shard that forwards client connections to other nodes, and exchanges requests and replies (calls) with
+/// them. No method blocks.
 pub(crate) trait Forwarder: Send {
     /// Takes over a connection, which the loop has paused. The forwarder resumes it.
     fn forward(&mut self, conn: ConnId, forwarding: Forwarding);
@@ -142,22 +146,25 @@ pub(crate) trait Forwarder: Send {
     /// The connection's framing has failed. The loop keeps it paused until the owner closes it.
     fn failed(&mut self, conn: ConnId, failure: Failure);
 
-    /// The loop has tried to write the connection's output.
+    /// Called after the shard loop has tried to write the connection's output, so that the owning node can be told of
+    /// the progress.
     fn flushed(&mut self, conn: ConnId, clients: &mut dyn Clients);
 
     /// See [`Effects::call`].
     fn call(&mut self, ticket: Ticket, to: Destination, request: Bytes);
 
-    /// See [`Effects::reply`]. With `None`, no protocol has seen the call, and the caller may try elsewhere.
+    /// Answers another node's call, as [`Effects::reply`] does. `None` declines the call: no protocol has seen it, so
+    /// the caller may try elsewhere.
     fn reply(&mut self, caller: Caller, reply: Option<Bytes>);
 
     /// Handles what was sent with [`Shards::post_to_forwarder`].
     fn posted(&mut self, message: Box<dyn Any + Send>, clients: &mut dyn Clients) -> Vec<PeerEvent>;
 
-    /// Sends what is queued, or holds it for a moment. Called at least once per turn.
+    /// Passes the queued traffic on towards the other nodes, or holds it briefly to form a larger batch. Called at
+    /// least once per turn.
     fn transmit(&mut self);
 
-    /// When the forwarder needs a turn to send what it holds.
+    /// When [`Self::transmit`] must be called again to send what the forwarder holds back. `None` if it need not be.
     fn due(&self) -> Option<Instant>;
 
     /// The forwarder's work since the last call, in units of one message. The loop derives the batching delay from it.

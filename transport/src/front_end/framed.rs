@@ -20,7 +20,8 @@ pub struct FramedListener {
     pub listen: String,
     /// The protocol that serves the connections.
     pub protocol: Protocol,
-    /// Checked at accept: a connection over the limit is closed before anything is sent to it.
+    /// The connection limit. It is checked at accept: a connection over the limit is closed before anything is sent to
+    /// it.
     pub limit: Arc<ConnectionLimit>,
     /// The time allowed from accept to the end of the framing's handshake.
     pub handshake_timeout_ms: u64,
@@ -45,7 +46,8 @@ impl Transport for FramedListener {
 pub struct FramedService {
     /// The protocol that serves the connections.
     pub protocol: Protocol,
-    /// Checked at accept: a connection over the limit is closed before anything is sent to it.
+    /// The connection limit. It is checked at accept: a connection over the limit is closed before anything is sent to
+    /// it.
     pub limit: Arc<ConnectionLimit>,
     /// Creates each connection's framing.
     pub framing: NewFraming,
@@ -103,7 +105,8 @@ impl Handshaker for FramedService {
             return Outcome::Stopping;
         }
 
-        // Look for another protocol's greeting first, because the framing consumes what it reads.
+        // Check whether the client speaks another protocol, such as HTTP, to report that if the handshake fails. This
+        // must come first, because the framing consumes what it reads.
         let mistake = sniff::instead_of_framing(data);
         match framed.framing.handshake(data, &mut framed.unsent) {
             Handshake::Partial => Outcome::Partial,

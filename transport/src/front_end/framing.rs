@@ -19,7 +19,8 @@ use std::sync::Arc;
 /// The default limit on a message, and on a fragment of one. A route or a protocol may set another. A connection that
 /// exceeds its limit is closed.
 pub const MESSAGE_BYTES_MAX: usize = 1_056_768;
-/// The longest message that [`Framer::peek`] shows. Working ahead on longer ones could exceed a connection's share of a turn.
+/// The longest message that [`Framer::peek`] returns. Peeking lets a protocol start on messages before they are
+/// delivered. With longer ones, that could exceed the work that one connection is allowed per turn of the loop.
 pub(crate) const PEEKED_BYTES_MAX: usize = 2048;
 
 /// The WebSocket close status "protocol error".
@@ -36,12 +37,14 @@ const EMPTY_CLOSE: &[u8] = &[0x88, 0x00];
 /// A WebSocket ping without a payload.
 const EMPTY_PING: &[u8] = &[0x89, 0x00];
 
-/// What a client sent. A [`Framing`] needs only the first two; the others are WebSocket's.
+/// One unit of a client's input. A [`Framing`] needs to return only `Message` and `Part`; the other variants are for
+/// WebSocket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
     /// A message of the protocol.
     Message(Inbound),
-    /// This many bytes that complete no message, such as a fragment. They count towards the connection's share of a turn.
+    /// This many bytes were consumed without completing a message, as with a fragment. They count towards the input
+    /// that one connection is allowed per turn of the shard loop.
     Part(usize),
     /// A message of the wrong kind: text, or binary on a text route. Its content is dropped.
     Text,
@@ -79,7 +82,7 @@ pub trait Framing: Send {
     /// Appends one outgoing message to `wire`, framed.
     fn write(&mut self, message: &[u8], wire: &mut Vec<u8>);
 
-    /// How much input is discarded at most while the connection closes. `None`: the default limit.
+    /// The most input that is read and discarded while the connection closes. With `None`, the default limit applies.
     fn linger_bytes(&self) -> Option<usize> {
         None
     }
@@ -92,7 +95,8 @@ pub trait Framing: Send {
         Features::NONE
     }
 
-    /// Fills `messages` with the short ones that [`Self::next`] will find at the front of `data`, and returns their number.
+    /// Looks ahead without consuming `data`: fills `messages` with the short messages that [`Self::next`] will find at
+    /// its front, and returns their number.
     #[doc(hidden)]
     fn internal_peek<'a>(&self, _data: &'a [u8], _messages: &mut [&'a [u8]]) -> usize {
         0
@@ -153,7 +157,8 @@ impl Framed {
         Ok(item)
     }
 
-    /// Moves whole messages from `outbox` to `wire` until it has `bytes_max`. Returns the bytes taken.
+    /// Frames whole messages from `outbox` and appends them to `wire`, until `wire` holds at least `bytes_max`. Returns
+    /// how many bytes were taken from the outbox.
     pub(crate) fn write(&mut self, outbox: &mut Outbox, wire: &mut Vec<u8>, bytes_max: usize) -> usize {
         let mut taken = 0;
         for message in outbox.pieces().flat_map(messages) {
@@ -168,7 +173,8 @@ impl Framed {
     }
 }
 
-/// The messages of a queued run, each with its WebSocket head.
+/// Splits a run (a buffer of messages back to back, as an outbox holds them) into its messages. Each keeps its
+/// WebSocket header.
 pub(crate) fn messages(mut run: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         run.split_off(..ws::message_len(run))
@@ -186,7 +192,8 @@ pub(crate) fn payload(message: &[u8]) -> &[u8] {
     }
 }
 
-/// The framing of one connection. WebSocket is inline: the engine queues its format, so it is written without a copy.
+/// The framing of one connection. WebSocket has a variant of its own instead of implementing [`Framing`]: the engine
+/// queues messages in WebSocket format, so they are written without a copy.
 pub(crate) enum Framer {
     WebSocket(Codec),
     Other(Box<Framed>),
@@ -228,8 +235,8 @@ impl Framer {
         }
     }
 
-    /// The cause to report if the buffered input is another protocol's greeting. Such bytes can look like the beginning of
-    /// a handshake, whose rest never comes.
+    /// If the buffered input is the start of another protocol, returns the cause to report for that mistake. Such bytes
+    /// can look like an incomplete handshake, so the framing waits for more instead of refusing them.
     pub(crate) fn mistaken_port(&self) -> Option<Cause> {
         match self {
             Self::WebSocket(codec) => sniff::instead_of_http(&codec.tail),
@@ -237,7 +244,8 @@ impl Framer {
         }
     }
 
-    /// Copies `data` to the connection's own buffer, so that it pins no shared one.
+    /// Moves `data` to the connection's own buffer by copying it, so that the connection does not keep a shared read
+    /// buffer alive.
     pub(crate) fn keep(&mut self, data: &mut BytesMut) {
         self.buffered().extend_from_slice(&mem::take(data));
     }
@@ -253,7 +261,8 @@ impl Framer {
         }
     }
 
-    /// Whether so little of a record has arrived that it may be just the length. WebSocket clients write whole frames.
+    /// Whether so little input is buffered that it may be only the length prefix of the next record. Always `false` for
+    /// WebSocket, whose clients write whole frames.
     #[inline]
     pub(crate) fn has_only_a_length(&self) -> bool {
         matches!(self, Self::Other(framed) if (1..=size_of::<u64>()).contains(&framed.buffered.len()))
@@ -283,8 +292,8 @@ impl Framer {
         matches!(self, Self::WebSocket(_))
     }
 
-    /// Appends the unsent bytes and then framed messages to `wire`, until it has `bytes_max`. Returns the bytes taken
-    /// from `outbox`, or `None` if messages are written verbatim.
+    /// Appends the bytes left over from an earlier write, and then newly framed messages, until `wire` holds at least
+    /// `bytes_max`. Returns the bytes taken from `outbox`, or `None` for WebSocket, whose messages need no conversion.
     #[inline]
     pub(crate) fn convert(
         &mut self,
@@ -297,7 +306,7 @@ impl Framer {
         Some(framed.write(outbox, wire, bytes_max))
     }
 
-    /// Keeps converted bytes that the socket did not take.
+    /// Keeps the part of the output of [`Self::convert`] that the socket did not take, for the next write.
     pub(crate) fn put_unsent(&mut self, bytes: &[u8]) {
         if let Self::Other(framed) = self {
             framed.unsent = bytes.to_vec();
@@ -320,7 +329,8 @@ impl Framer {
         }
     }
 
-    /// The frame that closes the connection, if the framing has one. `code` is the protocol's own.
+    /// The frame that closes the connection, if the framing has one. `code` is a close status that the protocol has
+    /// chosen, and takes precedence over the one that `how` implies.
     pub(crate) fn close_frame(&self, how: CloseHow, code: Option<u16>) -> Option<Bytes> {
         let code = code.or((how == CloseHow::Restart).then_some(STATUS_RESTART));
         matches!(self, Self::WebSocket(_)).then(|| match code {
@@ -354,7 +364,7 @@ impl Framer {
         matches!(self, Self::WebSocket(_)).then_some(Bytes::from_static(EMPTY_PING))
     }
 
-    /// A ping whose pong can be told from all others, if the framing has one.
+    /// A ping that carries `number`, so that its pong can be told from all others. `None` if the framing has no pings.
     pub(crate) fn numbered_ping_frame(&self, number: u8) -> Option<Bytes> {
         matches!(self, Self::WebSocket(_)).then(|| control_frame(opcode::PING, &[NUMBERED, number]))
     }

@@ -31,7 +31,7 @@ pub enum Asked {
     Upgrade {
         /// The 101 response.
         accept: Bytes,
-        /// The source that per-source limits count the connection against.
+        /// The client's address, in the form under which per-source limits count the connection.
         source: Box<str>,
         /// Length of the head. WebSocket frames follow it.
         head_bytes: usize,
@@ -42,7 +42,8 @@ pub enum Asked {
     Answer(Bytes),
 }
 
-/// As [`Asked`], with the cause of each answer that closes the connection.
+/// The result of parsing a request head. It mirrors the public [`Asked`], and adds the cause to report for each answer
+/// that closes the connection.
 #[derive(Debug)]
 pub(crate) enum Verdict {
     Partial,
@@ -179,7 +180,7 @@ pub(crate) fn public_page_or_404(
     }
 }
 
-/// What a request for a path that this listener lacks was probably meant to be.
+/// Guesses what the client meant by a path that this listener does not serve, and returns that as the cause to report.
 fn why_not_found(request: &httparse::Request<'_, '_>, path: &str) -> Cause {
     const PROTOCOL_PATHS: [&str; 4] = [
         "/relay",
@@ -202,8 +203,8 @@ fn why_not_found(request: &httparse::Request<'_, '_>, path: &str) -> Cause {
     }
 }
 
-/// Validates an upgrade request, in the order of docs/protocol/session.md. Checks that need more than the request come
-/// later.
+/// Validates a WebSocket upgrade request, with the checks in the order that docs/protocol/session.md gives. Checks that
+/// need more than the request, such as the connection limit, are left to the caller.
 pub(crate) fn upgrade(
     request: &httparse::Request<'_, '_>,
     head_bytes: usize,

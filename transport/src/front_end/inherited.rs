@@ -1,5 +1,6 @@
 //! Listening sockets that a service manager keeps open across restarts. A listener whose address is that of such a socket
-//! uses it instead of binding. Connections that the relay does not accept wait there for its successor.
+//! uses it instead of binding. Connections that the relay does not accept wait in the socket's backlog for the next
+//! relay process.
 
 use super::accept::Acceptor;
 use super::listen;
@@ -81,7 +82,8 @@ impl InheritedSockets {
 /// One shard's listening TCP socket.
 pub(super) struct Listening {
     pub(super) socket: TcpListener,
-    /// The set that the socket was taken from. `None` if the relay has bound the socket itself.
+    /// The inherited sockets that this one came from, which say whether accepting is paused. `None` if the relay has
+    /// bound the socket itself.
     pub(super) inherited: Option<Arc<InheritedSockets>>,
 }
 

@@ -16,7 +16,8 @@ const BACKLOG: i32 = 4096;
 const DEAD_AFTER: Duration = Duration::from_millis(crate::limits::timeouts::DEAD_AFTER_MS);
 /// How long accepting pauses once the descriptors are used up.
 pub(crate) const BACK_OFF_MS: u64 = 100;
-/// How many waiting connections are closed with the spare descriptor before backing off.
+/// How many waiting connections [`SpareDescriptor`] accepts and closes, when the process is out of descriptors, before
+/// accepting pauses.
 const REJECTED_MAX: usize = 64;
 
 /// How often binding is retried for a port that is in use. A killed relay holds its port until the kernel has torn
@@ -44,7 +45,7 @@ pub(crate) fn bind_other_addresses(listen: &str, first: SocketAddr, shards: usiz
         .collect()
 }
 
-/// The other addresses of a name, with the port of `first`.
+/// The addresses other than `first` to which the host name in `listen` resolves, each with the port of `first`.
 pub(crate) fn other_addresses(listen: &str, first: SocketAddr) -> impl Iterator<Item = SocketAddr> {
     let all = resolve(listen).into_iter().flatten();
     all.filter(move |address| address.ip() != first.ip())

@@ -27,16 +27,17 @@ pub(crate) struct ChannelId(pub(super) [u32; 2]);
 pub(crate) enum Event {
     /// A new channel has passed the limits. The loop answers with [`Multiplexer::attach`].
     Admitted(ChannelId, Admitted),
-    /// Another node has forwarded a connection. The loop answers with [`Multiplexer::attach`], or declines with
-    /// [`Multiplexer::close`].
+    /// Another node has forwarded a connection to this one. The shard loop accepts it with [`Multiplexer::attach`], or
+    /// declines it with [`Multiplexer::close`].
     Joined(ChannelId, Joining),
     /// Something has happened on the channel of this connection.
     Input(ConnId, Input),
 }
 
-/// A forwarded connection, which is past its handshake.
+/// A connection that another node has forwarded to this one. Its handshake was completed on that node.
 pub(crate) struct Joining {
-    /// The slot that this node must serve, if any.
+    /// The cluster slot of the connection's realm, if one is named. The connection is declined unless this node serves
+    /// that slot.
     pub(crate) slot: Option<Slot>,
     pub(crate) protocol: Protocol,
     pub(crate) session: Bytes,
@@ -55,11 +56,12 @@ pub(crate) enum Input {
     Alive,
     /// The peer has answered a ping of the protocol.
     Activity,
-    /// On another node, the client sends part of a message or reads a backlog.
+    /// The client of a forwarded connection is alive: the node that has its socket has seen it send part of a message,
+    /// or read waiting output.
     Progress,
     /// Output that was blocked may fit now.
     Writable,
-    /// [`Multiplexer::is_written`] may hold now.
+    /// [`Multiplexer::is_written`] may return `true` now, so the loop should ask again.
     Written,
     /// The peer has broken a rule of the front end.
     Violation,
@@ -79,7 +81,8 @@ pub(crate) struct Flushed {
     pub(crate) bytes: usize,
     /// Media frames dropped because they were too old.
     pub(crate) media_shed: usize,
-    /// The cost of what is still queued for the channel's further streams.
+    /// The size of what is still queued for the channel's extra outbound streams, in outbox cost: payload bytes plus a
+    /// fixed amount per message.
     pub(crate) queued_on_streams: usize,
     /// Some of the channel's output is waiting.
     pub(crate) has_backlog: bool,
@@ -90,7 +93,7 @@ pub(crate) trait Multiplexer: Any + Send {
     /// The multiplexer's UDP sockets, for the driver to watch. Called once, before the first turn.
     fn descriptors(&self) -> io::Result<Vec<OwnedFd>>;
 
-    /// The socket with this index among its descriptors has become readable.
+    /// Called when a socket has become readable. `index` is its position in the result of [`Self::descriptors`].
     fn readable(&mut self, index: usize);
 
     /// Hands over packets that the driver has itself received from the socket with this index, in place of
@@ -132,16 +135,17 @@ pub(crate) trait Multiplexer: Any + Send {
     /// Gives a new channel its connection.
     fn attach(&mut self, channel: ChannelId, conn: ConnId);
 
-    /// The framing's handshake is complete.
+    /// Called when the framing's handshake on the channel is complete.
     fn opened(&mut self, channel: ChannelId, framer: &Framer);
 
-    /// The engine has authenticated the peer.
+    /// Called when the engine has authenticated the channel's peer.
     fn authenticated(&mut self, channel: ChannelId);
 
     /// Stops or resumes the channel's input.
     fn set_paused(&mut self, channel: ChannelId, paused: bool);
 
-    /// The channel's stream carries media from now on, so little may be buffered ahead of it.
+    /// Called when the channel's stream begins to carry media. From then on, the multiplexer should buffer little
+    /// unsent data, because media would have to wait behind it.
     fn keep_unsent_short(&mut self, channel: ChannelId, now_ms: u64);
 
     /// Takes a channel off this shard and routes its input to `shard`. Returns its state for [`Self::adopt`].
@@ -150,8 +154,8 @@ pub(crate) trait Multiplexer: Any + Send {
     /// Takes over a channel that another shard has released.
     fn adopt(&mut self, channel: ChannelId, state: Box<dyn Any + Send>, conn: ConnId);
 
-    /// Moves as much from the connection's outbox as the channel accepts. `None` if the peer is gone, whose
-    /// remaining input is still reported.
+    /// Moves as much from the connection's outbox as the channel accepts. Returns `None` if the peer is gone. Input
+    /// that the peer sent before is still reported then.
     fn flush(
         &mut self,
         channel: ChannelId,
@@ -167,13 +171,15 @@ pub(crate) trait Multiplexer: Any + Send {
     /// Says why the channel will close. `code` is the protocol's own close code, if it has one.
     fn closing(&mut self, channel: ChannelId, how: CloseHow, reason: CloseReason, code: Option<u16>);
 
-    /// The loop is done with the channel, which closes by itself and holds `permit` until then.
+    /// Called when the shard loop is done with the channel. The multiplexer finishes closing it, and holds `permit`,
+    /// which counts it against the connection limit, until then.
     fn close(&mut self, channel: ChannelId, permit: Option<Permit>);
 
     /// See [`drover_engine::Effects::open_stream`].
     fn open_stream(&mut self, channel: ChannelId, stream: StreamNumber, name: [u8; 32], first: Outbound);
 
-    /// The room on a further stream. `None` if its messages go to the connection's outbox.
+    /// The free capacity of the queue of one of the channel's extra outbound streams. `None` if that stream's messages
+    /// go to the connection's outbox.
     fn room_on(&mut self, channel: ChannelId, stream: StreamNumber) -> Option<Room>;
 
     /// See [`drover_engine::Effects::send_on`].
@@ -195,13 +201,14 @@ pub(crate) trait Multiplexer: Any + Send {
         outbox: &mut Outbox,
     ) -> bool;
 
-    /// Sends a message as a datagram. Returns how many were dropped since the last, or `None` if it cannot be one.
+    /// Sends a message as a datagram. Returns how many datagrams were dropped since the previous call, or `None` if the
+    /// message cannot be sent as a datagram.
     fn datagram(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize>;
 
     /// Queues media on a stream of its own. Returns how many frames were shed, or `None` if there is no such stream.
     fn queue_media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize>;
 
-    // The rest is for channels whose client's socket is on another node.
+    // The remaining methods matter only for forwarded connections, whose client's socket is on another node.
 
     /// Passes media to the node that has the client's socket. Returns whether it was dropped, or `None` if the client is
     /// connected here.
@@ -215,13 +222,15 @@ pub(crate) trait Multiplexer: Any + Send {
     /// See [`drover_engine::Effects::watch_written`].
     fn watch_written(&mut self, _channel: ChannelId) {}
 
-    /// Whether what was queued before the watch has reached the client's socket. Asked when the channel has taken all of it.
+    /// Whether the output that was queued before [`Self::watch_written`] has reached the client's socket. The loop asks
+    /// this only once the channel has taken all of that output.
     fn is_written(&mut self, _channel: ChannelId) -> bool {
         true
     }
 
-    /// The framing has failed. Returns `true` if the channel will close as the client's framing does after that. Otherwise
-    /// the protocol is told that the peer has left.
+    /// Called when the channel's framing has failed. Returns `true` if the multiplexer will have the client closed in
+    /// the way that the client's own framing prescribes for `failure`. With `false`, the protocol is told that the peer
+    /// has left.
     fn fail(&mut self, _channel: ChannelId, _failure: Failure) -> bool {
         false
     }

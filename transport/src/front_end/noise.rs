@@ -30,7 +30,8 @@ enum Noise {
         /// Why the handshake was refused, once it is.
         refusal: Option<Cause>,
     },
-    /// The handshake is complete. Receive sessions are mostly idle, and keep their cipher contexts only while blobs flow.
+    /// The handshake is complete. Connections to TrueSeal's receive port are mostly idle, so they keep their cipher
+    /// contexts in memory only while they are sent blobs.
     Open(Channel, Port),
 }
 
@@ -87,7 +88,8 @@ impl Framing for Noise {
     fn write(&mut self, message: &[u8], wire: &mut Vec<u8>) {
         if let Self::Open(channel, port) = self {
             channel.seal(wire, |wire| wire.extend_from_slice(message));
-            // A bare header is no blob, so a receive session need not keep its cipher contexts for it.
+            // A message that is only a frame header carries no blob, so a connection to the receive port frees its
+            // cipher contexts again at once.
             if *port == Port::Receive && message.len() == frame::HEADER_BYTES {
                 channel.shrink();
             }

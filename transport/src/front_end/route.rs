@@ -27,7 +27,7 @@ pub struct Route {
     pub protocol: Protocol,
     /// The largest message, until the protocol sets another limit.
     pub message_bytes_max: usize,
-    /// The route's own connection limit. `None`: the relay's.
+    /// The route's own connection limit. With `None`, the relay's limit applies.
     pub limit: Option<Arc<ConnectionLimit>>,
     /// A subprotocol that the client must offer (else 400).
     pub subprotocol: Option<&'static str>,
@@ -38,7 +38,8 @@ pub struct Route {
     pub gate: Option<Gate>,
 }
 
-/// Returns the source that a connection counts against, or the page that refuses it. Runs on a shard's thread.
+/// A check of a WebSocket upgrade request. It returns the key under which per-source limits count the connection,
+/// usually the client's address, or else the HTTP response that refuses the upgrade. It runs on a shard's thread.
 pub type Gate = Arc<dyn Fn(&Upgrade<'_>) -> Result<Box<str>, Page> + Send + Sync>;
 
 /// A well-formed upgrade request.
@@ -47,7 +48,8 @@ pub struct Upgrade<'a> {
     pub peer: SocketAddr,
     /// Whether this listener terminates TLS.
     pub tls: bool,
-    /// The client's address according to the number of trusted proxies.
+    /// The client's address: that of the socket's peer or, behind trusted proxies, the one that they give in
+    /// `X-Forwarded-For`.
     pub source: &'a str,
     headers: &'a [httparse::Header<'a>],
 }
@@ -135,7 +137,8 @@ impl Route {
     }
 }
 
-/// Why a [`Gate`] has answered with this page. Drover's only gate is that of Skald, whose protocol fixes these texts.
+/// The cause to report when a [`Gate`] has refused an upgrade with `page`. It is recognised by the page's text:
+/// Drover's only gate is that of Skald, whose protocol fixes these texts.
 fn cause_of_gate(page: &Page) -> Cause {
     match page.body.trim_end() {
         "tls_required" => Cause::TlsRequired,

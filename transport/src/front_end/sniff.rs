@@ -1,5 +1,5 @@
-//! Recognises what a client speaks that has come to the wrong port, from its first bytes. It is asked only once a
-//! handshake has failed, and decides nothing but the cause that the operator sees.
+//! Recognises from its first bytes which protocol a client speaks that has connected to the wrong port. The result is
+//! used only once a handshake has failed, and decides nothing but the cause that the operator sees.
 
 use drover_engine::internal::Cause;
 

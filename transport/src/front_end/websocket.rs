@@ -43,7 +43,8 @@ impl Transport for PublicListener {
     }
 }
 
-/// The public listener's site. Routes are added after its port is bound, so it is set when the relay starts.
+/// The routes and pages of the public listener. Routes can be added after its port is bound, so the value is set only
+/// when the relay starts.
 pub(super) type PublicSite = OnceLock<Arc<Site>>;
 
 impl Admission for PublicSite {
@@ -96,7 +97,8 @@ impl Transport for WebSocketListener {
 }
 
 impl Admission for Site {
-    /// Takes only a half-open permit: the request decides which connection limit applies.
+    /// Counts the socket only against the limit on unfinished handshakes. Which connection limit applies depends on the
+    /// route, so that permit is taken once the HTTP request has arrived.
     fn admit(
         self: Arc<Self>,
         peer: SocketAddr,
@@ -133,7 +135,8 @@ impl Admission for Site {
 }
 
 impl Handshaker for Site {
-    /// Only an accepted upgrade keeps the connection on the loop.
+    /// Answers the connection's HTTP request. After an accepted WebSocket upgrade the shard loop goes on serving the
+    /// connection. Any other request closes it, or moves it to a bulk transfer's thread.
     fn advance(&self, attempt: Attempt<'_>, data: &mut BytesMut, context: &Context<'_>) -> Outcome {
         let metrics = context.metrics;
         let (verdict, route) = match self.ask(data, attempt.scanned_bytes, attempt.peer) {

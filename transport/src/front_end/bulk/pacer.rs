@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 pub(super) const PIECE_BYTES: usize = 128 << 10;
 /// Sampling interval of the message rate.
 const WINDOW: Duration = Duration::from_millis(100);
-/// Messages per second, over all shards, from which the limit applies: fewer than one caller sends, more than an
-/// upload's requests.
+/// The rate of received messages, per second and over all shards, at which transfers begin to be rate-limited. It is
+/// low enough that one participant of a call reaches it, and high enough that the requests of an upload do not.
 const BUSY_PER_S: f64 = 40.0;
 
 /// The rate limit that all transfers of a relay share.
@@ -19,7 +19,7 @@ pub(crate) struct Pacer {
     /// The rate of all transfers together while the limit applies. 0 is unlimited.
     bytes_per_s: u64,
     shards: Vec<Arc<Metrics>>,
-    /// The origin of the bucket's clock.
+    /// The instant from which the times passed to the token bucket are measured.
     started: Instant,
     state: Mutex<State>,
 }
@@ -27,11 +27,11 @@ pub(crate) struct Pacer {
 struct State {
     /// When the message rate was last sampled.
     sampled: Instant,
-    /// The shards' total of received messages at that sample.
+    /// How many messages all shards together had received when the rate was last sampled.
     messages: u64,
     /// Whether the rate was at least [`BUSY_PER_S`] at the last sample.
     is_busy: bool,
-    /// Charged with the bytes moved while the limit applies.
+    /// The token bucket that enforces the rate limit. It is charged for the bytes moved while the limit applies.
     bucket: TokenBucket,
 }
 
@@ -70,8 +70,8 @@ impl Pacer {
 
     /// Accounts for bytes that were moved, and sleeps until it is this transfer's turn again.
     ///
-    /// The transfers of one tenant share a `turn`, so only one of them at a time has a claim on the rate. The rate is thus
-    /// divided between tenants, however many transfers each has.
+    /// The transfers of one tenant share the `turn` mutex, which is held during the sleep, so only one of them at a
+    /// time competes for the rate. The rate is thus divided between tenants, however many transfers each has.
     pub(super) fn pace(&self, bytes: usize, turn: &Mutex<()>) {
         if self.is_limiting() {
             let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
@@ -79,7 +79,8 @@ impl Pacer {
         }
     }
 
-    /// Charges `bytes`, and returns how long to sleep until the bytes that were charged earlier are paid for.
+    /// Charges `bytes` to the token bucket. Returns how long the caller must sleep, which is until the rate limit has
+    /// covered the bytes that were charged before this call.
     fn pause(&self, now: Instant, bytes: usize) -> Duration {
         let Some(mut state) = self.limiting(now) else {
             return Duration::ZERO;

@@ -31,7 +31,8 @@ pub(super) struct Stream {
     cipher_in: BytesMut,
     cipher_out: Vec<u8>,
     pub(super) pacer: Arc<Pacer>,
-    /// See [`Pacer::pace`].
+    /// The mutex that this transfer holds while it waits for the rate limit. Transfers that share the mutex share one
+    /// part of the rate: see [`Pacer::pace`].
     pub(super) pacing_turn: Arc<Mutex<()>>,
 }
 
@@ -76,7 +77,8 @@ impl Stream {
         while self.tls.is_none() && !range.is_empty() {
             let bytes = self.piece(range.end - range.start);
             match rustix::fs::sendfile(&*self.socket, file, Some(&mut range.start), bytes) {
-                // The loop below reports a short file, and works on any file system.
+                // The file is too short, or its file system lacks `sendfile`. Fall back to the buffered loop below,
+                // which reports a short file as an error and works on any file system.
                 Ok(0) | Err(rustix::io::Errno::INVAL) => break,
                 Ok(sent) => self.pace(sent),
                 Err(rustix::io::Errno::INTR) => {}

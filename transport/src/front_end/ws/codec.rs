@@ -13,22 +13,24 @@ use bytes::BytesMut;
 use drover_engine::Inbound;
 use drover_wire::ws;
 
-/// The payload of a numbered ping is this byte and the number.
+/// The first byte of the payload of a numbered ping, whose pong can be told from all others. The second byte is the
+/// number.
 pub(crate) const NUMBERED: u8 = b'#';
 
 /// The state of one connection's inbound direction.
 pub struct Codec {
     /// The size of the largest message.
     bytes_max: u32,
-    /// Text and binary swap their roles.
+    /// Whether the protocol's messages are text frames. Binary frames are then the unexpected kind.
     text: bool,
-    /// The failure was text that is not UTF-8.
+    /// Set if decoding failed because a text frame was not UTF-8, which has a close status of its own.
     pub(crate) saw_invalid_utf8: bool,
     /// The number in the last pong. The public [`Item::Pong`] has no field for it.
     pub(crate) pong_number: Option<u8>,
     /// An incomplete frame, or input that was buffered while the connection was paused.
     pub(crate) tail: BytesMut,
-    /// Present while a fragmented message is incomplete.
+    /// The tungstenite decoder that reassembles a fragmented message. It is present only while such a message is
+    /// incomplete.
     slow: Option<Box<Fallback>>,
 }
 
@@ -161,7 +163,8 @@ impl Codec {
             return Ok(Some(Item::Message(message)));
         }
 
-        // Every connection in a call answers numbered pings, so those pongs avoid the slow path too.
+        // Every connection in a voice or video call answers numbered pings, so those pongs are decoded here too,
+        // without tungstenite.
         if let [WHOLE_PONG, _, key_0, key_1, _, _, tag, number] = frame[..]
             && head.payload_bytes == 2
             && tag ^ key_0 == NUMBERED

@@ -60,7 +60,7 @@ impl Head {
             return Ok(Parsed::Incomplete(2));
         };
         let masked = second & MASKED != 0;
-        // The usual frame is known to be valid, and skips the check.
+        // Skip the validation for the usual frame, a whole masked binary message, which is known to be valid.
         if *first != WHOLE_BINARY || !masked || in_message {
             validate(*first, *second, in_message)?;
         }

@@ -55,7 +55,8 @@ impl Fallback {
             self.open_bytes += head.payload_bytes;
         }
         if kind == opcode::CLOSE && !close_code_is_allowed(head, frame) {
-            // tungstenite would answer it with a code of its own instead of failing.
+            // Refuse an invalid close code here, because tungstenite would answer it with a code of its own instead of
+            // failing.
             return Err(Failure::Protocol);
         }
 
@@ -95,7 +96,7 @@ impl Fallback {
 }
 
 fn close_code_is_allowed(head: Head, frame: &[u8]) -> bool {
-    // tungstenite validates unmasked frames and payloads shorter than two bytes.
+    // Unmasked frames and payloads too short to hold a code are left for tungstenite to validate.
     if !head.masked || head.payload_bytes < 2 {
         return true;
     }
