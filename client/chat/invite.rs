@@ -1,4 +1,5 @@
-//! Joining a room. The invite's code convinces the relay, and the secret in its link convinces the room.
+//! Joining a room with an invite. The invite's code makes the relay admit this device. The secret in the invite's link
+//! proves to the inviter that this device may join the room's MLS group.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -18,7 +19,8 @@ use openmls_traits::types::HpkeKeyPair;
 use crate::Result;
 use crate::provider::{DeviceSigner, Provider, SUITE};
 
-/// The first field of the two handshake messages that are not MLS messages.
+/// The first field of the two handshake messages that are not plain MLS messages: a guest's request to join (the
+/// "knock"), and the inviter's answer, which wraps an MLS Welcome.
 const KNOCK: u8 = 1;
 const WELCOME: u8 = 2;
 
@@ -43,14 +45,16 @@ pub(crate) struct Welcome {
 }
 
 impl Invite {
-    /// Checks that the relay's invite is the one that the link stands for, and takes its seat.
+    /// Checks that the invite which the relay serves matches the secret in the link, and then uses the invite up, so
+    /// that the relay admits `device`.
     pub(crate) async fn redeem(
         link: &str,
         code: &str,
         device: &Identity,
         provider: &Provider,
     ) -> Result<Self> {
-        // The app's links are the app's own address, then `#`, then the relay's link.
+        // A link from the web app consists of the app's own address, then `#`, then the relay's invite link. Only the
+        // last of these is needed.
         let link = link
             .rsplit_once("#http")
             .map_or(link.to_owned(), |(_, rest)| format!("http{rest}"));
@@ -93,7 +97,8 @@ impl Invite {
         Ok(invite)
     }
 
-    /// Leaves a key package for the inviter, and tells it so.
+    /// Publishes an MLS key package for the inviter to fetch, and then a handshake message that asks it to add this
+    /// device.
     pub(crate) async fn ask_to_join(
         &self,
         client: &mut Client,
@@ -134,7 +139,8 @@ impl Invite {
         Ok(())
     }
 
-    /// The Welcome in this event, if it has one for this invite. The relay cannot forge its proof.
+    /// Returns the MLS Welcome in `event`, if there is one with a valid proof for this invite. The relay does not know
+    /// the link's secret, so it cannot forge that proof.
     pub(crate) fn welcome_in(&self, event: &Event) -> Option<Welcome> {
         let Event::Handshake { message, .. } = event else {
             return None;
@@ -155,8 +161,8 @@ impl Invite {
         Some(Welcome { message, hosts })
     }
 
-    /// Checks the invite's bundle. Anybody can seal to the invite's public key, so the proof inside the bundle is what
-    /// vouches for the group.
+    /// Decrypts the bundle that the inviter stored with the invite, and checks the proof inside it. Anybody can encrypt
+    /// to the invite's public key, so only that proof shows that a holder of the link chose this group.
     fn check_bundle(&self, bundle: &[u8], provider: &Provider) -> Result<()> {
         let (key, ciphertext) = bundle
             .split_at_checked(ENCAPSULATED_KEY_BYTES)
@@ -182,7 +188,8 @@ impl Invite {
         Ok(())
     }
 
-    /// Shows that `subject` comes from a holder of the link. A `blake3::Hash` is compared in constant time.
+    /// Computes a MAC over `purpose`, the group and `subject`, with a key that only holders of the link know. The
+    /// result is a `blake3::Hash`, which is compared in constant time.
     fn proof(&self, purpose: &str, subject: &[u8]) -> blake3::Hash {
         let mut input = Vec::new();
         Writer::new(&mut input)

@@ -50,7 +50,8 @@ async fn run() -> Result<()> {
         .start()?;
     let mut events = client.subscribe(invite.group, Cursor::Stored).await?;
 
-    // Being admitted gives no keys. Those come in a Welcome, from the device that made the invite.
+    // The relay has admitted the device, but the device has none of the group's keys yet. The inviter sends them in an
+    // MLS Welcome.
     invite.ask_to_join(&mut client, name, &device, &provider).await?;
     println!("* waiting for the device that invited you");
     let mut backlog = Vec::new();
@@ -76,7 +77,8 @@ async fn chat(client: &Client, events: &mut Subscription, room: &mut Room) -> Re
     let mut lines = typed_lines();
     loop {
         tokio::select! {
-            // Commits go first, so that a line is not encrypted for a device that has just been removed.
+            // Events are handled before typed lines, so that a line is not encrypted for a device that a waiting commit
+            // removes.
             biased;
 
             event = events.next() => match event? {
@@ -93,7 +95,8 @@ async fn chat(client: &Client, events: &mut Subscription, room: &mut Room) -> Re
     }
 }
 
-/// Collects what the client fetches after an interruption, which can come in any order.
+/// Collects events until the client has caught up after an interruption. They can come in any order, so the caller has
+/// to sort them before it applies them.
 async fn until_caught_up(events: &mut Subscription) -> Result<Vec<Event>> {
     let mut backlog = Vec::new();
     loop {

@@ -100,7 +100,8 @@ impl OpenMlsCrypto for Provider {
         Ok(hmac::sign(&key, message).as_ref().to_vec().into())
     }
 
-    // RFC 5869 defines the extraction as this HMAC, and aws-lc-rs does not reveal the result of its own.
+    // RFC 5869 defines HKDF-Extract as this HMAC. The HKDF of aws-lc-rs cannot be used here, because it does not reveal
+    // the extracted key.
     fn hkdf_extract(&self, hash: HashType, salt: &[u8], ikm: &[u8]) -> Result<SecretVLBytes> {
         self.hmac(hash, salt, ikm)
     }

@@ -1,4 +1,5 @@
-//! A room as one member sees it: the MLS group, the rule for its commits, and the authors' chains.
+//! A chat room as one member sees it: the MLS group, the rule for which commits are valid, and each author's hash chain
+//! of messages.
 
 use std::collections::HashSet;
 use std::collections::hash_map::{Entry, HashMap};
@@ -20,7 +21,8 @@ use crate::Result;
 use crate::invite::Welcome;
 use crate::provider::{DeviceSigner, Provider};
 
-/// Keys are kept this long for messages that crossed a commit or were delayed, as in the web client.
+/// For how many past epochs the keys are kept, so that a message that was delayed or overtaken by a commit can still be
+/// read. The web client does the same.
 const PAST_EPOCHS: usize = 8;
 const PAST_MESSAGES: u32 = 100;
 const SKIPPED_MESSAGES_MAX: u32 = 10_000;
@@ -37,7 +39,8 @@ pub(crate) struct Room {
     own_chain: OwnChain,
     chains: HashMap<PublicKey, AuthorChain>,
     first_epoch: u64,
-    /// The envelopes from before `first_epoch`, which this device cannot read. A chain may continue from one of them.
+    /// The hashes of the envelopes from before this device joined, which it cannot read. An author's first readable
+    /// message may name one of them as its predecessor, which then does not count as a gap.
     earlier: HashSet<Hash>,
 }
 
@@ -112,7 +115,8 @@ impl Room {
         Ok(envelope)
     }
 
-    /// Takes events that came in any order. Each epoch's messages are read before the commit that ends it.
+    /// Sorts events that came in any order, and applies them. Each epoch's messages are read before the commit that
+    /// ends that epoch.
     pub(crate) fn catch_up(&mut self, mut events: Vec<Event>) -> Result<()> {
         const MESSAGE_RANK: u8 = 0;
         const COMMIT_RANK: u8 = 1;
@@ -139,7 +143,8 @@ impl Room {
                     println!("* a message could not be read: {error}");
                 }
             }
-            // The first valid commit of an epoch wins. Every member passes over the same other messages.
+            // The first valid commit of an epoch wins. Any other handshake message fails to apply for every member
+            // alike, so the error is ignored.
             Event::Handshake { message, .. } => {
                 let _ = self.apply_commit(message);
             }
@@ -234,7 +239,8 @@ impl Room {
         Ok(())
     }
 
-    /// The room's rule: only a host changes members or hosts, and every member's identity is and stays its device key.
+    /// Whether the room's rule allows `commit`. Only a host (a device in `self.hosts`) may change the members or the
+    /// list of hosts, and every member's MLS identity must be and remain its device key.
     fn allows(&self, commit: &StagedCommit, sender: PublicKey, hosts: &[PublicKey]) -> bool {
         let is_host = self.hosts.contains(&sender);
         let may_propose = commit.queued_proposals().all(|queued| match queued.proposal() {
