@@ -1,4 +1,5 @@
-//! The task behind an [`Edge`]: it feeds the machine, stores its changes, and only then releases frames and answers.
+//! The task behind an [`Edge`]. It feeds commands and frames to the [`Machine`] and writes the resulting changes to the
+//! journal. Only then does it send frames to the hub and answer callers.
 
 use super::journal::Journal;
 use super::link::Link;
@@ -20,7 +21,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 const BATCH_MAX: usize = 64;
 const EVENTS_MAX: usize = 1024;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A connection that lasted this long resets the back-off.
+/// A connection that lasted at least this long resets the back-off between connection attempts.
 const STABLE: Duration = Duration::from_secs(2);
 
 /// Called with the outcome of storing a command's changes.
@@ -147,7 +148,10 @@ async fn pump(
     }
 }
 
-/// Fields drop in order: the journal is unlocked before `status` tells [`Edge::stop`] that the edge is gone.
+/// The state that an edge's task owns.
+///
+/// The order of the fields matters, because they are dropped in that order: the journal must be unlocked before
+/// dropping `status` tells [`Edge::stop`] that the edge is gone.
 pub(super) struct Driver {
     journal: Journal,
     machine: Machine,
@@ -214,6 +218,7 @@ impl Driver {
 
             self.machine
                 .set_time(started.elapsed().as_millis() as u64, clock::now_ms());
+            // The connection is closed while its channel is full, so a failure of `try_send` below can be ignored.
             if attempt.outgoing.capacity() == 0 {
                 self.machine.close(close::TIMEOUT, "the hub is not reading");
             }
@@ -230,6 +235,8 @@ impl Driver {
             };
 
             wake_ms = output.wake_ms;
+            // Frames leave only after `step` has stored the changes, so the hub never hears of anything that is not on
+            // disk.
             if !output.frames.is_empty() {
                 _ = attempt.outgoing.try_send(output.frames);
             }
@@ -285,6 +292,8 @@ impl Driver {
 
         let stored = self.journal.append(&output.changes);
         let stored = stored.map_err(|error| Error::Storage(error.to_string()));
+        // After a failed write the machine is ahead of the disk. It goes back to the stored state, and its output is
+        // discarded.
         if let Err(error) = &stored {
             self.machine.reset(self.journal.recover()?, &error.to_string());
             output = self.machine.poll();

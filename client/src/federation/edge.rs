@@ -1,4 +1,4 @@
-//! The handle that an application holds.
+//! [`Edge`], the handle through which an application uses a running federation edge.
 
 use super::driver::{Command, Driver};
 use super::link::Address;
@@ -15,13 +15,13 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 pub struct Status {
     /// Whether the handshake with the hub is complete.
     pub connected: bool,
-    /// Envelopes that wait for the hub's final answer.
+    /// The number of sent envelopes that the hub has not yet accepted or finally refused.
     pub pending: usize,
-    /// Entries in the inbox.
+    /// The number of received envelopes that are waiting in the inbox.
     pub inbox: usize,
     /// The number of the newest entry ever added to the inbox.
     pub last_entry: u64,
-    /// The position in the outbox at the hub.
+    /// The last delivery that the edge has processed from the queue (outbox) that the hub keeps for it.
     pub cursor: Option<Cursor>,
 }
 
@@ -139,7 +139,7 @@ impl Edge {
         self.call(move |machine| machine.done(up_to)).await
     }
 
-    /// Replaces the trust set.
+    /// Replaces the trust set, which lists the hub and the edges whose keys this edge accepts.
     ///
     /// # Errors
     /// [`Error::Config`] if it names no usable hub. The old set then stays.
@@ -163,8 +163,8 @@ impl Edge {
             .map_err(|_| Error::Stopped)
     }
 
-    /// Subscribes to events, beginning at the previous call or, the first time, at the edge's start. A subscriber that
-    /// falls far behind loses the oldest.
+    /// Subscribes to the edge's events. The receiver also gets those since the previous call of this method or, on the
+    /// first call, since the edge's start. A subscriber that falls far behind loses the oldest events.
     pub fn events(&self) -> broadcast::Receiver<Event> {
         let mut kept = self
             .events

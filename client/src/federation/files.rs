@@ -27,7 +27,8 @@ pub fn read_key(path: &Path) -> Result<Identity, Error> {
     })
 }
 
-/// Kubernetes and systemd give a secret to a service as a file of root that the service's group may read.
+/// Whether a key file's permissions are strict enough. Only the owner may have access, except that the group may read a
+/// file that root owns, because that is how Kubernetes and systemd give a secret to a service.
 fn is_private(owner: u32, mode: u32) -> bool {
     let forbidden = if owner == 0 { 0o037 } else { 0o077 };
     mode & forbidden == 0

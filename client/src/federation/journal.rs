@@ -19,7 +19,7 @@ pub(super) struct Journal {
     /// The journal's directory, which is locked while the edge runs.
     directory: File,
     file: File,
-    /// The length of the complete transactions.
+    /// The length in bytes of the complete transactions in the file. Anything beyond it is left from a failed write.
     bytes: u64,
     /// The length at which the file is next replaced with a snapshot.
     rewrite_at: u64,
@@ -34,9 +34,10 @@ fn open_private(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Says what the file system lacks, unless the disk itself has failed.
+/// If `error` means that the file system does not support an operation, returns an error that says so with `what` and
+/// gives advice. Any other error is returned unchanged.
 fn explain(error: io::Error, what: &str) -> io::Error {
-    // ENOLCK has no kind of its own.
+    // This is the Linux number of ENOLCK, for which `ErrorKind` has no variant.
     const NO_LOCKS: Option<i32> = Some(37);
 
     let is_unsupported = matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported)
@@ -54,6 +55,8 @@ impl Journal {
         let dir = std::path::absolute(dir)?;
         let missing = dir.ancestors().take_while(|dir| !dir.exists()).count();
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        // A new directory survives a crash only once its parent is synced, so the first ancestor that already existed
+        // is synced too.
         for parent in dir.ancestors().take(missing + 1) {
             let synced = File::open(parent)?.sync_all();
             synced.map_err(|error| {
@@ -133,8 +136,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Fails if the journal's path no longer leads to the open file, which would still accept writes that the next start
-    /// cannot find.
+    /// Fails if the journal's path no longer leads to the open file. Writes to a moved or deleted file would still
+    /// succeed, but the next start would not find them.
     fn check_in_place(&self) -> io::Result<()> {
         let identity = |file: fs::Metadata| (file.dev(), file.ino());
         let at_path = self.path.metadata().map(identity).ok();
@@ -147,7 +150,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Replaces the file with a snapshot when that is due. Without room for one, the old file stays in use.
+    /// Replaces the file with a snapshot of `state` once it has grown to `rewrite_at`. If the snapshot cannot be
+    /// written, for example on a full disk, the old file stays in use.
     pub(super) fn compact(&mut self, state: &State) -> io::Result<()> {
         if self.bytes < self.rewrite_at || self.check_in_place().is_err() {
             return Ok(());

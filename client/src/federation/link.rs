@@ -12,8 +12,9 @@ use std::net::IpAddr;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{ClientRequestBuilder, Message};
 
-/// The largest frame that is read. A `deliver` is slightly longer than its `submit`, and may have been accepted under a
-/// higher limit than today's.
+/// The largest frame that is read from the hub. It exceeds the protocol's limit, because a `deliver` frame is slightly
+/// longer than the `submit` frame that brought its envelope. The hub may also have accepted that envelope under a
+/// higher limit than its current one.
 const RECEIVE_BYTES_MAX: usize = FRAME_BYTES_MAX + 4096;
 
 pub(super) struct Address {
@@ -51,7 +52,8 @@ pub(super) enum Writer {
     Quic(quinn::SendStream, quinn::Connection),
 }
 
-/// A connection before its handshake. The hub speaks first.
+/// A connection to a hub that carries frames and has no protocol logic. After connecting, the caller performs the
+/// handshake, in which the hub sends the first frame.
 pub struct Link {
     pub(super) reader: Reader,
     pub(super) writer: Writer,
@@ -125,7 +127,8 @@ impl Link {
             reader: Reader::Quic(reader, connection.clone()),
             writer: Writer::Quic(writer, connection),
         };
-        // A server learns of a stream only when something is written to it.
+        // A QUIC server learns of a stream only when something is written to it, so an empty frame is sent to let the
+        // hub begin the handshake.
         link.send(vec![String::new()]).await?;
         Ok(link)
     }
@@ -198,7 +201,7 @@ impl Reader {
                     }
                 }
 
-                // The close code follows the end of the stream.
+                // The stream has ended. The hub's close code arrives only afterwards, with the close of the connection.
                 Err(match connection.closed().await {
                     ConnectionError::ApplicationClosed(close) => Error::Closed {
                         code: close.error_code.into_inner().try_into().ok(),

@@ -9,17 +9,17 @@ use drover_wire::federation::{
 use std::mem;
 use std::time::Duration;
 
-/// The most submits in flight, whatever the hub allows.
+/// The most `submit` frames that may be unanswered at once, even if the hub allows more.
 pub(super) const SUBMIT_WINDOW_MAX: u64 = 256;
 
 /// The hub's final answer to an envelope.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It is durable at the hub.
+    /// The hub has stored the envelope durably.
     Accepted,
-    /// The hub had accepted it before.
+    /// The hub had already accepted this envelope earlier.
     Duplicate,
-    /// It was refused with this code and is not retried.
+    /// The hub refused the envelope with this code. It is not sent again.
     Refused(String),
 }
 
@@ -31,7 +31,7 @@ pub enum Event {
     Connected,
     /// A connection or an attempt ended, for this reason.
     Disconnected(String),
-    /// An envelope has left the pending queue.
+    /// The sent envelope with this id has its final outcome, and has been removed from the pending queue.
     Outcome(Uuid, Outcome),
     /// A verified event of the hub itself, as canonical JSON.
     Hub(String),
@@ -61,9 +61,10 @@ pub struct Output {
 enum Phase {
     #[default]
     Offline,
-    /// Waiting for `hub_hello`, with the nonce to answer it.
+    /// The edge waits for `hub_hello`. The value is the nonce that it will send in `edge_hello`.
     Dialed([u8; 32]),
-    /// Waiting for `welcome`, with the transcript that it must sign.
+    /// The edge has sent `edge_hello` and waits for `welcome`. The value is the handshake transcript that the hub must
+    /// sign.
     Greeted(Vec<u8>),
     Open,
 }
@@ -73,7 +74,7 @@ struct Connection {
     phase: Phase,
     limits: Limits,
     pipeline: Pipeline,
-    /// The monotonic time at which a silent hub is given up.
+    /// The monotonic time at which the connection is closed if the hub has not responded.
     deadline_ms: u64,
     /// The monotonic time at which the next ping is due.
     ping_ms: u64,
@@ -102,7 +103,8 @@ fn millis(duration: Duration) -> u64 {
     duration.as_millis().min(1 << 62) as u64
 }
 
-/// A fixed-size key for a value that is scoped to its origin.
+/// Hashes an event id or an idempotency key together with the id of the edge that sent it, so that equal values from
+/// different edges do not count as duplicates.
 fn digest(origin: &str, value: &[u8]) -> [u8; 16] {
     let mut digest = [0; 16];
     blake3::Hasher::new()
@@ -140,7 +142,7 @@ impl Machine {
         &self.state
     }
 
-    /// The trust set.
+    /// The trust set, which lists the hub and the edges whose keys this edge accepts.
     pub fn trust(&self) -> &Trust {
         &self.trust
     }
@@ -150,7 +152,7 @@ impl Machine {
         matches!(self.connection.phase, Phase::Open)
     }
 
-    /// The position in the outbox at the current hub.
+    /// The last delivery that the edge has processed from the queue (outbox) that the current hub keeps for it.
     pub fn cursor(&self) -> Option<&Cursor> {
         self.state.cursors.get(self.hub_id())
     }
@@ -264,7 +266,8 @@ impl Machine {
         }
     }
 
-    /// Returns to a durable state after an [`Output`] could not be stored, and ends the connection.
+    /// Goes back to `state`, the last state that is on disk, after an [`Output`] could not be stored. Also ends the
+    /// connection.
     pub fn reset(&mut self, state: State, reason: &str) {
         self.state = state;
         self.connection = Connection::default();
@@ -315,6 +318,8 @@ impl Machine {
                     .trust
                     .authenticates(self.hub_id(), self.wall_ms, transcript, &signature) =>
             {
+                // Sequence numbers are comparable only within one epoch of the hub's outbox, so a new epoch starts the
+                // cursor again.
                 if self.cursor().is_none_or(|cursor| cursor.epoch != epoch) {
                     self.change(Change::Cursor(
                         self.hub_id().into(),
@@ -403,8 +408,8 @@ impl Machine {
         self.connection.unacknowledged = Some(at);
     }
 
-    /// Verifies a delivered envelope and acts on it. A rejected envelope changes nothing, so a forgery cannot block the
-    /// genuine one.
+    /// Verifies a delivered envelope and acts on it. A rejected envelope is not recorded as seen, so a forgery cannot
+    /// make the genuine envelope with the same id look like a duplicate.
     fn apply(&mut self, text: &str) -> Result<(), Code> {
         let envelope = Envelope::parse(text)?;
         envelope.verify(self.trust.origin_key(&envelope.origin_edge, self.wall_ms)?)?;
@@ -418,7 +423,8 @@ impl Machine {
             return Ok(());
         }
 
-        // `None` stands for an opaque body or an unknown type.
+        // This is `None` if the body is not a JSON object or the event type is unknown, so that the body cannot be
+        // checked.
         let body_fits_type = envelope
             .body()
             .as_object()
@@ -498,7 +504,8 @@ impl Machine {
             };
             let frame = frame.to_string();
             if frame.len() as u64 > limits.max_frame_bytes {
-                // The hub would close the connection without an answer, every time.
+                // The hub would close the connection on this frame without answering it, at every attempt, so the edge
+                // refuses the envelope itself.
                 self.finish(submit.id, Outcome::Refused(Code::TooLarge.to_string()));
             } else {
                 self.output.frames.push(frame);
@@ -506,7 +513,8 @@ impl Machine {
         }
     }
 
-    /// Runs the timers, fills the submit window, and returns everything to be done since the last call.
+    /// Runs the timers, submits as many pending envelopes as the hub's window allows, and returns everything to be done
+    /// since the last call.
     pub fn poll(&mut self) -> Output {
         self.state.seen.expire(self.since_ms(self.options.seen_retention));
         self.state

@@ -1,8 +1,9 @@
-//! Which pending envelope is submitted next.
+//! Decides which pending envelope is submitted to the hub next.
 //!
-//! Each target has its own lane, so a full outbox delays only that target. Within a lane, a submit names its predecessor in
-//! flight, and the hub refuses it if it refused that one. After a retryable refusal the lane drains, waits, and restarts from
-//! its oldest envelope with a window of one.
+//! The envelopes for one target edge form a lane, and each lane is throttled separately, so a target whose outbox at
+//! the hub is full delays no other target. Each submit names the previous one of its lane that is still in flight, and
+//! the hub refuses it if it refused that predecessor. After a retryable refusal the lane drains: it sends nothing until
+//! all its submits are answered. It then waits, and restarts from its oldest envelope with one submit in flight.
 
 use super::State;
 use drover_wire::federation::Uuid;
@@ -21,14 +22,15 @@ pub(super) struct Submit {
     pub(super) envelope: Arc<str>,
 }
 
-/// The state of a lane that has had a retryable refusal.
+/// The limits on the submits to one target edge (a lane), after the hub has refused one of them with a retryable error.
 #[derive(Default)]
 struct Throttle {
-    /// How many submits the lane may have in flight. It is 0 while the lane drains.
+    /// How many submits the lane may have in flight. It is 0 while the lane waits for the answers to its earlier
+    /// submits.
     window: usize,
     /// The monotonic time before which the lane submits nothing.
     until_ms: u64,
-    /// The current back-off, which applies if the hub names no time.
+    /// The current back-off in milliseconds. It is used if the hub's refusal does not say how long to wait.
     delay_ms: u64,
 }
 
@@ -45,7 +47,8 @@ impl Pipeline {
             .filter(move |submit| submit.target == target)
     }
 
-    /// Puts the oldest eligible envelope in flight.
+    /// Picks the oldest pending envelope that is not in flight and whose target is not throttled, and records it as in
+    /// flight. Returns `None` if there is none, or if `window` submits are in flight already.
     pub(super) fn next(&mut self, state: &State, mono_ms: u64, window: u64) -> Option<Submit> {
         if self.in_flight.len() as u64 >= window {
             return None;
@@ -78,7 +81,8 @@ impl Pipeline {
         Some(submit)
     }
 
-    /// Takes a submit that has its final answer out of flight, and widens its lane's window unless the lane still drains.
+    /// Removes a submit that the hub has finally answered. If its target is throttled, one more submit may be in flight
+    /// from now on, unless the target is still waiting for the answers to submits from before a refusal.
     pub(super) fn finish(&mut self, id: Uuid) -> Option<Submit> {
         let submit = self.remove(id)?;
         let drained = self.lane(&submit.target).next().is_none();
@@ -91,7 +95,8 @@ impl Pipeline {
         Some(submit)
     }
 
-    /// Takes a submit that must be repeated out of flight, and throttles its lane.
+    /// Removes a submit that the hub has refused with a retryable error, and throttles the submits to its target. The
+    /// envelope stays pending, so it is submitted again later.
     pub(super) fn retry(&mut self, id: Uuid, mono_ms: u64, retry_after_ms: Option<u64>) {
         let Some(submit) = self.remove(id) else { return };
         let drained = self.lane(&submit.target).next().is_none();
@@ -113,7 +118,7 @@ impl Pipeline {
             .remove(self.in_flight.iter().position(|submit| submit.id == id)?)
     }
 
-    /// When the next waiting lane may restart.
+    /// The earliest future time at which a throttled target may be submitted to again.
     pub(super) fn next_wake_ms(&self, mono_ms: u64) -> Option<u64> {
         self.throttles
             .values()

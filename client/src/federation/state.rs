@@ -7,10 +7,10 @@ use std::sync::Arc;
 /// Whether other edges can reach an agent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Visibility {
-    /// It neither sends nor receives across edges. Other edges cannot tell it from an absent agent.
+    /// The agent neither sends nor receives across edges. Other edges cannot tell it from an agent that does not exist.
     #[default]
     Local,
-    /// It sends and receives across edges.
+    /// The agent sends and receives across edges.
     Federated,
 }
 
@@ -34,15 +34,17 @@ pub enum Change {
     Pending(u64, String, Uuid, Arc<str>),
     /// The pending envelope with this number and target edge has its final answer.
     Answered(u64, String),
-    /// A digest of origin and event id, and when it was first seen.
+    /// Records a received event, so that a repeat is dropped. Holds a digest of its origin edge and event id, and the
+    /// Unix time in milliseconds at which it was first seen.
     Seen([u8; 16], u64),
-    /// A digest of origin and idempotency key, and when it was first seen.
+    /// Records a received idempotency key, so that another event with that key is dropped. Holds a digest of the origin
+    /// edge and the key, and the Unix time in milliseconds at which it was first seen.
     Idempotent([u8; 16], u64),
-    /// Adds to the inbox.
+    /// Adds a received envelope to the inbox.
     Entry(Entry),
     /// Removes the inbox entries up to this number.
     Done(u64),
-    /// The position in the outbox at the hub with this id.
+    /// Records the last delivery that the edge has processed from its outbox at the hub with this id.
     Cursor(String, Cursor),
 }
 
