@@ -9,7 +9,8 @@ use crate::random;
 #[derive(Clone, Debug)]
 pub struct Backoff {
     attempt: u32,
-    /// State of a small generator: jitter needs to differ between clients, not to be unpredictable.
+    /// The state of a small pseudo-random generator. The jitter only has to differ between clients, and need not be
+    /// unpredictable.
     state: u64,
 }
 
@@ -28,8 +29,9 @@ impl Backoff {
         }
     }
 
-    /// How long to wait before the next attempt. Without `retry_after_s`: between half and all of an interval that
-    /// doubles from 250 ms to 30 s. With it: that long, and up to an eighth or 2 s more, whichever is less.
+    /// Returns how long to wait before the next attempt. Without `retry_after_s`, the wait is between half and all of
+    /// an interval that doubles with each call, from 250 ms to 30 s. With `retry_after_s`, the wait is that many
+    /// seconds, plus a jitter of up to an eighth of them or 2 s, whichever is less.
     pub fn next(&mut self, retry_after_s: Option<u32>) -> Duration {
         let doubled = BACKOFF_FIRST
             .saturating_mul(1 << self.attempt.min(16))
@@ -53,7 +55,7 @@ impl Backoff {
 
     /// A random fraction of `whole`.
     fn part(&mut self, whole: Duration) -> Duration {
-        // splitmix64.
+        // This is one step of the SplitMix64 generator.
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.state;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

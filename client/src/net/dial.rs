@@ -38,7 +38,8 @@ fn alternate(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     ordered
 }
 
-/// Returns the first attempt that succeeds, or the last error. The next one starts after a failure or a delay.
+/// Tries `addresses` in order, and returns the first connection that succeeds, or else the last error. Each further
+/// attempt starts when an earlier one fails or after `ATTEMPT_DELAY`, so several may run at once.
 pub(crate) async fn first<T, E: From<io::Error>, F: Future<Output = Result<T, E>>>(
     addresses: Vec<SocketAddr>,
     connect: impl Fn(SocketAddr) -> F,
@@ -56,7 +57,7 @@ pub(crate) async fn first<T, E: From<io::Error>, F: Future<Output = Result<T, E>
             Ok(Some(Ok(connected))) => return Ok(connected),
             Ok(Some(Err(failure))) => error = failure,
             Ok(None) => return Err(error),
-            // The running attempts are slow. They go on beside the next one.
+            // No attempt has finished within the delay. They keep running while the next address is tried.
             Err(_) => {}
         }
     }

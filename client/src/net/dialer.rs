@@ -17,10 +17,12 @@ use crate::net::backoff::Backoff;
 use crate::net::transport::{self, Dialed, Endpoint};
 use crate::net::{quic, upgrade};
 
-/// How long QUIC may still take once WebSocket has failed. The relay is probably down, which UDP does not report.
+/// How much longer to wait for QUIC once WebSocket has failed. The wait is short because the relay is probably down, in
+/// which case a QUIC attempt gets no error and would only time out.
 const QUIC_GRACE: Duration = Duration::from_secs(2);
 
-/// How long a relay may take to restart.
+/// How long a relay may take to restart. `Dialer::retry` keeps trying for this long while the server reports that it is
+/// unavailable.
 const RESTART: Duration = Duration::from_secs(10);
 
 /// What carries a connection.
@@ -95,12 +97,12 @@ impl Dialer {
         error.internal_explain(self.server_text())
     }
 
-    /// Repeats `attempt` after transient failures: three times, and for 10 s while a server says that it is unavailable.
-    /// Suits a command that should end if the relay is down, but not while it restarts behind a proxy. `attempt` must be
-    /// safe to repeat.
+    /// Repeats `attempt` after transient failures. It is repeated three times, and beyond that for up to 10 s in total
+    /// as long as a server answers that it is unavailable. This suits a command that should fail if the relay is down,
+    /// but not while the relay restarts behind a proxy. `attempt` must be safe to repeat.
     ///
     /// # Errors
-    /// The last failure, or at once a [final](Error::is_final) one or a refusal outside the class `retry`.
+    /// The last failure. A [final](Error::is_final) error, or a refusal outside the class `retry`, is returned at once.
     pub async fn retry<T>(mut attempt: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
         let mut backoff = Backoff::default();
         let mut retries_left = 3_u32;
@@ -188,6 +190,7 @@ impl Dialer {
 
         match first {
             Either::Left((Ok(dialed), _)) | Either::Right((Ok(dialed), _)) => Ok(dialed),
+            // The relay itself has answered over QUIC that it is full, so WebSocket is not tried.
             Either::Left((Err(full @ Error::Unavailable { .. }), _)) => Err(full),
             Either::Left((Err(_), websocket)) => websocket.await,
             Either::Right((Err(error), quic)) => timeout(QUIC_GRACE, quic).await.unwrap_or(Err(error)),

@@ -1,7 +1,7 @@
 //! A QUIC connection behind the message interface of a WebSocket (docs/reference/quic.md).
 //!
 //! Frames from the control stream, the relay's streams and datagrams are merged in order of arrival. MEDIA is sent in
-//! datagrams. LIVE is sent on the control stream, because an ERROR is matched to its request by order alone.
+//! datagrams. LIVE is sent on the control stream, because an ERROR is matched to its request only by their order.
 
 mod socket;
 
@@ -31,13 +31,14 @@ use crate::net::slow_link::LastRead;
 use crate::net::transport::Dialed;
 use crate::net::transport::{Endpoint, Messages};
 
-/// Streams the relay may open: one per group, and as many again for MEDIA and for replacing reset ones.
+/// The most streams that the relay may have open: one per group, and as many again for MEDIA and for replacing streams
+/// that it has reset.
 const STREAMS_MAX: u32 = 2 * CONNECT_GROUPS_MAX as u32;
-/// Unread bytes of all streams together.
+/// The most received but unread bytes on all streams together.
 const RECEIVE_WINDOW_BYTES: u32 = 8 << 20;
 /// The most bytes of unsent MEDIA. Beyond that the oldest frames are dropped, since late audio is useless.
 const DATAGRAM_BUFFER_BYTES: usize = 64 << 10;
-/// How long the close code may follow the end of the control stream.
+/// How long to wait for the connection's close code after the control stream has ended.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Completes a QUIC handshake for this ALPN protocol.
@@ -49,7 +50,8 @@ pub(crate) async fn connect(endpoint: &Endpoint, alpn: &[u8]) -> Result<quinn::C
 
     let mut tls = Arc::unwrap_or_clone(endpoint.tls_config()?);
     tls.alpn_protocols = vec![alpn.to_vec()];
-    // The session cache is shared with TCP, whose tickets are not valid for QUIC.
+    // The TLS session cache is shared with TCP connections, whose session tickets are not valid for QUIC, so resumption
+    // is turned off.
     tls.resumption = rustls::client::Resumption::disabled();
 
     let mut transport = quinn::TransportConfig::default();
@@ -79,14 +81,15 @@ pub(crate) async fn connect(endpoint: &Endpoint, alpn: &[u8]) -> Result<quinn::C
     .await
 }
 
-/// Connects and exchanges the hello.
+/// Connects, opens the control stream, and exchanges the hello in which the client requests optional features and the
+/// relay grants some of them.
 pub(crate) async fn open(endpoint: &Endpoint, requested: Features) -> Result<Dialed, Error> {
     let connection = connect(endpoint, mapping::ALPN).await?;
     let (mut send, recv) = connection.open_bi().await.map_err(failure)?;
 
     let mut hello = Vec::new();
     mapping::put_hello(requested, &mut hello);
-    // If this fails, reading reports why.
+    // A write error is ignored, because the read below then fails too and reports the reason.
     let _ = send.write_all(&hello).await;
 
     let mut control = Reader::new(recv, LastRead::new());
@@ -204,9 +207,11 @@ struct Socket {
     /// The control stream, the relay's streams and the datagrams, merged. Empty once the connection has ended.
     events: SelectAll<BoxStream<'static, Result<Event, Violation>>>,
     writer: Pin<Box<dyn Sink<Message, Error = WsError> + Send>>,
-    /// Groups that have had a stream. A second stream announces a downgrade.
+    /// The groups for which the relay has opened a stream before. A second stream for a group can announce a downgrade,
+    /// which means that the relay has skipped envelopes because this client read too slowly.
     groups: HashSet<GroupId>,
-    /// Whether a stream was reset unread, so that `groups` may be incomplete.
+    /// Set once a stream was reset before its first frame could be read. That stream's group is unknown, so `groups`
+    /// may be incomplete from then on.
     missed_stream: bool,
     is_closing: bool,
     last_read: LastRead,
@@ -214,7 +219,8 @@ struct Socket {
 
 impl Socket {
     fn new(connection: quinn::Connection, send: SendStream, control: Reader, features: Features) -> Self {
-        // This follows the control stream, so that the end is reported after that stream's last frame.
+        // `closed` is chained after the control stream below, so that the end of the connection is reported only after
+        // that stream's last frame.
         let closing = connection.clone();
         let closed = stream::once(async move {
             let reason = tokio::time::timeout(CLOSE_TIMEOUT, closing.closed()).await;
@@ -255,7 +261,9 @@ impl Socket {
         }
     }
 
-    /// Whether a stream's first frame only repeats the SUB_ACK of the control stream.
+    /// Whether the first frame of a group's stream only repeats a SUB_ACK that also comes on the control stream, and
+    /// should be dropped. A SUB_ACK with head 0 on a group's later stream is no repeat: it announces that the relay has
+    /// skipped envelopes.
     fn is_repeat(&mut self, frame: &[u8]) -> bool {
         let Ok(Frame::SubAck { group, head_seq }) = Frame::decode(frame) else {
             return false;
@@ -272,7 +280,8 @@ impl Socket {
 /// Failures are left to the reading side, which reports them after the frames that arrived before.
 async fn write(connection: &quinn::Connection, send: &mut SendStream, features: Features, message: Message) {
     let Message::Binary(frame) = message else {
-        // Closing discards unacknowledged data.
+        // Closing a QUIC connection discards unacknowledged data, so first wait until the relay has received the whole
+        // stream.
         let _ = send.finish();
         let _ = send.stopped().await;
         connection.close(CloseCode::Bye.code().into(), b"");
@@ -346,7 +355,7 @@ impl Sink<Message> for Socket {
         match message {
             _ if self.events.is_empty() => Err(WsError::AlreadyClosed),
             Message::Binary(_) | Message::Close(_) => self.writer.as_mut().start_send(message),
-            // QUIC's own keep-alive and idle timeout detect a dead relay.
+            // A ping is answered locally, because QUIC's own keep-alive and idle timeout already detect a dead relay.
             Message::Ping(payload) => {
                 self.events.push(stream::iter([Ok(Event::Pong(payload))]).boxed());
                 Ok(())
@@ -370,7 +379,8 @@ impl Sink<Message> for Socket {
 }
 
 impl Drop for Socket {
-    /// Closes before the streams are dropped, since the relay takes a stopped stream for a violation.
+    /// Closes the connection before its streams are dropped. Dropping a stream stops it, which the relay would treat as
+    /// a protocol violation.
     fn drop(&mut self) {
         self.connection.close(CloseCode::Bye.code().into(), b"");
     }

@@ -35,7 +35,8 @@ pub enum Received {
     Closed(Option<u16>),
 }
 
-/// A connection without a session. A `quic://` URL uses the QUIC control stream only, and never falls back.
+/// A connection that carries arbitrary messages, without authentication or other protocol logic. With a `quic://` URL
+/// it uses only the QUIC control stream, and never falls back to WebSocket.
 pub struct RawConnection(Socket);
 
 impl RawConnection {

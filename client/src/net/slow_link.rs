@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 
 use crate::error::Error;
 
-/// The slowest upload that is waited for: 64 kbit/s.
+/// The slowest upload rate that timeouts allow for, in bytes per second. It equals 64 kbit/s.
 const UPLOAD_BYTES_PER_S_MIN: u64 = 8_000;
-/// A WebSocket ping or pong is no longer than this.
+/// The most bytes that a WebSocket ping or pong from the relay can take, including its header.
 const CONTROL_BYTES_MAX: usize = 127;
 
-/// How long a message may take to reach the relay. Its progress cannot be seen, since buffers and proxies take it at once.
+/// How long a message of this size may take to reach the relay. The time is estimated from the size, because socket
+/// buffers and proxies accept the whole message at once and so hide its progress.
 pub(crate) fn upload_time(bytes: usize) -> Duration {
     Duration::from_secs(bytes as u64 / UPLOAD_BYTES_PER_S_MIN)
 }
@@ -24,7 +25,8 @@ impl LastRead {
         Self(Arc::new(Mutex::new(Instant::now())))
     }
 
-    /// Notes a read, unless it is short enough to be a ping.
+    /// Records that `bytes` bytes have just arrived. A read that is short enough to be a ping is ignored, since it does
+    /// not show that a message is making progress.
     pub(crate) fn note(&self, bytes: usize) {
         if bytes > CONTROL_BYTES_MAX {
             *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();

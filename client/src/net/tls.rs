@@ -104,7 +104,7 @@ fn text(error: impl fmt::Display) -> Error {
     Error::Tls(error.to_string())
 }
 
-/// Accepts what the named certificates sign, and the named certificates themselves.
+/// A verifier that accepts a certificate if it is one of `certs`, or if its chain leads to one of them.
 #[derive(Debug)]
 struct NamedCertificates {
     chains: Arc<WebPkiServerVerifier>,
@@ -155,9 +155,11 @@ impl ServerCertVerifier for NamedCertificates {
     }
 }
 
-/// Whether a certificate was refused for its issuer, or for being a CA certificate as `openssl req -x509` makes them.
-/// Neither matters if the certificate itself is trusted. Such an error implies valid dates, which are checked earlier;
-/// the name is checked later.
+/// Whether a certificate was refused because its issuer is unknown, or because it is a CA certificate, which is what
+/// `openssl req -x509` makes. Neither matters if the certificate itself is trusted.
+///
+/// The verifier checks the dates before it raises either error, so they are known to be valid. It would check the host
+/// name only afterwards, so the caller has to do that.
 fn concerns_the_issuer(error: &rustls::Error) -> bool {
     match error {
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => true,
@@ -168,7 +170,8 @@ fn concerns_the_issuer(error: &rustls::Error) -> bool {
     }
 }
 
-/// Accepts one certificate, whatever it says; the handshake signature is still verified against its key.
+/// A verifier that accepts only the certificate with this SHA-256, whatever its names and dates. The handshake's
+/// signature is still verified against the certificate's key.
 #[derive(Debug)]
 struct PinnedCertificate {
     sha256: [u8; 32],

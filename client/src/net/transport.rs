@@ -61,7 +61,7 @@ impl Endpoint {
     }
 }
 
-/// Opens a TCP connection, with TLS if the URL asks for it. One with TLS follows `HTTPS_PROXY`.
+/// Opens a TCP connection, with TLS if the URL asks for it. Only TLS connections go through the proxy in `HTTPS_PROXY`.
 pub(crate) async fn connect(endpoint: &Endpoint) -> Result<Box<dyn Duplex>, Error> {
     let url = &endpoint.url;
     let tunnel = match Proxy::from_variables(|name| std::env::var(name).ok()) {
@@ -90,7 +90,8 @@ pub(crate) fn limits() -> WebSocketConfig {
         .max_write_buffer_size(WRITE_BUFFER_BYTES_MAX)
 }
 
-/// Explains an untrusted certificate. Takes text, because QUIC reports nothing else.
+/// Makes an [`Error::Tls`] from the error text of rustls, with advice if the certificate is not trusted. It takes text
+/// because that is all that QUIC reports of a TLS failure.
 pub(crate) fn tls_error(reason: String) -> Error {
     let cause = if reason.contains("CaUsedAsEndEntity") {
         "self-signed, CaUsedAsEndEntity"

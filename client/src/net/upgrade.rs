@@ -25,9 +25,9 @@ impl Messages for WebSocket {
     }
 }
 
-/// How much of a refusal's body is kept.
+/// The most bytes that are kept of the body of an HTTP error response.
 pub(crate) const BODY_BYTES_MAX: usize = 512;
-/// How long to wait for the body of a refusal.
+/// How long to wait for the body of an HTTP error response.
 pub(crate) const BODY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Connects and upgrades. The text of a refusal is left in `server_text`, because [`Error::Unavailable`] has no field for it.
@@ -98,7 +98,8 @@ pub(crate) fn one_line(text: &str) -> Option<String> {
     Some(text.trim().replace(char::is_control, " ")).filter(|text| !text.is_empty())
 }
 
-/// A stream that returns to its owner when a failed handshake drops it.
+/// A stream that sends its inner stream back through `owner` when it is dropped. A failed WebSocket handshake drops its
+/// stream, and this lets the caller still read the body of the error response.
 pub(crate) struct LentStream {
     stream: Box<dyn Duplex>,
     owner: Option<oneshot::Sender<Box<dyn Duplex>>>,
@@ -123,7 +124,8 @@ impl AsyncRead for LentStream {
         std::task::ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
         self.last_read.note(buffer.filled().len());
 
-        // Captive portals answer in HTTP/1.0, for which the handshake would report only the version.
+        // Captive portals answer in HTTP/1.0, and the handshake would then report only the wrong version. Rewriting it
+        // to 1.1 lets the handshake report the response's status.
         let is_first_read = !self.has_read;
         self.has_read = true;
         if is_first_read && buffer.filled().starts_with(b"HTTP/1.0") {
