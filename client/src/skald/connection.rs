@@ -1,4 +1,5 @@
-//! Logins of the three roles, and what a member can do afterwards.
+//! Logging in to a Skald relay as an agent, as an authorized device or as a device that is pairing, and the requests
+//! that are possible afterwards.
 
 use super::{Contact, Error, Invitation, Keys, binary, in_time, malformed};
 use crate::net::raw::{Outgoing, RawConnection};
@@ -35,13 +36,14 @@ pub struct Message {
 pub enum Event {
     /// A message. One that was queued may arrive twice; [`super::Channel::open`] drops the repeat.
     Message(Message),
-    /// A live message to this member was dropped.
+    /// A message that was sent with `live` set was dropped, because its recipient, the member with this key, is
+    /// offline.
     PeerOffline(PublicKey),
-    /// This member connected.
+    /// The member with this key has connected.
     Online(PublicKey),
-    /// This member disconnected.
+    /// The member with this key has disconnected.
     Offline(PublicKey),
-    /// A device waits for [`Agent::authorize`].
+    /// A device has redeemed an invitation, and waits for [`Agent::authorize`].
     Paired(Contact, Platform),
     /// The relay refused an earlier frame with this code, such as `queue_full`.
     Error(String),
@@ -236,14 +238,16 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Logs in, which creates the namespace if necessary. For a closed relay, end the URL with `/v1/ws?token=TOKEN`.
+    /// Logs in, which creates the agent's namespace if necessary. If the relay is closed, meaning that it requires a
+    /// token to create a namespace, end the URL with `/v1/ws?token=TOKEN`.
     ///
     /// # Errors
     /// [`Error::Refused`] with `unauthorized` if a closed relay does not accept the token.
     pub async fn connect(relay: &Endpoint, keys: &Keys) -> Result<Self, Error> {
         let client = Client::login(relay, keys, NamespaceId::of(&keys.public()), Role::Agent).await?;
         let mut relay_url = super::endpoint_at(relay, PATH)?.url.to_string();
-        // Invitations must not carry the token of a closed relay.
+        // The query may hold the relay's secret token for creating namespaces. It is cut off, because this URL goes
+        // into invitations.
         relay_url.truncate(relay_url.find('?').unwrap_or(relay_url.len()));
         Ok(Self {
             client,
@@ -252,7 +256,8 @@ impl Agent {
         })
     }
 
-    /// Opens a pairing window for one device and replaces any earlier window. 0 asks for the default lifetime.
+    /// Allows one device to pair within `ttl_secs` seconds, and returns the invitation for it. Any earlier invitation
+    /// becomes invalid. A `ttl_secs` of 0 asks for the relay's default lifetime.
     ///
     /// # Errors
     /// As [`Client::presence`].
@@ -272,7 +277,7 @@ impl Agent {
         }
     }
 
-    /// Closes the pairing window.
+    /// Ends pairing, so that the current invitation can no longer be redeemed.
     ///
     /// # Errors
     /// As [`Client::presence`].

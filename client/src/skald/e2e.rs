@@ -15,7 +15,7 @@ use std::sync::Arc;
 const PLAIN_BYTES_MAX: usize = 1024;
 /// Decompression stops here, so that a small message cannot exhaust memory.
 const INFLATED_BYTES_MAX: usize = 8 << 20;
-// The first four bytes of a nonce.
+// The first four bytes of a nonce give the message's direction.
 const TO_CLIENT: [u8; 4] = [0, 0, 0, 1];
 const TO_AGENT: [u8; 4] = [0, 0, 0, 2];
 // The first byte of a plaintext says what kind of payload follows.
@@ -149,7 +149,7 @@ fn decompress(body: &[u8]) -> Option<Vec<u8>> {
 pub enum Payload {
     /// An application payload.
     Json(Vec<u8>),
-    /// The negotiation of a [`super::Pipe`].
+    /// A message that negotiates the opening of a [`super::Pipe`].
     PipeSignal(Vec<u8>),
 }
 

@@ -13,7 +13,7 @@ pub struct Invitation {
     pub relay_url: String,
     /// The agent's public keys.
     pub agent: Contact,
-    /// The secret of the pairing window.
+    /// The secret that lets one device pair while the invitation is valid.
     pub token: [u8; 32],
 }
 

@@ -52,14 +52,14 @@ pub enum Error {
     Connection(#[from] crate::Error),
 }
 
-/// The endpoint with the Skald path `path`. A path prefix and a query are kept.
+/// Returns `relay` with `path` in place of its Skald or default path. Any path prefix and any query are kept.
 ///
 /// # Errors
 /// If `path` is not valid in a URL.
 pub fn endpoint_at(relay: &Endpoint, path: &str) -> Result<Endpoint, Error> {
     let url = relay.url.to_string();
     let (base, query) = url.split_at(url.find('?').unwrap_or(url.len()));
-    // A URL without a path parses to Weald's path.
+    // A `RelayUrl` that was given without a path has Weald's default path `/relay`, so that ending is replaced too.
     let known = ["/relay", drover_wire::skald::PATH, "/"];
     let base = known
         .iter()
