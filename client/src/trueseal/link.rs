@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// The relay's default handshake deadline.
+/// The time limit for connecting and for the Noise handshake. It equals the relay's default deadline for the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The relay's handshake record is shorter than this, so its length starts with a zero byte.
 const RECORD_BYTES_MAX: usize = 256;
@@ -24,10 +24,12 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// A `TSP` session, or a `TSEAL` session if the relay is a release of Drover that has no other.
+    /// Connects with the `TSP` variant of the protocol. Falls back to the `TSEAL` variant if the relay is an older
+    /// release of Drover that supports only that one.
     pub(super) async fn connect(relay: &RelayAddress, port: Port, role: Role<'_>) -> Result<Self, Error> {
         match Self::connect_as(Variant::Tsp, relay, port, role).await {
-            // A release of Drover that has only `TSEAL` refuses the `TSP` prefix, yet claims to support its version.
+            // Such an older release refuses the `TSP` prefix with a reply that lists version 1 as supported, although
+            // that is the version that was asked for.
             Err(Error::Unsupported { min: 1, max: 1 }) => {
                 Self::connect_as(Variant::Tseal, relay, port, role).await
             }
@@ -85,7 +87,7 @@ impl Link {
         Ok(link)
     }
 
-    /// Buffers a frame for [`Link::flush`] or [`Link::wait`].
+    /// Encrypts a request into the output buffer. The next [`Link::flush`] or [`Link::wait`] sends it.
     pub(super) fn queue(&mut self, request: Request<'_>) {
         self.channel.seal(&mut self.output, |out| request.encode(out));
     }
@@ -110,7 +112,8 @@ impl Link {
 
     /// Waits until some bytes were written or read.
     pub(super) async fn wait(&mut self) -> Result<(), Error> {
-        // A partial record means that data is streaming in; an idle session keeps a small buffer.
+        // Buffered input is a partial record, so more data is on its way and a large buffer is reserved. An idle
+        // session keeps a small one.
         self.input
             .reserve(if self.input.is_empty() { 2048 } else { 128 * 1024 });
         let (mut reader, mut writer) = self.stream.split();
@@ -125,8 +128,8 @@ impl Link {
     }
 }
 
-/// Reads until `complete` finds a handshake reply at the start of `input`, and takes it. The relay may send its
-/// unsupported reply instead.
+/// Reads until `complete` finds a handshake reply at the start of `input`, and removes and returns that reply. If the
+/// relay sends its "unsupported version" line instead, the result is [`Error::Unsupported`].
 async fn read_until(
     stream: &mut TcpStream,
     input: &mut BytesMut,
@@ -136,7 +139,8 @@ async fn read_until(
     loop {
         if input.first() == UNSUPPORTED.first() {
             if ended || input.contains(&b'\n') || input.len() >= UNSUPPORTED_BYTES_MAX {
-                // A reply without its line feed may be cut short, unless it is what earlier releases of Drover send.
+                // A reply without a final line feed may have been cut short, so its versions are not trusted. The
+                // exception is the exact reply of earlier releases of Drover, which has no line feed.
                 let is_whole = input.ends_with(b"\n") || *input == UNSUPPORTED.trim_ascii_end();
                 return match parse_unsupported(input) {
                     Some((min, max)) if is_whole => Err(Error::Unsupported { min, max }),

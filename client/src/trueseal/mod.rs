@@ -56,7 +56,7 @@ pub enum Error {
     Protocol,
 }
 
-/// The wait after so many consecutive failures: 1 s, doubling up to 5 minutes.
+/// How long to wait after `failures` consecutive failures: 1 s after the first, doubling up to 5 minutes.
 fn backoff(failures: u32) -> Duration {
     Duration::from_secs((1 << failures.saturating_sub(1).min(9)).min(300))
 }

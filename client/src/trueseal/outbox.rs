@@ -75,7 +75,8 @@ impl Outbox {
         self.queues.values().all(|queue| queue.entries.is_empty())
     }
 
-    /// Makes every entry due at once, for when the network is back.
+    /// Ends the back-off of every recipient, so that their entries are pushed at the next opportunity. Call it when the
+    /// network is back.
     pub fn reconnected(&mut self) {
         for queue in self.queues.values_mut() {
             queue.retry_at = None;
@@ -110,8 +111,8 @@ impl Outbox {
         }
     }
 
-    /// Pushes over one session until nothing is due. Each recipient has one push in flight: a second could overtake a
-    /// refused one.
+    /// Pushes entries over one session until every queue is empty or backing off. Each recipient has only one push in
+    /// flight, because a second push could be stored while the first is refused, which would reorder them.
     async fn push_due(
         &mut self,
         relay: &RelayAddress,

@@ -1,4 +1,5 @@
-//! A push session: anonymous, short-lived, pipelined.
+//! The client's side of a push session: a short-lived, anonymous connection on which several pushes can be sent before
+//! their replies arrive.
 
 use super::link::Link;
 use super::{Error, Key, Reason, RelayAddress};
@@ -7,21 +8,24 @@ use drover_wire::trueseal::{ENVELOPE_BYTES_MAX, Port, Request, Response, Variant
 use std::io;
 use std::time::Duration;
 
-/// The default life of a push session: no reply takes longer.
+/// How long to wait for a reply. By default the relay closes a push session after this time, so no reply can take
+/// longer.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One connection to the push port. The relay closes it after 30 seconds.
 ///
-/// `TSP` carries only envelopes that name their recipient, such as those of [`envelope::encode`]. For bytes that name
-/// nobody the session reconnects with the `TSEAL` prefix, which only Drover accepts; another relay refuses them as
-/// [`Reason::MALFORMED`].
+/// The `TSP` variant of the protocol, which is tried first, carries only envelopes that name their recipient, such as
+/// those of [`envelope::encode`]. To push other bytes, the session reconnects with the `TSEAL` variant, which only
+/// Drover accepts. Any other relay refuses such bytes as [`Reason::MALFORMED`].
 pub struct PushSession {
     link: Link,
     /// The number of pushes on `link` that have no reply yet.
     unanswered: usize,
-    /// The relay to reconnect to with the `TSEAL` prefix. `None` once that has been tried, or if it is in use already.
+    /// The relay's address, kept for reconnecting with the `TSEAL` variant of the protocol. `None` once that has been
+    /// tried, or if `link` already uses that variant.
     fallback: Option<RelayAddress>,
-    /// Pushes that wait for the reconnect, which waits for the replies before them.
+    /// Pushes that are held back until the session has reconnected with the `TSEAL` variant. It reconnects once all
+    /// earlier pushes have their replies.
     deferred: Vec<(Key, Vec<u8>)>,
 }
 

@@ -14,7 +14,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 const HEARTBEAT: Duration = Duration::from_millis(HEARTBEAT_INTERVAL_MS);
 /// Heartbeat intervals without any frame after which the relay counts as gone.
 const SILENT_INTERVALS_MAX: u32 = 3;
-/// The most blobs of a newer end-to-end version that are left in the inbox.
+/// The most blobs that a session leaves unacknowledged because the handler returned `Verdict::NewerVersion`. Beyond
+/// that, the oldest is acknowledged, which deletes it.
 const DEFERRED_MAX: usize = 100;
 
 /// A delivered envelope.
@@ -31,7 +32,8 @@ pub struct Blob {
 pub enum Verdict {
     /// The blob is handled, a duplicate, or unusable. The relay deletes it.
     Done,
-    /// The blob was sealed by a newer end-to-end version. The latest 100 such blobs stay in the inbox.
+    /// The blob was encrypted with a newer version of the end-to-end protocol than the handler supports. It is not
+    /// acknowledged, so the relay keeps it. Only the latest 100 such blobs are kept.
     NewerVersion,
 }
 
@@ -150,7 +152,8 @@ pub async fn receive<F: Future<Output = Verdict>>(
             Ok(mut session) => {
                 let opened = Instant::now();
                 let Err(_) = session.serve(&mut handler).await;
-                // A session over the per-device limit is closed right after its handshake, which is a failure too.
+                // The relay closes a session right after its handshake if the device has too many. So only a session
+                // that lasted a while resets the back-off.
                 if opened.elapsed() > backoff(1) {
                     failures = 0;
                 }
