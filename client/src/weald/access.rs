@@ -1,7 +1,8 @@
 //! Access sets from the client's side: who may connect, and how the next set is made and published (docs/protocol/access.md).
 //!
-//! The relay serves only the head's version and digest. Members exchange the sets through the root group's log, so a
-//! client that lost a race must obtain the winning set before it can build on it.
+//! The relay serves only the version and digest of the newest set (the head). Members exchange the sets themselves
+//! through the root group's log. So if two clients publish at once, the loser must obtain the winner's set before it
+//! can build on it.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +20,7 @@ use crate::weald::connection::{Exchange, encode};
 /// The tag of ACCESS frames, in both directions.
 const ACCESS: u8 = 6;
 
-/// Asks for the workspace's salt and the head of its set chain.
+/// Asks for the workspace's salt, and for the version and digest of its newest access set.
 ///
 /// # Errors
 /// [`Error::Refused`]; connection failures.
@@ -48,7 +49,7 @@ impl Workspace {
         Self { salt, head }
     }
 
-    /// The salt that principals are hashed with.
+    /// The salt with which public keys are hashed to form the entries of the workspace's access sets.
     pub fn salt(&self) -> &Salt {
         &self.salt
     }
@@ -73,7 +74,7 @@ impl Workspace {
         self.head.entries.contains(&EntryHash::of(key, &self.salt))
     }
 
-    /// Starts a draft of the next version as a copy of the head.
+    /// Starts a draft of the next access set, as a copy of the newest one.
     pub fn draft(&self) -> SetDraft {
         let mut next = self.head.clone();
         next.version = next.version.saturating_add(1);
@@ -90,9 +91,10 @@ impl Workspace {
         }
     }
 
-    /// Builds the rotation that a recovery key signs: `replacement` becomes an authorizer, `successor` becomes the new
-    /// recovery key, and nothing else changes. `pending` lists the entries that the replacement may later remove: its
-    /// owner's lost devices that are not authorizers.
+    /// Builds the access set with which a user who has lost their devices regains access. The recovery key `spent`
+    /// signs it. The device `replacement` becomes an authorizer, `successor` replaces `spent` as a recovery key, and
+    /// nothing else changes. `pending` lists the entries that `replacement` may later remove, namely its owner's lost
+    /// devices that are not authorizers.
     ///
     /// # Errors
     /// [`Error::Invalid`] when the rotation breaks a rule of docs/protocol/access.md.
@@ -134,8 +136,8 @@ impl Workspace {
         draft.finish(spent)
     }
 
-    /// Adopts a set that was accepted elsewhere as the new head. Checks its shape, version, link, workspace, signer and
-    /// signature, and relies on the relay for the other rules.
+    /// Adopts a set that another member has published as the newest one. Checks its shape, its version, the hash of its
+    /// predecessor, its workspace, its signer and its signature, and relies on the relay for the other rules.
     ///
     /// # Errors
     /// [`Error::Invalid`], with what is wrong.
@@ -176,7 +178,8 @@ impl Workspace {
     }
 }
 
-/// Publishes the successor of `prior` (`None` for genesis).
+/// Publishes `set` and returns its digest. `prior` is the digest of the set that it follows, or `None` for a
+/// workspace's first set.
 pub(crate) async fn publish(
     exchange: &mut impl Exchange,
     set: &AccessSet,
@@ -196,8 +199,8 @@ pub(crate) async fn publish(
         Err(error) => return Err(error),
     };
 
-    // A lost race and a broken rule share an error code. The head's digest tells them apart. It comes from the refusal,
-    // or from a query if the relay does not include it.
+    // The relay uses the same error code when another set came first and when this set breaks a rule. In the second
+    // case its newest set is still `prior`. The digest of its newest set comes from the refusal, or else from a query.
     let named = refusal.state();
     if named.is_some() && named == prior {
         return Err(Error::Refused(refusal));
@@ -218,13 +221,13 @@ pub(crate) async fn publish(
 #[derive(Clone, Debug)]
 pub struct SetDraft {
     salt: Salt,
-    /// The set that this draft succeeds; `None` for genesis.
+    /// The set that this draft follows; `None` if the draft is a workspace's first set.
     prior: Option<AccessSet>,
     next: AccessSet,
 }
 
 impl SetDraft {
-    /// The genesis set of a new workspace, with `founder` as its only authorizer.
+    /// A draft of a new workspace's first access set, with `founder` as its only authorizer.
     pub fn founding(
         salt: Salt,
         root: GroupId,
@@ -268,13 +271,14 @@ impl SetDraft {
         self.add_entry(entry)
     }
 
-    /// Admits the principal with this entry hash.
+    /// Admits the key whose salted hash is `entry`.
     pub fn add_entry(&mut self, entry: EntryHash) -> &mut Self {
         insert(&mut self.next.entries, entry);
         self
     }
 
-    /// Removes a principal altogether: its sockets are closed when the set is accepted.
+    /// Removes a key from the entries, the authorizers and the recovery keys. The relay closes that key's connections
+    /// when it accepts the set.
     pub fn remove(&mut self, key: &PublicKey) -> &mut Self {
         self.next.authorizers.retain(|k| k != key);
         self.next.recovery.retain(|k| k != key);
@@ -282,7 +286,7 @@ impl SetDraft {
         self.remove_entry(&entry)
     }
 
-    /// Removes the plain entry with this hash.
+    /// Removes the entry with this hash, and leaves the lists of authorizers and recovery keys unchanged.
     pub fn remove_entry(&mut self, entry: &EntryHash) -> &mut Self {
         self.next.entries.retain(|e| e != entry);
         self
@@ -374,8 +378,9 @@ impl SetDraft {
     }
 }
 
-/// Attaches an outside key's confirmation that `replacement`'s recovery is genuine. The set's own signature does
-/// not cover it, so it may be added afterwards.
+/// Adds the signature with which `member`, one of the set's quorum keys, confirms that the recovery by the device
+/// `replacement` is genuine. The set's own signature does not cover such confirmations, so they may be added after
+/// signing.
 pub fn confirm_recovery(
     set: &mut AccessSet,
     member: &Identity,

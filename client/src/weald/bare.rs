@@ -68,7 +68,7 @@ impl Bare {
     /// As [`Client::live`](crate::Client::live).
     ///
     /// # Errors
-    /// When it can't be sent now.
+    /// If the client is offline, has too many LIVE frames queued, or is pausing them after a refusal.
     pub fn live(&mut self, group: GroupId, epoch: u64, ct: &[u8], now: Instant) -> Result<(), Error> {
         self.0.live(group, epoch, ct, now)
     }
@@ -100,7 +100,8 @@ impl Bare {
         }
     }
 
-    /// Until when the connection should not be read.
+    /// The time until which the caller should stop reading the connection, so that a subscriber with a full queue can
+    /// catch up.
     pub fn pause_until(&mut self, now: Instant) -> Option<Instant> {
         self.0.pause_until(now)
     }

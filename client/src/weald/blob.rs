@@ -33,15 +33,16 @@ use tokio::io::AsyncWriteExt as _;
 const UNEXPECTED: Error = Error::Protocol("unexpected BLOB answer");
 const NOT_THE_STORE: Error =
     Error::Protocol("the object's URL was answered by a proxy or a portal, not by the store");
-/// A wrong download up to this size may be a proxy's page, and is retried.
+/// A download that has the wrong hash is retried if it is no larger than this, because it may be a web page that a
+/// proxy sent in place of the object.
 const PAGE_BYTES_MAX: u64 = 1 << 20;
 
 /// A workspace's media usage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quota {
-    /// Bytes of objects that a manifest has claimed.
+    /// The total bytes of the objects that a retention manifest has listed as needed.
     pub stored_bytes: u64,
-    /// Bytes of objects that were announced and not claimed yet.
+    /// The total bytes of the objects whose upload has been requested, and that no retention manifest has listed yet.
     pub reserved_bytes: u64,
     /// The most bytes that the workspace may store; `None` is unlimited.
     pub limit_bytes: Option<u64>,
@@ -125,8 +126,8 @@ impl Transfer {
         self
     }
 
-    /// How many consecutive failures without progress are retried.
-    /// HTTP 400, 411 and 413, and an address that refuses connections or TLS before the first byte, are retried at most 3 times.
+    /// Sets how many consecutive failures without progress are retried. Some failures are retried at most 3 times: HTTP
+    /// 400, 411 and 413, and a refused connection or a TLS failure before any byte has been transferred.
     #[must_use]
     pub fn retries(mut self, retries: u32) -> Self {
         self.retries = retries;
@@ -262,10 +263,12 @@ impl<'a> Attempts<'a> {
         let is_transient = match error {
             // A retry rarely helps with these statuses, but a proxy may have sent them.
             Error::Http(400 | 411 | 413) => self.failures <= 3,
-            // An expired URL, an offset that another request has changed, or a proxy's page.
+            // Any other status may be temporary: the URL may have expired, another request may have changed the
+            // upload's offset, or a proxy may have answered.
             Error::Http(_) => true,
             Error::Tls(_) => reached > 0 || self.failures <= 3,
-            // An address that refuses before the first byte is more likely wrong than restarting.
+            // If the connection is refused before any byte was transferred, the address is more likely to be wrong than
+            // the server to be restarting.
             Error::Io(ref cause) if reached == 0 && cause.kind() == std::io::ErrorKind::ConnectionRefused => {
                 self.failures <= 3
             }
@@ -298,7 +301,8 @@ impl<'a> Attempts<'a> {
         let (session, size) = match response(&ask(exchange, &put).await?)? {
             Response::Exists => return Ok(()),
             Response::Upload { url, .. } => {
-                // Only the relay can tell a bare 200 of a proxy from that of a store.
+                // A 200 without an entity tag may have come from a proxy and not from the object store. In that case
+                // the relay is asked whether the object now exists.
                 let is_stored = self.put(url, file, 0..total, total).await?
                     || matches!(response(&ask(exchange, &put).await?)?, Response::Exists);
                 return if is_stored { Ok(()) } else { Err(NOT_THE_STORE) };
@@ -311,7 +315,8 @@ impl<'a> Attempts<'a> {
             _ => return Err(UNEXPECTED),
         };
 
-        // Parts that were uploaded in another session do not count in this one.
+        // If the relay has begun a new multipart upload, the parts sent for the old one do not count, so start again
+        // from the first part.
         if multipart.session != session {
             *multipart = MultipartUpload {
                 session,
@@ -348,7 +353,8 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Sends what the server lacks of a range of the file. Returns whether the answer is surely the store's.
+    /// Uploads `range` of the file, skipping the bytes that the server already has. Returns `true` if the answer
+    /// certainly came from the object store, and `false` if a proxy may have sent it.
     async fn put(&self, url: &str, file: &Path, range: Range<u64>, total: u64) -> Result<bool, Error> {
         let target = http::Target::new(url, self.transfer)?;
         let length = range.end - range.start;
@@ -361,7 +367,8 @@ impl<'a> Attempts<'a> {
 
     /// Makes one attempt to download the rest of the object into `partial`. Returns whether the object exists.
     ///
-    /// `url` is kept between attempts, because each new one is charged to the daily budget.
+    /// `url` is kept between attempts, because the relay charges each download URL that it issues to a daily download
+    /// budget.
     async fn download(
         &self,
         exchange: &mut impl Exchange,
@@ -402,14 +409,15 @@ impl<'a> Attempts<'a> {
             // The server sends the whole object, whatever range was asked for.
             200 => done = 0,
             206 => {}
-            // Nothing lies beyond the partial file. The caller checks its hash.
+            // The object has no bytes beyond those in the partial file, so the download is complete. The caller checks
+            // the file's hash.
             416 if done > 0 => return Ok(true),
             status => {
                 let is_page = reply.is_page();
                 let error = target.refusal(reply).await;
 
-                // Stores call a URL expired with 400, 401 or 403. The relay is asked again, and knows whether the object
-                // is gone.
+                // Object stores report an expired URL with 400, 401 or 403. The URL is dropped, also after a 404, so
+                // that the next attempt asks the relay, which knows whether the object still exists.
                 let is_s3_error = self
                     .transfer
                     .server_text()

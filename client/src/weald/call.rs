@@ -9,13 +9,13 @@ use crate::error::{Error, Refusal};
 use crate::limits::{CALL_BODY_BYTES_MAX, MEDIA_BYTES_MAX};
 use crate::weald::connection::{Connection, refusal};
 
-/// Joins the call, and wakes absent devices.
+/// The kind of CALL frame that offers a call. It joins the call, and has the relay wake devices that are offline.
 pub const OFFER: u8 = 1;
-/// Joins the call.
+/// The kind of CALL frame that accepts an offered call and joins it.
 pub const ANSWER: u8 = 2;
-/// Declines to join the call.
+/// The kind of CALL frame that declines an offered call.
 pub const DECLINE: u8 = 3;
-/// Leaves the call.
+/// The kind of CALL frame that leaves a call.
 pub const BYE: u8 = 4;
 
 /// An event received during a call.
@@ -47,7 +47,8 @@ pub struct Call {
 }
 
 impl Call {
-    /// Joins a call with [`OFFER`] or [`ANSWER`], over an authenticated connection; opens it if there is none.
+    /// Joins a call with [`OFFER`] or [`ANSWER`], over an authenticated connection. The relay creates the call if it
+    /// does not exist yet.
     ///
     /// # Errors
     /// [`Error::Invalid`] for another kind or a body over 4096 bytes; [`Error::Refused`] with `quota/rate_limited` (the
@@ -76,7 +77,8 @@ impl Call {
         })
     }
 
-    /// Sends one frame. The counter is the nonce, so it must never repeat for the same key and stream.
+    /// Sends one frame of encrypted audio. `seq` is the nonce of its encryption, so it must never repeat for the same
+    /// key and stream.
     ///
     /// On an uplink that is too narrow, frames are [dropped](Self::dropped), so that speech has gaps and not a growing delay.
     ///

@@ -28,10 +28,11 @@ use driver::Driver;
 /// Where a subscription begins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Cursor {
-    /// After the last stored envelope. Gaps below it are filled too.
+    /// Begins after the last envelope in the client's store. Earlier envelopes that the store lacks are fetched too.
     #[default]
     Stored,
-    /// At this cursor: nothing below it is asked for or offered, now or later.
+    /// Begins at this sequence number of the group's log. Earlier envelopes are never fetched from the relay or offered
+    /// to it.
     At(u64),
 }
 
@@ -39,9 +40,9 @@ pub enum Cursor {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Status {
-    /// An attempt is running.
+    /// A connection attempt is in progress.
     Connecting,
-    /// Authenticated.
+    /// The client is connected and authenticated.
     Online(Arc<SessionInfo>),
     /// Between attempts; the error is why the last one ended.
     Waiting(Error),
@@ -95,8 +96,9 @@ pub struct ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Groups named in every CONNECT: at most 256, the workspace's root first. They bind the session to the workspace.
-    /// Other groups need not be listed: one that the relay does not know is named, and thereby created, on first use.
+    /// Sets the groups that every CONNECT frame lists: at most 256, with the workspace's root group first. The relay
+    /// finds the session's workspace from them. Other groups need not be listed. When the client first uses a group
+    /// that the relay does not know, it reconnects and lists that group too, which creates it.
     #[must_use]
     pub fn groups(mut self, groups: impl IntoIterator<Item = GroupId>) -> Self {
         self.hello.groups = groups.into_iter().collect();
@@ -171,13 +173,14 @@ pub struct Client {
     dialer: Dialer,
     commands: mpsc::Sender<Command>,
     status: watch::Receiver<Status>,
-    /// One permit for each write that the outbox has room for.
+    /// One permit for each further write that may be queued for sending.
     writes: Arc<Semaphore>,
-    /// One permit for each byte that the outbox has room for.
+    /// One permit for each further byte that may be queued for sending.
     bytes: Arc<Semaphore>,
 }
 
-// Part of the public API. The state lives in the connection's task, which a caller's panic cannot leave half changed.
+// These two impls are part of the public API. They are justified because the client's state lives in its own task, so a
+// caller's panic cannot leave it half changed.
 impl std::panic::UnwindSafe for Client {}
 impl std::panic::RefUnwindSafe for Client {}
 
@@ -222,7 +225,7 @@ impl Client {
 
     /// Waits until the status differs from the one last seen by this call on this handle, and returns it.
     pub async fn status_changed(&mut self) -> Status {
-        // A stopped task leaves its last status behind.
+        // An error means that the client's task has ended. Its last status can still be read, and is returned.
         let _ = self.status.changed().await;
         self.status.borrow_and_update().clone()
     }
@@ -358,7 +361,8 @@ impl Client {
 }
 
 impl Exchange for Client {
-    /// Sent once: a connection lost before the answer is [`Error::Lost`]. Queued while offline.
+    /// Sends the request once, without retrying: if the connection is lost before the answer, the result is
+    /// [`Error::Lost`]. While the client is offline, the request waits in a queue.
     async fn exchange(&mut self, frame: Bytes, answer_tag: u8) -> Result<Incoming, Error> {
         self.ask(|done| Command::Request {
             frame,

@@ -1,7 +1,8 @@
 //! A single connection without reconnection, for tests and tools. [`crate::Client`] is built on it.
 //!
-//! Answers come in request order and carry no correlation id (docs/protocol/session.md). [`Connection::exchange`] therefore allows one
-//! outstanding request; a caller that pipelines uses [`Connection::send`] and [`Connection::recv`] and counts.
+//! Answers come in request order and carry no correlation id (docs/protocol/session.md). [`Connection::exchange`]
+//! therefore allows only one outstanding request. A caller that wants several in flight uses [`Connection::send`] and
+//! [`Connection::recv`], and matches answers to requests by their order.
 
 use std::collections::VecDeque;
 
@@ -72,7 +73,7 @@ impl Hello {
 pub struct SessionInfo {
     /// Selected protocol version.
     pub version: u16,
-    /// The local clock against the relay's.
+    /// The offset between the local clock and the relay's.
     pub clock: ClockSkew,
     /// Whether plaintext envelopes are refused. When not, a user interface must say so.
     pub encryption_enforced: bool,
@@ -82,11 +83,11 @@ pub struct SessionInfo {
     pub access_set_enforced: bool,
     /// How many unserved, unexpired key packages the relay holds for this device.
     pub key_packages_remaining: u32,
-    /// The relay's statement about its build.
+    /// The digest by which the relay identifies its build. The client does not verify it.
     pub build_digest: String,
 }
 
-/// One received frame, owned. The frame itself borrows from it.
+/// The bytes of one received frame. [`Incoming::frame`] decodes them into a frame that borrows from this value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Incoming(pub Bytes);
 
@@ -99,7 +100,8 @@ impl Incoming {
         Frame::decode(&self.0).map_err(|_| Error::Protocol("undecodable frame"))
     }
 
-    /// The part of the message a field of [`Incoming::frame`] borrows, without copying.
+    /// Returns `part` as `Bytes` without copying it. `part` must be a slice of this message, such as a field of
+    /// [`Incoming::frame`].
     pub fn share(&self, part: &[u8]) -> Bytes {
         if part.is_empty() {
             Bytes::new()
@@ -109,16 +111,17 @@ impl Incoming {
     }
 }
 
-/// The acknowledgement of an envelope. For a duplicate, the cursor is that of the original.
+/// The relay's acknowledgement of a sent envelope. If the relay already had the envelope, `seq` is the number that it
+/// got the first time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SendAck {
     /// Content address of the envelope.
     pub hash: Hash,
-    /// The cursor under which the relay has stored the envelope.
+    /// The envelope's sequence number (cursor) in its group's log.
     pub seq: u64,
 }
 
-/// A request and its one answer: implemented by [`Connection`] and [`crate::Client`].
+/// A way to send one request to the relay and await its answer. [`Connection`] and [`crate::Client`] implement it.
 pub trait Exchange: Send {
     /// Sends an encoded frame and waits for the answer with this tag.
     ///
@@ -130,7 +133,7 @@ pub trait Exchange: Send {
         answer_tag: u8,
     ) -> impl Future<Output = Result<Incoming, Error>> + Send;
 
-    /// The local clock against the relay's, as of the last CONNECT_ACK; `None` before one.
+    /// The offset between the local clock and the relay's, as of the last CONNECT_ACK; `None` before the first.
     fn clock(&self) -> Option<ClockSkew>;
 }
 
@@ -148,13 +151,14 @@ pub struct Connection {
     /// The granted features, if the transport is QUIC.
     quic: Option<Features>,
     info: Option<SessionInfo>,
-    /// Frames that came while an answer was awaited.
+    /// Frames that arrived while a method waited for another frame. [`Connection::recv`] returns them first.
     inbox: VecDeque<Incoming>,
     /// The total length of the frames in `inbox`.
     inbox_bytes: usize,
     /// The length of the latest message sent.
     sent_bytes: usize,
-    /// What a call has sent and the relay has not confirmed. `None` until the call's first MEDIA frame.
+    /// Tracks the MEDIA frames that may still be on their way to the relay, so that audio can be dropped when the
+    /// uplink is too slow. `None` until the first MEDIA frame is sent.
     uplink: Option<Box<Uplink>>,
 }
 
@@ -344,7 +348,8 @@ impl Connection {
         Ok(is_sent)
     }
 
-    /// Moves what has arrived to the inbox while a ping is unanswered, since a speaker need not be receiving.
+    /// While one of a call's pings is unanswered, reads the frames that have already arrived and moves them to the
+    /// inbox. This finds the ping's answer even if the caller only sends audio and never calls `recv`.
     fn read_arrived(&mut self) -> Result<(), Error> {
         while self
             .uplink
@@ -358,7 +363,8 @@ impl Connection {
             self.inbox_bytes += incoming.0.len();
             self.inbox.push_back(incoming);
 
-            // A caller that never receives must be able to go on speaking.
+            // The oldest frames are dropped, so that a caller that never calls `recv` can go on sending without
+            // overflowing the inbox.
             while (self.inbox.len() > INBOX_FRAMES_MAX / 2 || self.inbox_bytes > INBOX_BYTES_MAX / 2)
                 && let Some(oldest) = self.inbox.pop_front()
             {
@@ -474,7 +480,8 @@ impl Connection {
         }
     }
 
-    /// Sends SUB and returns the group's head. The replay and live frames follow through [`Connection::recv`].
+    /// Sends SUB and returns the highest sequence number in the group's log. The stored frames from `from_seq` on, and
+    /// then new ones, follow through [`Connection::recv`].
     ///
     /// # Errors
     /// [`Error::Refused`]; connection failures.

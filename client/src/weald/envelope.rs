@@ -30,7 +30,7 @@ impl SealedEnvelope {
         Self::build(group, true, epoch, ct.into())
     }
 
-    /// An unencrypted envelope; a relay with the floor `mls` refuses it (`denied/plaintext_refused`).
+    /// An unencrypted envelope. A relay with `WEALD_RELAY_MIN_ENC=mls` refuses it with `denied/plaintext_refused`.
     ///
     /// # Errors
     /// [`Error::Invalid`] for an empty or too long content.
@@ -116,13 +116,14 @@ impl SealedEnvelope {
         self.hash
     }
 
-    /// The relay's cursor; 0 while unknown. It does not order events, and gaps are normal.
+    /// The sequence number (cursor) that the relay gave the envelope in its group's log; 0 while unknown. It does not
+    /// say in which order events were written, and gaps between the numbers are normal.
     pub fn seq(&self) -> u64 {
         self.seq
     }
 
-    /// The relay's receipt time in milliseconds since the Unix epoch; 0 when unknown, as for an own envelope that was
-    /// acknowledged but never pushed back.
+    /// The time at which the relay received the envelope, in milliseconds since the Unix epoch. It is 0 when unknown,
+    /// as for an envelope that this client sent, since the acknowledgement does not carry the time.
     pub fn ts_ms(&self) -> u64 {
         self.ts_ms
     }
@@ -132,7 +133,7 @@ impl SealedEnvelope {
         &self.ct
     }
 
-    /// The same envelope under the cursor the relay gave it.
+    /// Returns the envelope with `seq` as its sequence number, which the relay assigns.
     pub fn with_seq(mut self, seq: u64) -> Self {
         self.seq = seq;
         self

@@ -23,7 +23,8 @@ pub enum Event {
         /// The message, opaque.
         message: Bytes,
     },
-    /// An envelope not held before; it is in the store already. Cursors may have gaps and may come out of order.
+    /// An envelope that the client's store did not have before. It has been stored by the time of this event. The
+    /// sequence numbers of successive envelopes may have gaps and may be out of order.
     Envelope(SealedEnvelope),
     /// A LIVE frame. It is not stored and may be lost.
     Live {
@@ -53,7 +54,8 @@ pub enum Event {
 }
 
 impl Event {
-    /// What the event costs in the queue, as the relay counts: 256 + payload.
+    /// How many bytes the event counts for against the queue's limit: its payload plus 256, as in the relay's own
+    /// queues.
     fn cost(&self) -> usize {
         256 + match self {
             Event::Handshake { message, .. } => message.len(),
@@ -129,7 +131,8 @@ impl EventQueue {
         self.lock().is_full()
     }
 
-    /// Whether a whole replay or reconciliation round fits.
+    /// Whether the queue is at most half full, so that all the envelopes of one replay or one reconciliation round
+    /// would fit.
     pub(crate) fn is_roomy(&self) -> bool {
         let inner = self.lock();
         inner.events.len() <= QUEUE_EVENTS_MAX / 2 && inner.cost <= QUEUE_BYTES_MAX / 2

@@ -12,8 +12,8 @@ use crate::weald::access::{self, SetDraft, Workspace};
 use crate::weald::connection::{Connection, Exchange, Hello};
 use crate::weald::joining::{InviteLink, Reservation, genesis_fingerprint, invite_record};
 
-/// The parameters for founding a workspace. Founding uses one connection and must finish within ten minutes of the
-/// reservation.
+/// The parameters for founding a workspace. Founding uses one connection, and must finish within ten minutes after it
+/// has reserved the bootstrap invite.
 #[derive(Debug)]
 pub struct Founding {
     dialer: Dialer,
@@ -38,8 +38,8 @@ impl Founding {
         self
     }
 
-    /// The genesis fingerprint that the operator gave the founder. Founding fails if another key signed the relay's
-    /// invite.
+    /// Sets the fingerprint of the relay's genesis key, which signs the bootstrap invite. The founder gets it from the
+    /// operator. Founding fails if another key signed the invite.
     #[must_use]
     pub fn expect_fingerprint(mut self, fingerprint: Hash) -> Self {
         self.fingerprint = Some(fingerprint);
@@ -60,16 +60,20 @@ impl Founding {
         self
     }
 
-    /// External keys, `threshold` of which can confirm a recovery.
+    /// Sets the recovery quorum: keys outside the workspace, any `threshold` of which can confirm that a recovery is
+    /// genuine.
     #[must_use]
     pub fn quorum(mut self, threshold: u8, keys: Vec<PublicKey>) -> Self {
         self.genesis.quorum = Some((threshold, keys));
         self
     }
 
-    /// Reserves the one seat, authenticates, asks for the salt and publishes the genesis set: `founder` is its sole
-    /// authorizer, `recovery` (of the phrase the founder writes down) its recovery key. A failed attempt may be repeated
-    /// with the same keys within the ten minutes; the relay's genesis key is gone after the first success.
+    /// Reserves the single use of the bootstrap invite, authenticates, asks for the salt, and publishes the workspace's
+    /// first access set. `founder` is the set's only authorizer, and `recovery` its recovery key, which comes from the
+    /// phrase that the founder writes down.
+    ///
+    /// A failed attempt may be repeated with the same keys within ten minutes of the reservation. After the first
+    /// success, the relay no longer has the genesis key that signed the invite.
     ///
     /// # Errors
     /// [`Error::Refused`] with `quota/seats_exhausted` when link and code are not (or no longer) valid;
@@ -102,7 +106,8 @@ impl Founding {
         }
 
         let workspace = self.genesis.found(&mut connection, founder, recovery).await?;
-        // The founding session stays limited, so the caller connects anew.
+        // The founder has to connect again before it can use the workspace (docs/protocol/invites.md), so this
+        // connection is closed.
         connection.close().await;
         Ok(workspace)
     }

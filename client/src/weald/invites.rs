@@ -27,18 +27,19 @@ mod kind {
     pub(super) const REVOKE: u8 = 3;
 }
 
-/// An invite to be issued. Scopes are the groups of the bundles; they have to contain the workspace's root.
+/// An invite to be issued. It admits to the groups that it has bundles for, which must include the workspace's root
+/// group.
 #[derive(Clone, Debug)]
 pub struct InviteDraft {
     /// The workspace's root group.
     pub root: GroupId,
-    /// Seats, 1 to 64.
+    /// How many devices may redeem the invite, 1 to 64.
     pub seats: u8,
     /// Lifetime in milliseconds; seven days is usual.
     pub life_ms: u64,
     /// Capabilities, at most 64, such as `chat.read`.
     pub capabilities: Vec<String>,
-    /// X25519 public key of the link's secret, to which the bundles are sealed.
+    /// The X25519 public key that is derived from the secret in the invite's link. The bundles are encrypted to it.
     pub update_pub: [u8; 32],
     /// One sealed bundle per group, at most 256.
     pub bundles: Vec<SealedBundle>,
@@ -49,7 +50,7 @@ pub struct InviteDraft {
 pub struct IssuedInvite {
     /// The invite's token, which goes into the link.
     pub token: Token,
-    /// Twelve symbols in three groups, for the invited person.
+    /// The one-time code for the invited person: twelve symbols, in three blocks of four.
     pub code: String,
     /// Expiry in milliseconds since the Unix epoch.
     pub expires_ms: u64,
@@ -64,9 +65,9 @@ pub struct InviteSummary {
     pub issued_at_ms: u64,
     /// Expiry in milliseconds since the Unix epoch.
     pub expires_ms: u64,
-    /// Seats left.
+    /// How many more devices may redeem the invite.
     pub remaining: u8,
-    /// Total number of seats.
+    /// How many devices may redeem the invite in total.
     pub seats: u8,
     /// The number of groups that the invite admits to.
     pub scope_count: u64,
@@ -150,7 +151,8 @@ pub async fn list_invites(exchange: &mut impl Exchange) -> Result<Vec<InviteSumm
     })
 }
 
-/// Revokes an invite and everyone admitted by it only provisionally. The answer is the same for a token that is unknown.
+/// Revokes an invite. Devices that joined with it and are not yet in the access set lose their access. The answer is
+/// the same if the token is unknown.
 ///
 /// # Errors
 /// As [`list_invites`].
@@ -174,8 +176,9 @@ pub async fn refresh_bundle(
     offer_bundle(exchange, token, bundle).await.map(drop)
 }
 
-/// Sends a newer bundle for one of a live invite's groups, after a commit made the issued one stale, and returns whether
-/// the relay accepted it. Joiners are offered the three newest and the issued one. Only authorizers may do this.
+/// Sends a newer bundle (the encrypted material for joining a group) for one of a live invite's groups, and returns
+/// whether the relay accepted it. This is needed after an MLS commit has made the invite's original bundle stale.
+/// Joiners are offered the three newest bundles and the original one. Only authorizers may do this.
 ///
 /// # Errors
 /// [`Error::Invalid`] for a bundle of 0 or more than 262 144 bytes; [`Error::Refused`]; connection failures.

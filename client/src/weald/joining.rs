@@ -50,7 +50,7 @@ impl FromStr for InviteLink {
     }
 }
 
-// Hides the token: it cannot redeem the invite alone, but must stay out of logs.
+// `Debug` hides the token. The token alone cannot redeem the invite, but it must still stay out of logs.
 impl fmt::Debug for InviteLink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "InviteLink({:?})", self.host)
@@ -90,19 +90,20 @@ pub async fn invite_record(exchange: &mut impl Exchange, token: Token) -> Result
     Ok(Some(record))
 }
 
-/// What a relay prints as its genesis key: `H("weald genesis v1", public key)`.
+/// The fingerprint of the key that signs a relay's bootstrap invite, as the relay prints it: `H("weald genesis v1",
+/// public key)`.
 pub fn genesis_fingerprint(issuer: &PublicKey) -> Hash {
     Hash::of(&[b"weald genesis v1", &issuer.0])
 }
 
-/// A reserved seat: held for ten minutes, or until the invite expires if that is sooner. The device is admitted
-/// provisionally meanwhile.
+/// One use of an invite (a seat), reserved for a device for ten minutes, or until the invite expires if that is sooner.
+/// Meanwhile the relay admits the device although it is not in the access set.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Reservation {
     token: Token,
     nonce: Nonce,
     device: PublicKey,
-    /// When the seat lapses, milliseconds since the Unix epoch by the relay's clock.
+    /// When the reservation expires, in milliseconds since the Unix epoch by the relay's clock.
     pub expires_at_ms: u64,
 }
 
@@ -113,7 +114,8 @@ impl fmt::Debug for Reservation {
 }
 
 impl Reservation {
-    /// Reserves a seat for `device` with the one-time code in any spelling. Legal before CONNECT and after AUTH.
+    /// Reserves one use of the invite for `device`. The one-time `code` may be in any spelling that [`pasted::code`]
+    /// accepts. The request is allowed both before CONNECT and after authentication.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the text is not a valid code. [`Error::Refused`] with `quota/seats_exhausted`, which the
@@ -187,8 +189,9 @@ impl Reservation {
         }
     }
 
-    /// Confirms that a group was joined. After the last of the invite's groups the seat is taken and the device
-    /// stays admitted until the invite expires; an authorizer's next set makes it durable. May be repeated.
+    /// Confirms that the device has joined one of the invite's groups. After the last of them, the reserved use of the
+    /// invite is spent and the device stays admitted until the invite expires. To stay longer, the device must be added
+    /// to the access set by an authorizer. The call may be repeated.
     ///
     /// # Errors
     /// [`Error::Refused`]; [`Error::Protocol`] for a receipt that is not this commit's.

@@ -75,18 +75,19 @@ pub async fn fetch_key_packages(
     }
 }
 
-/// The outcome of storing a wrap.
+/// The outcome of storing a wrap, which is a group secret that is encrypted to a recovery key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WrapStored {
     /// The wrap is now current. The one it replaced is kept for 30 days.
     Now,
-    /// The tag already holds this epoch or a later one; the value is the stored epoch if the relay named it. Repeating a
-    /// wrap whose acknowledgement was lost also gives this result.
+    /// The relay already has a wrap of this epoch or a later one under the same tag. The value is the stored epoch, if
+    /// the relay named it. Repeating a wrap whose acknowledgement was lost also gives this result.
     NotNewer(Option<u64>),
 }
 
-/// Stores a group secret sealed for recovery under its tag. No frame reads it back: devices recover from the copies
-/// in the group's log, [`crate::weald::payload::RecoveryWrap`].
+/// Stores a wrap, which is a group secret that is encrypted to a recovery key, under the wrap's tag. The protocol has
+/// no request that reads it back. Devices recover from the copies in the group's log,
+/// [`crate::weald::payload::RecoveryWrap`].
 ///
 /// # Errors
 /// [`Error::Invalid`] for a ciphertext of 0 or more than 262 144 bytes; [`Error::Refused`]; connection failures.

@@ -1,13 +1,13 @@
 //! The content of an envelope after MLS decryption: sign-then-encrypt payloads, each author's chain of them, and
 //! detection of a relay that shows members different histories. Relays see none of this.
 //!
-//! Pure: no MLS, no clock, no I/O.
+//! This module does no MLS operations and no I/O, and reads no clock.
 //!
 //! | Module | Story |
 //! | --- | --- |
 //! | here | [`Payload`], its header, its signature |
-//! | [`chain`] | one chain per author and group: dense, linked, or evidence |
-//! | [`attest`] | comparing notes, and noticing silence |
+//! | [`chain`] | each author's hash chain of payloads in a group, which reveals gaps and forks |
+//! | [`attest`] | comparing the chains that members have seen, and noticing withheld attestations |
 //! | [`Kind`], [`Certificate`], [`Body`] | what a payload is, who may author it, the bodies with a known shape |
 //!
 //! ```
@@ -89,7 +89,7 @@ pub enum Rejected {
     /// The author did not sign it.
     #[error("not signed by its author")]
     Signature,
-    /// The certificate's subject is not the author, or is the issuer itself.
+    /// The certificate was issued to another key than the payload's author, or its issuer issued it to itself.
     #[error("the certificate is not the author's")]
     CertificateOfAnother,
     /// Sent outside the certificate's validity period.
@@ -157,11 +157,12 @@ pub struct Payload {
     pub kind: Kind,
     /// The signer.
     pub author: PublicKey,
-    /// Present when the author is an agent.
+    /// The delegation certificate. It is present when the author is an agent, a key that a device has allowed to write
+    /// in its name.
     pub cert: Option<Certificate>,
     /// The author's counter in this group, from 0, without gaps.
     pub ctr: u64,
-    /// Content address of the author's previous envelope in this group; zero at 0.
+    /// The content address of the author's previous envelope in this group. It is all zeros if `ctr` is 0.
     pub prev_self: Hash,
     /// Milliseconds since the Unix epoch by the author's clock.
     pub sent_at_ms: u64,

@@ -1,4 +1,5 @@
-//! The client's side of a reconciliation, without sockets (docs/protocol/recon.md).
+//! The client's side of a reconciliation, without I/O (docs/protocol/recon.md). In a reconciliation, the client and the
+//! relay exchange RECON frames to find the envelopes of a group that either of them lacks.
 
 use std::collections::HashSet;
 
@@ -16,7 +17,7 @@ pub struct Reconciled {
     pub received: u64,
     /// Envelopes sent because the relay lacked them.
     pub sent: u64,
-    /// Whether the rounds ran out and the log was read through with SUB instead.
+    /// Whether the reconciliation reached its limit of rounds, so that the client read the whole log with SUB instead.
     pub fell_back: bool,
 }
 
@@ -36,14 +37,15 @@ pub enum Next {
 /// One reconciliation of one group.
 #[derive(Debug, Default)]
 pub struct Reconciler {
-    /// Cursors below this are skipped.
+    /// Envelopes with a sequence number below this are left out of the reconciliation.
     floor: u64,
     rounds: u32,
     /// The number of envelopes received that were not held before. The caller counts them.
     pub received: u64,
     /// The number of envelopes sent because the relay lacked them. The caller counts them.
     pub sent: u64,
-    /// Everything offered once; never offered again in this reconciliation, acknowledged or not.
+    /// The envelopes that have been offered to the relay. None is offered twice in one reconciliation, whether or not
+    /// the relay acknowledged it.
     offered: HashSet<Hash>,
     /// The relay's last answer and our reply to it.
     previous: Option<(Vec<Range>, Vec<Range>)>,
@@ -60,7 +62,8 @@ impl Reconciler {
         }
     }
 
-    /// Returns the first payload. `items` are those held, in ascending order.
+    /// Returns the payload of the first RECON frame. `items` lists the envelopes that the client's store holds, in
+    /// ascending order.
     pub fn open(&mut self, items: &[Item]) -> Vec<u8> {
         self.rounds = 1;
         let mut ranges = Vec::new();
@@ -70,14 +73,16 @@ impl Reconciler {
                 mode: Mode::Skip,
             });
         }
-        // If the floor is above every cursor, the skipped range is the only one.
+        // A `floor` of `OPEN_END` excludes every envelope, so the skipped range then covers everything and no other
+        // follows.
         if self.floor < OPEN_END {
             ranges.extend(recon::opening(self.above_floor(items)));
         }
         encode(&ranges)
     }
 
-    /// Processes the relay's answer. The pushes of the same round must be stored first.
+    /// Processes the relay's RECON answer. The envelopes that the relay pushed before that answer must already be
+    /// stored and included in `items`.
     pub fn answered(&mut self, items: &[Item], ranges: Vec<Range>) -> Next {
         let step = recon::client_step(self.above_floor(items), &ranges);
         let mut offers = Vec::new();
@@ -95,21 +100,23 @@ impl Reconciler {
         }
     }
 
-    /// Continues once every envelope of [`Next::Offer`] is acknowledged, refused or gone. `items` has the new cursors.
+    /// Continues once every envelope of [`Next::Offer`] has been acknowledged, refused, or found missing from the
+    /// store. `items` must have the sequence numbers that the acknowledgements gave.
     pub fn offered(&mut self, items: &[Item]) -> Next {
         let step = recon::client_step(self.above_floor(items), &self.pending);
         self.conclude(step)
     }
 
-    /// Decides whether another round follows the pending answer.
+    /// Decides whether another round follows the relay's latest answer, which is in `self.pending`.
     fn conclude(&mut self, step: recon::Step) -> Next {
         let answer = std::mem::take(&mut self.pending);
         let Some(ranges) = step.ranges else {
             return Next::Done;
         };
 
-        // Stop when nothing is wanted or left to send and both sides repeat themselves, as a deployed relay does for
-        // items below its window. A fingerprint that still differs does not qualify: items are missing there.
+        // Stop when nothing is wanted or left to send, and both sides have only repeated the previous round. Some
+        // deployed relays repeat themselves in this way for items older than the range that they reconcile. If the answer still
+        // has a fingerprint, that range differs and items are missing there, so the rounds go on.
         let settled = answer
             .iter()
             .all(|range| !matches!(range.mode, Mode::Fingerprint(_)));

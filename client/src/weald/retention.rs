@@ -13,7 +13,8 @@ use crate::weald::connection::{Exchange, Incoming, encode};
 const BLOB: u8 = 13;
 const DROP: u8 = 19;
 
-/// Fetches the position of a group's retention chain, which the next manifest must continue.
+/// Fetches how far a group's hash chain of retention records has come. The next manifest must continue from that
+/// position.
 ///
 /// # Errors
 /// [`Error::Refused`]; connection failures.
@@ -28,8 +29,9 @@ pub async fn position(exchange: &mut impl Exchange, group: GroupId) -> Result<Po
 /// Publishes a control record, which names the group's retention key from now on. Repeating it is harmless.
 ///
 /// # Errors
-/// [`Error::Refused`] with `reject/malformed_header` for one that does not continue the chain; a different control for an
-/// epoch that has one freezes the group until [`resolve`]. Connection failures.
+/// [`Error::Refused`] with `reject/malformed_header` if the record does not continue the group's chain of retention
+/// records; connection failures. Publishing a second, different control record for one epoch freezes the group, so that
+/// it refuses new envelopes until [`resolve`] is called.
 pub async fn publish_control(exchange: &mut impl Exchange, control: &Control) -> Result<(), Error> {
     let digest = control.digest();
     acknowledged(exchange, &Request::Control(control.clone()), digest).await
@@ -38,13 +40,15 @@ pub async fn publish_control(exchange: &mut impl Exchange, control: &Control) ->
 /// Publishes the list of objects that the group still needs. The others may be deleted.
 ///
 /// # Errors
-/// [`Error::Refused`] with `reject/malformed_header` for one that is not the next; connection failures.
+/// [`Error::Refused`] with `reject/malformed_header` if the manifest does not continue from the group's [`position`];
+/// connection failures.
 pub async fn publish_manifest(exchange: &mut impl Exchange, manifest: &Manifest) -> Result<(), Error> {
     let digest = manifest.digest();
     acknowledged(exchange, &Request::Manifest(manifest.clone()), digest).await
 }
 
-/// Publishes a policy with its authorizers' signatures.
+/// Publishes a retention policy, which says for how many days media and text are kept, with its authorizers'
+/// signatures.
 ///
 /// # Errors
 /// [`Error::Refused`] with `denied/writer_not_in_access_set` when too few authorizers signed it, or a sole authorizer's
@@ -66,7 +70,7 @@ pub async fn publish_destruction(
     acknowledged(exchange, &Request::Destruction(destruction.clone()), digest).await
 }
 
-/// Ends a freeze by naming the genuine one of two controls that collided.
+/// Unfreezes a group that has two conflicting control records for one epoch, by naming the genuine one.
 ///
 /// # Errors
 /// [`Error::Refused`]; connection failures.
@@ -78,11 +82,11 @@ pub async fn resolve(exchange: &mut impl Exchange, resolution: &Resolution) -> R
     }
 }
 
-/// Asks the relay to delete a group's envelopes below a checkpoint. A negative verdict is returned as `Ok` and means that
-/// nothing changed. Repeating the request deletes nothing further.
+/// Asks the relay to delete a group's envelopes below a checkpoint. If the relay's response declines to do so, that
+/// response is returned as `Ok` and nothing has changed. Repeating the request deletes nothing further.
 ///
 /// # Errors
-/// [`Error::Refused`] for a group that is not the session's; connection failures.
+/// [`Error::Refused`] for a group outside the session's workspace; connection failures.
 pub async fn drop_before(
     exchange: &mut impl Exchange,
     instruction: &drop::Request,

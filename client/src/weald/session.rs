@@ -3,14 +3,17 @@
 //!
 //! | File | Story |
 //! | --- | --- |
-//! | `ledger` | which answers are due, and whom an ERROR belongs to |
-//! | `outbox` | reliable writes: window, resend, patience |
+//! | `ledger` | which requests await an answer, and which of them an ERROR refuses |
+//! | `outbox` | reliable writes: how many are in flight, resending, backoff |
 //! | `group` | one group's subscription, replay and reconciliation |
 //! | `receive` | what each received frame does |
 //!
-//! With QUIC group streams, a group's replay and RECON answers are not ordered with other answers. Each RECON is then
-//! sent between two fences, so that an ERROR between their answers can only be its own, and each replay is followed by a
-//! reconciliation, whose answer comes behind it on the group's stream.
+//! The relay always answers a WAKE query, and answers in order. The session uses such queries as markers: a *barrier*
+//! follows a SUB and shows where its replay ends, and a *fence* shows which request an ERROR has refused.
+//!
+//! When each group has its own QUIC stream, a group's replay and RECON answers are not ordered with other answers. Each
+//! RECON is then sent between two fences, so that an ERROR between their answers can only refer to the RECON. Each
+//! replay is also followed by a reconciliation, whose answer comes behind the replay on the group's stream.
 
 mod group;
 mod ledger;
@@ -41,13 +44,15 @@ use ledger::{Due, Ledger};
 pub(crate) use outbox::Done;
 use outbox::{Content, Outbox};
 
-/// The first version with WAKE, whose query is always answered and serves as a barrier.
+/// The first protocol version that has WAKE. A WAKE query is always answered, and in order, so the client can use it as
+/// a barrier that shows when the relay has processed all earlier frames.
 const BARRIER_VERSION: u16 = 4;
 
 /// Why the connection must be closed.
 #[derive(Debug)]
 pub(crate) enum Leave {
-    /// A group has to be named in CONNECT: connect again at once.
+    /// The relay does not know a group that is in use. Listing the group in CONNECT creates it, so the client
+    /// reconnects at once.
     NameGroups,
     /// The relay broke the protocol, or the store failed.
     Error(Error),
@@ -81,13 +86,13 @@ pub(crate) struct Session {
     ledger: Ledger,
     groups: HashMap<GroupId, Group>,
     requests: VecDeque<Request>,
-    /// Payloads of running reconciliations: sent before anything else.
+    /// The payloads of RECON frames that are ready to be sent. They go before all other requests.
     rounds: VecDeque<(GroupId, Vec<u8>)>,
     /// The LIVE frames that are not sent yet.
     beats: VecDeque<Bytes>,
-    /// Whether a fence has to be sent, to find out which frame an ERROR has refused.
+    /// Whether to send a fence: a WAKE query whose answer shows which earlier frame an ambiguous ERROR has refused.
     fence_wanted: bool,
-    /// Whether the current connection has QUIC group streams.
+    /// Whether the current connection is QUIC, with a separate stream for each subscribed group.
     pub(crate) group_streams: bool,
     /// The groups that are named in every CONNECT.
     base: Vec<GroupId>,
@@ -100,7 +105,7 @@ pub(crate) struct Session {
     live_pause: Option<LivePause>,
     /// The retry interval that the relay last sent.
     retry_after_s: Option<u32>,
-    /// Wakes the driver when a reader made room.
+    /// Wakes the client's task when a subscription's reader has made room in its queue.
     drained: Arc<Notify>,
 }
 
@@ -208,7 +213,8 @@ impl Session {
 
     // -- connections
 
-    /// The groups that the next CONNECT is to name. They count as named from now on.
+    /// Returns the groups that the next CONNECT is to list, and records them in `named`. These are the configured
+    /// groups, and those that the relay did not know.
     pub(crate) fn connect_groups(&mut self) -> Vec<GroupId> {
         let fresh: Vec<_> = self
             .fresh
@@ -267,7 +273,7 @@ impl Session {
         self.groups.clear();
     }
 
-    /// Whether an answer is due.
+    /// Whether a request has been sent that the relay has yet to answer.
     pub(crate) fn awaits_answer(&self) -> bool {
         self.ledger.awaits_answer()
     }
@@ -291,12 +297,14 @@ impl Session {
 
     // -- sending
 
-    /// The next message to send, if any. Fences and reconciliation rounds go first, then what the groups want, then
-    /// requests, LIVE frames and writes.
+    /// The next message to send, if any. RECON frames and fences (WAKE queries that show which request an ERROR
+    /// refuses) go first. Then come each group's SUB or new reconciliation, other requests, LIVE frames, and finally
+    /// writes.
     pub(crate) fn poll_transmit(&mut self, now: Instant) -> Option<Bytes> {
         let barriers = self.version? >= BARRIER_VERSION;
 
-        // With group streams, each RECON goes between two fences, so that an ERROR between their answers is its own.
+        // On a group's own stream, a RECON's answer is not ordered with ERROR frames. So each RECON goes between two
+        // WAKE queries (fences), and an ERROR between their answers must refer to it.
         let needs_fence = self.group_streams && self.ledger.needs_fence(!self.rounds.is_empty());
         if needs_fence || (self.rounds.is_empty() && std::mem::take(&mut self.fence_wanted)) {
             self.ledger.push(Due::Fence);
@@ -327,14 +335,15 @@ impl Session {
                     return Some(encode(&Frame::Wake(Wake::Query)));
                 }
                 Some(Want::Recon { payload }) => {
-                    // The round leaves through the queue above, which sends a fence first if one is needed.
+                    // The payload is sent by way of `self.rounds` above, so that a fence precedes it if one is needed.
                     self.rounds.push_back((id, payload));
                     return self.poll_transmit(now);
                 }
                 None => {}
             }
 
-            // The envelopes that a reconciliation offers enter the outbox only as fast as its window allows.
+            // Envelopes that the relay lacks are added to the outbox only while it holds less than a full window of
+            // writes. The rest wait in the group.
             while self.outbox.has_window() {
                 let Some(envelope) = group.next_offer(&*self.store) else {
                     break;

@@ -1,4 +1,4 @@
-//! What the client holds per group: the [`Store`] it keeps up to date, and one in memory.
+//! The [`Store`] trait, in which the client keeps what it has received in each group, and an in-memory implementation.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,7 +14,8 @@ pub type StoreError = Arc<dyn std::error::Error + Send + Sync>;
 /// A client's durable state. It is called on the client's task, so it must not block for long, and it is shared, so it
 /// must do its own locking. An envelope is stored before its event is delivered, and is never delivered again.
 pub trait Store: Send + Sync {
-    /// Everything held in the group that has a relay cursor, ascending: what is reconciled.
+    /// Lists the group's stored envelopes that have a cursor (a sequence number from the relay), in ascending order.
+    /// Reconciliation compares this list with the relay's.
     fn items(&self, group: GroupId) -> Vec<Item>;
 
     /// The highest cursor held; 0 when nothing is. A fresh subscription starts here.
@@ -22,7 +23,7 @@ pub trait Store: Send + Sync {
         self.items(group).last().map_or(0, recon::item_seq)
     }
 
-    /// The cursor this envelope is held under.
+    /// The cursor (the relay's sequence number) of the stored envelope with this hash; `None` if the store lacks it.
     fn seq_of(&self, group: GroupId, hash: &Hash) -> Option<u64>;
 
     /// Whether this envelope is held.
@@ -30,7 +31,7 @@ pub trait Store: Send + Sync {
         self.seq_of(group, hash).is_some()
     }
 
-    /// The envelope itself, if its bytes are still kept: it is sent when the relay lacks it.
+    /// The envelope with this hash, if the store still has its bytes. Reconciliation sends it to a relay that lacks it.
     fn envelope(&self, group: GroupId, hash: &Hash) -> Option<SealedEnvelope>;
 
     /// Keeps an envelope under its `seq`; one already held under another `seq` is renumbered.
@@ -78,7 +79,7 @@ impl MemoryStore {
         self.len(group) == 0
     }
 
-    // A panic while the lock was held can't have left a half-made change: every change is one call.
+    // A poisoned lock is used anyway: every change is a single call, so a panic cannot have left one half made.
     fn lock(&self) -> MutexGuard<'_, HashMap<GroupId, HeldGroup>> {
         self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }

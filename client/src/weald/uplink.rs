@@ -1,4 +1,4 @@
-//! What a call has sent and the relay has not confirmed (docs/reference/media.md).
+//! Flow control for the audio that a call sends to the relay (docs/reference/media.md).
 
 use std::time::Instant;
 
@@ -7,8 +7,8 @@ use drover_wire::weald::frame::{Frame, Wake};
 
 use crate::weald::connection::Incoming;
 
-/// Tracks the media that a call has sent and the relay has not confirmed. Its pings are WAKE queries, which every transport
-/// carries.
+/// Tracks the media that a call has sent and that may still be on its way to the relay. The answer to a ping confirms
+/// that everything before the ping has arrived. WAKE queries serve as the pings, because every transport carries them.
 pub(crate) struct Uplink {
     pub(crate) unconfirmed: Unconfirmed,
     began: Instant,
@@ -26,7 +26,8 @@ impl Uplink {
         self.began.elapsed().as_millis() as u64
     }
 
-    /// Returns whether the frame answers one of the pings. Answers come in order, so a later query still gets its own.
+    /// Returns whether the frame answers one of the pings, and records the answer if so. Answers come in order, so a
+    /// WAKE query that the caller sent after the pings still gets its own answer.
     pub(crate) fn take_answer(&mut self, incoming: &Incoming) -> bool {
         let is_answer = self.unconfirmed.awaits_answer()
             && matches!(incoming.frame(), Ok(Frame::Wake(Wake::Capability { .. })));

@@ -50,7 +50,8 @@ impl BitOr for WakeFor {
 pub struct WakeService {
     /// Whether push is enabled. It is off by default.
     pub enabled: bool,
-    /// The ringer's address: https, or http on this machine; empty when off.
+    /// The URL of the push gateway at which a device gets its handle. It is https, or http on loopback, and is empty
+    /// when push is off.
     pub register_url: String,
 }
 
@@ -72,8 +73,9 @@ pub async fn wake_service(exchange: &mut impl Exchange) -> Result<WakeService, E
     }
 }
 
-/// Registers this device until `expires_at_ms` (milliseconds since the Unix epoch, at most 30 days ahead), replacing what
-/// it registered before in this workspace. At most five in an hour.
+/// Registers this device for push notifications until `expires_at_ms` (milliseconds since the Unix epoch, at most 30
+/// days ahead). This replaces its earlier registration in this workspace. The relay allows at most five registrations
+/// in an hour.
 ///
 /// # Errors
 /// [`Error::Refused`] with `denied/push_not_configured`, `limit/push_registration_rate`, or

@@ -1,4 +1,4 @@
-//! Requests to a signed URL, one connection each.
+//! HTTP requests to the signed upload or download URL of a media object. Each request uses a new connection.
 
 use super::{NOT_THE_STORE, ServerText, Transfer, file_error};
 use crate::error::Error;
@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// A connection that moves nothing for this long is broken.
+/// A connection that transfers no data for this long counts as broken.
 const STALL: Duration = Duration::from_secs(90);
 const CHUNK_BYTES: usize = 256 << 10;
 const BAD_URL: Error = Error::Protocol("unusable object URL");
@@ -39,7 +39,8 @@ impl Target {
         let uri: Uri = url.parse().map_err(|_| BAD_URL)?;
         let host = uri.authority().ok_or(BAD_URL)?.to_string();
 
-        // The endpoint is only used to connect, and its URL type knows only WebSocket's names for these schemes.
+        // `Endpoint` accepts no `http` or `https` URL. It is used here only to connect, so the matching WebSocket
+        // scheme serves as well.
         let scheme = match uri.scheme_str() {
             Some("http") => "ws",
             Some("https") => "wss",
@@ -56,8 +57,9 @@ impl Target {
         })
     }
 
-    /// How many bytes of this upload the server has. Only Drover's own URLs, which carry `len`, are asked: another
-    /// server might store the empty request as the object. A small upload is not worth the round trip.
+    /// Asks, with an empty PUT, how many bytes of this upload the server already has. Only Drover's own URLs, which
+    /// carry a `len` parameter, are asked, because another server might store the empty body as the object. For other
+    /// URLs the result is 0, as it is for a small upload, which is not worth the round trip.
     pub(super) async fn received(&self, length: u64) -> Result<u64, Error> {
         if length <= CHUNK_BYTES as u64 || !self.path.contains(&format!("&len={length}&")) {
             return Ok(0);
@@ -117,7 +119,8 @@ impl Target {
 
         let reply = self.send(request, StreamBody::new(frames), &moved).await?;
         match reply.status() {
-            // A store answers a successful upload without a body.
+            // An object store answers a successful upload without a body, so a success that has one came from something
+            // else, such as a proxy.
             200..300 if reply.is_page() || reply.length() > 0 => Err(self.refusal(reply).await),
             200..300 => Ok(reply.has_tag()),
             _ => Err(self.refusal(reply).await),
@@ -160,7 +163,8 @@ impl Target {
         }
     }
 
-    /// Sends a request on a new connection, and waits for the response as long as `moved` keeps being notified.
+    /// Sends a request on a new connection and waits for the response. The caller notifies `moved` whenever the upload
+    /// advances, and the wait times out after `STALL` without a notification.
     async fn send<B>(&self, request: Builder, body: B, moved: &Notify) -> Result<Reply, Error>
     where
         B: Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static,
@@ -213,7 +217,8 @@ impl Reply {
             .is_some_and(|kind| kind.starts_with("text/html"))
     }
 
-    /// Whether a 200 to a download from offset `from` cannot be the object.
+    /// Whether this 200 response to a download from offset `from` cannot be the object. That is so if it has no entity
+    /// tag, and is a web page or shorter than the `from` bytes that are already downloaded.
     pub(super) fn is_foreign(&self, from: u64) -> bool {
         let is_too_short = self
             .response

@@ -151,7 +151,7 @@ impl Driver {
 
         let retry_after_s = self.session.disconnected();
         match (retry_after_s, exit) {
-            // The relay sent a retry interval before it closed.
+            // The relay said how long to wait before it closed the connection, so that wait replaces the usual backoff.
             (Some(seconds), Exit::Error(error)) if error.is_transient() => {
                 self.status.send_replace(Status::Waiting(error));
                 let wait = self.backoff.next(Some(seconds));
@@ -313,10 +313,10 @@ struct Watchdog {
     heard: Instant,
     /// When the ping was sent, if nothing has arrived since.
     pinged: Option<Instant>,
-    /// Since when an answer has been outstanding without interruption.
+    /// When the client began to wait for answers; `None` while no request is unanswered.
     due: Option<Instant>,
-    /// The upload time of the largest message sent while an answer has been outstanding. It extends every deadline, since
-    /// a ping queues behind that message too.
+    /// The estimated upload time of the largest message sent since the client began to wait for answers. It extends the
+    /// timeouts for answers and for the pong, since a ping also queues behind that message.
     upload: Duration,
 }
 
@@ -356,7 +356,8 @@ impl Watchdog {
             return Ok(false);
         }
 
-        // A connection that is busy sending is never pinged, so its silence needs a limit of its own.
+        // No ping is sent while a message is being written, so a write that never finishes would never lead to a missed
+        // pong. This limit on total silence covers that case.
         let is_stuck = now >= self.heard + PING_AFTER + PONG_WITHIN + self.upload;
         if self.pinged.is_some() || is_stuck || self.answer_deadline().is_some_and(|at| at <= now) {
             return Err(Error::Timeout);

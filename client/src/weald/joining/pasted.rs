@@ -1,4 +1,5 @@
-//! Invite links and codes as they come out of chats, mails and logs.
+//! Parses invite links and codes that were pasted from a chat, a mail or a log, which may have wrapped, quoted or
+//! rewritten them.
 //!
 //! ```
 //! use drover_client::joining::pasted;
@@ -45,7 +46,8 @@ fn unwrap(text: &str) -> String {
         .to_owned()
 }
 
-/// The link inside one that a mail filter has put in its place: as a query parameter, or between `/__` and `__;`.
+/// Extracts the original link from the redirect URL with which a mail filter has replaced it. The original is in a
+/// query parameter, or between `/__` and `__;`.
 fn redirected(text: &str) -> Option<String> {
     if let Some((_, inner)) = text.split_once("/__") {
         let (link, _) = inner.split_once("__;")?;
@@ -64,9 +66,10 @@ fn redirected(text: &str) -> Option<String> {
 pub fn link(text: &str) -> Option<InviteLink> {
     let text = unwrap(text).replace("%20", "");
     let text = redirected(&text).unwrap_or(text);
-    // The label of a relay's banner may have been pasted too. Its blanks are removed by now.
+    // The label "invite link", which a relay prints before the link, may have been pasted too. `unwrap` has removed the
+    // space from it.
     let text = text.rsplit("invitelink").next()?;
-    // Markdown's `[label](link)` and Slack's `<link|label>`.
+    // Take the link out of Markdown's `[label](link)` and Slack's `<link|label>`.
     let text = text.rsplit("](").next()?.split('|').next()?;
 
     let (text, fragment) = text.split_once('#').unwrap_or((text, ""));
@@ -98,9 +101,11 @@ pub fn link(text: &str) -> Option<InviteLink> {
     })
 }
 
-/// A code in its printed form. `None` if the text cannot be a code; sending it would count as a wrong guess.
+/// Normalizes a pasted invite code to the form `XXXX-XXXX-XXXX`. Returns `None` if the text cannot be a code. Such a
+/// text should not be sent, because the relay would count it as a wrong guess.
 pub fn code(text: &str) -> Option<String> {
-    // U+FFFD, the replacement character, is what remains of a dash in Windows-1252.
+    // U+FFFD, the replacement character, counts as a dash, because a Windows-1252 dash becomes one when it is decoded
+    // as UTF-8.
     let is_dash = |c| {
         matches!(
             c,
@@ -140,21 +145,23 @@ fn in_order(text: &str) -> Vec<(InviteLink, String)> {
     let mut invites = Vec::new();
     let mut last_link = None;
 
-    // Each label begins with one of these letters.
+    // The labels "invite link", "invite code" and "genesis key" all begin with one of these letters.
     for (at, _) in text.match_indices(['i', 'g']) {
         if let Some(rest) = after_label(&text[at..], "invitelink") {
             last_link = wrapped(rest, link);
         } else if let Some(rest) = after_label(&text[at..], "invitecode") {
             invites.extend(last_link.take().zip(wrapped(rest, code)));
         } else if after_label(&text[at..], "genesiskey").is_some() {
-            // The last line of a banner: a code behind it belongs to another link.
+            // "genesis key" is the last line that a relay prints for an invite, so a code after it cannot belong to the
+            // link before it.
             last_link = None;
         }
     }
     invites
 }
 
-/// What follows a label at the start of `text`, wherever blanks or line breaks cut it.
+/// If `text` starts with `label`, returns the rest. Whitespace and a mail's `>` and `=` marks are skipped between the
+/// label's letters, because line wrapping may have split it.
 fn after_label<'a>(text: &'a str, label: &str) -> Option<&'a str> {
     label.chars().try_fold(text, |rest, letter| {
         rest.trim_start_matches(|c: char| c.is_whitespace() || matches!(c, '>' | '='))
@@ -162,7 +169,8 @@ fn after_label<'a>(text: &'a str, label: &str) -> Option<&'a str> {
     })
 }
 
-/// Parses the start of `text`, which may continue on the next lines.
+/// Parses the value at the start of `text`, which may be wrapped over several lines. Tries ever longer prefixes, each
+/// ending at a line break, a quote or a space, and returns the first that `parse` accepts.
 fn wrapped<T>(text: &str, parse: fn(&str) -> Option<T>) -> Option<T> {
     let text = text.trim_start();
     let ends = text

@@ -1,4 +1,6 @@
-//! Detects split views: members compare how far they have seen each author, and notice missing attestations.
+//! Detects split views, in which a relay shows members different histories. Each device publishes attestations, which
+//! list the latest payload that it has seen from each author. The others compare them with their own view, and notice
+//! when attestations are missing.
 //!
 //! Time is divided into rounds of [`ATTEST_PERIOD_MS`]. A device attests on connect and once per round while connected,
 //! so if it writes in two consecutive rounds without an attestation in either, its attestations are being withheld. The
@@ -8,15 +10,15 @@
 //! | In a finished round | Warning |
 //! | --- | --- |
 //! | an attester and we still differ about an author, two rounds after we first did | [`Warning::Disagreement`] |
-//! | a device, or an agent of its, wrote in this round and the one before, and it attested in neither | [`Warning::Silent`] |
-//! | an agent wrote, its issuing device attested, and did not cover it | [`Warning::UnproxiedAgent`] |
+//! | a device or one of its agents wrote in this round and the one before, and the device attested in neither | [`Warning::Silent`] |
+//! | an agent wrote, and its issuing device attested without listing the agent | [`Warning::UnproxiedAgent`] |
 //! | members write, and no peer has attested for 60 minutes | [`Warning::TotalSilence`] |
 //! | a relay claims fewer attesters than there are | [`Warning::ShrunkenSet`] |
-//! | a device neither writes nor attests; an agent is silent with its device | nothing: a shut laptop |
+//! | a device neither writes nor attests, and its agents are silent too | none, since the device may just be offline |
 //!
-//! Two rules avoid false alarms. A device need not attest for an agent that has not written yet. Silence counts only
-//! after an envelope from a sender who must have attested in the meantime. A member who joined without the history gets
-//! no warning about it.
+//! These rules avoid false alarms. A device need not attest for an agent that has not written yet. A lack of
+//! attestations counts only once an envelope has arrived from a sender who should have attested in the meantime. A
+//! member who joined without the group's history gets no warning about that history.
 //!
 //! The caller passes [`Monitor`] each arrival and the time, in milliseconds of a monotonic clock.
 
@@ -29,46 +31,51 @@ use super::{GroupHeads, Kind, Payload};
 
 /// How often a connected client attests, and the length of a round: 15 minutes.
 pub const ATTEST_PERIOD_MS: u64 = 15 * 60 * 1000;
-/// For how long nobody may attest while others write: 60 minutes.
+/// How long other members may write without any of them attesting before [`Warning::TotalSilence`] is raised: 60
+/// minutes.
 pub const SILENCE_MS_MAX: u64 = 60 * 60 * 1000;
-/// Rounds within which a disagreement has to resolve.
+/// For how many rounds an attestation may differ from our own view before [`Warning::Disagreement`] is raised.
 pub const DISAGREEMENT_ROUNDS_MAX: u64 = 2;
 
-/// A split-view warning, for the encryption panel.
+/// A sign that the relay may be showing members different histories. The application should show it to the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Warning {
-    /// Two members have been shown different histories of an author. Names the relay and the author.
+    /// Two members have been shown different histories of an author. The message to the user should name the relay and
+    /// the author.
     Disagreement {
         /// Who attested to another history than ours.
         attester: PublicKey,
         /// The author whose history differs.
         author: PublicKey,
     },
-    /// A device's envelopes, or those of agents that it issued, arrive, but its attestations do not. Names the device.
+    /// Envelopes arrive from a device or from agents that it issued, but the device's attestations do not. The message
+    /// to the user should name the device.
     Silent {
         /// The device.
         device: PublicKey,
     },
-    /// An agent writes, but its issuing device does not attest for it. Names both.
+    /// An agent writes, but the attestations of the device that issued it leave it out. The message to the user should
+    /// name both.
     UnproxiedAgent {
         /// The agent.
         agent: PublicKey,
         /// The device that issued the agent.
         issuer: PublicKey,
     },
-    /// Envelopes arrive and no attestation at all. Names the relay.
+    /// Envelopes arrive, but no attestations from any member. The message to the user should name the relay.
     TotalSilence,
-    /// The relay named fewer attesters than the ratchet tree has. Names the relay.
+    /// The relay's list of attesters omits devices that are in the group's MLS ratchet tree. The message to the user
+    /// should name the relay.
     ShrunkenSet {
         /// The devices that the relay left out.
         omitted: BTreeSet<PublicKey>,
     },
 }
 
-/// How much of the expected set agrees with us.
+/// How many of the group's devices have attested to the same history that we have seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Agreement {
-    /// Device leaves, ourselves included.
+    /// The number of devices in the group's MLS ratchet tree, including ours.
     pub expected: usize,
     /// The number of devices that attested in this round or the one before and agree. We agree with ourselves.
     pub agreeing: usize,
@@ -87,14 +94,16 @@ pub struct Report {
     pub agreement: Agreement,
 }
 
-/// What one attester says about one author.
+/// How a device's attestation about one author differs from what we have seen of that author.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Claim {
-    /// A link we do not have, or have with other content.
+    /// The attester has seen a payload with this counter that we lack, or that we have with another hash.
     Differs { ctr: u64, hash: Hash },
-    /// The attester is behind us. `ours` is our counter when it first said so.
+    /// The attester has seen fewer of the author's payloads than we have. `ours` is the highest counter that we had
+    /// seen when the attester first fell behind.
     Behind { ours: u64 },
-    /// The claim is about an author we know nothing of, in a group whose history we cannot read.
+    /// We have seen nothing of the author, and joined the group without its history, so we cannot check the attested
+    /// counter.
     Unreadable { ctr: u64 },
 }
 
@@ -116,13 +125,14 @@ struct Round {
     attested: BTreeSet<PublicKey>,
     /// Agents that wrote, with their issuers.
     agents: BTreeSet<(PublicKey, PublicKey)>,
-    /// Agents known when their issuer attested, with their issuers.
+    /// The agents that we already knew when their issuer attested, and that its attestation should therefore list. Each
+    /// pair is an agent and its issuer.
     owed: BTreeSet<(PublicKey, PublicKey)>,
-    /// Agents their issuer attested for.
+    /// The authors that this round's attestations have listed. Each pair is an author and the attester.
     covered: BTreeSet<(PublicKey, PublicKey)>,
 }
 
-/// Watches one group for one device.
+/// Compares the attestations in one group with what this device has seen, and reports warnings after each round.
 #[derive(Debug)]
 pub struct Monitor {
     me: PublicKey,
@@ -138,7 +148,8 @@ pub struct Monitor {
     pending: BTreeMap<(PublicKey, PublicKey), Pending>,
     /// When a peer last attested, or when monitoring started.
     heard_ms: u64,
-    /// When the first envelope arrived whose sender should have attested since `heard_ms`.
+    /// When the first envelope arrived more than one attestation period after `heard_ms`. Its sender was online, so it
+    /// should have attested by then.
     unattested_ms: Option<u64>,
 }
 
@@ -159,20 +170,22 @@ impl Monitor {
         }
     }
 
-    /// The ratchet tree changed.
+    /// Replaces the list of devices that are expected to attest. Call it when the group's MLS ratchet tree changes.
     pub fn set_devices(&mut self, devices: impl IntoIterator<Item = PublicKey>) {
         self.devices = devices.into_iter().collect();
         self.pending
             .retain(|(attester, _), _| self.devices.contains(attester));
     }
 
-    /// Checks the relay's list of expected attesters against ours, which it never changes.
+    /// Checks the relay's list of expected attesters, and returns a warning if it omits a device of our ratchet tree.
+    /// The relay's list never replaces ours.
     pub fn relay_claims(&self, claimed: &BTreeSet<PublicKey>) -> Option<Warning> {
         let omitted: BTreeSet<_> = self.devices.difference(claimed).copied().collect();
         (!omitted.is_empty()).then_some(Warning::ShrunkenSet { omitted })
     }
 
-    /// A payload that [verified](Payload::verify) arrived; attestations are for [`Monitor::attested`] and ignored here.
+    /// Records the arrival of a [verified](Payload::verify) payload. Attestations are ignored here: pass them to
+    /// [`Monitor::attested`].
     pub fn arrived(&mut self, payload: &Payload, now_ms: u64) {
         if payload.kind != Kind::HEAD_ATTEST {
             self.wrote(payload.author, payload.issuer(), now_ms);
@@ -193,7 +206,8 @@ impl Monitor {
             self.now.agents.insert((author, issuer));
         }
 
-        // The sender was connected, so it had to attest within one period. Earlier envelopes prove nothing.
+        // A connected device attests at least once per period. So this envelope suggests a withheld attestation only if
+        // more than a period has passed since the last one arrived.
         if now_ms.saturating_sub(self.heard_ms) > ATTEST_PERIOD_MS {
             self.unattested_ms.get_or_insert(now_ms);
         }
@@ -220,7 +234,8 @@ impl Monitor {
             self.compare(attester, author, head.ctr, head.hash, view);
         }
 
-        // An attestation lists every author that the attester has seen, so omitted claims are withdrawn.
+        // An attestation lists every author that the attester has seen. So its earlier claims about authors that it no
+        // longer lists are dropped.
         self.pending
             .retain(|(from, author), _| *from != attester || named.contains(author));
     }
@@ -280,7 +295,8 @@ impl Monitor {
         self.number += 1;
         self.started_ms += rounds * ATTEST_PERIOD_MS;
         let finished = std::mem::take(&mut self.now);
-        // After a pause, such as a laptop's sleep, nothing could arrive in the previous round.
+        // If several periods have passed at once, for example while a laptop slept, nothing could arrive in the last of
+        // them. The previous round then counts as empty.
         self.before = if rounds == 1 { finished } else { Round::default() };
         Some(Report { warnings, agreement })
     }
@@ -307,15 +323,18 @@ impl Monitor {
             ..old
         };
         let pending = match (old.claim, claim) {
-            // The oldest difference has to resolve; newer ones only follow from it.
+            // While the first difference is unresolved, it is kept with its age. Newer differences in the same chain
+            // only follow from it.
             (Claim::Differs { .. }, Claim::Differs { .. }) if !resolved(old.claim, view, &author) => repeated,
             (Claim::Behind { ours }, Claim::Behind { .. }) if ctr < ours => repeated,
             (Claim::Unreadable { ctr: first }, Claim::Unreadable { .. }) if ctr <= first => repeated,
-            // The author is writing now, so its payloads should reach us.
+            // The attested counter has grown, so the author is writing now. We should be able to read those payloads,
+            // so their absence now counts as a difference.
             (Claim::Unreadable { .. }, Claim::Unreadable { .. }) => {
                 Pending::new(Claim::Differs { ctr, hash }, self.number)
             }
-            // The chain is still growing, and we still see none of it.
+            // We have already found that the author is writing, and still see none of its payloads, so the difference
+            // stands.
             (Claim::Differs { .. }, Claim::Unreadable { .. }) => repeated,
             _ => Pending::new(claim, self.number),
         };
@@ -336,7 +355,8 @@ impl Pending {
     fn overdue(&self, number: u64) -> bool {
         match self.claim {
             Claim::Differs { .. } => number - self.since >= DISAGREEMENT_ROUNDS_MAX,
-            // A device that went offline before catching up proves nothing; one that repeats the claim does.
+            // A device that is behind may just have gone offline, so only the rounds up to its latest attestation
+            // count.
             Claim::Behind { .. } => self.said - self.since >= DISAGREEMENT_ROUNDS_MAX,
             Claim::Unreadable { .. } => false,
         }

@@ -22,18 +22,19 @@ pub trait Body: Sized {
     fn encode(&self) -> Bytes;
 }
 
-/// Encoded bytes of a 32-byte string.
+/// The length of a 32-byte string in CBOR, including its two-byte header.
 const ID_BYTES: usize = 34;
 
-/// What its author has seen, group by group ([`Kind::HEAD_ATTEST`]): emitted on connect, then every
+/// An attestation ([`Kind::HEAD_ATTEST`]), which lists the latest payload that its sender has seen from each author in
+/// each group. A device sends one when it connects, and then every
 /// [`ATTEST_PERIOD_MS`](super::attest::ATTEST_PERIOD_MS) while connected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeadAttest {
-    /// The heads of each group. There is at least one group.
+    /// What the sender has seen in each group. There is at least one group.
     pub groups: Vec<GroupHeads>,
 }
 
-/// The heads of one group.
+/// The part of an attestation that concerns one group: the latest payload seen from each author.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupHeads {
     /// The group.
@@ -43,7 +44,7 @@ pub struct GroupHeads {
     pub heads: Vec<AuthorHead>,
 }
 
-/// How far one author's chain was seen.
+/// The head of one author's chain: the latest of that author's payloads that the attester has seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuthorHead {
     /// The author.
@@ -57,8 +58,8 @@ pub struct AuthorHead {
 }
 
 impl AuthorHead {
-    /// The author whose chain this head describes. The grammar does not fix the order of the two keys when `attester`
-    /// speaks for an agent, so this returns the one that is not the attester's.
+    /// The author whose chain this head describes. When `attester` speaks for an agent, the payload format does not say
+    /// which of `author` and `proxied_for` holds the agent's key, so this returns the one that is not the attester's.
     pub fn subject(&self, attester: &PublicKey) -> PublicKey {
         match self.proxied_for {
             Some(agent) if agent != *attester => agent,
@@ -134,13 +135,13 @@ impl AuthorHead {
     }
 }
 
-/// An author's signed declaration that it lost its state ([`Kind::CHAIN_RESET`]). The gap that follows does not count as
-/// tampering.
+/// An author's signed declaration that it has lost track of its own chain of payloads and resumes at a later counter
+/// ([`Kind::CHAIN_RESET`]). The resulting gap does not count as tampering.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChainReset {
-    /// The last link the author can prove.
+    /// The counter of the last of its own payloads that the author can still prove.
     pub last_ctr: u64,
-    /// The content address of the last link that the author can prove.
+    /// The content address of the envelope with the counter `last_ctr`.
     pub last_hash: Hash,
     /// The counter at which the author resumes.
     pub resumes_at: u64,
@@ -176,15 +177,16 @@ impl Body for ChainReset {
     }
 }
 
-/// A group's secret and GroupInfo, sealed to a recovery key ([`Kind::RECOVERY_WRAP`]). The copy the relay keeps for
-/// itself is a WRAP frame: [`crate::weald::keys::store_wrap`].
+/// A group's secret and its MLS GroupInfo, encrypted to a recovery key ([`Kind::RECOVERY_WRAP`]). This is the copy in
+/// the group's log. The relay's separate copy is sent as a WRAP frame, by [`crate::weald::keys::store_wrap`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveryWrap {
     /// The sealed secret of the current epoch.
     pub epoch_secret: Bytes,
     /// The sealed current GroupInfo.
     pub group_info: Bytes,
-    /// The wrap's tag. It is blinded anew in each epoch, and is never the recovery key.
+    /// The identifier under which the wrap is stored. It is a blinded value that changes with each epoch, and is never
+    /// the recovery key itself.
     pub tag: WrapTag,
 }
 
@@ -234,7 +236,8 @@ impl DmWelcome {
 impl Body for DmWelcome {
     const KIND: Kind = Kind::DM_WELCOME;
 
-    /// The grammar defines this body both as a map and as an array. Both are read; the map is written.
+    /// The payload format defines this body both as a map and as an array, so both forms are accepted. `encode` writes
+    /// the map.
     fn decode(body: &Bytes) -> Result<Self, Malformed> {
         whole(body, |r| {
             let mut ahead = *r;
@@ -266,8 +269,8 @@ impl Body for DmWelcome {
     }
 }
 
-/// The blobs a group still refers to ([`Kind::MEDIA_RETAIN`]). What the relay acts upon is a manifest:
-/// [`crate::weald::retention::publish_manifest`].
+/// Tells the members which media objects a group still refers to ([`Kind::MEDIA_RETAIN`]). The relay cannot read it. To
+/// make the relay keep the objects, use [`crate::weald::retention::publish_manifest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MediaRetain {
     /// Hashes of ciphertexts.
@@ -300,8 +303,8 @@ impl Body for MediaRetain {
     }
 }
 
-/// What a device says about itself ([`Kind::ROSTER_UPDATE`]): admitted by a reader only while the device is in the
-/// access set.
+/// A device's description of itself for the workspace's list of members ([`Kind::ROSTER_UPDATE`]). A reader should
+/// accept it only while the device is in the access set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RosterEntry {
     /// The device, which is the payload's author.

@@ -1,4 +1,5 @@
-//! Delegation: a device lets an agent's key author in its name. The relay never sees one.
+//! Delegation certificates, with which a device lets an agent's key write payloads in its name. They travel inside
+//! encrypted payloads, so the relay never sees them.
 
 use drover_wire::cbor::{Reader, Writer};
 use drover_wire::id::{PublicKey, Signature};
@@ -8,7 +9,8 @@ use super::fields::{Fields, list_of_some, whole};
 use super::{Malformed, Rejected};
 use crate::identity::Identity;
 
-/// Lets `subject`, an agent, author between two times. Present in every payload whose author is an agent.
+/// A device's permission for an agent (`subject`) to write payloads during a period of validity. Every payload that an
+/// agent writes carries one.
 ///
 /// [`Certificate::verify`] checks only the certificate itself. The application decides which issuers may delegate what.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,7 +109,8 @@ impl Certificate {
 }
 
 fn capabilities(reader: &mut Reader<'_>) -> Result<Vec<String>, Malformed> {
-    // A `String` takes 24 times the size of its shortest encoding, so this list has its own length limit.
+    // A `String` takes 24 bytes of memory but can be encoded in one, so a small input could allocate far more than its
+    // size. This list therefore has its own limit on its length.
     let mut ahead = *reader;
     if ahead.array()? > LIST_MAX {
         return Err(Malformed::TooLong);

@@ -1,13 +1,14 @@
 //! The author chain: each author numbers its payloads in each group from 0 without gaps, and each payload names its
-//! predecessor. Counter and link are signed and encrypted, so a relay cannot hide that it withheld an envelope.
+//! predecessor by hash. A payload's counter and hashes form a *link* of the chain. They are signed and encrypted, so a
+//! relay cannot hide that it withheld an envelope.
 //!
 //! | Link | Verdict |
 //! | --- | --- |
-//! | next count, naming the link before | [`Verdict::Linked`] |
+//! | has the next counter, and names the link before it | [`Verdict::Linked`] |
 //! | seen before, byte for byte | [`Verdict::Known`] |
-//! | after a gap, or other content at a used count, that a `chain.reset` declared beforehand | [`Verdict::UnverifiedGap`] |
-//! | any other gap | [`Evidence::Gap`] |
-//! | any other content at a used count | [`Evidence::Fork`] |
+//! | follows a gap or reuses a counter, as a `chain.reset` declared beforehand | [`Verdict::UnverifiedGap`] |
+//! | follows any other gap | [`Evidence::Gap`] |
+//! | reuses a counter for other content, without such a reset | [`Evidence::Fork`] |
 //! | naming another link than the one before | [`Evidence::PrevSelf`] |
 //! | a `chain.reset` that names another link than was seen, or resumes no later | [`Evidence::Reset`] |
 //!
@@ -27,7 +28,7 @@ use super::{AuthorHead, Body, ChainReset, GroupHeads, Kind, Malformed, Payload};
 /// The predecessor hash of a chain's first link.
 pub const NO_LINK: Hash = Hash([0; 32]);
 
-/// One link, of a payload that [verified](Payload::verify).
+/// One link of an author's chain: the counter and the hashes of a payload that has been [verified](Payload::verify).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Link {
     /// The author's counter.
@@ -87,7 +88,8 @@ pub enum Verdict {
     Known,
     /// The first link of a chain whose beginning this member could not read ([`AuthorChain::joined_later`]).
     Anchored,
-    /// The link lies below a checkpoint or the anchor, so it cannot be checked.
+    /// The link's counter is below [`AuthorChain::base`], so it cannot be checked. The links there were replaced by a
+    /// checkpoint, or precede the first one that this member could read.
     Below,
     /// The link follows a reset that its author declared. Show it as a reset at that date, and not as tampering.
     UnverifiedGap(ChainReset),
@@ -97,7 +99,7 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Whether the link is in order.
+    /// Whether the link is consistent with its chain.
     pub fn is_linked(&self) -> bool {
         matches!(self, Verdict::Linked | Verdict::Known | Verdict::Anchored)
     }
@@ -129,13 +131,15 @@ struct DeclaredReset {
 /// One author's chain in one group, as one member has seen it.
 #[derive(Clone, Debug)]
 pub struct AuthorChain {
-    /// The lowest counter that can be checked; `None` until a first link anchors the chain.
+    /// The lowest counter that can be checked. For a member that joined without the history, it is `None` until the
+    /// first link arrives and sets it.
     base: Option<u64>,
     /// The links seen, by counter.
     links: BTreeMap<u64, SeenLink>,
     /// The resets declared, by the counter at which they resume.
     resets: BTreeMap<u64, DeclaredReset>,
-    /// Links that a reset left behind.
+    /// The hashes of the links that were discarded when a reset reused their counters. If one arrives again, it counts
+    /// as known and not as a fork.
     abandoned: HashSet<Hash>,
 }
 
@@ -146,7 +150,7 @@ impl Default for AuthorChain {
 }
 
 impl AuthorChain {
-    /// A chain that has to be seen from its beginning.
+    /// A chain that is checked from counter 0, for a member that can read the group's whole history.
     pub fn new() -> Self {
         Self {
             base: Some(0),
@@ -156,7 +160,8 @@ impl AuthorChain {
         }
     }
 
-    /// A chain in a group that this member joined without its history: whatever link comes first anchors it.
+    /// A chain in a group that this member joined without its history. The first link that arrives is accepted
+    /// unchecked, and becomes the start of the chain.
     pub fn joined_later() -> Self {
         Self {
             base: None,
@@ -164,7 +169,8 @@ impl AuthorChain {
         }
     }
 
-    /// A chain that begins at a checkpoint's barrier for this author: what was before it is replaced by the snapshots.
+    /// A chain that begins at the link that a checkpoint records for this author (its barrier). The checkpoint's
+    /// snapshots replace the earlier payloads, so their links are not checked.
     pub fn from_barrier(ctr: u64, hash: Hash) -> Self {
         let mut chain = Self {
             base: Some(ctr),
@@ -199,11 +205,13 @@ impl AuthorChain {
         }
     }
 
-    /// Records a reset. It excuses only later links: the author must declare a crash in advance, since a receiver cannot
-    /// tell one from an attack afterwards.
+    /// Records an author's declaration that it lost its state and resumes at another counter. The declaration excuses
+    /// only links that are observed after it, since a receiver cannot tell afterwards whether a gap came from a crash
+    /// or an attack.
     ///
     /// # Errors
-    /// [`Evidence::Reset`] when it names another link than was seen, or resumes at a count it says it used.
+    /// [`Evidence::Reset`] if the reset's last link differs from the one seen with that counter, or if `resumes_at` is
+    /// not above `last_ctr`.
     pub fn declare(&mut self, reset: &ChainReset) -> Result<(), Evidence> {
         let contradicted = self
             .links
@@ -318,7 +326,8 @@ impl AuthorChain {
             Some(_) => Some(Evidence::PrevSelf { ctr }),
             None if ctr == 0 && link.prev_self == NO_LINK => None,
             None if ctr == 0 => Some(Evidence::PrevSelf { ctr }),
-            // What came before was pruned.
+            // The link is the lowest that can be checked. Its predecessor has been pruned, so there is nothing to
+            // compare it with.
             None if ctr == base => None,
             None => {
                 let nearest_below = self.links.range(..ctr).next_back();
@@ -330,8 +339,9 @@ impl AuthorChain {
         }
     }
 
-    /// Finds the reset that covers this link. Either the link resumes at the declared counter from the last proven link,
-    /// or it carries the reset itself and lies after that link and no later than that counter.
+    /// Finds the reset, if any, that excuses a gap or a reused counter at this link. The link must name the reset's
+    /// last proven link as its predecessor. It must also either be the first to use the counter at which the reset
+    /// resumes, or carry the reset itself (`own`) and have a counter between the last proven one and that one.
     fn excuse(&self, link: &Link, own: Option<&ChainReset>) -> Option<ChainReset> {
         let own = own.filter(|reset| {
             (reset.last_ctr + 1..=reset.resumes_at).contains(&link.ctr) && link.prev_self == reset.last_hash
@@ -376,7 +386,8 @@ impl GroupChains {
         }
     }
 
-    /// For a member that joined without the history: each chain is anchored by its first link.
+    /// Chains for a member that joined without the group's history. Each author's chain starts at the first link that
+    /// arrives.
     pub fn joined_later() -> Self {
         Self {
             whole: false,
@@ -404,7 +415,8 @@ impl GroupChains {
         }
     }
 
-    /// Starts or replaces an author's chain at a checkpoint's barrier.
+    /// Starts or replaces an author's chain at the link that a checkpoint records for it; see
+    /// [`AuthorChain::from_barrier`].
     pub fn set_barrier(&mut self, author: PublicKey, ctr: u64, hash: Hash) {
         self.authors.insert(author, AuthorChain::from_barrier(ctr, hash));
     }
@@ -414,7 +426,7 @@ impl GroupChains {
         self.authors.get(author)
     }
 
-    /// Whether chains are checked from their beginning.
+    /// Whether this member can read the group's whole history, so that every chain is checked from counter 0.
     pub fn is_whole(&self) -> bool {
         self.whole
     }
@@ -424,8 +436,9 @@ impl GroupChains {
         self.authors.keys()
     }
 
-    /// The heads to attest to for this group. Those of agents that this device issued (`issued`) are marked as proxied.
-    /// `None` if nothing has been seen.
+    /// The latest link of each author, for this device's attestation about the group. `issued` says whether an author
+    /// is an agent that this device issued; such authors get `proxied_for` set. Returns `None` if no link has been
+    /// seen.
     pub fn heads(&self, group: GroupId, issued: impl Fn(&PublicKey) -> bool) -> Option<GroupHeads> {
         let heads: Vec<_> = self
             .authors
@@ -466,11 +479,11 @@ impl Default for GroupChains {
 pub struct Place {
     /// The author's counter.
     pub ctr: u64,
-    /// The author's previous envelope.
+    /// The content address of the author's previous envelope in the group.
     pub prev_self: Hash,
 }
 
-/// The end of one's own chain in one group.
+/// The position of this device's next payload in its own chain in one group.
 ///
 /// It must survive a crash. Before sending, store the change made by [`OwnChain::sealed`] in the same transaction as the
 /// sealed envelope, and resend an unacknowledged envelope byte for byte. Never sign it again or reuse its counter: two
@@ -491,7 +504,7 @@ impl OwnChain {
         }
     }
 
-    /// Continues after this link.
+    /// A chain whose last payload had the counter `ctr` and was sent in the envelope with this content address.
     pub const fn after(ctr: u64, hash: Hash) -> Self {
         Self {
             next: Place {
@@ -501,8 +514,8 @@ impl OwnChain {
         }
     }
 
-    /// Continues after lost state, in the next payload: a [`ChainReset`] with the place this chain begins at. `resumes_at`
-    /// has to lie beyond every count that may have been used.
+    /// A chain that continues where `reset` says, after the author has lost its state. The next payload should carry
+    /// that [`ChainReset`]. Its `resumes_at` has to be above every counter that may have been used.
     pub const fn reset(reset: &ChainReset) -> Self {
         Self {
             next: Place {

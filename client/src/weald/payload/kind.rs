@@ -46,35 +46,35 @@ kinds! {
     GIT_STATUS = 0x0041, "git.status";
     /// A deletion.
     TOMBSTONE = 0x0050, "tombstone";
-    /// The current GroupInfo of a group that admits by itself.
+    /// The current MLS GroupInfo of a group that devices may join by themselves.
     GROUPINFO_PUBLISH = 0x0060, "groupinfo.publish";
     /// An epoch secret and GroupInfo, sealed for recovery; body [`RecoveryWrap`](super::RecoveryWrap).
     RECOVERY_WRAP = 0x0061, "recovery.wrap";
     /// Earlier epoch secrets of an open group.
     HISTORY_PUBLISH = 0x0062, "history.publish";
-    /// Which wrap tags are current.
+    /// Which tags identify the current recovery wraps (group secrets encrypted to a recovery key).
     RECOVERY_DIRECTORY = 0x0063, "recovery.directory";
     /// What an author has seen of every author; body [`HeadAttest`](super::HeadAttest).
     HEAD_ATTEST = 0x0070, "head.attest";
-    /// A complete snapshot manifest.
+    /// A complete list of the snapshots that replace a group's earlier history.
     CHECKPOINT = 0x0071, "checkpoint";
-    /// An author's lost state, declared; body [`ChainReset`](super::ChainReset).
+    /// An author's declaration that it has lost the state of its chain; body [`ChainReset`](super::ChainReset).
     CHAIN_RESET = 0x0072, "chain.reset";
-    /// What a checkpoint names.
+    /// A snapshot that a checkpoint lists.
     SNAPSHOT = 0x0073, "snapshot";
     /// The blobs a group still refers to; body [`MediaRetain`](super::MediaRetain).
     MEDIA_RETAIN = 0x0080, "media.retain";
-    /// What a workspace sees of an agent.
+    /// The description of an agent that the workspace's members see.
     AGENT_CARD = 0x0090, "agent.card";
     /// A request that one agent act.
     AGENT_INVOKE = 0x0091, "agent.invoke";
-    /// What became of such a request.
+    /// The progress or outcome of an `agent.invoke` request.
     AGENT_LIFECYCLE = 0x0092, "agent.lifecycle";
     /// Which host runs an agent.
     AGENT_LEASE = 0x0093, "agent.lease";
     /// One person asks another to look at something.
     ASK = 0x00a0, "ask";
-    /// Reserved and never used: ephemeral traffic is LIVE.
+    /// Reserved and never used, because ephemeral traffic is sent in LIVE frames and not in envelopes.
     EPHEMERAL = 0x00f0, "ephemeral";
 }
 

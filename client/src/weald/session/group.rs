@@ -1,9 +1,12 @@
 //! One group on one client: subscription, replay, de-duplication, reconciliation.
 //!
-//! After SUB the relay replays a bounded part of the log without an end marker (docs/protocol/session.md), so a barrier (a WAKE query,
-//! answered in order) follows at once. Its answer shows whether the replay reached the head that SUB_ACK named. A group
-//! that held something before always reconciles: cursors have gaps, own writes are never pushed back and deployed
-//! relays may reorder, so a cursor alone proves nothing. That costs one round when nothing is missing.
+//! After SUB, the relay replays a bounded part of the log and does not mark the end (docs/protocol/session.md). The
+//! client therefore sends a barrier right behind the SUB: a WAKE query, which is answered in order. When the answer
+//! arrives, the replay is over, and the client can see whether it reached the highest cursor that SUB_ACK named.
+//!
+//! If the store already held envelopes of the group, a reconciliation always follows. The highest cursor held does not
+//! prove that all earlier envelopes are held, because cursors have gaps, a client's own writes are never pushed back to
+//! it, and deployed relays may reorder envelopes. The reconciliation costs one round when nothing is missing.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -22,7 +25,8 @@ use crate::weald::events::{Event, EventQueue};
 use crate::weald::recon::{Next, Reconciled, Reconciler};
 use crate::weald::store::Store;
 
-/// How long a gap in handshake numbers waits before the log is replayed.
+/// How long to wait, after a gap in a group's handshake numbers, before SUB is sent again to replay the missing
+/// messages.
 const GAP_WAIT: Duration = Duration::from_secs(1);
 
 /// The subscription on the current connection.
@@ -34,14 +38,15 @@ pub(super) enum Sub {
     Wanted,
     /// SUB is in flight.
     Asked { from: u64 },
-    /// SUB is acknowledged, and the barrier's answer will end the replay. `top` is the highest cursor up to `head` that
-    /// the replay has brought.
+    /// The relay has acknowledged SUB and is replaying stored envelopes, until it answers the WAKE query that followed
+    /// the SUB. `from` is the cursor that SUB asked for, and `head` the group's highest cursor according to SUB_ACK.
+    /// `top` is the highest cursor up to `head` that the replay has brought so far.
     Replaying { from: u64, head: u64, top: u64 },
     /// The replay has ended, and new envelopes arrive as they are stored.
     On,
 }
 
-/// The reconciliation, at most one at a time.
+/// The state of a group's reconciliation. At most one runs at a time.
 #[derive(Debug)]
 enum Recon {
     Idle,
@@ -51,7 +56,7 @@ enum Recon {
     /// Envelopes that the relay lacks are being sent, or are waiting for room in the outbox.
     Offering {
         reconciler: Reconciler,
-        /// The envelopes that are in the outbox and not settled yet.
+        /// The envelopes that are in the outbox, and that the relay has not yet acknowledged or finally refused.
         sent: HashSet<Hash>,
         /// The envelopes that wait for room in the outbox.
         rest: VecDeque<Hash>,
@@ -66,7 +71,7 @@ pub(super) enum Want {
     Recon { payload: Vec<u8> },
 }
 
-/// The request of a group that the relay has refused.
+/// Which of a group's requests the relay has refused.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Operation {
     Sub,
@@ -81,7 +86,7 @@ pub(super) struct Group {
     pub(super) queue: Option<Arc<EventQueue>>,
     /// The lowest cursor of interest. Envelopes below it are never asked for.
     floor: u64,
-    /// The highest cursor held.
+    /// The highest cursor (the relay's sequence number) among the group's envelopes that the client holds.
     cursor: u64,
     next_handshake: u64,
     sub: Sub,
@@ -91,13 +96,16 @@ pub(super) struct Group {
     recon: Recon,
     /// A RECON frame is in flight, even if its answer is no longer needed.
     recon_in_flight: bool,
-    /// Something was skipped while a reconciliation ran, so another has to follow.
+    /// Set when a reconciliation was asked for while one was running. Another one then follows before the result is
+    /// reported.
     recon_again: bool,
     /// The callers of `reconcile` that wait for the result.
     pub(super) waiters: Vec<oneshot::Sender<Result<Reconciled, Error>>>,
-    /// The cursor of the current page, while the log is read with SUB because a reconciliation did not end.
+    /// Set while the client reads the whole log with repeated SUBs, because a reconciliation reached its limit of
+    /// rounds. The value is the cursor from which the current SUB reads.
     paging: Option<u64>,
-    /// The reader could not keep up: everything is skipped until it has room.
+    /// Set when the subscription's queue has overflowed. The group's events are skipped until the reader has made room,
+    /// and the envelopes and handshake messages are then fetched again.
     lagging: bool,
     /// Since when the reader's queue has been full.
     full_since: Option<Instant>,
@@ -193,7 +201,8 @@ impl Group {
             self.sub = Sub::Wanted;
         }
         if self.sub == Sub::Wanted {
-            // SUB is inclusive. Asking again for the last envelope held makes SUB_ACK name the true head.
+            // A SUB's range includes `from`. The last envelope held is deliberately asked for again, because that makes
+            // SUB_ACK report the group's true highest cursor.
             let from = self.paging.unwrap_or(self.cursor).max(self.floor);
             self.sub = Sub::Asked { from };
             self.barrier_wanted = barriers;
@@ -214,7 +223,8 @@ impl Group {
         None
     }
 
-    /// The next envelope to offer, if any is left.
+    /// The next envelope that the reconciliation has found the relay to lack. Envelopes that the store no longer has
+    /// are skipped.
     pub(super) fn next_offer(&mut self, store: &dyn Store) -> Option<SealedEnvelope> {
         let Recon::Offering { sent, rest, .. } = &mut self.recon else {
             return None;
@@ -235,7 +245,8 @@ impl Group {
 
     // -- the reader
 
-    /// Until when reading the socket should pause so that a full reader may catch up.
+    /// The time until which the client should stop reading the socket, so that a reader whose queue is full can catch
+    /// up.
     pub(super) fn pause_until(&mut self, now: Instant) -> Option<Instant> {
         let full = !self.lagging
             && self
@@ -279,10 +290,12 @@ impl Group {
         }
     }
 
-    /// A downgrade reset the group's stream, which discards handshakes too, so the SUB is repeated.
+    /// Handles the relay's reset of the group's QUIC stream, which happens when this client reads too slowly. The reset
+    /// may have discarded handshake messages too, so the SUB is repeated to replay them.
     ///
     /// # Errors
-    /// [`Error::Lost`] if an answer may have been discarded; only a new connection settles that.
+    /// [`Error::Lost`] if a SUB or a RECON was in progress. Its answer may have been discarded, so the client has to
+    /// reconnect.
     pub(super) fn stream_was_reset(&mut self) -> Result<(), Error> {
         if self.recon_in_flight || matches!(self.sub, Sub::Asked { .. } | Sub::Replaying { .. }) {
             return Err(Error::Lost);
@@ -291,7 +304,9 @@ impl Group {
         Ok(())
     }
 
-    /// Ends the replay, because the barrier was answered or because no reliable barrier exists (`unsure`).
+    /// Ends the replay that followed a SUB, and decides whether a reconciliation or another SUB has to follow. `unsure`
+    /// is set if the client cannot tell that the whole replay has arrived: the relay answers no WAKE queries, or the
+    /// replay comes on a separate QUIC stream.
     pub(super) fn replayed(&mut self, unsure: bool) {
         let Sub::Replaying { from, head, top } = self.sub else {
             return;
@@ -299,12 +314,14 @@ impl Group {
         self.sub = Sub::On;
 
         let is_behind = head > top && head > from;
-        // A cursor alone does not prove that everything below it is held, so a resumed group always reconciles.
+        // Holding an envelope does not prove that all earlier ones are held. So a subscription that resumed after
+        // stored envelopes always reconciles.
         let may_have_gaps = unsure || from > self.floor;
 
         if let Some(page) = self.paging {
             if is_behind {
-                // Continue after the last envelope. If none came, the relay had no room: retry the page later.
+                // The next SUB continues after the last envelope that came. If none came, the relay had no room to send
+                // any, so the same SUB is repeated.
                 self.paging = Some(if top > 0 { top + 1 } else { page });
                 self.sub = Sub::Wanted;
                 return;
@@ -359,12 +376,14 @@ impl Group {
         Ok(())
     }
 
-    /// Notes the cursor of an own envelope that was acknowledged, since an envelope is never pushed to its writer.
+    /// Records the cursor that the relay gave an envelope that this client sent. The relay never pushes an envelope
+    /// back to its sender, so `push` would not see it.
     pub(super) fn acknowledged(&mut self, seq: u64) {
         self.cursor = self.cursor.max(seq);
     }
 
-    /// Delivers a HANDSHAKE if it is the next in order. It may be new, replayed, or the acknowledgement of an own one.
+    /// Delivers a HANDSHAKE if it is the next in order. It may be new, replayed, or the acknowledgement of one that
+    /// this client sent.
     pub(super) fn handshake(
         &mut self,
         seq: u64,
@@ -378,7 +397,8 @@ impl Group {
         }
 
         if seq > self.next_handshake {
-            // A replay still running brings what is missing; otherwise one has to be asked for.
+            // Earlier handshake messages are missing. A replay that is still running will bring them. Otherwise SUB is
+            // sent again after a short wait.
             if self.sub == Sub::On {
                 self.sub = Sub::Wanted;
                 self.hold_until = Some(now + GAP_WAIT);
@@ -410,7 +430,8 @@ impl Group {
     pub(super) fn recon_answer(&mut self, ranges: Vec<Range>, store: &dyn Store) -> Option<Vec<u8>> {
         self.recon_in_flight = false;
         if self.lagging {
-            // Pushes were skipped: start over once the reader has room.
+            // Envelopes of this round were skipped because the reader's queue was full. The reconciliation starts over
+            // once the reader has room.
             self.recon = Recon::Wanted;
             return None;
         }
@@ -423,7 +444,8 @@ impl Group {
         self.proceed(reconciler, next, store)
     }
 
-    /// Handles an offer that was acknowledged or refused for good. Returns the payload of the next round, if one follows now.
+    /// Handles the acknowledgement or final refusal of an envelope that the reconciliation sent to the relay. Returns
+    /// the payload of the next round, if one follows now.
     pub(super) fn offer_settled(&mut self, hash: Hash, accepted: bool, store: &dyn Store) -> Option<Vec<u8>> {
         let Recon::Offering { reconciler, sent, .. } = &mut self.recon else {
             return None;
@@ -435,7 +457,8 @@ impl Group {
         self.offers_settled(store)
     }
 
-    /// Continues the reconciliation once every offer is settled.
+    /// Continues the reconciliation if every envelope that it had to send has been acknowledged or finally refused.
+    /// Returns the payload of the next round, if one follows now.
     pub(super) fn offers_settled(&mut self, store: &dyn Store) -> Option<Vec<u8>> {
         match &self.recon {
             Recon::Offering { sent, rest, .. } if sent.is_empty() && rest.is_empty() => {}
@@ -469,7 +492,9 @@ impl Group {
                 return Some(payload);
             }
             Next::Done => self.finish(reconciler.summary()),
-            // Paging relies on barriers, which a stream of its own does not obey.
+            // The fallback of reading the log with SUB needs a WAKE answer to mark the end of each replay, which does
+            // not work if the group has its own QUIC stream. So a reconciliation that was still receiving envelopes
+            // starts again instead.
             Next::GiveUp if self.has_stream && reconciler.received > 0 => self.recon = Recon::Wanted,
             Next::GiveUp => {
                 self.recon = Recon::Idle;
@@ -508,7 +533,7 @@ impl Group {
                 self.recon_in_flight = false;
                 self.recon = Recon::Wanted;
             }
-            // This includes a failure of the relay within a replay, which has to be repeated.
+            // This arm also handles an ERROR in the middle of a replay. Sending SUB again repeats the replay.
             Operation::Sub if self.sub != Sub::Off => {
                 self.sub = Sub::Wanted;
                 self.barrier_wanted = false;

@@ -1,9 +1,9 @@
 //! Matches answers to requests by their order, since errors carry no correlation id (docs/protocol/session.md).
 //!
-//! LIVE and CALL ("beats") are answered only when refused. An ERROR that arrives while a beat precedes a request may
-//! belong to either. It is attributed to the beat and recorded as a suspicion. A fence, a request that is always
-//! answered, then resolves it: if a request is still unanswered when a later one is answered, that request was the one
-//! refused.
+//! LIVE and CALL frames, called *beats* here, are answered only when they are refused. So if a beat was sent before
+//! another request, an ERROR may belong to either. The ledger attributes it to the beat, and also keeps it as a
+//! *suspicion* against the request. The session then sends a *fence*, a WAKE query that is always answered. If the
+//! request is still unanswered when a later one is answered, it was the request that the ERROR refused.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,8 @@ use tokio::sync::oneshot;
 use crate::error::{Error, Refusal};
 use crate::weald::connection::{Incoming, may_answer_live};
 
-/// The most consecutive beats recorded. Errors beyond that number are attributed to later requests.
+/// The most consecutive LIVE or CALL frames that the ledger records. If the relay refuses more of them than that, the
+/// further errors are attributed to later requests.
 const BEATS_MAX: usize = 64;
 
 /// One request in flight.
@@ -21,9 +22,9 @@ const BEATS_MAX: usize = 64;
 pub(super) enum Due {
     /// A reliable write, by its number in the outbox.
     Write(u64),
-    /// SUB.
+    /// A SUB for this group.
     Sub(GroupId),
-    /// RECON.
+    /// A RECON for this group.
     Recon(GroupId),
     /// The WAKE query sent after a SUB: its answer ends the replay.
     Barrier(GroupId),
@@ -38,7 +39,7 @@ pub(super) enum Due {
     Beat,
 }
 
-/// What an answer settled.
+/// The result of matching a successful answer to the requests in flight.
 #[derive(Debug)]
 pub(super) enum Settled {
     /// The answered request, and the earlier ones that turned out to have been refused.
@@ -47,13 +48,13 @@ pub(super) enum Settled {
     Unsolicited,
 }
 
-/// Whom a refusal belongs to.
+/// The result of matching an ERROR frame to the frames in flight.
 #[derive(Debug)]
 pub(super) enum Refused {
     /// The refusal belongs to this request.
     Request(Due),
-    /// The refusal is attributed to a LIVE or CALL frame. `fence` is set if it may belong to a later request instead, so
-    /// that a fence is needed to be sure.
+    /// The refusal is attributed to a LIVE or CALL frame. `fence` is set if it may belong to a later request instead.
+    /// The session must then send a WAKE query, whose answer shows whether that request is still unanswered.
     Beat { fence: bool },
     /// No request was pending, so the error concerns the connection.
     Nobody,
@@ -63,7 +64,7 @@ pub(super) enum Refused {
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     due: VecDeque<Due>,
-    /// The refusals that were attributed to a beat but may belong to a request behind it, oldest first.
+    /// The refusals that were attributed to a LIVE or CALL frame but may belong to a later request, oldest first.
     suspicions: VecDeque<Refusal>,
 }
 
@@ -82,7 +83,8 @@ impl Ledger {
         self.due.push_back(due);
     }
 
-    /// Whether an answer is due.
+    /// Whether any frame in flight must be answered. LIVE and CALL frames do not count, since they are answered only
+    /// when refused.
     pub(super) fn awaits_answer(&self) -> bool {
         self.due.iter().any(|due| !matches!(due, Due::Beat))
     }
@@ -92,14 +94,15 @@ impl Ledger {
         self.due.len()
     }
 
-    /// Handles a successful answer. `hit` selects the requests that it can belong to.
+    /// Matches a successful answer to the oldest request for which `hit` returns `true`. Removes that request, and
+    /// everything that was sent before it.
     pub(super) fn settle(&mut self, hit: impl Fn(&Due) -> bool) -> Settled {
         let Some(at) = self.due.iter().position(hit) else {
             return Settled::Unsolicited;
         };
 
-        // Answers come in order, so each unanswered request before this one must have been refused. Without enough
-        // suspicions to account for them, the answer cannot belong to this request.
+        // Answers come in order, so each unanswered request before this one must have been refused, by one of the
+        // ambiguous errors in `suspicions`. If there are too few of those, the answer cannot belong to this request.
         let skipped = self
             .due
             .iter()
@@ -119,7 +122,8 @@ impl Ledger {
             }
         }
 
-        // Every suspicion was about this request or one before it.
+        // Any errors left in `suspicions` arrived before this answer, so they cannot belong to a request that is still
+        // in flight.
         self.suspicions.clear();
         match self.due.pop_front() {
             Some(due) => Settled::Hit(due, refused),
@@ -127,7 +131,8 @@ impl Ledger {
         }
     }
 
-    /// Whether a fence has to be sent now so that every RECON stands between two.
+    /// Whether a fence (a WAKE query) has to be sent now, so that every RECON has one directly after it, and one
+    /// between it and any earlier request in flight. `before_recon` says that the next frame would be a RECON.
     pub(super) fn needs_fence(&self, before_recon: bool) -> bool {
         match self.due.back() {
             Some(Due::Recon(_)) => true,
@@ -136,8 +141,8 @@ impl Ledger {
         }
     }
 
-    /// Removes a RECON from the front of the ledger when a fence is answered. That RECON was not refused, so its answer is
-    /// on the group's stream.
+    /// Removes a RECON from the front of the ledger, when the WAKE query behind it is answered. No ERROR came before
+    /// that answer, so the RECON was accepted, and its own answer comes on the group's QUIC stream.
     pub(super) fn pass_recon(&mut self) {
         self.due.pop_front_if(|due| matches!(due, Due::Recon(_)));
     }

@@ -31,7 +31,8 @@ pub(crate) enum Done {
     Ack(oneshot::Sender<Result<SendAck, Error>>),
     /// A caller of `publish_handshake`.
     Number(oneshot::Sender<Result<u64, Error>>),
-    /// The group's reconciliation.
+    /// No caller waits. The group's reconciliation sent the envelope because the relay lacked it, and is told the
+    /// result.
     Offer,
 }
 
@@ -44,7 +45,8 @@ pub(super) struct Write {
     frame: Bytes,
     in_flight: bool,
     done: Done,
-    /// Room in the outbox, given back when the write is settled.
+    /// The semaphore permits that count this write against the outbox's limits. They are released when the write is
+    /// dropped.
     _permits: Vec<OwnedSemaphorePermit>,
 }
 
@@ -63,7 +65,7 @@ impl Write {
         }
     }
 
-    /// The envelope's content address, if this write is an offer of the group's reconciliation.
+    /// The envelope's content address, if a reconciliation sent this write because the relay lacked the envelope.
     pub(super) fn offered(&self) -> Option<Hash> {
         match (&self.done, &self.content) {
             (Done::Offer, Content::Envelope(envelope)) => Some(envelope.hash()),
@@ -79,7 +81,7 @@ pub(super) enum Reaction {
     Again,
     /// The relay does not know the group; naming it in CONNECT creates it.
     NameGroup,
-    /// The caller has to decide.
+    /// Report the refusal to the caller, without retrying.
     Fail,
 }
 
@@ -93,7 +95,7 @@ pub(super) fn reaction(refusal: &Refusal) -> Reaction {
     }
 }
 
-/// The writes that are not settled, oldest first.
+/// The writes that the relay has not yet acknowledged or finally refused, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     writes: VecDeque<Write>,
@@ -146,14 +148,15 @@ impl Outbox {
         Some((write.id, write.frame.clone()))
     }
 
-    /// When sending may resume, if something waits for it.
+    /// When the current backoff ends. `None` if there is no backoff, or if no write is waiting to be sent.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let until = self.hold_until?;
         let has_unsent = self.writes.iter().any(|write| !write.in_flight);
         has_unsent.then_some(until)
     }
 
-    /// Whether the window has room for another envelope. Paces the offers of a reconciliation.
+    /// Whether the outbox holds fewer writes than may be in flight at once. A reconciliation adds envelopes only while
+    /// this is true.
     pub(super) fn has_window(&self) -> bool {
         self.writes.len() < WINDOW_WRITES_MAX
     }
@@ -167,7 +170,7 @@ impl Outbox {
         self.position(id).and_then(|at| self.writes.get(at))
     }
 
-    /// Takes a settled write out.
+    /// Removes and returns a write that the relay has acknowledged or finally refused.
     pub(super) fn take(&mut self, id: u64) -> Option<Write> {
         let write = self.position(id).and_then(|at| self.writes.remove(at))?;
         if write.in_flight {
@@ -194,7 +197,8 @@ impl Outbox {
         if let Some(refusal) = refusal
             && self.hold_until.is_none_or(|until| until <= now)
         {
-            // One wait for the whole window: the writes behind this one meet the same refusal.
+            // The backoff starts only if none is running. The other writes in flight will meet the same refusal, and
+            // should not each extend the wait.
             let asked_s = Some(refusal.retry_after_s).filter(|seconds| *seconds > 0);
             self.hold_until = Some(now + self.backoff.next(asked_s));
         }

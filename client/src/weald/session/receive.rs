@@ -26,7 +26,8 @@ impl Session {
     pub(crate) fn receive(&mut self, incoming: &Incoming, now: Instant) -> Result<(), Leave> {
         match incoming.frame()? {
             Frame::Push { envelope } => {
-                // Skip an envelope with a wrong address. Reconnecting would not help: the relay would send it again.
+                // An envelope that does not decode, or whose hash is wrong, is skipped. Reconnecting would not help,
+                // since the relay would send it again.
                 if let Ok(envelope) = SealedEnvelope::from_push(&incoming.share(envelope))
                     && let Some(group) = self.groups.get_mut(&envelope.group())
                 {
@@ -84,7 +85,8 @@ impl Session {
         Ok(())
     }
 
-    /// Handles a SUB_ACK. One that answers no SUB announces a downgrade.
+    /// Handles a SUB_ACK. If it answers no SUB, the relay is announcing that it has skipped envelopes because this
+    /// client read too slowly.
     fn on_sub_ack(&mut self, id: GroupId, head_seq: u64, now: Instant) -> Result<(), Leave> {
         let barriers = self.version.is_some_and(|version| version >= BARRIER_VERSION);
         let answered = self
@@ -101,7 +103,8 @@ impl Session {
     }
 
     fn on_recon(&mut self, id: GroupId, payload: &[u8], now: Instant) -> Result<(), Leave> {
-        // On a group's stream the answer is not ordered with the others, so the fence behind the RECON settles it instead.
+        // On a group's own QUIC stream, this answer is not ordered with other answers. The RECON then leaves the ledger
+        // when the WAKE query behind it is answered (`pass_recon`), and not here.
         if !self.group_streams {
             self.settle(|due| matches!(due, Due::Recon(asked) if *asked == id), now)?
                 .ok_or(Error::Protocol("RECON not asked for"))?;
@@ -117,7 +120,8 @@ impl Session {
         Ok(())
     }
 
-    /// Handles the answer to a WAKE query, which was a barrier, a fence or a caller's request.
+    /// Handles the answer to a WAKE query. The query may have marked the end of a replay (`Due::Barrier`), served to
+    /// attribute an ERROR (`Due::Fence`), or been a caller's own request.
     fn on_wake_capability(&mut self, incoming: &Incoming, now: Instant) -> Result<(), Leave> {
         if self.group_streams {
             self.ledger.pass_recon();
@@ -134,13 +138,15 @@ impl Session {
             Some(Due::Request { done, .. }) => {
                 let _ = done.send(Ok(incoming.clone()));
             }
-            // An unsolicited answer is legal: a failed replay has already settled its barrier.
+            // An answer that matches no query is not an error. When a replay fails, its ERROR is attributed to the WAKE
+            // query behind it, and the relay still answers that query.
             _ => {}
         }
         Ok(())
     }
 
-    /// Settles the request an answer belongs to, and those that turn out to have been refused before it.
+    /// Removes from the ledger the request that an answer belongs to, and returns it. Also handles the earlier requests
+    /// that the answer shows to have been refused.
     fn settle(&mut self, hit: impl Fn(&Due) -> bool, now: Instant) -> Result<Option<Due>, Leave> {
         let settled = self.ledger.settle(hit);
         self.apply_settled(settled, now)
@@ -198,8 +204,8 @@ impl Session {
         Ok(())
     }
 
-    /// Handles a HANDSHAKE. Acknowledgements and deliveries have the same shape, so the next pending request decides
-    /// which it is.
+    /// Handles a HANDSHAKE. The relay uses the same frame to deliver a message and to acknowledge one. It counts as an
+    /// acknowledgement if this client has that message in flight.
     fn on_handshake(&mut self, id: GroupId, seq: u64, message: Bytes, now: Instant) -> Result<(), Leave> {
         let is_answered = |write: &Write| {
             write.group == id && matches!(&write.content, Content::Handshake(own) if *own == message)
@@ -218,7 +224,8 @@ impl Session {
         Ok(())
     }
 
-    /// Tells a group's reconciliation that a write is settled, if the write is one of its offers.
+    /// If a reconciliation sent `write`, tells it that the relay has accepted or finally refused the envelope, and
+    /// queues its next round if there is one.
     fn offer_settled(&mut self, write: &Write, accepted: bool) {
         if let Some(hash) = write.offered()
             && let Some(group) = self.groups.get_mut(&write.group)
@@ -255,7 +262,8 @@ impl Session {
                 }
                 Ok(())
             }
-            // The relay reports that one of the connection's deadlines has passed, and closes next.
+            // No request is in flight, so the ERROR reports that a deadline of the connection has passed. The relay
+            // closes the connection next, and its retry interval is kept for the reconnect.
             Refused::Nobody => {
                 self.retry_after_s = Some(refusal.retry_after_s).filter(|seconds| *seconds > 0);
                 Ok(())
@@ -269,7 +277,8 @@ impl Session {
             Due::Write(id) => self.refuse_write(id, refusal, now),
             Due::Sub(id) => self.refuse_group(id, refusal, Operation::Sub, now),
             Due::Recon(id) => self.refuse_group(id, refusal, Operation::Recon, now),
-            // An ERROR before a barrier's answer came within a replay: the relay's store failed.
+            // The WAKE query itself is never refused. An ERROR before its answer means that the relay's store failed
+            // during the replay, so it counts against the SUB.
             Due::Barrier(id) => self.refuse_group(id, refusal, Operation::Sub, now),
             Due::Request { done, .. } => {
                 let _ = done.send(Err(Error::Refused(refusal)));
