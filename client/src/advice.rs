@@ -1,5 +1,6 @@
-//! What the user can do about an error. One code of the wire stands for several causes, so the advice names the likely ones.
-//! Only the relay knows which it was, and tells its operator (docs/operating/troubleshooting.md).
+//! Advice on what the user can do about an error. One error code of the protocol can have several causes, so the advice
+//! names the likely ones. Only the relay knows the actual cause, and it reports that to its operator
+//! (docs/operating/troubleshooting.md).
 
 use drover_wire::weald::error::Code;
 use std::io;

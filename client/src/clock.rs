@@ -11,7 +11,7 @@ use crate::limits::CLOCK_SKEW_MAX;
 /// The offset between the local clock and the relay's, measured once per connection from CONNECT_ACK's `server_time`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockSkew {
-    /// Local minus relay time, milliseconds. Includes the time the answer travelled.
+    /// The local time minus the relay's time, in milliseconds. It includes the time that CONNECT_ACK took to arrive.
     pub skew_ms: i64,
 }
 
@@ -29,7 +29,7 @@ impl ClockSkew {
         u128::from(self.skew_ms.unsigned_abs()) > CLOCK_SKEW_MAX.as_millis()
     }
 
-    /// Whether something that expires may be issued.
+    /// Checks that the clocks are close enough to issue something that expires, such as an invite or a certificate.
     ///
     /// # Errors
     /// [`Error::ClockSkew`] when the clocks differ by more than [`CLOCK_SKEW_MAX`].

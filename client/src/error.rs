@@ -19,7 +19,8 @@ pub struct Refusal {
     pub code: Code,
     /// Seconds to wait; 0 when the relay named none.
     pub retry_after_s: u32,
-    /// Raw detail; see [`Refusal::limit`], [`Refusal::state`], [`Refusal::version`].
+    /// The frame's detail field, whose meaning depends on its length. [`Refusal::limit`], [`Refusal::state`] and
+    /// [`Refusal::version`] decode it.
     pub detail: Bytes,
 }
 
@@ -44,7 +45,8 @@ impl Refusal {
         Some(u16::from_be_bytes(self.detail.as_ref().try_into().ok()?))
     }
 
-    /// Whether the limit that the relay named is the number of groups on one connection, which waiting does not free.
+    /// Whether the refusal names the limit on groups per connection. Waiting does not help against that limit, so such
+    /// a request is not retried.
     pub(crate) fn names_group_limit(&self) -> bool {
         self.limit() == Some(CONNECT_GROUPS_MAX as u64)
     }
@@ -111,9 +113,9 @@ pub enum Error {
     /// connection was closed to prevent a downgrade.
     #[error("relay speaks protocol version {selected}, below the floor {floor}{advice}", advice = self.advice_after_text())]
     BelowClientFloor {
-        /// What the relay selected.
+        /// The protocol version that the relay selected.
         selected: u16,
-        /// The lowest accepted.
+        /// The oldest protocol version that this client accepts.
         floor: u16,
     },
     /// The relay accepts plaintext envelopes although the client was told to insist on encryption.
@@ -128,9 +130,9 @@ pub enum Error {
     /// Another access set was accepted first. Obtain it from its publisher, [`crate::Workspace::adopt`] it, retry.
     #[error("another access set came first: version {version}{advice}", advice = self.advice_after_text())]
     SetConflict {
-        /// Version of the accepted head.
+        /// The version of the newest access set that the relay has accepted.
         version: u64,
-        /// Digest of the accepted head.
+        /// The digest of the newest access set that the relay has accepted.
         digest: Hash,
     },
     /// The local clock is too far from the relay's to issue anything that expires; everything else works.
@@ -142,13 +144,14 @@ pub enum Error {
     /// The group already has a subscription on this client.
     #[error("already subscribed")]
     AlreadySubscribed,
-    /// The store failed; the client stopped, since nothing it receives could be kept.
+    /// The application's [`crate::Store`] failed. The client has stopped, since it could not keep anything that it
+    /// receives.
     #[error("store: {0}")]
     Store(#[source] Arc<dyn std::error::Error + Send + Sync>),
     /// The client was closed, or stopped earlier for the reason given.
     #[error("client stopped")]
     Stopped(#[source] Option<Arc<Error>>),
-    /// The server behind an object's URL answered with this status.
+    /// The server behind a media object's upload or download URL answered with this HTTP status.
     #[error("the object store answered with HTTP status {0}{advice}", advice = self.advice_after_text())]
     Http(u16),
     /// A local file could not be read or written.
@@ -262,7 +265,8 @@ impl From<tungstenite::Error> for Error {
         match error {
             Ws::Io(error) => error.into(),
             Ws::ConnectionClosed | Ws::AlreadyClosed => Error::Closed { code: None },
-            // A relay that dies or evicts ends the stream without a close frame.
+            // A relay that crashes, or that evicts this client, ends the stream without a close frame. That is reported
+            // as an ordinary close.
             Ws::Protocol(tungstenite::error::ProtocolError::ResetWithoutClosingHandshake) => {
                 Error::Closed { code: None }
             }

@@ -36,7 +36,7 @@ impl Identity {
         PublicKey(self.key.verifying_key().to_bytes())
     }
 
-    /// The entry hash that identifies this key to the relay in the workspace with this salt.
+    /// The salted hash of the public key, under which the access set of the workspace with this salt lists the key.
     pub fn entry(&self, salt: &Salt) -> EntryHash {
         EntryHash::of(&self.public(), salt)
     }

@@ -1,4 +1,4 @@
-//! What Drover's other crates need from this one. It may change in any release.
+//! Items that Drover's other crates need from this one. They may change in any release.
 
 pub mod launch;
 

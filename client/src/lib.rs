@@ -46,7 +46,7 @@
 //! | [`blob`] | uploading and downloading media objects |
 //! | [`raw`] | a socket without a session, for tools that send what no client would |
 //! | `bare` | the session without a socket; feature `bare` |
-//! | [`recon`], [`backoff`] | the pure parts, for other drivers |
+//! | [`recon`], [`backoff`] | reconciliation and retry delays without I/O, for callers with their own event loop |
 //! | [`terminal`] | showing text from a peer safely |
 //! | [`limits`] | every limit and its reason |
 //! | [`trueseal`] | push and receive clients for TrueSeal |

@@ -19,7 +19,7 @@ pub fn free_address() -> io::Result<String> {
         UdpSocket::bind(address).map(|_| address.to_string())
     };
 
-    // A free TCP port may be taken for UDP.
+    // A port that is free for TCP may be in use for UDP, so several are tried.
     for _ in 0..16 {
         if let Ok(address) = attempt() {
             return Ok(address);
@@ -28,7 +28,8 @@ pub fn free_address() -> io::Result<String> {
     attempt()
 }
 
-/// Gives a command of the program its data folder, and the addresses of its public and private listeners.
+/// Sets the environment variables that give a relay's command its data folder, and the addresses of its public and
+/// private listeners.
 pub fn place<'a>(command: &'a mut Command, data: &Path, listen: &str, private: &str) -> &'a mut Command {
     command
         .env("DROVER_DATA_DIR", data)
@@ -78,8 +79,10 @@ impl Process {
             .map(Self)
     }
 
-    /// Returns the lines of standard output as soon as `is_complete` accepts them. A thread passes the rest to `later`,
-    /// so that the pipe never fills up. The error has the lines so far if the output ends, and none after `timeout`.
+    /// Collects lines of standard output, and returns them as soon as `is_complete` accepts them. A thread passes all
+    /// further lines to `later`, so that the pipe never fills up.
+    ///
+    /// If the output ends first, the error holds the lines read so far. If `timeout` passes first, the error is empty.
     pub fn await_output(
         &mut self,
         is_complete: fn(&[String]) -> bool,
