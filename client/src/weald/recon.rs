@@ -115,8 +115,8 @@ impl Reconciler {
         };
 
         // Stop when nothing is wanted or left to send, and both sides have only repeated the previous round. Some
-        // deployed relays repeat themselves in this way for items older than the range that they reconcile. If the answer still
-        // has a fingerprint, that range differs and items are missing there, so the rounds go on.
+        // deployed relays repeat themselves in this way for items older than those that they reconcile. If the answer
+        // still has a range with a fingerprint, items are missing in that range, so the rounds go on.
         let settled = answer
             .iter()
             .all(|range| !matches!(range.mode, Mode::Fingerprint(_)));
