@@ -9,14 +9,14 @@
 //! | [`typed`] | quotes, blanks and comments around a value |
 //! | [`environment`] | names in the process environment |
 //! | [`mod@file`] | relay.toml |
-//! | [`stated`] | which of several places counts |
-//! | [`secrets`] | secrets in files; values that are probably no secrets |
-//! | [`hints`] | the name that was meant, and the form that is wanted |
+//! | [`stated`] | which value applies when a setting is given under several names or in several sources |
+//! | [`secrets`] | reading secrets from files, and warning of a secret that looks like a path or a variable |
+//! | [`hints`] | suggestions in errors: the setting that was probably meant, and the form of its value |
 //! | [`rules`] | rules over several settings |
 //! | [`tokens`] | lists of bearer tokens |
 //! | [`unused`] | settings of features that are off |
 //! | [`relative`] | relative paths in the wrong working directory |
-//! | [`data`] | what commands that only move data need of the settings |
+//! | [`data`] | loading the settings for commands that only move data, such as `export` |
 //! | [`saved`] | the stated settings as text, for a backup |
 //! | [`mod@report`] | `--check-config` |
 //! | `reference` | generates docs/reference/configuration.md (in tests only) |
@@ -124,7 +124,8 @@ impl ConfigError {
     }
 }
 
-/// Whether these bytes are a setting's name or alias, or the name for a secret's file.
+/// Whether `name` is the name or an alias of a setting, or the name of an S3 credential, with or without the suffix
+/// `_FILE`.
 pub(crate) fn is_setting(name: &[u8]) -> bool {
     let without_suffix = name.strip_suffix(secrets::SUFFIX.as_bytes());
     let names = table::keys().flat_map(|key| key.aliases.iter().copied().chain([key.name]));
@@ -154,7 +155,7 @@ pub(crate) enum Source {
     Environment,
     /// relay.toml.
     File,
-    /// The file that `NAME_FILE` names.
+    /// A file that holds a secret. Its path was given under the setting's name with the suffix `_FILE`.
     SecretFile,
     /// The built-in default.
     Default,
@@ -164,7 +165,8 @@ pub(crate) enum Source {
 #[derive(Clone)]
 pub(crate) struct Config {
     values: Values,
-    /// What each `[TABLE.profile.NAME]` overrides, by table and name.
+    /// The settings that each table `[TABLE.profile.NAME]` of relay.toml overrides, keyed by `TABLE` and `NAME`. Such a
+    /// *profile* is a variant of a section's settings, for example for a further QUIC port.
     profiles: BTreeMap<(&'static str, String), Values>,
     environment: Environment,
     /// The argument of `--config`.
@@ -175,7 +177,7 @@ pub(crate) struct Config {
     unread_secrets: Vec<Key>,
 }
 
-/// Values by the setting's full name.
+/// Parsed values and their sources, keyed by the setting's full name.
 type Values = BTreeMap<&'static str, (Value, Source)>;
 
 impl std::fmt::Debug for Config {
@@ -188,8 +190,8 @@ impl Config {
     /// Resolves every setting. `file` is the argument of `--config`. The protocols' key files are not read here.
     ///
     /// # Errors
-    /// The first error: in the file's syntax and names, the environment's names, the values, the rules over several
-    /// settings, then the files that these name.
+    /// Returns the first error found. The checks run in this order: the syntax and the setting names in relay.toml, the
+    /// names in the environment, each value, the rules that span several settings, and the files that settings name.
     pub(crate) fn load(environment: &Environment, file: Option<&Path>) -> Result<Self, ConfigError> {
         let mut config = Self::resolve(environment, file::read(file)?)?;
         config.file = file.map(Path::to_owned);
@@ -259,7 +261,8 @@ impl Config {
         }
         config.warnings = warnings;
 
-        // The rules are about serving, and would take an unread secret for one that was never stated.
+        // The checks below are skipped if a command that only moves data could not read a secret's file. They concern a
+        // serving relay, and would treat the unread secret as one that the operator has not set.
         if files == SecretFiles::ForData && !config.unread_secrets.is_empty() {
             return Ok(config);
         }
@@ -276,7 +279,8 @@ impl Config {
     pub(crate) fn reload(&self) -> Result<(Self, Vec<Key>), ConfigError> {
         let mut new = Self::resolve(&self.environment, file::read(self.file.as_deref())?)?;
         if !self.is_stated(Key::Listen) {
-            // An address that systemd's socket has supplied is no change.
+            // If no listen address is configured, the running relay may have taken it from a socket that systemd passed
+            // in. That address is carried over, so that it is not reported as a changed setting.
             new.listen_by_default(self.address(Key::Listen).clone());
         }
 
@@ -288,7 +292,8 @@ impl Config {
         Ok((new, changed))
     }
 
-    /// Replaces the default of the clients' address. An address that the operator has stated stays.
+    /// Replaces the default of `WEALD_RELAY_LISTEN`, the address to which clients connect. Does nothing if the operator
+    /// has configured that address.
     pub(crate) fn listen_by_default(&mut self, address: HostPort) {
         if !self.is_stated(Key::Listen) {
             let value = (Value::HostPort(address), Source::Default);
@@ -309,7 +314,7 @@ impl Config {
         is_skalds || others.any(|key| matches!(self.value(*key), Value::HostPort(it) if it.port == port))
     }
 
-    /// These settings, with the values that `new` has for `keys`.
+    /// Returns a copy of these settings in which each of `keys` has the value and the source that it has in `new`.
     pub(crate) fn with_values_of(&self, new: &Self, keys: &[Key]) -> Self {
         let mut config = self.clone();
         for key in keys {
@@ -320,7 +325,7 @@ impl Config {
         config
     }
 
-    /// The profiles that state this setting, with their values.
+    /// The name of each `[TABLE.profile.NAME]` in relay.toml that overrides `key`, with the value that it gives.
     fn overrides(&self, key: Key) -> impl Iterator<Item = (&str, &Value)> {
         self.profiles.iter().filter_map(move |((_, name), values)| {
             let (value, _) = values.get(key.name)?;
@@ -328,7 +333,7 @@ impl Config {
         })
     }
 
-    /// A warning if no hostname is stated, so that invite links name `localhost`.
+    /// Returns a warning if `WEALD_RELAY_HOSTNAME` is not configured, since invite links then point to `localhost`.
     pub(crate) fn hostname_warning(&self) -> Option<&'static str> {
         (!self.is_stated(Key::Hostname)).then_some(
             "WEALD_RELAY_HOSTNAME is not set: invitations point to localhost (systemd ignores the first line of an \
@@ -366,7 +371,7 @@ impl Config {
         warnings
     }
 
-    /// The listen addresses that were stated.
+    /// The settings for listen addresses that the operator has configured, as opposed to left at their default.
     pub(crate) fn listeners(&self) -> impl Iterator<Item = Key> {
         table::keys().filter(|key| self.is_stated(*key) && matches!(self.value(*key), Value::HostPort(_)))
     }
@@ -391,14 +396,15 @@ impl Config {
             .collect()
     }
 
-    /// Whether the section's feature is on. A section without a switch always is.
+    /// Whether the section's feature is on. A section that has no on/off setting (`switch`) always counts as on.
     fn serves(&self, section: &Section) -> bool {
         section
             .switch
             .is_none_or(|key| !matches!(self.value(key), Value::Unset | Value::Word("off")))
     }
 
-    /// Each `[TABLE.profile.NAME]` in name order: its name, and the settings with its overrides applied.
+    /// For each table `[TABLE.profile.NAME]` of relay.toml whose `TABLE` is `table`, returns `NAME` and a copy of the
+    /// settings with that table's overrides applied. The result is sorted by name.
     pub(crate) fn profiles(&self, table: &str) -> Vec<(&str, Self)> {
         let profiles = self.profiles.iter().filter(|((of, _), _)| *of == table);
         profiles
@@ -497,7 +503,8 @@ impl Config {
         self.word(key) == "on"
     }
 
-    /// The value of a limit, in the unit that its name states. `None` if the limit is off.
+    /// The value of a limit, in the unit that the setting's name gives, such as `MS` or `GB`. `None` if the limit is
+    /// unset or `unlimited`.
     pub(crate) fn limit(&self, key: Key) -> Option<u64> {
         match self.value(key) {
             Value::Number(number) => Some(*number),
@@ -522,13 +529,13 @@ impl Config {
         }
     }
 
-    /// A number that may have a fraction.
+    /// The value of a setting of kind `Fraction`, which is a positive number that need not be whole.
     pub(crate) fn fraction(&self, key: Key) -> f64 {
         let number = self.text(key).and_then(|text| text.parse().ok());
         number.unwrap_or_else(|| unreachable!("{key:?} is a fraction with a default"))
     }
 
-    /// An address to listen on.
+    /// The value of a setting that holds a listen address. Panics if the setting is unset.
     pub(crate) fn address(&self, key: Key) -> &HostPort {
         match self.value(key) {
             Value::HostPort(address) => address,
@@ -600,7 +607,8 @@ impl Config {
         })
     }
 
-    /// The public key to which bootstrap invites are sealed instead of being printed.
+    /// The operator's public key, if one is configured. The first invite of a new workspace is then encrypted to this
+    /// key instead of being printed.
     pub(crate) fn handoff_key(&self) -> Option<&HandoffKey> {
         match self.value(Key::BootstrapHandoffPubkey) {
             Value::Key(key) => Some(key),

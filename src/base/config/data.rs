@@ -12,7 +12,8 @@ use std::path::Path;
 const BACKUP_PREFIX: &str = "BACKUP_";
 
 impl Key {
-    /// Whether a command would reach other data, or store it differently, without this secret.
+    /// Whether commands that only move data, such as `import`, need this secret. Without it they would reach other data
+    /// or store it differently, so they must fail if its file cannot be read.
     pub(super) fn is_needed_for_data(self) -> bool {
         [Key::DatabaseUrl, Key::ScyllaPassword, Key::BootstrapHandoffPubkey].contains(&self)
     }
@@ -34,8 +35,9 @@ impl Config {
         &self.unread_secrets
     }
 
-    /// The variables that lead to the bucket of the backups, under their `AWS_*` names. If any `BACKUP_AWS_*` variable is
-    /// set, only those count, so that one provider's credentials are never sent to another.
+    /// The environment variables that configure the S3 bucket for backups, under their `AWS_*` names. If any
+    /// `BACKUP_AWS_*` variable is set, only the variables with the prefix `BACKUP_` are used, so that one provider's
+    /// credentials are never sent to another.
     ///
     /// # Errors
     /// If the file of a credential is unusable.

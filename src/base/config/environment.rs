@@ -18,14 +18,15 @@ pub type Environment = Vec<(OsString, OsString)>;
 #[derive(Debug, Default)]
 pub(crate) struct EnvironmentSettings {
     pub(super) values: RawValues,
-    /// `WEALD_RELAY_IMAGE_DIGEST`, unless blank.
+    /// The value of `WEALD_RELAY_IMAGE_DIGEST`, or `None` if it is unset or blank.
     pub(crate) image_digest: Option<String>,
 }
 
-/// Reads the variables that have one of our prefixes, except aliases.
+/// Collects the variables that begin with `WEALD_RELAY_` or `DROVER_`, without parsing their values. Aliases (further
+/// names of a setting) are skipped here and read later.
 ///
 /// # Errors
-/// An unknown name, a value that is not UTF-8, or both a secret and its file.
+/// If a name is unknown, a value is not UTF-8, or a secret is given both directly and as `NAME_FILE`.
 pub(crate) fn read(environment: &Environment) -> Result<EnvironmentSettings, ConfigError> {
     let mut stated = EnvironmentSettings::default();
     for (name, value) in environment {
@@ -34,7 +35,8 @@ pub(crate) fn read(environment: &Environment) -> Result<EnvironmentSettings, Con
         if !ours || is_service_link(&name, &value.to_string_lossy()) {
             continue;
         }
-        // A setting's earlier name has our prefix too, but is read later, with the other aliases.
+        // A name that a setting had in an earlier release also begins with `WEALD_RELAY_` or `DROVER_`. It is skipped
+        // here, and read later with the other aliases.
         if keys().any(|key| key.aliases.contains(&&*name)) {
             continue;
         }
@@ -69,7 +71,8 @@ pub(crate) fn read(environment: &Environment) -> Result<EnvironmentSettings, Con
     Ok(stated)
 }
 
-/// Refuses a non-empty variable that has the section's alias prefix and is not one of its aliases.
+/// Catches misspelt aliases. Refuses a non-empty variable that begins with the section's `alias_prefix`, such as
+/// `TRUESEAL_RELAY_`, but is not an alias of any of the section's settings.
 pub(super) fn check_aliases(environment: &Environment, section: &Section) -> Result<(), ConfigError> {
     let Some(prefix) = section.alias_prefix else {
         return Ok(());

@@ -19,11 +19,13 @@ pub(crate) const DEFAULT: &str = "relay.toml";
 #[derive(Debug, Default)]
 pub(crate) struct FileSettings {
     pub(super) values: RawValues,
-    /// The overrides in each `[TABLE.profile.NAME]`, such as a further QUIC port, by table and profile name.
+    /// The unparsed settings in each table `[TABLE.profile.NAME]`, keyed by `TABLE` and `NAME`. Such a table describes
+    /// a variant of a section's settings, for example for a further QUIC port.
     pub(crate) profiles: BTreeMap<(&'static str, String), Vec<(Key, String)>>,
 }
 
-/// Reads the file. `named` is the argument of `--config`, which must exist.
+/// Reads the settings file. `named` is the argument of `--config`; that file must exist. Without it, `relay.toml` in
+/// the working directory is read if it exists.
 ///
 /// # Errors
 /// If the file is unreadable or not TOML, or holds an unknown name, a value of the wrong type or a setting twice.
@@ -52,7 +54,7 @@ pub(super) fn parse(bytes: &[u8], refuse: &dyn Fn(&str) -> ConfigError) -> Resul
         stated.top_level(name, value).map_err(|what| refuse(&what))?;
     }
 
-    // Some features are turned on by the presence of their table, unless the file states their switch.
+    // Some features are turned on by the mere presence of their table, unless the file sets `enabled` itself.
     for section in SECTIONS {
         if section.on_with_table
             && table.contains_key(section.table)
@@ -155,7 +157,7 @@ impl FileSettings {
         Ok(())
     }
 
-    /// Records a setting's value. An empty array leaves a list setting unstated.
+    /// Records a setting's value. An empty array for a list setting is treated as if the setting were absent.
     fn insert(&mut self, key: Key, value: &toml::Value) -> Result<(), String> {
         if matches!(key.kind, Kind::List(..)) && value.as_array().is_some_and(Vec::is_empty) {
             return Ok(());
@@ -247,7 +249,8 @@ fn as_text(key: Key, value: &toml::Value) -> Result<String, String> {
     }
 }
 
-/// The error for the unknown `name` in `table` (empty: at top level), with both spellings of the nearest setting.
+/// Builds the error message for the unknown `name` in `table`, which is empty for the file's top level. If a setting is
+/// similar, the message gives both its short name within its table and its full name.
 fn not_a_setting(table: &str, name: &str) -> String {
     let shown = name.escape_debug();
     let elsewhere = SECTIONS
@@ -280,7 +283,8 @@ fn not_a_setting(table: &str, name: &str) -> String {
         );
     }
 
-    // Otherwise it suggests one: the setting of this name in another table, or the one with the nearest full name.
+    // At most one setting is meant, so the error suggests it: the setting of this name in another table, or else the
+    // setting whose full name is most similar.
     let full = match (elsewhere, table) {
         (Some(key), _) => Some(key.name.to_owned()),
         (None, _) if PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => nearest(name),

@@ -1,15 +1,16 @@
-//! What an error suggests: the name that was probably meant, and the form that a value must have. A name that is not near
-//! gets no suggestion, since a wrong one misleads.
+//! Suggestions for error messages: the setting that a misspelt name probably means, and the form that a value must
+//! have. A name that resembles no setting gets no suggestion, since a wrong one misleads.
 
 use super::secrets::SUFFIX;
 use super::table::{IMAGE_DIGEST, Kind, PREFIXES, keys};
 
-/// The most wrong letters in a name that is still recognised.
+/// The largest edit distance at which a misspelt name still gets a suggestion.
 const TYPOS_MAX: usize = 3;
 
-/// By how many edits `typed` misses `known`, if it is near. One letter in three may be wrong, in the words that differ.
+/// The edit distance between `typed` and `known`, or `None` if it is too large for a typo. One edit is allowed for
+/// every three letters, not counting the leading and trailing words that both names share.
 pub(super) fn distance(mut typed: &str, mut known: &str) -> Option<usize> {
-    // A missing end counts as one edit.
+    // An abbreviation of `known` counts as one edit, if it has at least three letters and a third of the length.
     if typed != known && known.starts_with(typed) && typed.len() >= 3.max(known.len().div_ceil(3)) {
         return Some(1);
     }
@@ -34,7 +35,8 @@ pub(super) fn distance(mut typed: &str, mut known: &str) -> Option<usize> {
     Some(strsim::damerau_levenshtein(typed, known)).filter(|edits| *edits <= allowed)
 }
 
-/// The full name that a misspelt one probably means. A wrong prefix counts less than a wrong letter.
+/// The full name of the setting that the misspelt `name` probably means, if any is similar enough. Names are compared
+/// without the prefix `WEALD_RELAY_` or `DROVER_`, so a setting is also found under the wrong prefix.
 pub(super) fn nearest(name: &str) -> Option<String> {
     fn bare(name: &str) -> &str {
         PREFIXES
@@ -65,7 +67,8 @@ pub(super) fn nearest(name: &str) -> Option<String> {
     near.min().map(|(_, _, known)| known)
 }
 
-/// The form of a setting's value, as the rest of a sentence that begins with its name.
+/// Describes the values that a setting accepts, such as "must be on or off". An error message puts the setting's name
+/// in front of this text.
 pub(super) fn wanted(key: super::Key) -> String {
     // Each parser describes its form when it refuses a value, so it is given a nonsensical one.
     match super::typed::with_unit(key, "?!".into()) {

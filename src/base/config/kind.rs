@@ -13,7 +13,8 @@ use std::time::Duration;
 /// The largest number a setting can hold.
 pub(crate) const U64: u64 = u64::MAX;
 
-/// The last words of the error about an invalid number. For a size they are replaced, since a size may have a unit.
+/// The last words of the error message about an invalid number. `typed::with_unit` replaces them for a size setting,
+/// since a size may have a unit.
 pub(super) const PLAIN: &str = "without sign or unit";
 
 /// Which values turn a limit off.
@@ -38,11 +39,13 @@ pub(crate) enum Kind {
     Duration,
     /// As [`Kind::HostPort`], and `:port` means every IPv4 address.
     Bind,
-    /// As [`Kind::HostPort`], and `:port` means every IPv4 and IPv6 address: its host stays empty.
+    /// As [`Kind::HostPort`], but `:port` is accepted too and means every IPv4 and IPv6 address. The parsed value then
+    /// has an empty host.
     BindAll,
     /// A finite number above 0 that may have a fraction.
     Fraction,
-    /// Text that the function accepts, with a description for the docs. Its error must not quote the text.
+    /// Text that is validated by a function. The first field describes the allowed values for the reference page. The
+    /// second is the function, whose error message must not quote the text.
     Checked(
         #[cfg_attr(not(test), allow(dead_code))] &'static str,
         fn(&str) -> Result<(), String>,
@@ -69,9 +72,9 @@ pub(crate) enum Kind {
     },
     /// `host:port`, split at the last colon.
     HostPort,
-    /// Where records are kept.
+    /// The URL of the store for envelopes and control records: `file://` or `scylla://`.
     Database,
-    /// Where blobs are kept.
+    /// The URL of the object store for media blobs: `file://` or `s3://`.
     Storage,
     /// An http or https address without user, query and fragment. Final slashes are removed.
     HttpUrl,
@@ -123,7 +126,7 @@ impl std::fmt::Display for HostPort {
     }
 }
 
-/// Where records are kept.
+/// The store that holds envelopes and control records, as `WEALD_RELAY_DATABASE_URL` names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Database {
     /// The embedded store in this folder.
@@ -132,7 +135,7 @@ pub(crate) enum Database {
     Scylla(String, String),
 }
 
-/// Where blobs are kept.
+/// The object store that holds media blobs, as `WEALD_RELAY_STORAGE_URL` names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Storage {
     /// A folder.
@@ -141,7 +144,7 @@ pub(crate) enum Storage {
     S3 {
         /// The bucket.
         bucket: String,
-        /// The prefix, often empty.
+        /// The prefix of all object keys in the bucket. It may be empty.
         prefix: String,
     },
 }
@@ -159,7 +162,7 @@ impl std::fmt::Display for Storage {
 /// A parsed value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Value {
-    /// Neither stated nor defaulted.
+    /// The setting was not configured and has no default.
     Unset,
     /// Text as given.
     Text(String),
@@ -167,7 +170,8 @@ pub(crate) enum Value {
     Word(&'static str),
     /// A number.
     Number(u64),
-    /// The exact bytes of a setting that counts gigabytes, if its value is not a whole number of them.
+    /// A size in bytes. It is used only for a setting that counts gigabytes and was given a size that is not a whole
+    /// number of them, such as `500MB`.
     Bytes(u64),
     /// A duration, and how it was written.
     Duration(Duration, String),
@@ -175,11 +179,11 @@ pub(crate) enum Value {
     Unlimited,
     /// An address.
     HostPort(HostPort),
-    /// Where records are kept.
+    /// The location of the store for envelopes and control records.
     Database(Database),
-    /// Where blobs are kept.
+    /// The location of the object store for media blobs.
     Storage(Storage),
-    /// The handoff's public key.
+    /// The operator's public key, to which the first invite of a new workspace is encrypted.
     Key(HandoffKey),
 }
 
@@ -273,7 +277,8 @@ fn parse_number(text: &str, min: u64, max: u64, off: Off) -> Result<Value, Strin
     Err(format!("must be a whole number {range}{words}, {PLAIN}"))
 }
 
-/// A duration in Go's syntax or with days, up to Go's limit of about 292 years.
+/// Parses a duration such as `1h30m`, in the syntax of Go's `time.ParseDuration` with `d` for days added. Returns
+/// `None` for invalid text, and above Go's limit of about 292 years.
 pub(crate) fn parse_duration(mut text: &str) -> Option<Duration> {
     let numeric = |c: char| c.is_ascii_digit() || c == '.';
     let mut nanos = 0.0;

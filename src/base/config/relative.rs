@@ -17,12 +17,14 @@ impl Config {
         Some(path::absolute(self.file.as_ref()?).ok()?.parent()?.to_owned())
     }
 
-    /// Where a missing path exists instead: beside the settings file, or in or beside the data folder.
+    /// Looks for a setting's relative path, if it is missing in the working directory, in three other folders: that of
+    /// the settings file, the data folder, and the data folder's parent. Returns the first path that exists.
     pub(super) fn found_elsewhere(&self, key: Key) -> Option<PathBuf> {
         let missing = self.missing(key)?;
         let data = self.data_dir();
 
-        // Only a data folder of the default name shows where the relay runs. A key beside any other may be another relay's.
+        // The data folder's parent is searched only if the folder has the default name, since the parent is then
+        // probably the relay's working directory. A key beside any other folder may belong to another relay.
         let default = Path::new(Key::DataDir.default.unwrap_or_default());
         let has_default_name = data.file_name() == default.file_name();
         let home = if has_default_name { data.parent() } else { None };

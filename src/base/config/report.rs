@@ -1,5 +1,6 @@
 //! What `--check-config` prints (docs/reference/configuration.md): one line per setting with its value and where it came from.
-//! Secrets show only whether they are set. Of a feature that is off, only its switch and the stated settings are listed.
+//! A secret shows only whether it is set. For a feature that is off, only its on/off setting and the settings that the
+//! operator has configured are listed.
 
 use super::kind::Value;
 use super::table::{Key, SECTIONS, Section, Shown};
@@ -10,7 +11,7 @@ use std::fmt::Write as _;
 pub(crate) fn report(config: &Config) -> String {
     let mut out = String::new();
     let listed = |section: &'static Section| {
-        // A feature that is off lists only its switch and the settings that were stated.
+        // A feature that is off lists only its on/off setting and the settings that the operator has configured.
         section.keys.iter().copied().filter(move |key| {
             config.serves(section) || section.switch == Some(*key) || config.is_stated(*key)
         })
@@ -48,8 +49,9 @@ pub(crate) fn report(config: &Config) -> String {
     out
 }
 
-/// The value as it may be shown on one line.
+/// Renders a setting's value for its line in `--check-config`, with secrets hidden and control characters replaced.
 fn shown(config: &Config, key: Key) -> String {
+    // The settings with a special wording, a derived value or a partly hidden URL come before the general case.
     match key.name.trim_start_matches("WEALD_RELAY_") {
         "REDIS_URL" if !config.is_set(key) => "unset, single-process mode".to_owned(),
         "DATABASE_URL" if !config.is_set(key) => "unset, embedded in the data folder".to_owned(),

@@ -1,15 +1,17 @@
 //! Rules over several settings (docs/reference/configuration.md), in the order they are checked. Only the first error is reported.
 //!
-//! Listeners must not share an address. TLS files, the call limit and the push settings must agree with their switches.
-//! The live fan-out must be `process`, and a Redis URL is refused with the embedded store. The `hosted` profile
-//! requires an enforced access set, MLS and https for push, and forbids SMTP and group labels.
+//! Listeners must not share an address. The TLS files, the call limit and the push settings must agree with the
+//! settings that turn TLS, calls and push on. `WEALD_RELAY_LIVE_FANOUT` must be `process`, and a Redis URL is refused
+//! with the embedded store. The `hosted` profile requires an enforced access set, MLS and https for push, and forbids
+//! SMTP and group labels on metrics.
 
 use super::kind::check_push_url;
 use super::table::{Key, Kind, SECTIONS};
 use super::{Config, ConfigError, HostPort};
 use std::fs::File;
 
-/// The default of `WEALD_RELAY_PUSH_QUEUE` in earlier releases. Settings may spell it out while push is off.
+/// The default of `WEALD_RELAY_PUSH_QUEUE` in earlier releases. This value is accepted while push is off, although any
+/// other is refused then.
 const FORMER_PUSH_QUEUE: u64 = 1024;
 /// The longest push registration URL, in bytes.
 const REGISTER_URL_BYTES_MAX: usize = 512;
@@ -30,7 +32,8 @@ pub(super) fn servable(config: &Config) -> Result<(), ConfigError> {
     readable(config, Key::TlsCertFile).and(readable(config, Key::TlsKeyFile))
 }
 
-/// Refuses a setting whose file cannot be opened, naming the file, the cause and its owner.
+/// Refuses a setting whose file cannot be opened. The error gives the path and the cause, and the file's owner if
+/// permission was denied.
 pub(crate) fn readable(config: &Config, key: Key) -> Result<(), ConfigError> {
     let Some(path) = config.text(key) else {
         return Ok(());
@@ -40,7 +43,7 @@ pub(crate) fn readable(config: &Config, key: Key) -> Result<(), ConfigError> {
     };
 
     let owner = crate::base::owner::owner_hint(path.as_ref(), &error);
-    // If the setting holds the key itself instead of a path, keep it out of the log.
+    // If the setting holds key material (PEM or JSON) instead of a path, the error must not quote it.
     let path = if path.contains("-----") {
         "PEM instead of a path".to_owned()
     } else if path.starts_with('{') {
@@ -84,7 +87,8 @@ fn listeners(config: &Config) -> Result<(), ConfigError> {
         );
     }
 
-    // TrueSeal and the hub can run without Weald's listeners.
+    // TrueSeal and the federation hub can run without Weald. Weald's default addresses are not bound then, so they are
+    // not checked against the other listeners here.
     let may_be_alone = config.on(Key::TrueSeal) || config.on(Key::Federation);
     other_listeners(config, may_be_alone)
 }
@@ -96,10 +100,11 @@ pub(crate) fn other_listeners(config: &Config, may_be_alone: bool) -> Result<(),
         key if [Key::Listen, Key::ObservabilityListen].contains(&key) => {
             !may_be_alone || config.is_stated(key)
         }
-        // QUIC and the link between nodes use UDP, and the edge gateway is another process.
+        // These cannot conflict with the relay's TCP listeners: QUIC and the link between nodes use UDP, and the edge
+        // gateway is another process.
         key if [Key::QuicListen, Key::NodeListen, Key::FederationEdgeListen].contains(&key) => false,
         key => {
-            // With the common listener's address, Skald shares that listener and binds nothing.
+            // If Skald's address equals `WEALD_RELAY_LISTEN`, Skald shares that listener and binds nothing itself.
             matches!(key.kind, Kind::HostPort | Kind::Bind | Kind::BindAll)
                 && config.is_set(key)
                 && (key != Key::SkaldListen || config.address(key) != config.address(Key::Listen))
@@ -163,7 +168,8 @@ fn tls(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Checks the settings which declare that several processes share the work.
+/// Checks `WEALD_RELAY_LIVE_FANOUT` and `WEALD_RELAY_REDIS_URL`, which declare that several relay processes share the
+/// work. Only the fan-out `process` is implemented, and the embedded store cannot be shared.
 fn processes(config: &Config) -> Result<(), ConfigError> {
     if config.text(Key::LiveFanout) != Some("process") {
         return refuse(

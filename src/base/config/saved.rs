@@ -1,4 +1,5 @@
-//! The stated settings as text, so that a backup can hold them and a restore can write them to a settings file.
+//! The settings that the operator has configured, as text, so that a backup can hold them and a restore can write them
+//! to a settings file.
 
 use super::table::{Key, SECTIONS, keys};
 use super::{Config, Database, Value, file};
@@ -11,8 +12,9 @@ use std::path::Path;
 /// The settings file that is read if `--config` names none.
 pub(crate) const DEFAULT_FILE: &str = file::DEFAULT;
 
-/// The values of settings, secrets included. A name is a setting's full name, or `TABLE.profile.NAME.SHORT` for an
-/// override in a profile. Both are keys at the top level of relay.toml.
+/// The configured settings as text, secrets included. The map's key is a setting's full name, or
+/// `TABLE.profile.NAME.SHORT` for the setting with the short name `SHORT` in the table `[TABLE.profile.NAME]`. Both
+/// forms are valid keys at the top level of relay.toml.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct SavedSettings(pub(crate) BTreeMap<String, String>);
 
@@ -34,7 +36,8 @@ impl SavedSettings {
             }
         }
 
-        // `PORT` is no setting, but it moves Skald's listener.
+        // The variable `PORT` is not a setting, but it can set the address of Skald's listener. The resulting address
+        // is therefore saved as `DROVER_SKALD_LISTEN`.
         if let Ok(Some(address)) = super::sections::skald::listen_address(config) {
             saved.set(Key::SkaldListen, address);
         }
@@ -49,8 +52,8 @@ impl SavedSettings {
         self.0.insert(key.name.to_owned(), value);
     }
 
-    /// The lines of a settings file, each after `prefix`. A setting that this release does not know becomes a comment,
-    /// since the relay would refuse it.
+    /// Renders the settings as lines of TOML, each of which begins with `prefix`. A setting that this release does not
+    /// know is commented out, since the relay would refuse it.
     pub(crate) fn to_toml(&self, prefix: &str) -> String {
         let mut text = String::new();
         for (name, value) in &self.0 {

@@ -1,5 +1,6 @@
-//! Secrets: reading one from the file that `NAME_FILE` names, and noticing a value that was meant to refer to one. Messages
-//! quote neither, since the secret itself may stand in place of the path.
+//! Reads a secret from the file that `NAME_FILE` names, and warns if a secret's value looks like a path or an
+//! unexpanded variable. Messages quote neither the value nor the path, since the operator may have put the secret
+//! itself where the path belongs.
 
 use super::table::{Key, Kind, Shown};
 use super::{Config, ConfigError, Source, Storage, typed};
@@ -8,7 +9,8 @@ use std::io::{self, Read as _};
 
 /// The suffix that turns a secret's name into the name of the variable that holds the path of its file.
 pub(super) const SUFFIX: &str = "_FILE";
-/// The credentials of a bucket, which are not settings.
+/// The environment variables that hold the credentials of an S3 bucket. They are not settings of Drover, but they too
+/// can be read from a file with the suffix `_FILE`.
 pub(super) const BUCKET_SECRETS: [&str; 3] =
     ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 /// The size limit of a secret's file. It is far above any secret, and keeps a wrong file out of memory.
@@ -31,7 +33,8 @@ impl Key {
     }
 }
 
-/// The secret in a file, without surrounding blanks and line ends. The lines of a list are its items.
+/// Reads the secret `name` from the file at `path`, without surrounding blanks and line ends. With `is_list` the file
+/// may have one item on each line, and the items are joined with commas.
 pub(super) fn read(name: &str, is_list: bool, path: &str, source: Source) -> Result<String, ConfigError> {
     let refuse = |what: &str| ConfigError::of_name(&format!("{name}{SUFFIX}"), what);
     let path = typed::clean(Kind::Path, path, source).map_err(|what| refuse(&what))?;
@@ -80,7 +83,8 @@ fn mistake(value: &str) -> Option<&'static str> {
         return Some("a variable or a command that was not expanded");
     }
 
-    // Random base64 has slashes like a path, but it has many capitals, and none of these signs.
+    // A secret in base64 may contain slashes and so resemble a path. It is told apart by its many capitals, and by
+    // having none of the characters `.`, `-`, `_` and `~`.
     let is_base64 =
         !value.contains(['.', '-', '_', '~']) && value.matches(char::is_uppercase).count() * 8 >= value.len();
     let is_url = value.contains("://") && !value.starts_with("file:");
@@ -95,7 +99,8 @@ fn warning(name: &str, value: &str) -> Option<String> {
 }
 
 impl Config {
-    /// Adds the bucket's credentials from their files to the environment. A variable that is set itself takes precedence.
+    /// If media are stored in S3, reads each credential for which `NAME_FILE` is set, and adds it to `self.environment`
+    /// as `NAME`. If `NAME` is already set, its file is ignored.
     pub(super) fn read_bucket_secrets(&mut self) -> Result<(), ConfigError> {
         for name in BUCKET_SECRETS {
             if matches!(self.storage(), Storage::S3 { .. })

@@ -1,5 +1,5 @@
-//! Chooses among the places that state one setting: its name or its file in the environment, its other names there, and
-//! then relay.toml.
+//! Decides which value applies when a setting is given more than once. The order of precedence is: the setting's full
+//! name (or `NAME_FILE`) in the environment, its aliases in the environment, relay.toml, and the default.
 
 use super::table::{Key, Section};
 use super::{Config, ConfigError, Source, Value, secrets, typed};
@@ -16,7 +16,7 @@ pub(super) enum RawValue {
 /// The unparsed values from one source, by the setting's full name.
 pub(super) type RawValues = BTreeMap<&'static str, RawValue>;
 
-/// Whether the files of secrets are opened. If not, those settings stay unset.
+/// Whether the files that `NAME_FILE` names are read. A secret whose file is not read stays unset.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SecretFiles {
     /// Every file is read, and one that cannot be read is an error.
@@ -27,7 +27,7 @@ pub(super) enum SecretFiles {
     Skip,
 }
 
-/// One place that states a setting.
+/// One occurrence of a setting: the name under which it was given, its unparsed value, and its source.
 pub(super) struct Place {
     pub(super) name: &'static str,
     pub(super) written: RawValue,
@@ -35,7 +35,8 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// Parses the value in this place. Returns `None` for a secret whose file is not read, as `files` decides.
+    /// Parses this occurrence of the setting `key`. Returns `None` if the value is in a secret's file that `files` says
+    /// to skip, or that is unreadable and may be left out.
     pub(super) fn parse(
         &self,
         key: Key,
@@ -69,7 +70,8 @@ impl Place {
 }
 
 impl Config {
-    /// Parses each setting of `section` from the place that takes precedence, or from its default.
+    /// Parses each setting of `section` from the source that takes precedence (the environment before relay.toml), or
+    /// else from its default.
     pub(super) fn resolve_section(
         &mut self,
         section: &Section,
@@ -83,8 +85,8 @@ impl Config {
             file.contains_key(key.name) || names.any(|name| self.variable(name).is_some())
         });
 
-        // These three settings go first, so that their errors are the ones reported. The switch is next, since it decides
-        // whether aliases are read.
+        // The host name and the two storage URLs are parsed first, so that an error in them is reported before any
+        // other. The section's on/off setting is next, since aliases are read only while the section is on.
         let first = [Key::Hostname, Key::DatabaseUrl, Key::StorageUrl]
             .into_iter()
             .chain(section.switch);
@@ -128,7 +130,8 @@ impl Config {
         Ok(())
     }
 
-    /// The places that state `key`, in order of precedence.
+    /// Every occurrence of `key`, in order of precedence: under its full name in the environment, under each of
+    /// `aliases` there, and in relay.toml.
     fn places(
         &self,
         key: Key,
@@ -161,8 +164,8 @@ impl Config {
     }
 }
 
-/// A warning for each further name of `key` in the environment whose value differs from the one in use. Earlier releases
-/// accepted that, so it is no error.
+/// A warning for each alias of `key` in the environment whose value differs from `value`, the one in use. Earlier
+/// releases accepted such a conflict, so it is not an error.
 fn conflicts(key: Key, places: &[Place], value: &Value) -> Vec<String> {
     // Durations are compared by their length and not their spelling: `60s` agrees with `1m`.
     let differs = |place: &&Place| match (place.parse(key, SecretFiles::Skip, &mut Vec::new()), value) {

@@ -48,15 +48,17 @@ pub(crate) struct Section {
     pub(crate) table: &'static str,
     /// The section's settings, in the order in which they are printed.
     pub(crate) keys: &'static [Key],
-    /// The setting that turns the feature on. While it is off, aliases are not read.
+    /// The setting that turns the feature on, or `None` if the feature is always on. While the feature is off, the
+    /// aliases of its settings are not read.
     pub(crate) switch: Option<Key>,
     /// Whether the presence of the section's table in relay.toml turns the feature on, unless its switch is stated.
     pub(crate) on_with_table: bool,
-    /// A setting that, if stated under any name, makes `on` the default of the switch.
+    /// A setting that turns the feature on by being configured, under its full name or an alias. An explicit value of
+    /// `switch` takes precedence.
     pub(crate) implied_by: Option<Key>,
     /// While the feature is on, a variable with this prefix that is not an alias is refused.
     pub(crate) alias_prefix: Option<&'static str>,
-    /// Settings that have no effect in relay.toml, except for a warning.
+    /// Settings that can be given only in the environment. In relay.toml they are ignored, with a warning.
     pub(crate) not_in_file: &'static [Key],
     /// The settings that `[TABLE.profile.NAME]` may override: see [`Config::profiles`].
     pub(crate) profile_keys: &'static [Key],
@@ -85,8 +87,9 @@ impl Section {
         }
     }
 
-    /// The spelling of `key` in this section's table: lower case, without prefix and table name, or `enabled` if
-    /// nothing is left.
+    /// The short name of `key` within this section's table in relay.toml. It is the full name in lower case, without
+    /// the prefix and the table's name, or `enabled` if nothing is left. For example, `DROVER_SKALD_LISTEN` becomes
+    /// `listen`.
     pub(crate) fn short(&self, key: Key) -> String {
         self.shorten(key.name)
     }
@@ -108,14 +111,14 @@ pub(super) fn keys() -> impl Iterator<Item = Key> {
     SECTIONS.iter().flat_map(|section| section.keys).copied()
 }
 
-/// Whether a value may be shown.
+/// How `--check-config` prints a setting's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shown {
     /// Printed as it is.
     Plain,
     /// A secret: `[set]` or `unset`.
     Set,
-    /// A secret with a longer stand-in: `[set, not printed]` or `unset`.
+    /// A secret, which is printed as `[set, not printed]` or `unset`.
     SetNotPrinted,
 }
 
@@ -124,7 +127,8 @@ pub(crate) enum Shown {
 pub(crate) struct Row {
     /// The setting's full name, as in the environment.
     pub(crate) name: &'static str,
-    /// Other names, read from the environment while the section is on: those of other servers, and our earlier ones.
+    /// Further names of the setting: those that a protocol's original server uses, and those of earlier Drover
+    /// releases. They are read from the environment while the section's feature is on.
     pub(crate) aliases: &'static [&'static str],
     /// The type of the setting's value.
     pub(crate) kind: Kind,
@@ -167,7 +171,8 @@ impl Key {
         self.0.name.split('_').find_map(unit)
     }
 
-    /// The full name, then the aliases that have one of our prefixes. These work in relay.toml too.
+    /// The setting's full name, followed by its aliases that begin with `WEALD_RELAY_` or `DROVER_`. Unlike the other
+    /// aliases, these names also work in relay.toml.
     pub(super) fn own_names(self) -> impl Iterator<Item = &'static str> {
         let is_ours = |name: &&str| PREFIXES.iter().any(|prefix| name.starts_with(prefix));
         [self.0.name]
@@ -190,7 +195,7 @@ impl std::ops::Deref for Key {
     }
 }
 
-/// Prefixes of our names. An environment variable that has one and is no setting is refused.
+/// The prefixes of Drover's own environment variables. A variable that has one of them but is not a setting is refused.
 pub(crate) const PREFIXES: [&str; 2] = ["WEALD_RELAY_", "DROVER_"];
 
 /// A variable that has our prefix but is not a setting. It is read only from the environment.

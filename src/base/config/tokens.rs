@@ -1,11 +1,11 @@
 //! The operator token and the read token as comma-separated lists, so that they can be rotated.
 //!
-//! A single token may contain a comma too. So the whole text is always a token, and a part of it only if it is too long to
-//! be guessed.
+//! A single token may contain a comma too. The whole text is therefore always accepted as a token, and a part between
+//! commas is accepted by itself only if it is too long to be guessed.
 
 use super::{Config, Key};
 
-/// The shortest part of a list that is a token by itself.
+/// The fewest characters that an item of a comma-separated list needs to be accepted as a token by itself.
 const LISTED_CHARS_MIN: usize = 16;
 
 /// The parts between the commas; none if there is no comma.
@@ -19,13 +19,14 @@ fn is_long(part: &&str) -> bool {
 }
 
 impl Config {
-    /// The bearer tokens that a setting accepts. Commands send the first.
+    /// The bearer tokens that the setting `key` makes valid. CLI commands send the first one to the relay.
     pub(crate) fn tokens(&self, key: Key) -> Vec<&str> {
         let Some(text) = self.text(key) else {
             return Vec::new();
         };
 
-        // The whole text is always accepted. It comes first, and so is sent by commands, unless it is a list of long parts.
+        // The whole text is always a valid token. If every part is long enough, the text is taken for a list, and its
+        // first part comes first. Otherwise the whole text comes first, which makes it the token that commands send.
         let mut tokens = Vec::from_iter(parts(text).filter(is_long));
         let is_list = tokens.len() == parts(text).count();
         if is_list {

@@ -1,5 +1,6 @@
-//! Values as people type them. Loaders of environment files pass quotes, blanks, carriage returns and comments through,
-//! and expand nothing. What is unambiguous is cleaned; the rest is refused.
+//! Cleans up values before they are parsed. Programs that load environment files often leave quotes, blanks, carriage
+//! returns and comments in a value, and expand no variables. Such leftovers are removed where the meaning is clear, and
+//! otherwise the value is refused.
 
 use super::Source;
 use super::kind::{self, Database, Kind, Storage, Value};
@@ -10,7 +11,8 @@ use std::path::{Path, PathBuf};
 
 const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
 
-/// Parses a stated value. Where the uncleaned text names a place that already holds data, it is kept, with a warning.
+/// Parses a setting's value after removing quotes, blanks and comments. If the text as it was written names a path that
+/// already holds data, that literal path is used instead, with a warning.
 pub(super) fn parse(
     key: Key,
     text: &str,
@@ -35,7 +37,7 @@ pub(super) fn with_unit(key: Key, text: String) -> Result<Value, String> {
         return key.kind.parse(&in_seconds(key, text));
     };
 
-    // A plain number counts the setting's own unit, and not bytes.
+    // Only text that ends in a unit is parsed as a size in bytes. A plain number is in the setting's own unit.
     let has_unit = text.ends_with(char::is_alphabetic);
     let stated_bytes = if has_unit { size::parse(&text) } else { None };
     let value = match stated_bytes {
@@ -64,13 +66,14 @@ fn in_seconds(key: Key, text: String) -> String {
     }
 }
 
-/// A variable that is not a setting, such as `PORT` or `AWS_REGION`, without quotes and surrounding blanks.
+/// Removes quotes and surrounding blanks from the value of a variable that is not a setting, such as `PORT` or
+/// `AWS_REGION`.
 pub(super) fn bare(text: &str) -> &str {
     unquote(trim(text)).unwrap_or(trim(text))
 }
 
-/// A path on the command line. One that exists is taken literally; otherwise `file://` and a final CR are removed, and
-/// what a shell should have expanded is refused.
+/// Cleans up a path from the command line. A path that exists is taken literally. Otherwise a leading `file://` and a
+/// trailing carriage return are removed, and an unexpanded `~/` or `$VARIABLE` at its start is refused.
 pub(crate) fn path_argument(path: PathBuf) -> Result<PathBuf, String> {
     let is_suspect = |text: &&str| {
         text.ends_with('\r') || ["~/", "$", "file:/"].iter().any(|start| text.starts_with(start))
@@ -104,7 +107,7 @@ pub(super) fn trim(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}'))
 }
 
-/// The text between a pair of quotes that nothing but a comment follows.
+/// If `text` is a quoted string that is followed by nothing or by a comment, returns what is between the quotes.
 fn unquote(text: &str) -> Option<&str> {
     QUOTES.iter().find_map(|(open, close)| {
         let (inside, after) = text.strip_prefix(*open)?.split_once(*close)?;
@@ -138,7 +141,8 @@ fn strip_quotes_and_comment(kind: Kind, text: &str) -> Result<&str, String> {
         return Ok(text);
     };
 
-    // The sign may belong to a path or to free text, and a list may have been written with semicolons.
+    // An apparent comment is refused where it is ambiguous: `#` or `;` may be part of a path or of free text, and a
+    // list may have been written with semicolons.
     let is_list = matches!(kind, Kind::List(..)) && trim(&text[at..]).starts_with(';');
     if is_path || is_list || matches!(kind, Kind::Text) {
         return Err("seems to end in a comment: move it to its own line, or quote the value".to_owned());
@@ -157,10 +161,12 @@ fn is_unexpanded(path: &str) -> bool {
         || matches!(path.as_bytes(), [b'%', letter, b'/', ..] if letter.is_ascii_alphabetic())
 }
 
-/// The value that was meant: without surrounding blanks, quotes and comments, and for a path without `file://`.
+/// Removes surrounding blanks from a value, and also quotes and a trailing comment if it comes from the environment.
+/// For `Kind::Path`, a `file://` URL is converted to a path.
 ///
 /// # Errors
-/// What is ambiguous or unexpanded, as the rest of a sentence that begins with the setting's name.
+/// If the value is ambiguous or holds an unexpanded variable. The caller puts the setting's name in front of the
+/// message.
 pub(super) fn clean(kind: Kind, text: &str, source: Source) -> Result<String, String> {
     // TOML has its own quotes and comments, so only a value from the environment can still have them.
     let text = if source == Source::Environment {

@@ -1,4 +1,5 @@
-//! Warnings about settings that have no effect because their feature is off. A section with a switch needs no entry here.
+//! Warnings about settings that have no effect because their feature is off. A section that has an on/off setting
+//! (`Section::switch`) is covered automatically; other optional features are listed here by hand.
 
 use super::sections::skald::push_mode;
 use super::table::{Key, SECTIONS, keys};
@@ -23,7 +24,8 @@ fn feature(title: &'static str, prefix: &str, is_off: bool, remedy: &str) -> Fea
     }
 }
 
-/// The optional features of `drover serve`. A feature comes before its parts, so that one warning covers them too.
+/// The optional features of `drover serve`. A feature comes before its sub-features, such as QUIC before QUIC tracing,
+/// so that one warning covers the settings of both.
 fn served(config: &Config) -> Vec<Feature> {
     let sections = SECTIONS.iter().filter_map(|section| {
         let switch = section.switch?;
@@ -59,7 +61,8 @@ fn served(config: &Config) -> Vec<Feature> {
     sections.chain(parts).collect()
 }
 
-/// The optional features of this process. Only `drover serve`, which serves Weald, has them all.
+/// The optional features whose settings this process would use. The database and the cluster always count. The others
+/// count only with `serves_weald`, that is, in `drover serve`.
 fn optional_features(config: &Config, serves_weald: bool) -> Vec<Feature> {
     let database = "WEALD_RELAY_DATABASE_URL=scylla://HOST/KEYSPACE";
     let mut features = vec![feature(
@@ -71,7 +74,7 @@ fn optional_features(config: &Config, serves_weald: bool) -> Vec<Feature> {
 
     let is_alone = !config.is_set(Key::NodeSecret);
     let mut cluster = feature("The cluster", "DROVER_NODE_", is_alone, "DROVER_NODE_SECRET");
-    // A relay that is alone on a database has a lease too.
+    // A single relay on a database also holds a lease, so `DROVER_NODE_LEASE` is unused only with the embedded store.
     cluster
         .settings
         .retain(|key| *key != Key::NodeLease || config.is_embedded());
@@ -105,7 +108,8 @@ pub(super) fn warnings(config: &Config, serves_weald: bool) -> Vec<String> {
     };
 
     let mut warnings = Vec::new();
-    // The settings of the earlier features that are off. A part of such a feature does not name them again.
+    // The settings of the disabled features that have been handled so far. A sub-feature's warning does not repeat
+    // them.
     let mut covered = Vec::new();
     for feature in features.into_iter().filter(|feature| feature.is_off) {
         let uncovered = feature.settings.iter().filter(|key| !covered.contains(*key));

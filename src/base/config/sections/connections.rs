@@ -1,5 +1,5 @@
-//! Settings for the connections of all protocols: proxies that send a PROXY header, the ping interval, the holding
-//! of media, the limit on queued output, and the rate of blob transfers.
+//! Settings for the connections of all protocols: proxies that send a PROXY header, the ping interval, how long MEDIA
+//! frames are delayed for batching, the limit on queued output, and the rate of blob transfers.
 
 use crate::base::config::table::*;
 use drover_transport::ConnectionPolicy;

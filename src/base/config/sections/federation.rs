@@ -83,7 +83,7 @@ pub(crate) fn check_files(config: &Config) -> Result<(), ConfigError> {
     let identity = identity(config)?;
     let trust = trust(config)?;
 
-    // A hub does not use its own URL.
+    // The hub's URL is checked only on an edge, since the hub never connects to itself.
     if trust.hub().is_some_and(|(hub, _)| hub != identity.edge_id())
         && let Some(fault) = hub_url_fault(&trust)
     {
@@ -96,7 +96,8 @@ pub(crate) fn check_files(config: &Config) -> Result<(), ConfigError> {
     edge(config).map(drop)
 }
 
-/// The errors that would keep an edge gateway from starting. `drover serve` does not read these settings.
+/// Warnings about the settings that would keep an edge gateway from starting. They are not errors here, because
+/// `drover serve` does not use these settings.
 pub(crate) fn gateway_faults(config: &Config) -> impl Iterator<Item = String> {
     let listen_error = if config.is_set(Key::FederationEdgeListen) {
         edge_listen(config).err()
@@ -109,13 +110,15 @@ pub(crate) fn gateway_faults(config: &Config) -> impl Iterator<Item = String> {
         .map(|error| format!("a gateway would not start: {error}"))
 }
 
-/// The address of the edge gateway's HTTP interface. The setting must be set.
+/// The address of the edge gateway's HTTP interface. Panics if `DROVER_FEDERATION_EDGE_LISTEN` is unset, so the caller
+/// must check that first.
 pub(crate) fn edge_listen(config: &Config) -> Result<&HostPort, ConfigError> {
     require_loopback(config, Key::FederationEdgeListen, "it has no authentication")?;
     Ok(config.address(Key::FederationEdgeListen))
 }
 
-/// Why an edge could not use the hub's URL.
+/// Says why an edge could not connect to the hub's URL in the trust file. `None` if the URL is usable or the file names
+/// no hub.
 pub(crate) fn hub_url_fault(trust: &Trust) -> Option<String> {
     let (_, url) = trust.hub()?;
     let error = drover_client::federation::Link::check_url(url).err()?;

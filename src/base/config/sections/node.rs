@@ -1,6 +1,7 @@
-//! The settings of a node in a cluster. Setting the secret turns clustering on. That requires a database, a UDP port of
-//! its own and, for Weald, a stated object store; it rules out the development certificate, ACME and TrueSeal's limit on total
-//! size. This file also works out the address that other nodes dial.
+//! The settings of a node in a cluster. Setting `DROVER_NODE_SECRET` turns clustering on. A cluster requires a
+//! `scylla://` database, a UDP port for the links between nodes and, for Weald, an explicit `WEALD_RELAY_STORAGE_URL`.
+//! It rules out the development certificate, ACME and TrueSeal's limit on total size. This file also works out the
+//! address that other nodes dial.
 
 use super::{federation, quic};
 use crate::base::config::table::*;
@@ -17,7 +18,8 @@ pub(crate) const SECTION: Section = Section {
 
 /// The length of the shortest node secret, which is enough for 128 bits in hexadecimal.
 const SECRET_CHARS_MIN: usize = 32;
-/// The allowed lengths of a node's lease. A shorter lease would end during an ordinary pause of the database.
+/// The allowed values of `DROVER_NODE_LEASE`, the time for which a node may be silent before others take over. A
+/// shorter lease would expire during an ordinary pause of the database.
 const LEASES: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(60);
 
 const SECRETS: Kind = Kind::List("secrets of at least 32 characters", |text| {
@@ -54,7 +56,8 @@ fn split(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim)
 }
 
-/// The secrets, the one in use first. Empty if the relay serves alone.
+/// The secrets in `DROVER_NODE_SECRET`. This node uses the first and accepts all of them. Empty if the relay is not
+/// part of a cluster.
 pub(crate) fn secrets(config: &Config) -> Vec<String> {
     let secrets = config.text(Key::NodeSecret).into_iter().flat_map(split);
     secrets.map(str::to_owned).collect()
@@ -92,7 +95,7 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     }
 }
 
-/// The UDP addresses on which the QUIC profiles and the hub may listen.
+/// The UDP addresses on which Weald's QUIC listeners and the federation hub's QUIC listener may be bound.
 fn quic_addresses(config: &Config) -> Vec<HostPort> {
     let mut addresses = Vec::new();
     if config.word(Key::Tls) != "off" && config.word(Key::Quic) != "off" {
@@ -128,14 +131,15 @@ fn with_secret(key: Key, must: &str, reason: &str) -> ConfigError {
 /// The address that other nodes dial. It resolves names, and so may block.
 ///
 /// # Errors
-/// Why there is none, as the rest of a sentence about `DROVER_NODE_ADVERTISE`.
+/// Why no address could be determined. The caller puts `DROVER_NODE_ADVERTISE` in front of this text.
 pub(crate) fn advertised(config: &Config) -> Result<SocketAddr, &'static str> {
     let resolve = |text: &str| Vec::from_iter(text.to_socket_addrs().into_iter().flatten());
     let listen = config.address(Key::NodeListen);
     let bound = (listen.host.trim_matches(['[', ']']), listen.port).to_socket_addrs();
     let bound = bound.ok().and_then(|mut all| all.next());
     let bound = bound.ok_or("cannot be derived: the host of DROVER_NODE_LISTEN has no address")?;
-    // An IPv6 listener counts for both versions, since `[::]` usually includes IPv4.
+    // An address is usable only if the listener accepts its IP version. An IPv6 listener is assumed to accept both
+    // versions, since `[::]` usually includes IPv4.
     let is_heard = |address: &SocketAddr| address.is_ipv4() || bound.is_ipv6();
 
     if let Some(stated) = config.text(Key::NodeAdvertise) {
@@ -146,8 +150,8 @@ pub(crate) fn advertised(config: &Config) -> Result<SocketAddr, &'static str> {
         return Ok(bound);
     }
 
-    // Other nodes cannot dial a wildcard, so they get the local address from which the database is reached. A host of the
-    // database without a port has the default one.
+    // Other nodes cannot dial a wildcard address, so this node advertises the local address from which it reaches the
+    // database. A database host that is given without a port gets the default, 9042.
     let (hosts, _) = config.keyspace().unwrap_or_default();
     let database = hosts.split(',').flat_map(|host| match resolve(host) {
         found if found.is_empty() => resolve(&format!("{host}:9042")),

@@ -7,7 +7,7 @@ use drover_transport::quic::{Congestion, Qlog, QlogFilter, Tuning};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The profile that `[quic]` itself describes.
+/// The name of the QUIC profile (one UDP port with its tuning) that the table `[quic]` itself describes.
 const DEFAULT: &str = "default";
 
 pub(crate) const SECTION: Section = Section {
@@ -46,7 +46,8 @@ const fn between(min: u64, max: u64) -> Kind {
     }
 }
 
-/// The size of a window or a buffer, which may range from a few packets to the limit of an outbox.
+/// The allowed size of a QUIC window or buffer: from a few packets up to 8 MiB, which is the limit of a connection's
+/// outbound queue.
 const BYTES: Kind = between(4096, 8 << 20);
 const ADDRESS: Kind = Kind::Checked("an IP address", |text| {
     text.parse::<IpAddr>()
@@ -101,7 +102,8 @@ settings! {
         "A further WebSocket listener without TLS, to compare transports on one relay. Not in the hosted profile.";
 }
 
-/// Every profile with its settings, the default one first.
+/// The name and the settings of each QUIC profile (one UDP port with its tuning). The first is `[quic]` itself, and the
+/// others are the tables `[quic.profile.NAME]`.
 pub(crate) fn profiles(config: &Config) -> Vec<(&str, Config)> {
     [(DEFAULT, config.clone())]
         .into_iter()
@@ -109,7 +111,8 @@ pub(crate) fn profiles(config: &Config) -> Vec<(&str, Config)> {
         .collect()
 }
 
-/// The setting that holds a profile's address.
+/// The setting that holds a QUIC profile's UDP address: its own `listen` if that is set, or else the address of the TCP
+/// listener.
 pub(crate) fn listen(profile: &Config) -> Key {
     if profile.is_set(Key::QuicListen) {
         Key::QuicListen
@@ -174,7 +177,7 @@ pub(crate) fn tuning(profile: &Config) -> Tuning {
     tuning
 }
 
-/// Opens the directory of traces, if one is set.
+/// Opens the folder for qlog traces of QUIC connections. `None` if `DROVER_QUIC_QLOG_DIR` is unset.
 pub(crate) fn qlog(config: &Config) -> std::io::Result<Option<Arc<Qlog>>> {
     let bytes_max = config.number(Key::QuicQlogMaxMb).saturating_mul(1_000_000);
     let Some(dir) = config.text(Key::QuicQlogDir) else {

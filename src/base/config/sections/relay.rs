@@ -10,7 +10,7 @@ pub(crate) const SECTION: Section = Section {
     ..Section::new("Relay", "relay", KEYS)
 };
 
-/// A count of 10^9 bytes whose product still fits a `u64`.
+/// A quota in gigabytes (10^9 bytes). The maximum ensures that the number of bytes fits a `u64`.
 const GIGABYTES: Kind = Kind::Number {
     min: 1,
     max: U64 / GIGABYTE,

@@ -126,7 +126,7 @@ settings! {
         Some("120"), Plain, "A pipe is closed after both ends sent nothing for this long.";
 }
 
-/// The address of Skald's own listener; `None` if it uses the common one.
+/// The address of Skald's own listener. `None` if Skald is off or shares Weald's listener, `WEALD_RELAY_LISTEN`.
 pub(crate) fn listen_address(config: &Config) -> Result<Option<String>, ConfigError> {
     let common = config.address(Key::Listen);
     if !config.on(Key::Skald) {
@@ -143,7 +143,8 @@ pub(crate) fn listen_address(config: &Config) -> Result<Option<String>, ConfigEr
         }
     };
 
-    // Equal addresses mean the common listener, except with port 0, which gets a different free port each time.
+    // If Skald's address equals `WEALD_RELAY_LISTEN`, Skald shares that listener. Port 0 is the exception, since each
+    // bind to it gets a different free port.
     Ok((common.port == 0 || own != common.to_string()).then_some(own))
 }
 
@@ -180,7 +181,8 @@ pub(crate) fn engine_config(config: &Config) -> skald::Config {
 
 /// The value of `DROVER_SKALD_PUSH_MODE` that applies.
 pub(crate) fn push_mode(config: &Config) -> &str {
-    // The Skald project's relay has no mode: it uses APNs if it has the credentials.
+    // The Skald project's own relay has no setting for the mode, and uses APNs whenever it has the credentials. Drover
+    // does the same unless the mode is configured.
     let implies_apns = !config.is_stated(Key::SkaldPushMode)
         && config.is_set(Key::SkaldApnsBundleId)
         && config

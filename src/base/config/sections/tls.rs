@@ -42,8 +42,8 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     }
 }
 
-/// Whether an authority could certify `name`: two or more labels in lower case, and no IP address. It is then also a safe
-/// file name.
+/// Whether a certificate authority could issue a certificate for `name`: it has two or more labels in lower case, and
+/// is not an IP address. Such a name is also safe to use as a file name.
 pub(crate) fn is_dns_name(name: &str) -> bool {
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())
@@ -71,7 +71,8 @@ pub(crate) fn own_host(config: &Config) -> String {
     host.to_ascii_lowercase()
 }
 
-/// The port that links name. `None` if the one in `WEALD_RELAY_HOSTNAME` is invalid.
+/// The port that invite links lead to: the one in `WEALD_RELAY_HOSTNAME`, or else 443. `None` if the port in that
+/// setting is invalid.
 pub(crate) fn link_port(config: &Config) -> Option<u16> {
     const HTTPS_PORT: u16 = 443;
     let (_, port_suffix) = split_port(config);
@@ -88,13 +89,14 @@ pub(crate) fn dns_name<'a>(config: &Config, realm: &'a RealmId) -> Option<&'a st
     (is_dns_name(name) && !name.eq_ignore_ascii_case(relay_host)).then_some(name)
 }
 
-/// Whether the operator's folder has a certificate for `host`. It looks at the disk.
+/// Whether the folder `DROVER_TLS_CERT_DIR` has a certificate for `host`. This accesses the file system.
 pub(crate) fn is_in_folder(config: &Config, host: &str) -> bool {
     let folder = config.text(Key::TlsCertDir);
     folder.is_some_and(|folder| Certificates::is_in_folder(folder.as_ref(), host))
 }
 
-/// The workspace's own host name, if it has one.
+/// The workspace's name, if it serves as the workspace's own host name. It must be a DNS name other than the relay's,
+/// and either `DROVER_WORKSPACE_HOSTNAMES` is on or `DROVER_TLS_CERT_DIR` has a certificate for it.
 pub(crate) fn workspace_host<'a>(config: &Config, realm: &'a RealmId) -> Option<&'a str> {
     dns_name(config, realm).filter(|name| config.on(Key::WorkspaceHostnames) || is_in_folder(config, name))
 }

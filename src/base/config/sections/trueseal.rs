@@ -90,7 +90,8 @@ settings! {
         Kind::Flag, Some("off"), Plain, "Logs key prefixes, sizes and blob ids. Never use it in production. Has no effect in relay.toml.";
 }
 
-/// An error about a setting, under its `DROVER_` name if that variable is set, otherwise under its first alias.
+/// An error about a TrueSeal setting. It uses the setting's `DROVER_` name if that variable is set, and otherwise its
+/// first alias, which begins with `TRUESEAL_RELAY_`.
 pub(crate) fn error(config: &Config, key: Key, what: &str) -> ConfigError {
     let name = if config.variable(key.name).is_some() {
         key.name
@@ -105,7 +106,8 @@ fn check(config: &Config) -> Result<(), ConfigError> {
         return Ok(());
     }
 
-    // These variables choose the store of TrueSeal's own relay.
+    // These variables select the storage backend of the TrueSeal project's own relay. Drover keeps inboxes in its own
+    // store instead, so it refuses them.
     let mut store_names = ["TYPE", "SQLITE_PATH", "POSTGRES_DSN"]
         .into_iter()
         .map(|name| format!("TRUESEAL_RELAY_STORE_{name}"));
