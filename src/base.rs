@@ -17,7 +17,7 @@
 //! | [`folder`] | creating and probing data folders |
 //! | [`owner`] | file owners in error messages |
 //! | [`sandbox`] | paths that systemd hides, in error messages |
-//! | [`handoff_key`] | the public key to which invites are sealed |
+//! | [`handoff_key`] | the operator's public key, to which a new workspace's first invite is encrypted |
 //! | [`http`] | HTTP listeners outside the shards |
 //! | [`private_client`] | the HTTP client for the private listener |
 //! | [`push_client`] | the HTTP client for push services |

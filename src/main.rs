@@ -9,14 +9,16 @@ static GLOBAL: MiMalloc = MiMalloc;
 /// How often freed memory is returned to the system. It is slightly shorter than mimalloc's own purge delay.
 const PURGE_EVERY: std::time::Duration = std::time::Duration::from_millis(900);
 
-/// The most pages of one block size that a thread takes back into its own lists when it frees a block in them.
+/// The value for mimalloc's option `page_max_reclaim`. When a thread frees a block in an abandoned page, it adopts that
+/// page only while it has fewer than this many pages of that block size.
 const RECLAIMED_PAGES_MAX: std::ffi::c_long = 64;
 
 /// Bounds the lists of partly used pages, which mimalloc walks now and then in the middle of an allocation. When ten
 /// thousand connections end at once, they leave a hole in so many pages that one walk would hold up a shard for 20 ms.
 /// Pages beyond the bound are still reused, before a new one is taken.
 fn bound_reclaimed_pages() {
-    // The bindings have no name for `mi_option_page_max_reclaim`, and its number holds only for this list of options.
+    // `libmimalloc_sys` has no constant for `mi_option_page_max_reclaim`, so its number is written out. The assertion
+    // fails the build if the number of options changes, since this one may then have moved.
     const PAGE_MAX_RECLAIM: libmimalloc_sys::mi_option_t = 41;
     const _: () = assert!(libmimalloc_sys::_mi_option_last == 47);
 
@@ -27,10 +29,11 @@ fn bound_reclaimed_pages() {
     };
 }
 
-/// Returns freed memory to the system. mimalloc would do that on whichever thread next frees a page: not at all in a quiet
-/// relay, and in a busy one on a shard, for milliseconds.
+/// Returns freed memory to the system, at regular intervals and for ever. Left to itself, mimalloc does that on
+/// whichever thread next frees a page. In a quiet relay it would never happen, and in a busy one it would stall a shard
+/// for milliseconds.
 fn purge() {
-    // Only a thread that has allocated can collect.
+    // `mi_collect` works only on a thread that has allocated before, so make one allocation.
     drop(std::hint::black_box(Box::new(0)));
 
     loop {

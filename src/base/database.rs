@@ -1,8 +1,8 @@
 //! Opens the configured store: the embedded one, or a keyspace on ScyllaDB or Cassandra.
 //!
 //! The embedded store belongs to one process at a time. A keyspace is opened in one of three ways: exclusively, for a
-//! command that changes it; read-only, beside running relays; or as a node. One whose import did not finish is refused,
-//! except to import again. [`probe`] is the store's readiness check.
+//! command that changes it; read-only, while relays may be running; or as a node of a cluster. A keyspace into which an
+//! import did not finish is refused, except for another import. [`probe`] is the store's readiness check.
 
 pub(crate) use crate::base::config::sections::database::cluster;
 
@@ -29,7 +29,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) enum Opened {
     /// The store, for this process alone.
     Store(Arc<dyn Store>),
-    /// Another process has the store open. A command that cannot ask that process instead reports this failure.
+    /// Another process has the store open. A command may then send its request to that running relay instead; if it
+    /// cannot, it reports the enclosed failure.
     InUse(Failure),
 }
 
@@ -140,7 +141,8 @@ fn complete(store: Scylla) -> Result<Arc<dyn Store>, Failure> {
     Ok(Arc::new(store))
 }
 
-/// Takes the keyspace for the rest of this process's life.
+/// Opens the keyspace exclusively, and keeps its lock file locked until this process exits. The inner error lets
+/// callers handle a keyspace that is in use.
 pub(crate) fn open_keyspace(
     config: &Config,
     options: Options,
@@ -148,14 +150,16 @@ pub(crate) fn open_keyspace(
     with_identity(config, options, Scylla::open)
 }
 
-/// As [`open`], after the database's own snapshot was restored: raises every floor first.
+/// As [`open`], for a keyspace that was restored from the database's own snapshot. It first raises the lower bounds of
+/// sequence numbers, so that no number that was assigned after the snapshot is used again.
 pub(crate) fn open_restored(config: &Config, options: Options) -> Result<Arc<dyn Store>, Failure> {
-    // A writer would create a keyspace whose name is misspelt.
+    // The keyspace is opened read-only first, to fail if it does not exist. Opening it for writing would create a new
+    // keyspace if the name is misspelt.
     drop(read_keyspace(options.clone())?);
     complete(with_identity(config, options, Scylla::internal_open_restored)??)
 }
 
-/// Opens the keyspace for a relay, which can write once it has joined.
+/// Opens the keyspace as a node of its cluster. The store accepts writes once the returned node has joined the cluster.
 pub(crate) fn open_node(
     config: &Config,
     options: Options,
@@ -165,7 +169,8 @@ pub(crate) fn open_node(
     Ok((complete(store)?, node))
 }
 
-/// Calls `open` with this process's identity in the options.
+/// Sets `options.identity`, by which a restarted process recognises the lease that it held on the keyspace before, and
+/// then calls `open`.
 ///
 /// A file lock in the data directory identifies the process. If another process holds it, the keyspace is in use. A
 /// process that acquires the same lock on the same running kernel knows that the previous holder is dead, and so

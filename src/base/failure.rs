@@ -4,7 +4,8 @@ use crate::base::config::ConfigError;
 use std::error::Error;
 use std::io::{self, ErrorKind};
 
-/// The kinds of failure, with their exit codes. Except for 1, these are those of sysexits, which init systems branch on.
+/// The kinds of failure, whose discriminants are the exit codes. Except for 1, the codes are those of `sysexits.h`, by
+/// which an init system can decide whether to restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// The command ran and found a problem.
@@ -19,7 +20,7 @@ pub(crate) enum Kind {
     CannotWrite = 73,
     /// The output could not be written.
     Output = 74,
-    /// The command lost its peer midway, so its results are incomplete.
+    /// A conformance test lost the relay under test midway, so its results are incomplete.
     #[cfg(feature = "conform")]
     CutShort = 75,
     /// The configuration or the store is unusable; a retry will not help.
@@ -101,15 +102,17 @@ impl Failure {
         self.kind as u8
     }
 
-    /// The message and its hint. Further lines are indented, so that quoted text cannot pose as a message of its own. A
-    /// usage error keeps the layout of the help.
+    /// The text to print: the message followed by its hint. Lines after the first are indented, so that text quoted in
+    /// the message cannot pose as a separate message. A usage error is not indented, to keep the layout of the help
+    /// text.
     pub(crate) fn report(&self) -> String {
         let line_end = if self.kind == Kind::Usage { "\n" } else { "\n  " };
         self.message.replace('\n', line_end) + self.hint
     }
 }
 
-/// A further line with advice if a read-only file system is among the causes of `error`, and otherwise nothing.
+/// Returns a line of advice to append to an error message if `error` was caused by a read-only file system, and
+/// otherwise an empty string.
 pub(crate) fn write_hint(error: &(dyn Error + 'static)) -> &'static str {
     let causes = std::iter::successors(Some(error), |&error| error.source());
     let mut io_errors = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());

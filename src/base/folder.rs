@@ -7,8 +7,8 @@ use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
-/// Creates a folder and its parents with mode 0700, unless they exist. Fails with 78, naming `key`, if the path cannot
-/// be a folder, access is denied or the file system is read-only; otherwise with 69.
+/// Creates a folder and its parents with mode 0700, unless they exist. The error names the setting `key`. Its exit code
+/// is 78 if the path cannot be a folder, access is denied or the file system is read-only, and otherwise 69.
 pub(crate) fn make_private(key: Key, folder: &Path) -> Result<(), Failure> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(folder);
     made.map_err(|error| {
@@ -36,7 +36,8 @@ pub(crate) fn make_private(key: Key, folder: &Path) -> Result<(), Failure> {
 /// # Errors
 /// The error of either step.
 pub(crate) fn probe_folder(folder: &Path) -> std::io::Result<()> {
-    // The name is random, not the process id: nodes in containers share the folder, and have equal ids.
+    // The file's name is random instead of being made from the process id, because nodes in different containers may
+    // share the folder and have the same process id.
     let file = folder.join(format!(".drover-probe-{:x}", u64::from_le_bytes(super::random())));
     std::fs::write(&file, b"probe")?;
     std::fs::remove_file(&file)

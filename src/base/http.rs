@@ -14,11 +14,11 @@ pub(crate) mod query;
 use axum::Json;
 use serde_json::Value;
 
-/// Carries the token where a proxy uses `Authorization` for its own login.
+/// The header that carries the bearer token when a proxy in front uses `Authorization` for its own login.
 pub(crate) const TOKEN_HEADER: &str = "x-drover-token";
 
-/// The hash of the token in `Authorization: Bearer TOKEN`, which must have exactly this form. Hashes compare in constant
-/// time.
+/// Returns the hash of the token in an `Authorization` value, which must have exactly the form `Bearer TOKEN`. Callers
+/// compare hashes instead of tokens, because `blake3::Hash` compares in constant time.
 pub(crate) fn bearer(authorization: &[u8]) -> Option<blake3::Hash> {
     Some(blake3::hash(authorization.strip_prefix(b"Bearer ")?))
 }

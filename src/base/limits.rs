@@ -10,12 +10,13 @@ use drover_transport::{DESCRIPTORS_RESERVED, descriptors_of_shards};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use std::os::fd::AsRawFd as _;
 
-/// The lowest open-file limit at which the relay starts; many shards need more. At this limit half is reserved for the
-/// store: for its journals, the tables being written or merged, and the files that it keeps open.
+/// The lowest open-file limit at which the relay starts; a relay with many shards needs a higher one. At this limit,
+/// half of the descriptors are reserved for the store: for its journals, the tables being written or merged, and the
+/// files that it keeps open.
 const OPEN_FILES_MIN: u64 = 128;
 
 /// The sum of the connection limits of the served protocols, leaving out unlimited ones; `None` if all are unlimited.
-/// `alone` is the switch of a protocol that runs without Weald and the others.
+/// If the process serves only one protocol, without Weald, `alone` is the setting that turns that protocol on.
 pub(crate) fn connections(config: &Config, alone: Option<Key>) -> Option<u64> {
     let serves = |switch| alone.map_or(config.on(switch), |only| only == switch);
     // TrueSeal's limit applies to each of its two ports.
@@ -87,14 +88,15 @@ pub(crate) fn raise() -> Option<u64> {
         let before = limit.current;
         limit.current = limit.maximum;
         if setrlimit(Resource::Nofile, limit).is_err() {
-            // Some systems report a hard limit that they don't grant.
+            // Some systems report a hard limit that they don't grant, so the old soft limit still applies.
             limit.current = before;
         }
     }
     limit.current
 }
 
-/// Whether another socket would leave the reserved descriptors alone. The kernel always gives out the lowest free number.
+/// Whether another socket can be opened without using the file descriptors that are reserved for the store. The kernel
+/// always gives out the lowest free number, so duplicating a descriptor shows how many are in use.
 pub(crate) fn has_spare_descriptors() -> bool {
     let Some(limit) = getrlimit(Resource::Nofile).current else {
         return true;

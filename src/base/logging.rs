@@ -30,7 +30,8 @@ pub(crate) const AUDIT: &str = "drover::audit";
 /// How long a flush waits for a blocked output.
 const FLUSH: Duration = Duration::from_secs(1);
 
-/// The queue of the log and of [`Console`]. It leads to standard error if [`ON_STDERR`] is set.
+/// The queue through which log lines and [`Console`] output reach standard output. Despite its name, it writes to
+/// standard error if [`ON_STDERR`] is set.
 static STDOUT: LazyLock<Queue> = LazyLock::new(|| {
     let output: Box<dyn std::os::fd::AsFd + Send> = match ON_STDERR.get() {
         Some(()) => Box::new(io::stderr()),
@@ -40,13 +41,16 @@ static STDOUT: LazyLock<Queue> = LazyLock::new(|| {
         tracing::error!(lines, "log lines were lost because the output was blocked")
     })
 });
-/// The configured paths and hostname, which are safe in every line. Set once logging is installed.
+/// The configured paths and the hostname, which the scrubber never redacts. It is set when logging is installed, and so
+/// also tells whether that has happened.
 static CONFIGURED: OnceLock<Vec<String>> = OnceLock::new();
 /// Set if the log goes to standard error instead of standard output.
 static ON_STDERR: OnceLock<()> = OnceLock::new();
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
-/// Standard output of a serving process: in order with the log, escaped, not scrubbed. Only `flush` waits, for at most a second.
+/// A writer for the standard output of a serving process. Its text goes through the log's queue, and so stays in order
+/// with log lines. Terminal control characters are escaped, but secrets are not redacted. Only `flush` blocks, for at
+/// most a second.
 pub(crate) struct Console;
 
 impl Write for Console {
@@ -65,14 +69,15 @@ impl Write for Console {
     }
 }
 
-/// Gives queued lines a moment to be written.
+/// Waits up to a second for queued log lines to be written. Does nothing before logging is installed.
 pub(crate) fn flush() {
     if CONFIGURED.get().is_some() {
         let _ = Console.flush();
     }
 }
 
-/// Prints a message on standard error, escaped. Once logging is installed, it waits at most a second.
+/// Prints a warning on standard error, with terminal control characters escaped. Once logging is installed, this blocks
+/// for at most a second, even if standard error is blocked.
 pub(crate) fn complain(message: impl fmt::Display) {
     say(Level::WARN, message);
 }
@@ -108,7 +113,7 @@ pub(crate) fn prompt(text: &str) {
     let _ = queue.flush(FLUSH);
 }
 
-/// Lines dropped, or whose write failed, since the start.
+/// The number of log lines that were dropped or could not be written since the process started.
 pub(crate) fn lost() -> u64 {
     STDOUT.lost()
 }
@@ -150,8 +155,8 @@ pub(crate) fn install(config: &Config) {
     }
 }
 
-/// Forwards errors of fjall and `lsm_tree` from the `log` crate. They are the only record of why the store's background
-/// work failed.
+/// Forwards to our log the errors that fjall and `lsm_tree`, the embedded store's libraries, report through the `log`
+/// crate. These errors are the only record of why the store's background work failed.
 struct StoreErrors;
 
 impl log::Log for StoreErrors {
@@ -178,9 +183,10 @@ fn filter(level: LevelFilter) -> Targets {
         .with_default(level.min(LevelFilter::INFO))
         .with_target("drover", level)
         .with_target(AUDIT, LevelFilter::INFO)
-        // Peers can provoke quinn's warnings, which may hold addresses.
+        // quinn's log is off because peers can provoke its warnings, which may contain IP addresses.
         .with_target("quinn_proto", LevelFilter::OFF)
-        // The driver repeats the database's warnings, which can quote keys. The store logs failures itself.
+        // The ScyllaDB driver's log is off because it repeats the database's warnings, which can quote keys. Drover's
+        // store logs failures itself.
         .with_target("scylla", LevelFilter::OFF)
 }
 
@@ -203,7 +209,7 @@ where
     }
 }
 
-/// A writer whose every line goes through the scrubber.
+/// Creates a writer for each log line that redacts anything resembling a secret, and then passes the line to `output`.
 struct Scrubbed<F> {
     output: F,
     is_journal: bool,
@@ -246,7 +252,8 @@ impl<W: Write> Write for Line<W> {
         let renamed = target::rename(line);
         let mut scrubbed = scrub::scrub(renamed.as_ref().map_or(line, String::as_bytes), &safe);
 
-        // In the text format, a line end within a field could forge an entry. Only the last byte may be one.
+        // In the text format, a newline within a field could forge a log entry. Every newline except a final one is
+        // therefore replaced with a space.
         for byte in scrubbed.iter_mut().rev().skip(1) {
             if *byte == b'\n' {
                 *byte = b' ';

@@ -1,4 +1,5 @@
-//! The relay as a member of its keyspace's cluster. Without a secret it is the only one.
+//! The relay as a member of the cluster that shares its database keyspace. Without `DROVER_NODE_SECRET` the relay is
+//! the only member.
 
 use drover_backends::scylla::{Node, NodeState};
 use drover_storage::RealmId;
@@ -15,7 +16,8 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// Whether this node takes new clients: it has joined, has not lapsed, is not cut off, and does not drain.
+    /// Whether this node accepts new clients: it has joined the cluster, has renewed its lease in time, is connected to
+    /// a majority of the nodes, and is not draining.
     pub(crate) fn is_ready(&self) -> bool {
         self.node.state() == NodeState::Live
     }
@@ -26,7 +28,7 @@ impl Member {
         matches!(owner, Some(Owner::Here(_)))
     }
 
-    /// This node's state, as the readiness document names it.
+    /// This node's state, as the word that `/readyz` reports.
     pub(crate) fn state(&self) -> &'static str {
         match self.node.state() {
             NodeState::Joining => "joining",

@@ -14,7 +14,8 @@ pub(crate) struct Output<'a> {
     failed: Option<io::Error>,
     /// Whether characters that could control a terminal are escaped.
     escapes: bool,
-    /// The start of a character whose end has not been written yet.
+    /// The first bytes of a UTF-8 character that was split between two writes. They are held back until the rest
+    /// arrives.
     partial: Vec<u8>,
 }
 
@@ -29,7 +30,7 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// An output for text, which is escaped. Every command gets one of these.
+    /// An output for text, in which terminal control characters are escaped. Every command starts with such an output.
     pub(crate) fn text(inner: &'a mut dyn Write) -> Self {
         Self {
             escapes: true,

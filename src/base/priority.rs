@@ -1,9 +1,11 @@
 //! Keeps bulk work from delaying the relay's clients.
 
-/// Has the kernel interrupt this thread as soon as a shard wakes up, without reducing its share of a busy core.
+/// Asks the kernel to preempt the calling thread as soon as a shard's thread wakes up, without reducing the calling
+/// thread's share of a busy core.
 ///
-/// `nice` alone lets a thread finish its time slice, which delays a SEND by a millisecond or more. From Linux 6.12 on, a
-/// thread that wakes up preempts one with a longer slice. Elsewhere, or if a filter forbids the call, this does nothing.
+/// `nice` alone lets a thread finish its time slice, which delays a SEND by a millisecond or more. From Linux 6.12 on,
+/// a thread that wakes up preempts one with a longer slice, so this function requests a long slice. On other systems,
+/// or if a seccomp filter forbids the system call, it has no effect.
 #[allow(unsafe_code)]
 pub(crate) fn yield_to_shards() {
     #[cfg(target_os = "linux")]

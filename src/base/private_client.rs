@@ -6,10 +6,11 @@ use std::io::{self, Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
-/// The timeout for connecting and for sending, and the usual one for a response, which normally takes no longer than
-/// one commit.
+/// The timeout for connecting and for sending a request. Most callers also use it as the timeout for the response,
+/// since the relay normally needs no longer than one commit to the store.
 pub(crate) const STEP: Duration = Duration::from_secs(10);
-/// A response of this length is refused. It is enough for a transparency log of a few hundred thousand entries.
+/// The size limit of a response: one that reaches it is refused. It is enough for a workspace's transparency log of a
+/// few hundred thousand entries.
 pub(crate) const ANSWER_BYTES_MAX: u64 = 32 << 20;
 
 /// An HTTP response.
@@ -21,7 +22,7 @@ pub(crate) struct Response {
     pub(crate) body: String,
 }
 
-/// The body of a request: text is JSON, and bytes are a CBOR sequence.
+/// A request body and its content type. A string is sent as JSON, and a `Vec<u8>` as a CBOR sequence.
 pub(crate) trait Payload: AsRef<[u8]> {
     const TYPE: &'static str = "application/json";
 }

@@ -1,6 +1,8 @@
-//! The HTTP client for push gateways, ACME and a relay on another machine. Connections are pooled and kept alive. A request is tried once more, on a new
-//! connection, if connecting failed, HTTP/2 reports it as not processed, or a reused connection ended without an
-//! answer. One that timed out after it was sent is not. Requests to `https` URLs follow `HTTPS_PROXY`.
+//! The HTTP client for push gateways, ACME and a relay on another machine. Connections are pooled and kept alive.
+//!
+//! A request is tried once more, on a new connection, if connecting failed, HTTP/2 reports it as not processed, or a
+//! reused connection ended without an answer. A request that timed out after it was sent is not retried. Requests to
+//! `https` URLs go through the proxy in `HTTPS_PROXY`.
 
 #[cfg(test)]
 mod tests;
@@ -42,7 +44,7 @@ const PING: Duration = Duration::from_secs(15);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest response body that is read, by default.
 const BODY_BYTES_MAX: usize = 64 << 10;
-/// How many connections are remembered as having returned a response.
+/// The most entries in `PushClient::answered`, the list by which a connection is recognised as reused.
 const REMEMBERED: usize = 256;
 
 /// Options for the connections to a push gateway.
@@ -75,14 +77,16 @@ pub(crate) enum Error {
     NoResponse,
 }
 
-/// A response extension: the body was too long or broke off, and is left out.
+/// A response extension that marks a response whose body was too long, too slow or cut off. The body has been replaced
+/// with an empty one.
 #[derive(Clone)]
 pub(crate) struct BodyLost;
 
 type Http = Client<HttpsConnector<Connector>, Full<Bytes>>;
 
-/// The system's addresses for a name, rotated once for each failure to connect. The connector itself moves on only from
-/// an address that takes no TCP connection, not from one that fails in the TLS handshake.
+/// A DNS resolver that rotates the system's list of addresses by one for each failure to connect. hyper's connector
+/// tries the next address only if the TCP connection fails, so without the rotation an address that fails in the TLS
+/// handshake would be chosen again.
 #[derive(Clone, Default)]
 struct Resolver {
     rotation: Arc<AtomicUsize>,
@@ -148,11 +152,13 @@ impl Service<Uri> for Connector {
 /// A client with its connection pool. It runs on the caller's tokio runtime.
 pub(crate) struct PushClient {
     pooled: Http,
-    /// The client for second tries. It has no pool, since the pool's other HTTP/1.1 connections may be stale too. `None`
-    /// with HTTP/2 only: second tries then share one new connection, because APNs treats many connections as an attack.
+    /// The client for retries. It has no pool, since the other pooled HTTP/1.1 connections may be stale too. It is
+    /// `None` with `http2_only`: retries then share one new pooled connection, because APNs treats many connections as
+    /// an attack.
     unpooled: Option<Http>,
     resolver: Resolver,
-    /// Local addresses of the connections that have answered, oldest first.
+    /// The local addresses of the connections that have returned a response, oldest first. When a request fails, this
+    /// list tells whether its connection was a reused one.
     answered: Mutex<VecDeque<SocketAddr>>,
     body_bytes_max: usize,
 }
@@ -199,7 +205,8 @@ impl PushClient {
         if options.http2_only {
             // APNs asks providers to keep their connection.
             builder.pool_idle_timeout(None);
-            // APNs allows one stream until it has seen a valid token, and refuses streams that come before its settings.
+            // APNs allows one stream until it has seen a valid token, and refuses streams that arrive before its
+            // SETTINGS frame. A new connection therefore starts with a single stream.
             builder.http2_initial_max_send_streams(1);
         }
 
@@ -234,7 +241,7 @@ impl PushClient {
             let rotation = self.resolver.rotation.load(Relaxed);
             let result = self.attempt(client, request.clone(), deadline).await;
             if matches!(result, Err(Error::Connect(_))) {
-                // Concurrent failures advance the rotation by only one address.
+                // `fetch_max` makes concurrent requests that failed on the same address skip only that one address.
                 self.resolver.rotation.fetch_max(rotation + 1, Relaxed);
             }
             result
@@ -259,11 +266,13 @@ impl PushClient {
         let mut connection = capture_connection(&mut request);
         let mut response = pin!(maybe_done(client.request(request.map(Full::new))));
 
-        // A connection that is there at the first poll was idle in the pool, though it may never have been used.
+        // Poll the request once. If it then already has a connection, that connection was idle in the pool, although it
+        // may never have carried a request.
         _ = response.as_mut().now_or_never();
         let was_idle = connection.connection_metadata().is_some();
 
-        // Later requests must not use a connection that may be dead.
+        // `retire` takes this request's connection out of the pool, so that later requests do not use a connection that
+        // may be dead.
         let captured = connection.clone();
         let retire = || {
             if let Some(connected) = &*captured.connection_metadata() {
@@ -330,7 +339,8 @@ impl PushClient {
 
         let mut extras = Extensions::new();
         connected.get_extras(&mut extras);
-        // A pooled connection that ends instead of answering was closed while the request was on its way.
+        // If a reused connection ends without an answer, the server is assumed to have closed it as idle while the
+        // request was on its way. The request then counts as not processed, and may be retried.
         let is_reused =
             was_idle || local_address(&extras).is_some_and(|local| self.answered().contains(&local));
 

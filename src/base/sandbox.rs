@@ -1,5 +1,5 @@
 //! Recognises a path that systemd's sandbox hides from this process. The system reports such a path as missing or
-//! forbidden, which sends the operator to owners and modes that are right.
+//! forbidden, so without a hint the operator would search in vain for a wrong owner or file mode.
 
 use std::path::{Path, PathBuf};
 
@@ -38,7 +38,8 @@ fn hiding_mount<'a>(mounts: &'a str, path: &Path) -> Option<(&'a str, &'static s
         let folder = fields.next()?;
         path.starts_with(folder).then_some((source, folder))
     });
-    // Of several mounts on one folder, this takes the last, which lies on top.
+    // The deepest mount point applies. Of several mounts on the same folder, `max_by_key` takes the last, which hides
+    // the earlier ones.
     let (source, folder) = covering.max_by_key(|(_, folder)| folder.len())?;
 
     let directive = if source.contains("/systemd-private-") {

@@ -47,7 +47,7 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    /// Installs the handlers. None of the other signals ends the process from now on.
+    /// Installs the signal handlers. From then on SIGHUP, SIGUSR1, SIGUSR2 and SIGXFSZ no longer end the process.
     pub(crate) fn new() -> Result<Self, Failure> {
         // A handler stays installed when its stream is dropped. With SIGXFSZ handled, a write beyond the limit on file
         // size fails instead of ending the process.
@@ -66,7 +66,7 @@ impl Signals {
         })
     }
 
-    /// Waits for either signal, and returns its name.
+    /// Waits for SIGTERM or SIGINT, and returns `"terminate"` or `"interrupt"`.
     pub(crate) async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "terminate",

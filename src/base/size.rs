@@ -1,4 +1,5 @@
-//! Sizes as people write them, for settings, commands and operator routes. The console's `parseBytes` has the same rules.
+//! Parses sizes with units, for settings, commands and operator routes. The function `parseBytes` in the web console
+//! follows the same rules.
 
 /// The unit prefixes, each 1000 or 1024 times the one before.
 const PREFIXES: &str = "kmgtp";

@@ -1,9 +1,10 @@
 //! Finds out whether a seccomp filter kills the process for a system call that it can do without.
 //!
-//! systemd's `SystemCallFilter=` does so unless `SystemCallErrorNumber=` is set. A process can neither read its filter nor
-//! catch that signal, so a child process makes the call first.
+//! systemd's `SystemCallFilter=` kills the process unless `SystemCallErrorNumber=` is set. A process can neither read
+//! its filter nor catch the fatal signal, so a child process tries the call first.
 
-/// Turns off the lower priority of background work if setting it would be fatal. Call it first, while a fork is cheap.
+/// Tests whether a seccomp filter would kill the process for changing a thread's priority. If so, background work will
+/// run at normal priority. Call this early in the program, while a fork is still cheap.
 pub(crate) fn probe() {
     #[cfg(target_os = "linux")]
     if !survives(&[
@@ -16,7 +17,7 @@ pub(crate) fn probe() {
     }
 }
 
-/// Logs what [`probe`] has turned off.
+/// Logs a warning if [`probe`] found that thread priorities must not be changed.
 pub(crate) fn report() {
     if !drover_storage::internal::priority::may_set_priority() {
         tracing::warn!(
@@ -34,8 +35,8 @@ pub(crate) fn may_change_owner() -> bool {
     true
 }
 
-/// Whether a process outlives these calls; false if that cannot be found out. Each must fail without an effect when its
-/// first argument is -1.
+/// Whether a process survives the system calls `calls`, which a forked child tries out. Returns `false` if the test
+/// cannot be made. The child passes -1 as the first argument, and each call must then fail without any effect.
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code)]
 fn survives(calls: &[libc::c_long]) -> bool {

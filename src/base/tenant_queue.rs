@@ -1,16 +1,19 @@
-//! The queue behind every push service: jobs that become due, in one *line* for each tenant.
+//! The queue behind every push service. It holds jobs that become due at a given time, in a separate waiting *line* for
+//! each tenant (a Weald workspace or a Skald namespace).
 //!
-//! The tenants that have a due job take turns, so one's backlog delays the others by one job each. The queue has no
-//! bound of its own. It names the tenant with the longest line, from which a full queue should drop.
+//! The tenants that have a due job take turns, so one tenant's backlog delays each of the others by only one job. The
+//! queue has no capacity of its own. A caller that needs one asks for the tenant with the longest line, and drops a job
+//! of that tenant.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 
-/// A job's position in its line, which is ordered by these fields.
+/// A job's position among its tenant's jobs, which are ordered by due time and then by serial number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place<Time> {
     pub(crate) due: Time,
-    /// Counts the jobs in their order of arrival.
+    /// A number that the caller increases for each new job, so that jobs with the same due time keep their order of
+    /// arrival.
     pub(crate) serial: u64,
 }
 
@@ -18,9 +21,10 @@ pub(crate) struct Place<Time> {
 #[derive(Debug)]
 struct Line<Time, Job> {
     jobs: BTreeMap<Place<Time>, Job>,
-    /// When the line began or last had its turn.
+    /// When a job was last taken from this line, or else when the line was created.
     served: Time,
-    /// Orders the lines that are otherwise equal. It is renewed with `served`.
+    /// A unique number that breaks ties between lines in `by_turn` and `by_length`. The line gets a new, higher one
+    /// whenever a job is taken from it, which puts it behind the other lines.
     ticket: u64,
     /// If set, all jobs of the line are due at this time at the latest.
     all_due: Option<Time>,
@@ -47,7 +51,7 @@ pub(crate) struct TenantQueue<Tenant, Time, Job> {
     lines: HashMap<Tenant, Line<Time, Job>>,
     /// The tenants in the order of their next turns.
     by_turn: BTreeMap<(Time, u64), Tenant>,
-    /// The tenants in the order of their lines' lengths.
+    /// The tenants, ordered by the number of their waiting jobs.
     by_length: BTreeMap<(usize, u64), Tenant>,
     next_ticket: u64,
     len: usize,
@@ -94,7 +98,7 @@ impl<Tenant: Clone + Eq + Hash, Time: Copy + Ord, Job> TenantQueue<Tenant, Time,
         self.by_turn.first_key_value().map(|((due, _), _)| *due)
     }
 
-    /// Adds a job at a place that is free.
+    /// Adds a job for `tenant`. No other job of that tenant may have the same `place`, or it is overwritten.
     pub(crate) fn insert(&mut self, tenant: &Tenant, place: Place<Time>, job: Job, now: Time) {
         if !self.lines.contains_key(tenant) {
             let line = Line {
@@ -112,7 +116,8 @@ impl<Tenant: Clone + Eq + Hash, Time: Copy + Ord, Job> TenantQueue<Tenant, Time,
         self.change(tenant, |line| line.jobs.remove(place))?
     }
 
-    /// Makes a tenant's jobs due at this time at the latest, including those that are added before its line is empty.
+    /// Makes all of a tenant's jobs due at `due` at the latest. This also applies to jobs that are added later, until
+    /// the tenant has no jobs left.
     pub(crate) fn hurry(&mut self, tenant: &Tenant, due: Time) {
         self.change(tenant, |line| {
             line.all_due = Some(line.all_due.map_or(due, |earlier| earlier.min(due)));
@@ -140,7 +145,8 @@ impl<Tenant: Clone + Eq + Hash, Time: Copy + Ord, Job> TenantQueue<Tenant, Time,
         self.next_ticket
     }
 
-    /// Changes a tenant's line, if it has one, and keeps the indexes in step with it.
+    /// Applies `change` to a tenant's jobs, and updates `by_turn`, `by_length` and `len` to match. Returns `None` if
+    /// the tenant has no jobs.
     fn change<R>(&mut self, tenant: &Tenant, change: impl FnOnce(&mut Line<Time, Job>) -> R) -> Option<R> {
         let line = self.lines.get_mut(tenant)?;
         if let Some(turn) = line.turn() {

@@ -10,13 +10,14 @@ use std::fmt;
 /// An error response: a status and one line of text.
 pub(crate) type Refusal = (StatusCode, String);
 
-/// At 2^53 and above, a float may differ from the integer that was written.
+/// The bound, 2^53, below which a JSON float is accepted as an integer. From there on, a float may differ from the
+/// integer that was written.
 const EXACT_FLOAT_MAX: f64 = (1u64 << 53) as f64;
 
 /// The fields of a JSON object.
 pub(crate) struct Body {
     fields: Map<String, Value>,
-    /// The names that the route does not know.
+    /// The names of the body's fields that the route does not know or use. The response lists them.
     ignored: Vec<String>,
 }
 

@@ -1,6 +1,6 @@
 //! Binds and serves the HTTP/1 listeners outside the shards. It limits the number of connections, the time for a
-//! request's head and body, and the body's size. `axum::serve` limits neither connections nor idle time, so they could
-//! use up the public listener's descriptors.
+//! request's head and body, and the body's size. `axum::serve` is not used because it limits neither connections nor
+//! idle time, so idle connections could use up the file descriptors that the public listener needs.
 
 use crate::base::config::HostPort;
 use crate::base::failure::Failure;
@@ -38,12 +38,15 @@ const IMPORT_BYTES_MAX: usize = 1 << 20;
 /// cure.
 const ACCEPT_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// A request extension which says that the body was refused with this status, and has been left out.
+/// A request extension that marks a request whose body was refused, for example as too large or too slow. It holds the
+/// status of the refusal. The request's body has been replaced with an empty one.
 #[derive(Clone, Copy)]
 pub(crate) struct RefusedBody(pub(crate) StatusCode);
 
-/// Serves until the sender of `ended` is dropped, then lets requests in progress finish. So that it can be audited, a
-/// request that may change something reaches `router` even with a [`RefusedBody`]. It must not be carried out then.
+/// Serves `router` on `sockets` until the sender of `ended` is dropped, then lets requests in progress finish.
+///
+/// A request other than GET or HEAD reaches `router` even if its body was refused, so that it can be written to the
+/// audit log. It is then marked with [`RefusedBody`], and the router must not carry it out.
 pub(crate) async fn serve(
     sockets: Vec<TcpListener>,
     router: Router,
@@ -63,7 +66,8 @@ pub(crate) async fn serve(
     .await;
 }
 
-/// As [`serve`], with other limits for request bodies and connections. Requests with a [`RefusedBody`] are passed on if `is_audited`.
+/// As [`serve`], with the given limits on request bodies and connections. A request whose body was refused reaches
+/// `router`, marked with [`RefusedBody`], only if `is_audited`.
 pub(crate) async fn serve_with_limits(
     sockets: Vec<TcpListener>,
     router: Router,
@@ -128,7 +132,8 @@ pub(crate) async fn serve_with_limits(
         });
     }
 
-    // Once all permits are back, every connection has ended.
+    // Close the listeners, tell the connections to shut down, and wait for them: once all permits are back, every
+    // connection has ended.
     drop(sockets);
     drop(ending);
     let _ = permits.acquire_many(connections_max).await;
@@ -183,7 +188,8 @@ async fn read(body: Body, patience: Duration, bytes_max: usize) -> Result<Body, 
     }
 }
 
-/// Binds an HTTP port on each address of a name such as `localhost` that can be bound. Fails with exit code 69 if none can.
+/// Binds a TCP listener on every address to which the host resolves, since a name such as `localhost` may have several.
+/// Addresses that cannot be bound are skipped. Fails with exit code 69 if none can be bound.
 pub(crate) fn listen_http(address: &HostPort) -> Result<(Vec<TcpListener>, SocketAddr), Failure> {
     let host = address.host.trim_matches(['[', ']']);
     let bind = || -> io::Result<_> {

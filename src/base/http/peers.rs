@@ -1,8 +1,9 @@
-//! Operator routes in a cluster (docs/reference/cluster.md). A request about one realm crosses the link to that realm's owner, after
-//! the accepting node has checked its token. The owner answers it itself, so there is only one hop.
+//! Operator routes in a cluster (docs/reference/cluster.md). The node that accepts a request checks its token. If the
+//! request concerns one realm, such as a workspace, it is then forwarded to the node that owns the realm. The owner
+//! never forwards it again, so there is only one hop.
 //!
-//! Consecutive releases share the encoding. A request is the line `METHOD TARGET` and its body. A response is the line
-//! `STATUS CONTENT-TYPE` and its body.
+//! Nodes of consecutive releases must understand each other's encoding. A request is the line `METHOD TARGET` followed
+//! by its body. A response is the line `STATUS CONTENT-TYPE` followed by its body.
 
 use super::body::Body as Fields;
 use axum::body::{Body, Bytes, to_bytes};
@@ -30,12 +31,14 @@ const UNANSWERED: (StatusCode, &str) = (
     "the node that serves this did not answer; the request may have had its effect\n",
 );
 
-/// Marks a response that [`ask`] made because the node gave none.
+/// A response extension that marks a 503 which [`ask`] made up locally, because the other node was not reached or did
+/// not answer.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("the node that serves it cannot be reached")]
 pub(crate) struct NoAnswer;
 
-/// The parts of a request that can name its realm.
+/// The parts of an operator request from which a route finds out which realm, such as a workspace, the request is
+/// about.
 pub(crate) struct RequestParts<'a> {
     /// The first parameter of the path, decoded.
     pub(crate) parameter: Option<&'a str>,
@@ -49,16 +52,19 @@ impl RequestParts<'_> {
     }
 }
 
-/// Finds the realm whose owner must answer a request. `None` if any node can, as for every malformed request.
+/// Finds the realm whose owning node must answer a request. Returns `None` if any node can answer it, which includes
+/// every malformed request.
 type RealmOf = fn(&RequestParts<'_>) -> Option<RealmId>;
 
-/// The hub's realm. Its slot is the first, whose owner also leads the collector.
+/// Sends a route's requests to the node that owns the first slot, by always returning the federation hub's realm, which
+/// is in that slot. The same node leads the garbage collection of media objects.
 pub(crate) fn first_slot(_: &RequestParts<'_>) -> Option<RealmId> {
     Some(RealmId(HUB_REALM.into()))
 }
 
-/// Makes a route run on the owner of its realm, which may be this node. The listener gives each request the [`Link`] as an
-/// extension. One without it, on a single relay or from another node, is answered here.
+/// Makes a route run on the node that owns the request's realm, which may be this node. The private listener attaches
+/// the [`Link`] to the other nodes to each request, as an extension. A request without it, on a single relay or
+/// forwarded by another node, is answered locally.
 pub(crate) fn at_owner<S>(realm_of: RealmOf, route: MethodRouter<S>) -> MethodRouter<S>
 where
     S: Clone + Send + Sync + 'static,
@@ -89,7 +95,8 @@ async fn to_owner(realm_of: RealmOf, request: Request, next: Next) -> Response {
     };
 
     let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
-    // HEAD is forwarded as GET, or the response would have the length of its empty body.
+    // HEAD is forwarded as GET. The owner would strip the body from its response to HEAD, and the client would then be
+    // told a content length of 0.
     let method = if head.method == Method::HEAD {
         &Method::GET
     } else {
@@ -98,7 +105,7 @@ async fn to_owner(realm_of: RealmOf, request: Request, next: Next) -> Response {
     call(&link, &realm, method, target, &body).await.map(Body::from)
 }
 
-/// The response of a realm's owner to a request, or 503.
+/// Sends an HTTP request to the node that owns `realm`, and returns its response, or 503 if none arrives.
 pub(crate) async fn call(
     link: &Link,
     realm: &RealmId,
@@ -109,7 +116,8 @@ pub(crate) async fn call(
     ask(link, Destination::owner(realm), method, target, body).await
 }
 
-/// The response of a node to a request, or 503.
+/// Sends an HTTP request to the node `to`, and returns its response. If none arrives, returns a 503 that is marked with
+/// [`NoAnswer`].
 pub(crate) async fn ask(
     link: &Link,
     to: Destination,
@@ -131,10 +139,12 @@ pub(crate) async fn ask(
     refusal.map(|_| Bytes::from_static(text.as_bytes()))
 }
 
-/// Answers other nodes from `routes`, for as long as the result is kept. The link must not keep the routes alive, since
-/// they hold the link and the store.
+/// Answers the requests that other nodes forward, using `routes`, for as long as the caller keeps the returned `Arc`.
+/// The link gets only a weak reference, since the routes hold the link and the store, and a cycle would keep both
+/// alive.
 pub(crate) fn serve(link: &Link, routes: Router) -> Arc<Router> {
-    // A node of another release, or with other settings, may ask for a route that this one lacks.
+    // A node of another release, or with other settings, may ask for a route that this node lacks. Such a request gets
+    // 503, as if it had not been delivered.
     let routes = Arc::new(routes.fallback(async || UNREACHED));
     let weak = Arc::downgrade(&routes);
     link.serve(tokio::runtime::Handle::current(), move |request| {

@@ -1,4 +1,5 @@
-//! Priorities in systemd's journal, which reads them from a prefix of each line and removes it.
+//! Log priorities for systemd's journal. The journal reads a line's priority from a prefix such as `<4>`, and strips
+//! that prefix.
 
 use std::os::fd::AsFd;
 use tracing::Level;
@@ -11,7 +12,7 @@ pub(super) fn is_at(output: impl AsFd) -> bool {
     })
 }
 
-/// The prefix of a line at this level.
+/// The prefix that gives a line the journal's priority for `level`.
 pub(super) fn priority(level: Level) -> &'static str {
     match level {
         Level::ERROR => "<3>",

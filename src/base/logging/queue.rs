@@ -11,7 +11,8 @@ use std::time::Duration;
 
 /// The queue's capacity in lines: about 1 MiB.
 ///
-/// A workspace cannot fill it at the default level, where the lines about its clients are throttled.
+/// The clients of one workspace cannot fill the queue at the default log level, since lines about clients are throttled
+/// at that level.
 const LINES_MAX: usize = 4096;
 
 enum Item {
@@ -26,7 +27,8 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Starts the writer. Once the queue is empty again after a loss, it calls `report` with the number of lines lost.
+    /// Starts the thread that writes queued lines to `out`. If lines were lost, the thread calls `report` with their
+    /// number once it has emptied the queue again.
     pub(super) fn start(out: impl AsFd + Send + 'static, report: impl Fn(u64) + Send + 'static) -> Self {
         let (items, queued) = sync_channel(LINES_MAX);
         let queue = Self {
@@ -59,7 +61,7 @@ impl Queue {
             }
         };
 
-        // Without the thread every line counts as lost.
+        // A failure to start the thread is ignored: `push` then counts every line as lost.
         let _ = std::thread::Builder::new().name("drover-log".into()).spawn(write);
         queue
     }

@@ -35,7 +35,8 @@ const NAMES: [&[u8]; 15] = [
 /// The shortest run of key characters that counts as a key.
 const RUN_BYTES_MIN: usize = 20;
 
-/// The limit on repeated passes over a line. No line needs so many, since each pass has fewer hits left to find.
+/// The most times that `scrub` goes over a line again. No line needs so many passes, since each pass leaves fewer
+/// secrets for the next to find.
 const PASSES_MAX: usize = 16;
 
 /// Returns the line with every match redacted. Texts in `safe` are kept where they appear between delimiters. Scrubbing
@@ -53,7 +54,7 @@ pub(super) fn scrub(line: &[u8], safe: &[String]) -> Vec<u8> {
     line
 }
 
-/// Scrubs the line once: copies the safe texts, and redacts the pieces between them.
+/// Scrubs the line once: copies the texts in `safe` unchanged, and redacts secrets in the pieces between them.
 fn pass(line: &[u8], safe: &[String]) -> Vec<u8> {
     let mut out = Vec::with_capacity(line.len() + MARKER.len());
     let mut from = 0;
@@ -66,7 +67,8 @@ fn pass(line: &[u8], safe: &[String]) -> Vec<u8> {
     out
 }
 
-/// The first occurrence, at or after `from`, of a safe text between delimiters. The longest text wins.
+/// Finds the first occurrence, at or after `from`, of a text in `safe` that stands between delimiters. If several texts
+/// start at the same position, the longest is taken.
 fn next_safe(line: &[u8], from: usize, safe: &[String]) -> Option<Range<usize>> {
     let opens = |at: usize| at == 0 || matches!(line[at - 1], b'"' | b'=' | b' ');
     let ends = |at: usize| {
@@ -83,8 +85,9 @@ fn next_safe(line: &[u8], from: usize, safe: &[String]) -> Option<Range<usize>> 
     })
 }
 
-/// The length of a segment file's `/log/NUMBER` at the start of `rest`, which follows a safe folder; 0 if there is none.
-/// That name counts as safe too, since it would otherwise be taken for a key.
+/// `rest` is what follows a text that is exempt from redaction, such as the store's folder. If it begins with the
+/// `/log/NUMBER` of a segment file, returns the length of that part, and otherwise 0. The caller exempts that part too,
+/// since its 16 hex digits would be mistaken for a secret key.
 fn segment_name(rest: &[u8]) -> usize {
     match rest
         .strip_prefix(b"/log/")
@@ -97,7 +100,8 @@ fn segment_name(rest: &[u8]) -> usize {
     }
 }
 
-/// Appends `piece` to `out`, with one marker in place of each group of hits that overlap or touch.
+/// Appends `piece` to `out` with its secrets redacted. Matches that overlap or touch are replaced by a single
+/// `[redacted]`.
 fn scrub_piece(piece: &[u8], out: &mut Vec<u8>) {
     let mut hits = Vec::new();
     for at in 0..piece.len() {
@@ -141,7 +145,8 @@ fn ends_word(b: u8) -> bool {
     b.is_ascii_whitespace() || matches!(b, b'"' | b'\'' | b'\\' | b'<' | b'>')
 }
 
-/// Pattern 1, at the `://` of a URL: the password, between the colon after the user and the last `@`.
+/// If the `://` of a URL is at `at`, finds the URL's password, which lies between the colon after the user and the last
+/// `@`.
 fn url_password(line: &[u8], at: usize) -> Option<Hit> {
     let start = at + 3;
     if !line[at..].starts_with(b"://") {
@@ -157,7 +162,7 @@ fn url_password(line: &[u8], at: usize) -> Option<Hit> {
     Hit::of(start + colon + 1..start + end)
 }
 
-/// Pattern 2: the token after `Bearer` and whitespace.
+/// If the word `Bearer` and a blank are at `at`, finds the token that follows them.
 fn bearer(line: &[u8], at: usize) -> Option<Hit> {
     let word = b"bearer";
     if !line.get(at..at + word.len())?.eq_ignore_ascii_case(word) {
@@ -174,7 +179,8 @@ fn bearer(line: &[u8], at: usize) -> Option<Hit> {
     Hit::of(start..start + len)
 }
 
-/// Pattern 3: the value after one of [`NAMES`], quoted or not, also inside a string of a JSON line.
+/// If one of [`NAMES`] is at `at`, followed by `=` or `:`, finds the value after it. The name and the value may be
+/// quoted, also with escaped quotes inside a string of a JSON line.
 fn named_value(line: &[u8], at: usize) -> Option<Hit> {
     let fits = |name: &&[u8]| {
         line.get(at..at + name.len())
@@ -240,7 +246,8 @@ fn skip_quote(line: &[u8], at: usize) -> (Option<u8>, usize) {
     }
 }
 
-/// Pattern 4: long runs of base64 or hex characters with at least one digit or capital. Names of settings are exempt.
+/// Finds what looks like a key: each long sequence of base64 or hex characters with at least one digit or capital.
+/// Names of settings are exempt.
 fn key_runs(line: &[u8]) -> Vec<Hit> {
     let key = |b: &u8| b.is_ascii_alphanumeric() || matches!(b, b'+' | b'/' | b'=' | b'-' | b'_');
     let mut hits = Vec::new();
@@ -249,7 +256,8 @@ fn key_runs(line: &[u8]) -> Vec<Hit> {
         let is_key =
             run.len() >= RUN_BYTES_MIN && run.iter().any(|b| b.is_ascii_digit() || b.is_ascii_uppercase());
         if is_key && !is_setting(run) && !is_short_field(run) {
-            // A run that follows a member name whose closing quote is not escaped is a JSON number.
+            // Characters that directly follow an unescaped `":` are a JSON number. Their replacement needs quotes to
+            // keep the line valid JSON.
             let is_value = line[..at].ends_with(b"\":") && !line[..at].ends_with(b"\\\":");
             hits.extend(Hit::of(at..at + run.len()).map(|hit| Hit {
                 quote: is_value,
@@ -261,7 +269,8 @@ fn key_runs(line: &[u8]) -> Vec<Hit> {
     hits
 }
 
-/// Whether a run is long only because the text format joins a field's name to its value.
+/// Whether a sequence of base64 characters is really a `name=value` field of the text log format, whose value alone is
+/// too short to count as a key.
 fn is_short_field(run: &[u8]) -> bool {
     let name_bytes = run
         .iter()

@@ -1,5 +1,5 @@
-//! The `target` of a log line. It is a module path, and operators filter on it, so it leaves out the folders that only
-//! arrange the source tree.
+//! Rewrites the `target` of a log line. The target is a module path on which operators filter, so the folders that only
+//! organise the source tree are removed from it.
 
 /// Prefixes of module paths, and what a log line shows instead. The first match applies.
 const RENAMED: [(&str, &str); 18] = [
