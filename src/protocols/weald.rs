@@ -1,4 +1,4 @@
-//! Weald in the process.
+//! The parts of Weald that run in the relay process outside the engine.
 //!
 //! | Module | Purpose |
 //! | --- | --- |
@@ -6,8 +6,8 @@
 //! | [`quic`] | the QUIC listeners, and plain WebSocket beside TLS |
 //! | [`ringer`] | push notifications |
 //! | [`workspace`] | creating workspaces, and the invite banner |
-//! | [`gap`] | what has to stand between a link and the listener |
-//! | [`handoff`] | the page that serves a sealed invite |
+//! | [`gap`] | advice for when invite links do not lead straight to the relay's listener |
+//! | [`handoff`] | the page that serves a workspace's first invite, encrypted to the operator's key |
 //! | [`inspect`] | queries about workspaces |
 
 pub(crate) mod blob;

@@ -1,9 +1,9 @@
-//! Media in the process: the configured object store, its endpoints and operator routes.
+//! Weald's media storage: the configured object store, its HTTP endpoints and its operator routes.
 //!
-//! The store is a folder or an S3 bucket. Clients reach it through signed URLs: a bucket's lead to the bucket, and a
-//! folder's to the public listener ([`http`]). The key for the latter is in `blob.key`, or is derived from the cluster's
-//! secret. [`Media`] passes the shards' jobs to the store and mails back the results. Commands open the same store
-//! through [`open`].
+//! The object store is a folder or an S3 bucket. Clients reach it through signed URLs, which lead either to the bucket
+//! or, for a folder, to the relay's public listener ([`http`]). The key that signs a folder's URLs is in `blob.key`, or
+//! is derived from the cluster's secret. [`Media`] passes the shards' jobs to the object store and posts the results
+//! back to them. Commands open the same object store through [`open`].
 
 mod http;
 mod moved;
@@ -31,7 +31,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
-/// The key of signed URLs, in the data directory.
+/// The name of the file, in the data folder, that holds the key with which blob URLs are signed.
 pub(crate) const KEY_FILE: &str = "blob.key";
 
 /// Whether the blob folder is missing although `blob.key` shows that a relay has run on this data directory.
@@ -44,7 +44,8 @@ pub(crate) fn is_lost(config: &Config) -> bool {
 pub(crate) const LACKS_CLAIMED: &str =
     "it lacks objects that workspaces have stored; check WEALD_RELAY_STORAGE_URL and its mount";
 
-/// Whether the object store has none of a sample of claimed objects, like a mount point without its mount.
+/// Samples the objects that workspaces' manifests list as in use, and returns `true` if the object store has none of
+/// them. That suggests a wrong location, such as a mount point on which nothing is mounted.
 pub(crate) fn lacks_claimed(records: &dyn Store, objects: &BlobStore) -> bool {
     let names = References(records).some_claimed().unwrap_or_default();
     !names.is_empty()
@@ -53,7 +54,8 @@ pub(crate) fn lacks_claimed(records: &dyn Store, objects: &BlobStore) -> bool {
             .is_ok_and(|lengths| lengths.iter().all(Option::is_none))
 }
 
-/// How many of these objects the object store lacks, or cannot be asked for. Creates nothing.
+/// Counts the objects in `names` that the object store lacks. If the store cannot be queried, all of them count as
+/// missing. A missing blob folder is not created.
 pub(crate) fn count_missing(config: &Config, names: &[ObjectName]) -> usize {
     let exists = !matches!(config.storage(), Storage::Folder(folder) if !folder.exists());
     if exists
@@ -66,7 +68,8 @@ pub(crate) fn count_missing(config: &Config, names: &[ObjectName]) -> usize {
     }
 }
 
-/// As [`open`], for a command that must not take a missing folder for an empty one.
+/// As [`open`], but fails if the blob folder is missing although a relay has run here before. It is for commands that
+/// must not mistake a lost folder for an empty one.
 pub(crate) fn open_existing(config: &Config) -> Result<BlobStore, Failure> {
     if is_lost(config) {
         let error = io::Error::other("the folder is missing; check WEALD_RELAY_STORAGE_URL and its mount");
@@ -77,7 +80,7 @@ pub(crate) fn open_existing(config: &Config) -> Result<BlobStore, Failure> {
 
 /// Opens the configured object store for a command, and checks that it answers.
 pub(crate) fn open(config: &Config) -> Result<BlobStore, Failure> {
-    // Commands sign no URLs.
+    // Commands sign no URLs, so a key of zeros is enough.
     let store = patient(open_with(config, [0; 32])?);
     store.probe().map_err(|error| unavailable(config, &error))?;
     Ok(store)
@@ -87,7 +90,8 @@ fn open_with(config: &Config, key: [u8; 32]) -> Result<BlobStore, Failure> {
     match config.storage() {
         Storage::S3 { bucket: name, prefix } => open_bucket(config, &name, &prefix),
         Storage::Folder(folder) => {
-            // A stated folder must exist: it may be a missing mount.
+            // Only the default folder is created. A folder that the operator has configured must exist already, since
+            // its absence may mean that a file system is not mounted.
             if !config.is_stated(Key::StorageUrl) {
                 crate::base::folder::make_private(Key::DataDir, &folder)?;
             }
@@ -115,7 +119,8 @@ fn open_bucket(config: &Config, name: &str, prefix: &str) -> Result<BlobStore, F
     }
 }
 
-/// Makes the store wait for a busy bucket, and print its failures on standard error.
+/// Prepares an object store for use by a command: requests that a bucket throttles or fails are retried for longer, and
+/// retries and failures are printed on standard error.
 fn patient(store: BlobStore) -> BlobStore {
     let say = |text: &str| crate::base::logging::complain(format_args!("warning: {text}"));
     store.patient(say).on_failure(say)
@@ -125,7 +130,8 @@ pub(crate) fn unavailable(config: &Config, error: &io::Error) -> Failure {
     Failure::unavailable(format!("the object store {}: {error}", config.storage())).writing(error)
 }
 
-/// The keys of signed URLs, at least one. The first signs, and all are accepted. Nodes derive them from their secrets.
+/// The keys for signed blob URLs, of which there is at least one. The first signs new URLs, and all are accepted. A
+/// node of a cluster derives one key from each node secret; a single relay uses `blob.key`.
 fn url_keys(config: &Config) -> Result<Vec<[u8; 32]>, Failure> {
     let derive = |secret: &String| blake3::derive_key("drover cluster blob URL key v1", secret.as_bytes());
     let derived = Vec::from_iter(node::secrets(config).iter().map(derive));
@@ -139,7 +145,8 @@ fn url_keys(config: &Config) -> Result<Vec<[u8; 32]>, Failure> {
     })
 }
 
-/// Reads the key, or creates it. A damaged key is replaced, which only invalidates open URLs.
+/// Reads the key that signs blob URLs from `blob.key`, or creates it. A damaged key is replaced, which does no harm
+/// beyond invalidating the URLs that have been issued and have not expired yet.
 fn signing_key(data_dir: &Path) -> io::Result<[u8; 32]> {
     match std::fs::read(data_dir.join(KEY_FILE)).map(<[u8; 32]>::try_from) {
         Ok(Ok(key)) if key != [0; 32] => return Ok(key),
@@ -159,12 +166,12 @@ fn signing_key(data_dir: &Path) -> io::Result<[u8; 32]> {
     Ok(key)
 }
 
-/// Media of a running relay.
+/// The object store of a running relay, with its connection to the shards and its counters.
 pub(crate) struct Media {
     pub(crate) objects: Arc<BlobStore>,
     records: Arc<dyn Store>,
     config: Config,
-    /// What the signer puts before the path of a URL. `None` for a bucket.
+    /// The scheme and host with which the signed URLs of a blob folder begin. `None` for a bucket.
     url_base: Option<String>,
     shards: usize,
     post: OnceLock<Box<dyn Fn(usize, Mail) + Send + Sync>>,
@@ -180,8 +187,9 @@ pub(crate) fn default_quota(config: &Config) -> Option<u64> {
 }
 
 impl Media {
-    /// Connects the object store to the shards and, if it is a directory, to the public listener. Unless
-    /// `may_delete`, the shards' requests to delete objects fail.
+    /// Opens the object store, and connects it to the shards. If it is a local folder, its upload and download
+    /// endpoints are also added to the public listener. Unless `may_delete` is set, the shards' requests to delete
+    /// objects fail.
     pub(crate) fn attach(
         setup: &mut Setup<'_>,
         directory: &Directory,
@@ -192,6 +200,8 @@ impl Media {
         let mut objects = open_with(config, keys[0])?.on_failure(|cause| {
             tracing::warn!(cause = %crate::base::logging::Safe(cause), "an object store request failed");
         });
+        // Only one process at a time may move or delete an object. In a cluster, each node therefore cleans up only the
+        // uploads of the workspaces that it owns.
         if let Some(member) = setup.member.filter(|member| member.link.is_some()).cloned() {
             let records = setup.store.clone();
             objects = objects.shared(move |name| {
@@ -266,7 +276,9 @@ impl Media {
             let poster = media.clone();
             let tenant = completion.realm().cloned();
 
-            // A copy of a running relay's store knows nothing of the objects that were uploaded or claimed since.
+            // Deleting is forbidden if another relay may use the same blob folder, as when this relay runs on a copy of
+            // that relay's store. The copy knows nothing of the objects that were uploaded or put to use after it was
+            // made, and would delete them as garbage.
             if !may_delete && matches!(job, Job::Delete(_) | Job::DeleteIdleParts(_)) {
                 poster.post(completion.mail(Output::Failed));
                 return;
@@ -309,7 +321,8 @@ impl Media {
         blobs
     }
 
-    /// Points a URL of the blob folder at the workspace's own host name, if it has one. The signature covers no host.
+    /// Rewrites a signed URL of the blob folder to use the workspace's own host name, if it has one. The URL stays
+    /// valid, because the signature does not cover the host.
     fn use_own_hostname(&self, url: &mut String, realm: &RealmId) {
         if let Some(path) = self.url_base.as_ref().and_then(|base| url.strip_prefix(base))
             && let Some(hostname) = tls::workspace_hostname(&self.config, realm)
@@ -318,7 +331,7 @@ impl Media {
         }
     }
 
-    /// Objects that the collector has deleted, and uploads that it has aborted.
+    /// Returns the number of objects that garbage collection has deleted, and of multipart uploads that it has aborted.
     pub(crate) fn collected(&self) -> (u64, u64) {
         (
             self.objects_deleted.load(Relaxed),
@@ -331,7 +344,8 @@ impl Media {
         (self.bytes_in.load(Relaxed), self.bytes_out.load(Relaxed))
     }
 
-    /// Counts a refusal in the metrics and in the workspace's document, and logs it.
+    /// Tells the workspace's shard that a request was refused because of `limit`. The shard counts that in the metrics
+    /// and in the workspace's statistics, and logs it.
     fn count_refusal(&self, realm: Option<RealmId>, limit: Limit) {
         self.post(Mail::internal_refused(realm, limit, self.shards));
     }

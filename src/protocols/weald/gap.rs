@@ -1,11 +1,12 @@
-//! What lies between the relay's links and its listener. Invite links and blob URLs always say `https://HOSTNAME`, since
-//! clients accept nothing else. If the relay does not answer there itself, it says what has to stand in front of it.
+//! Detects settings with which invite links and blob URLs do not lead straight to the relay's listener. These URLs
+//! always begin with `https://HOSTNAME`, since clients accept nothing else. If the relay does not answer there itself,
+//! the operator is told which proxy or port forwarding is needed.
 
 use crate::base::config::sections::tls::{link_port, own_host};
 use crate::base::config::{Config, Key};
 use std::net::IpAddr;
 
-/// Why a link cannot lead straight to the relay.
+/// Why the relay's invite links and blob URLs do not reach its listener without a proxy or port forwarding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Gap {
     /// The relay serves plain HTTP.
@@ -64,14 +65,16 @@ pub(crate) fn link_advice(config: &Config) -> Option<String> {
     Gap::of(config).map(|gap| gap.advice(config))
 }
 
-/// Logs the gap at a start, because blob URLs depend on it even when no invite is printed.
+/// At startup, logs advice if the relay's URLs do not lead straight to its listener. This matters even when no invite
+/// is printed, because blob URLs are affected too.
 pub(crate) fn log(config: &Config) {
     let Some(gap) = Gap::of(config) else { return };
     let advice = gap.advice(config).replace('\n', " ");
     if gap == Gap::NoTls {
         tracing::warn!("{advice}");
     } else {
-        // A forwarded port is usual in containers, and no setting declares it, so a warning could never be settled.
+        // This is not a warning, because a forwarded port is usual in containers and no setting declares it, so the
+        // operator would have no way to silence the warning.
         tracing::info!("{advice}");
     }
 }

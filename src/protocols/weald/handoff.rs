@@ -1,6 +1,7 @@
-//! The sealed bootstrap handoff (docs/protocol/invites.md), for a host that must not see the first invite. When the
-//! workspace is created, the invite's link and code are encrypted to the operator's public key. Anyone with the
-//! operator token may fetch them until the invite expires, but only the owner of the private key can decrypt them.
+//! The *handoff* (docs/protocol/invites.md) delivers a workspace's first invite without showing it to whoever hosts the
+//! relay. When the workspace is created, the invite's link and code are encrypted ("sealed") to the operator's public
+//! key. Anyone with the operator token may fetch them until the invite expires, but only the owner of the private key
+//! can decrypt them.
 
 use crate::base::handoff_key::HandoffKey;
 use crate::base::http::bearer;
@@ -18,9 +19,11 @@ use std::sync::Arc;
 
 const PATH: &str = "/handoff/";
 
-/// `GET /handoff/ID` on the public listener, where ID is the key's SHA-256 in base64url, serves the first workspace's
-/// sealed invite. `/handoff/ID/FINGERPRINT` selects a workspace by its genesis key, for those from `drover workspace
-/// new`.
+/// The page that serves a workspace's first invite, encrypted to the operator's public key.
+///
+/// `GET /handoff/ID` on the public listener, where ID is that key's SHA-256 in base64url, serves the invite of the
+/// first workspace. `/handoff/ID/FINGERPRINT` selects a workspace by the fingerprint of its genesis key, which is how
+/// the invites from `drover workspace new` are fetched.
 pub(crate) struct HandoffPage {
     key: HandoffKey,
     /// The hashes of the operator tokens. Without one the page does not exist.
@@ -28,11 +31,14 @@ pub(crate) struct HandoffPage {
     find: Find,
 }
 
-/// Finds a handoff by its genesis fingerprint, or without one that of the first workspace.
+/// Looks up a workspace's encrypted first invite by the fingerprint of the workspace's genesis key. Without a
+/// fingerprint, it returns the invite of the relay's first workspace.
 type Find = Box<dyn Fn(Option<&str>) -> Result<Option<Arc<Handoff>>, StoreError> + Send + Sync>;
 
 impl HandoffPage {
-    /// Creates the page, which requires one of the operator `tokens`. It answers from memory, as [`PublicPages`].
+    /// Creates the page for a store that only this relay uses. It requires one of the operator `tokens`, and answers
+    /// from the in-memory `directory` without blocking, so it can be served as [`PublicPages`]. While `store_answers`
+    /// returns `false`, the page responds with 503.
     pub(crate) fn new(
         key: HandoffKey,
         tokens: &[&str],
@@ -47,7 +53,8 @@ impl HandoffPage {
         Self::finding(key, tokens, Box::new(find))
     }
 
-    /// The page on a shared store. It reads the store, which blocks, so it must be served as a [`BulkService`].
+    /// Creates the page for a store that several nodes share. Each request reads the store, which blocks, so the page
+    /// must be served as a [`BulkService`].
     pub(crate) fn shared(
         key: HandoffKey,
         tokens: &[&str],
@@ -105,7 +112,8 @@ impl HandoffPage {
         let Ok(handoff) = (self.find)(fingerprint) else {
             return Some(text("503 Service Unavailable", "no database\n"));
         };
-        // An invite sealed to an earlier key is useless to the owner of the current one.
+        // An invite that has expired is not served. Nor is one that was encrypted to an earlier key, since the owner of
+        // the current key could not decrypt it.
         let Some(handoff) =
             handoff.filter(|handoff| now_ms < handoff.expires_ms && handoff.recipient == recipient)
         else {

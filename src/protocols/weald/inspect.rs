@@ -44,7 +44,8 @@ impl Question {
     /// # Errors
     /// If the store fails, or holds unreadable data.
     pub(crate) fn ask_stopped(&self, store: &dyn Store) -> Result<Option<Value>, StoreError> {
-        // One workspace of many is found without reading the whole directory.
+        // Only the list needs the directory of all workspaces. A query about one workspace starts with an empty
+        // directory, and `find_workspace` looks up just that workspace in the store.
         let directory = match self {
             Self::List => Directory::load(store)?,
             Self::Show(_) | Self::Log(_) => Directory::shared(),
@@ -105,7 +106,8 @@ pub(crate) fn in_a_path(name: &str) -> String {
     utf8_percent_encode(name, ESCAPED).to_string()
 }
 
-/// A workspace in the list of all. The fields are in the order of their names, as in every answer.
+/// One workspace's entry in the list of all workspaces. The fields are declared in alphabetical order, so that the JSON
+/// keys are sorted as in every other response.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Summary {
     pub(crate) entries: u32,
@@ -113,13 +115,15 @@ pub(crate) struct Summary {
     groups: u32,
     log_bytes: u64,
     pub(crate) name: String,
-    /// The workspace's state. A node of an earlier release does not tell it.
+    /// The workspace's state, such as suspended. `None` in the answer of a node of an earlier release, which does not
+    /// report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     state: Option<String>,
 }
 
 impl Summary {
-    /// The summaries of rows that have been read.
+    /// Converts the rows of the workspace list to summaries. The rows must have been filled by `Row::read`; one without
+    /// statistics is left out.
     ///
     /// # Errors
     /// If a row is damaged, since a partial list or sum would mislead.

@@ -15,7 +15,8 @@ use drover_transport::{Route, TlsSource, WebSocketListener};
 
 /// Where browsers open a WebTransport session.
 const WEBTRANSPORT_PATH: &str = "/v1";
-/// The longest timeout: longer than any process runs, and short enough to be added to an `Instant`.
+/// The cap on the configured handshake and idle timeouts. It is longer than any process runs, and small enough to be
+/// added to an `Instant` without overflow.
 const TIMEOUT_MS_MAX: u64 = 1 << 48;
 
 /// Binds the listeners that the settings ask for, and logs what `DROVER_QUIC=auto` chose.
@@ -44,7 +45,8 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<(), Failure> {
         let listen = if profile.is_set(Key::QuicListen) {
             profile.address(Key::QuicListen).to_string()
         } else if setup.relay.local_addr().ip().is_unspecified() {
-            // A socket from systemd may cover more address families than the setting names.
+            // Use the address to which the TCP listener is really bound, since a socket that systemd passed in may
+            // cover more address families than the setting names.
             setup.relay.local_addr().to_string()
         } else {
             format!(
@@ -82,7 +84,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Refuses a hub that listens on one of Weald's UDP ports.
+/// Fails if the federation hub's QUIC address overlaps with that of one of Weald's QUIC listeners.
 pub(crate) fn check_ports(config: &Config) -> Result<(), Failure> {
     if !config.on(Key::Federation) || why_off(config).is_some() {
         return Ok(());

@@ -1,9 +1,10 @@
-//! Weald's push notifications. The shards put wakes in a queue, and a separate runtime posts them to the push
-//! gateway (the "ringer"), so that a slow push gateway delays nothing else. Handles never appear in logs or metrics.
+//! Weald's push notifications, called *wakes*, which have no content. The shards put wakes in a queue, and a separate
+//! runtime posts them to the push gateway (the "ringer"), so that a slow push gateway delays nothing else.
 //!
-//! A *handle* is the opaque name under which the gateway knows a device. No wake is queued a second time, whatever the
-//! answer. If the gateway does not know the handle (410, or 404 without a body), its registration is deleted. If it
-//! asks for a pause (429, or 503 with `Retry-After`), no new request starts for that long, at most a minute.
+//! A *handle* is the opaque name under which the gateway knows a device. Handles never appear in logs or metrics. A
+//! wake that has been posted is never queued again, whatever the answer. If the gateway does not know the handle (410,
+//! or 404 without a body), the device's registration is deleted. If the gateway asks for a pause (429, or 503 with
+//! `Retry-After`), no new request starts for that long, at most a minute.
 //!
 //! | Module | Purpose |
 //! | --- | --- |
@@ -35,8 +36,9 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The queue's bound unless one is set. A handle has at most one wake there, so this is room for every registration of
-/// any node. Only handles that devices replace during a very long outage of the gateway could add up to it.
+/// The queue's capacity if `WEALD_RELAY_PUSH_QUEUE` is unset. The queue holds at most one wake for each handle (a
+/// device's name at the push gateway), so this is enough for all devices that can register with one node. It could fill
+/// up only if devices keep replacing their handles during a very long outage of the gateway.
 const QUEUE_MAX: usize = 1 << 22;
 /// How often a shutdown looks whether the last wakes have been sent.
 const FINISH_POLL: Duration = Duration::from_millis(10);
@@ -69,12 +71,13 @@ pub(crate) struct WakeCounts {
     pub(crate) late_ms: u64,
 }
 
-/// What a workspace has to learn of its wakes.
+/// An outcome of sending wakes that has to be reported to the workspace's shard.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Notice {
     /// The push gateway does not know this handle, so its registration is to be deleted.
     UnknownHandle { realm: RealmId, handle: WakeHandle },
-    /// This many wakes found no room, in the queue or at the push gateway.
+    /// `count` wakes of the workspace were lost, because the queue was full or the push gateway refused them and asked
+    /// for a pause.
     Lost { realm: RealmId, count: u64 },
 }
 
@@ -95,7 +98,8 @@ pub(crate) struct Ringer {
     changed: Notify,
     /// The origin of the queue's clock.
     began: Instant,
-    /// The push gateway has asked for no request before this time.
+    /// The end of the pause that the push gateway has asked for, in milliseconds since `began`. No request starts
+    /// before it.
     paused_until_ms: AtomicU64,
     gateway: Gateway,
     counts: Counts,
@@ -208,10 +212,12 @@ impl Posting {
         })
     }
 
-    /// Sends the wakes that wait, without their coalescing window, and stops after `patience` at the latest.
+    /// Sends all queued wakes at once, without the usual delay for merging wakes to the same device (the coalescing
+    /// window). Returns when they are sent, or after `patience` at the latest.
     ///
-    /// The shards must have stopped. They ask for no second wake within a device's window, so a wake that left early
-    /// would not cover a later event.
+    /// The shards must have stopped before this is called. A shard requests no second wake for a device within the
+    /// window, and relies on the first being sent at the window's end. If that wake were sent early, the device would
+    /// not be woken for a later event in the window.
     pub(crate) async fn finish(self, patience: Duration) {
         let ringer = &self.ringer;
         let deadline_ms = ringer.now_ms() + patience.as_millis() as u64;

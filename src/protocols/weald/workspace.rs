@@ -1,9 +1,10 @@
 //! Creating ("minting") workspaces: the first one at the first start, further ones for `drover workspace new`. An
 //! existing workspace is never created again, and no invite code is shown twice.
 //!
-//! The result is a [`Banner`] with the bootstrap invite's link and code. With a handoff key these are instead encrypted
-//! to that key and stored, and the banner shows neither. This file also has the rules for workspace names; a workspace's
-//! id is `ws:` and its name.
+//! The result is a [`Banner`] with the link and the code of the workspace's first (bootstrap) invite. If the operator
+//! has configured a public key for it (the handoff key), both are instead encrypted to that key and stored, and the
+//! banner shows neither. This file also has the rules for workspace names; a workspace's id is `ws:` followed by its
+//! name.
 
 use crate::base::config::Config;
 use crate::base::handoff_key::{HandoffKey, SealError};
@@ -18,14 +19,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// The longest workspace name, equal to the longest host name.
 const NAME_BYTES_MAX: usize = 253;
 
-/// The text printed for a workspace whose invite is unredeemed. Scripts look for the labels and take the last word of the
-/// line.
+/// The text that is printed for a workspace whose first invite has not been redeemed. Scripts find a line by its label,
+/// such as `invite link`, and take its last word, so that format must be kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Banner {
     pub(crate) invite: Shown,
-    /// The genesis key's fingerprint.
+    /// The fingerprint, in hex, of the workspace's genesis key, which is generated when the workspace is created.
     pub(crate) fingerprint: String,
-    /// What has to stand in front of the relay, if the link does not lead to it otherwise.
+    /// Advice on the proxy or port forwarding that is needed, if the invite link does not lead straight to the relay.
     pub(crate) advice: Option<String>,
 }
 
@@ -39,7 +40,7 @@ pub(crate) enum Shown {
         /// The one-time code. Known only when the workspace has just been created.
         code: Option<String>,
     },
-    /// The invite was sealed, so only the hostname is shown.
+    /// The invite was encrypted to the operator's public key, so only the hostname is shown.
     Sealed {
         /// The relay's public name.
         hostname: String,
@@ -53,7 +54,8 @@ impl fmt::Display for Banner {
                 writeln!(f, "weald:   invite link  {link}")?;
                 if let Some(code) = code {
                     writeln!(f, "weald:   invite code  {code}")?;
-                    // The join page handles links that contain their own secret; this link also needs the code.
+                    // The note is needed because the join page in a browser handles only links that contain their own
+                    // secret, and this link also needs the code.
                     writeln!(
                         f,
                         "weald:   (both go into the app; opening the link in a browser is not enough)"
@@ -72,7 +74,8 @@ impl fmt::Display for Banner {
 }
 
 impl Banner {
-    /// The banner of a workspace that was just created. `sealed` says that its invite was sealed to the handoff key.
+    /// The banner of a workspace that was just created. `sealed` says that its invite was encrypted to the operator's
+    /// public key, in which case the link and the code are left out.
     pub(crate) fn fresh(hostname: &str, minted: &bootstrap::Banner, sealed: bool) -> Self {
         let invite = if sealed {
             Shown::Sealed {
@@ -91,7 +94,8 @@ impl Banner {
         }
     }
 
-    /// Adds the advice that the link needs with these settings. A sealed invite shows no link, and gets none.
+    /// Adds advice if, with these settings, the invite link does not lead straight to the relay. The banner of an
+    /// encrypted invite shows no link, and so gets no advice.
     pub(crate) fn with_advice(mut self, config: &Config) -> Self {
         if matches!(self.invite, Shown::Open { .. }) {
             self.advice = super::gap::link_advice(config);
@@ -158,7 +162,8 @@ pub(crate) fn realm(name: &str) -> Result<RealmId, &'static str> {
 pub(crate) fn new_realm(name: &str) -> Result<RealmId, &'static str> {
     let realm = realm(name)?;
 
-    // The store keeps these partitions of a workspace `NAME` as `NAME/PART`, so two workspaces would share records.
+    // The store keeps some partitions of a workspace `NAME` under keys such as `NAME/invites`. A workspace with such a
+    // name would share records with the workspace `NAME`, so these endings are refused.
     let parts: Vec<_> = realm.0.split('/').skip(1).collect();
     match parts[..] {
         [.., "invites" | "packages" | "retention" | "wraps"] => {
@@ -178,8 +183,8 @@ pub(crate) fn now_ms() -> u64 {
         .map_or(0, |since| since.as_millis() as u64)
 }
 
-/// Builds the records of a new workspace. With a handoff key, they include the sealed invite. Slow, because it hashes the
-/// invite's code.
+/// Builds the records of a new workspace. If `handoff`, the operator's public key, is given, they include the first
+/// invite encrypted to that key. This is slow, because it hashes the invite's code.
 ///
 /// # Errors
 /// If the system's random number generator fails.
@@ -224,7 +229,7 @@ pub(crate) fn mint_stopped(
     })
 }
 
-/// Adds the sealed link and code to the commit that creates the workspace.
+/// Encrypts the invite's link and code to the operator's `key`, and adds them to the records that create the workspace.
 ///
 /// # Errors
 /// If the system's random number generator fails.

@@ -1,10 +1,11 @@
-//! `/blob/…` on the public listener: uploads and downloads of the directory store, authorised by a signed URL.
+//! `/blob/…` on the public listener: uploads to and downloads from the local blob folder, authorised by a signed URL.
 //!
 //! The URL fixes the object, the direction, the expiry and an upload's length; `/blob-part/…` is one part of a
 //! multipart upload. A download may ask for one byte range. An interrupted upload can be resumed: a PUT with
 //! `Content-Range: bytes */TOTAL` asks how much has arrived, and another sends the rest. A body declared as over 64 MiB
-//! gets 413. A transfer without a [place](super::places), or an upload to a read-only relay, gets 503. A URL is refused with
-//! 403 while the state of its workspace does not allow the transfer.
+//! gets 413. A transfer gets 503 if the [limit on concurrent transfers](super::places) leaves no room for it, and so
+//! does an upload to a read-only relay. A URL is refused with 403 while the state of its workspace, such as suspended,
+//! does not allow the transfer.
 
 use super::Media;
 use super::moved::Moved;
@@ -26,15 +27,16 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-/// The most concurrent transfers, or a sixteenth of the open-file limit if that is fewer. This is half of the smallest
-/// limit on half-open connections, which transfers count against.
+/// The most concurrent transfers. A sixteenth of the open-file limit applies instead if that is lower. Transfers also
+/// count against the transport's limit on half-open connections, and this is half of that limit's smallest value.
 const TRANSFERS_MAX: u64 = 512;
 /// The most bytes of an upload that are held in memory.
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// A download is counted in pieces of this size, so one that is cut short is not billed in full.
 const PIECE_BYTES: u64 = 256 << 10;
-/// A download ends this soon after its workspace was suspended or deleted.
+/// How often a running download checks its workspace's state, so that it ends soon after the workspace is suspended or
+/// deleted.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 
 /// The CORS headers of every response. The URL is the only credential, so any origin may use it.
@@ -64,11 +66,12 @@ struct Download {
     range: Range<u64>,
 }
 
-/// An error response, and what the operator is told about it.
+/// An error response for the client, with the cause that is reported to the operator.
 struct Refused {
     response: Response,
     cause: Cause,
-    /// The workspace of a request that has got no place.
+    /// The workspace under which the refusal is reported if the request never got a `Place` (a permit for one
+    /// transfer). Otherwise the workspace is taken from the permit.
     workspace: Workspace,
 }
 
@@ -110,7 +113,7 @@ impl From<&'static str> for Response {
     }
 }
 
-/// Turns an error of the object store into its refusal.
+/// Converts an I/O error of the blob folder to the HTTP error response for the client.
 impl From<io::Error> for Box<Refused> {
     fn from(error: io::Error) -> Self {
         match error.kind() {
@@ -147,7 +150,8 @@ impl Endpoints {
         read_only: bool,
         is_embedded: bool,
     ) -> Self {
-        // A transfer has up to two files open beside its socket.
+        // A transfer has up to two files open besides its socket, so the number of transfers is also bounded by the
+        // open-file limit.
         let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         Self {
             media,
@@ -160,7 +164,8 @@ impl Endpoints {
         }
     }
 
-    /// Whether the store can be asked. Transfers go on while the database is down.
+    /// Whether the store with the workspaces' records can be read now. While a database is down, callers skip their
+    /// lookups, so that transfers go on.
     fn has_records(&self) -> bool {
         self.is_embedded || self.records.health().problem().is_none()
     }
@@ -177,7 +182,8 @@ impl Endpoints {
         References(&*self.records).internal_user_of(name).ok().flatten()
     }
 
-    /// Takes a place for the transfer, and counts the loss if that costs it or another transfer its place.
+    /// Takes a `Place`, the permit for one concurrent transfer, or returns `None` if the transfer must be refused. If
+    /// this transfer is refused, or interrupts another to make room, a refusal is counted for the workspace that lost.
     fn take_place(&self, media: &Media, name: &ObjectName, exchange: &mut HttpExchange) -> Option<Place<'_>> {
         let count_loss = |loser| media.count_refusal(loser, Limit::Transfers);
         let place = self.places.take(
@@ -189,8 +195,8 @@ impl Endpoints {
         Some(place)
     }
 
-    /// Checks a request and carries it out, except for sending the response. The transfer's place is put into `place`,
-    /// which the caller keeps until the response is sent.
+    /// Checks a request and carries it out, except for sending the response. The transfer's permit is put into `place`,
+    /// so that the caller can hold it until the response has been sent.
     fn respond<'a>(
         &'a self,
         media: &Media,
@@ -227,7 +233,9 @@ impl Endpoints {
             return Err(self.refused_without_place(FORBIDDEN, Cause::UrlExpired, &grant.name));
         }
 
-        // Only the signature proves whose transfer this is. The place comes next, so that it limits the reads of the state.
+        // The permit is taken after the signature check, since only the signature proves which workspace the transfer
+        // belongs to. It is taken before the workspace's state is read, so that the limit on transfers also bounds
+        // those reads of the store.
         *place = self.take_place(media, &grant.name, exchange);
         let Some(Place { workspace, .. }) = place else {
             return Err(self.refused_without_place(
@@ -256,7 +264,8 @@ impl Endpoints {
         }
     }
 
-    /// The refusal of a URL that the relay has signed. It names the workspace only if that takes no read of the store.
+    /// Builds the refusal of a request that has a valid signature but holds no transfer permit (`Place`). The refusal
+    /// is attributed to a workspace only if the object's name shows it, to avoid a read of the store.
     fn refused_without_place(
         &self,
         response: impl Into<Response>,
@@ -271,8 +280,8 @@ impl Endpoints {
     }
 }
 
-/// Whether the object's name shows its workspace. Only a part of an upload, or a name with a hashed workspace, has to
-/// be looked up in the store.
+/// Whether the workspace can be read from the object's name. It has to be looked up in the store only for a part of a
+/// multipart upload, and for a name that contains a hash in place of the workspace's name.
 fn spells_out_workspace(name: &ObjectName) -> bool {
     name.split()
         .is_some_and(|(prefix, ..)| ObjectName::realm_hash(prefix).is_none())
@@ -327,7 +336,8 @@ impl BulkService for Endpoints {
     }
 }
 
-/// The grant that a request claims to have, and its signature.
+/// Parses a request's path and query into the access that the URL claims to grant, and its signature. The signature is
+/// not verified here.
 fn parse_target(target: &str, is_put: bool) -> Option<(Grant, &str)> {
     let (path, query) = target.split_once('?')?;
     let name = match path.strip_prefix("/blob-part/") {
@@ -396,7 +406,8 @@ fn entity_tag(name: &ObjectName) -> String {
     format!("\"{}\"", name.as_str().rsplit('/').next().unwrap_or_default())
 }
 
-/// A single byte range, empty if it is outside the object. Anything else is ignored, as RFC 9110 allows.
+/// Parses a `Range` header with a single byte range, for an object of `total` bytes. The result is empty if the range
+/// is outside the object. Any other header gives `None` and is ignored, as RFC 9110 allows.
 fn parse_range(header: &str, total: u64) -> Option<Range<u64>> {
     match header.strip_prefix("bytes=")?.split_once('-')? {
         ("", suffix) => Some(total.saturating_sub(suffix.parse().ok()?)..total),
@@ -459,7 +470,8 @@ fn upload(
             Err(error) if error.kind() == ErrorKind::InvalidData => {
                 break Refused::new(BAD_REQUEST, Cause::BodyMalformed);
             }
-            // The connection broke: dropping the upload keeps its bytes.
+            // The connection broke. The upload is dropped instead of discarded, which keeps the bytes received so far
+            // for the client to resume from.
             Err(_) => return Err(Refused::new(BAD_REQUEST, Cause::TransferInterrupted)),
         };
         moved.received(read as u64);
@@ -477,7 +489,8 @@ fn upload(
     Err(refusal)
 }
 
-/// The start of a `Content-Range` that runs to the end of the upload.
+/// Parses the `Content-Range` of a resumed upload, and returns its first offset. `None` unless the range extends to the
+/// end of an object of `total` bytes.
 fn parse_remainder(header: &str, total: u64) -> Option<u64> {
     let first = header
         .strip_prefix("bytes ")?

@@ -1,4 +1,5 @@
-//! Counts the bytes of the objects that this node serves, for the node's figures and for each workspace's totals.
+//! Counts the bytes that clients upload to and download from the blob folder, for this node's metrics and for each
+//! workspace's usage totals.
 
 use super::Media;
 use drover_engine::core::Mail;
@@ -9,12 +10,14 @@ use drover_storage::blob::ObjectName;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-/// A long transfer reports to its workspace's shard this often, and after this many bytes. What it has not reported is missing
-/// from the bill after a shutdown or a deletion.
+/// A long transfer reports its byte count to its workspace's shard after this time, or after [`REPORT_BYTES`] if that
+/// comes first. Bytes that are still unreported when the relay shuts down or the workspace is deleted are missing from
+/// the workspace's usage totals.
 const REPORT: Duration = Duration::from_secs(5);
 const REPORT_BYTES: u64 = 1 << 20;
 
-/// The count of one transfer. It reports the rest when it is dropped, and may block.
+/// Counts the bytes of one transfer, and reports them to the workspace's shard from time to time and when it is
+/// dropped. A report may block, since it may have to look up the workspace in the store.
 pub(super) struct Moved<'a> {
     media: &'a Media,
     name: &'a ObjectName,

@@ -1,14 +1,16 @@
-//! The places for uploads and downloads, which the workspaces of a node share.
+//! Limits the concurrent uploads and downloads of a node. Each transfer needs a *place*, which is a permit from a fixed
+//! number that all workspaces share.
 //!
-//! One workspace may use all of them while nobody else needs one. When none is free, a new transfer takes the place of
-//! the newest transfer of the workspace that holds most, provided that this one holds at least two more. Otherwise the new
-//! transfer is refused. The client of an interrupted transfer can resume it.
+//! One workspace may use all places while no other needs one. When none is free, a new transfer interrupts the newest
+//! transfer of the workspace that holds the most places, provided that this workspace holds at least two more than the
+//! new transfer's. Otherwise the new transfer is refused. The client of an interrupted transfer can resume it.
 
 use drover_storage::RealmId;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The workspace of a transfer. `None` stands for all whose workspace the store cannot tell at present.
+/// The workspace of a transfer. It is `None` if the workspace cannot be looked up at present; all such transfers are
+/// treated as belonging to one workspace.
 pub(super) type Workspace = Option<RealmId>;
 
 /// Breaks the connection of a transfer, whose thread then ends.
@@ -26,7 +28,7 @@ struct Table {
     last_number: u64,
 }
 
-/// A workspace that holds at least one place.
+/// The running transfers of one workspace. It exists only while the workspace has at least one.
 #[derive(Default)]
 struct Holder {
     /// The workspace's transfers, oldest first.
@@ -39,12 +41,13 @@ struct Transfer {
     interrupt: Interrupt,
 }
 
-/// One transfer's place, which is freed when this is dropped.
+/// The permit for one running upload or download. Dropping it makes room for another transfer.
 pub(super) struct Place<'a> {
     places: &'a Places,
     pub(super) workspace: Workspace,
     number: u64,
-    /// The workspace's transfers hold this while they wait for the rate limit, so that they count as one there.
+    /// A lock that all transfers of the workspace share. A transfer holds it while it waits for the bandwidth limit, so
+    /// that a workspace gets one share of the bandwidth however many transfers it has.
     pub(super) pacing_turn: Arc<Mutex<()>>,
 }
 
@@ -56,8 +59,9 @@ impl Places {
         }
     }
 
-    /// Takes a place, or returns `None` if the transfer is refused. `on_loss` is told the workspace that was refused or
-    /// has lost a transfer, if there is one.
+    /// Takes a permit for a transfer of `workspace`, or returns `None` if the transfer is refused. `interrupt` is
+    /// called if the transfer later has to give way to another. If this call refuses the transfer or interrupts
+    /// another, it calls `on_loss` with the workspace of the transfer that lost.
     pub(super) fn take(
         &self,
         workspace: Workspace,
@@ -104,7 +108,9 @@ impl Places {
 }
 
 impl Table {
-    /// Removes the transfer that has to give way to a new one of `newcomer`.
+    /// Makes room for a transfer of `newcomer` by removing the newest transfer of the workspace that has the most.
+    /// Returns that transfer for the caller to interrupt, or `None` if no workspace has at least two more than
+    /// `newcomer`.
     fn displace_for(&mut self, newcomer: &Workspace) -> Option<(Workspace, Transfer)> {
         let own = self
             .holders
@@ -115,7 +121,8 @@ impl Table {
             .iter_mut()
             .max_by_key(|(_, holder)| holder.transfers.len())?;
 
-        // With a difference of one, two workspaces would take the same place from each other for ever.
+        // If a lead of one transfer were enough, two workspaces would keep interrupting each other's transfers for
+        // ever.
         if holder.transfers.len() < own + 2 {
             return None;
         }
@@ -131,7 +138,7 @@ impl Drop for Place<'_> {
         let Some(holder) = table.holders.get_mut(&self.workspace) else {
             return;
         };
-        // A transfer that was displaced has no place any more.
+        // A transfer that was interrupted to make room for another has already been removed and uncounted.
         let Some(at) = holder.transfers.iter().position(|it| it.number == self.number) else {
             return;
         };

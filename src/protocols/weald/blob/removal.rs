@@ -8,8 +8,8 @@ use std::io;
 /// The number of objects that are deleted in one step.
 const STEP: usize = 64;
 
-/// Deletes the workspace's objects, and the parts of its `uploads`. Blocks. `pause` is called before each step, and may
-/// wait or fail.
+/// Deletes the workspace's objects, and the parts of its multipart `uploads`. This blocks. `pause` is called before
+/// each batch of deletions; it may sleep to slow the work down, or return an error to stop it.
 pub(crate) fn delete_objects(
     objects: &BlobStore,
     realm: &RealmId,

@@ -1,8 +1,8 @@
 //! Media routes of the private listener. The caller adds the authorisation.
 //!
-//! `/gc/restore-marker` sets or clears the number of listing passes in which the collector spares objects without a
-//! record. `/media/quota` overrides one workspace's quota. `/media/orphans` lists the objects that no workspace
-//! references, and with DELETE removes them.
+//! `/gc/restore-marker` is for use after a restore. It sets or clears the number of garbage collection passes over the
+//! object store's listing in which objects without a record are kept instead of deleted. `/media/quota` overrides one
+//! workspace's quota. `/media/orphans` lists the objects that no workspace references, and with DELETE removes them.
 
 use super::{Media, orphans};
 use crate::base::http::body::{Body, Refusal};
@@ -26,7 +26,7 @@ fn no_database() -> Refusal {
     (StatusCode::SERVICE_UNAVAILABLE, "no database\n".to_owned())
 }
 
-/// Routes for the operator token.
+/// The media routes that require the operator token. The caller adds that check.
 pub(crate) fn operator<S>(media: Arc<Media>) -> Router<S> {
     let marker = post(restore_marker).delete(restore_marker);
     let in_body = |asked: &RequestParts<'_>| quota_realm(&asked.field("workspace")?).ok();
@@ -66,7 +66,8 @@ async fn restore_marker(
     Ok(body.reply(json!({ "passes_remaining": passes })))
 }
 
-/// The workspace that a quota request names, with or without the prefix of its id.
+/// The realm of the workspace that a quota request names. The name may be given with or without the `ws:` with which a
+/// workspace's id begins.
 fn quota_realm(workspace: &str) -> Result<RealmId, &'static str> {
     workspace::realm(workspace_name(workspace).unwrap_or(workspace))
 }

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 /// The limit at the start, and while the gateway fails.
 pub(super) const LIMIT_MIN: usize = 8;
-/// This many requests carry 10 000 wakes a second to a gateway that answers in 100 ms.
+/// The highest limit on requests in flight. It allows 10 000 wakes a second to a gateway that answers in 100 ms.
 const LIMIT_MAX: usize = 1024;
-/// What a failure takes off the limit. The limit keeps rising while fewer than one request in nine fails.
+/// By how much a failed request lowers the limit. A prompt answer raises it by one, so the limit keeps rising while
+/// fewer than one request in nine fails.
 const FAILURE_COST: usize = 8;
 
 /// The limit on requests in flight.
@@ -18,10 +19,11 @@ pub(super) struct Concurrency {
     limit: usize,
     /// The time after which a request fails.
     deadline: Duration,
-    /// The quickest answer since the limit was last at its lowest. What an answer takes beyond this time is spent in the
-    /// gateway's own queue.
+    /// The shortest response time since the limit was last at its minimum. It serves as the baseline: whatever a
+    /// response takes beyond it is assumed to be spent in the gateway's own queue.
     quickest: Duration,
-    /// Set when an answer has called for a lower limit without lowering it. The next such answer lowers it.
+    /// Makes only every second slow or underused answer lower the limit. The first such answer sets this flag, and the
+    /// next one clears it and lowers the limit by one.
     owes_lowering: bool,
 }
 
@@ -39,22 +41,27 @@ impl Concurrency {
         self.limit
     }
 
-    /// Takes an answer that came after `took`, with `in_flight` requests left. `may_rise` says whether more would be of use.
+    /// Adjusts the limit after the gateway has answered a request in the time `took`. `in_flight` is the number of
+    /// requests that are still open. `may_rise` says whether a higher limit could be used.
     pub(super) fn answered(&mut self, took: Duration, in_flight: usize, may_rise: impl FnOnce() -> bool) {
-        // A slow answer shows that the gateway itself has become slower only if few requests are in flight.
+        // The baseline `quickest` may grow only while few requests are in flight. Under load, a slow answer may be
+        // caused by our own requests instead of by a gateway that has become slower.
         let is_unloaded = self.limit == LIMIT_MIN && in_flight < LIMIT_MIN;
         if took < self.quickest || is_unloaded {
             self.quickest = took.min(self.deadline);
         }
 
-        // The limit has doubled by the time that an answer shows its effect, and the doubled delay must still be safe.
+        // An answer counts as prompt if its delay beyond the baseline is at most a third of the time that is left until
+        // the deadline. The limit may have doubled by the time an answer shows its effect, and twice the delay must
+        // still be within the deadline.
         let is_prompt = took <= self.quickest + (self.deadline - self.quickest) / 3;
 
         if is_prompt && self.limit < LIMIT_MAX && may_rise() {
             self.limit += 1;
         } else if !is_prompt || in_flight < self.limit / 4 {
-            // A limit that is not in use says nothing about what the gateway can take now. Only every second answer
-            // counts, so that a round trip halves the limit and does not leave the gateway idle.
+            // The limit falls if answers are slow. It also falls if it is mostly unused, since it then says nothing
+            // about what the gateway can take now. Only every second answer lowers it, so that one round trip halves
+            // the limit and does not leave the gateway idle.
             if self.owes_lowering {
                 self.lower_by(1);
             }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-/// A wake that leaves this long after it was due shows that the gateway does not keep up.
+/// A wake that is sent this long after it was due causes a warning that the push gateway does not keep up.
 const LATE_MS: u64 = 10_000;
 
 /// A request that has ended.
@@ -23,7 +23,7 @@ struct Posted {
     took: Duration,
 }
 
-/// One throttle for each warning, so that a frequent one hides no other.
+/// A separate log throttle for each kind of warning, so that a frequent warning does not suppress the others.
 #[derive(Default)]
 struct Warnings {
     dropped: LogThrottle,
@@ -65,7 +65,8 @@ impl<N: Fn(Notice)> Dispatcher<N> {
             };
 
             let ended = tokio::select! {
-                // A requested pause applies before the next wake is taken.
+                // Finished requests are handled first, so that a pause which the gateway has asked for takes effect
+                // before the next wake is sent.
                 biased;
                 Some(ended) = self.in_flight.join_next() => ended,
                 () = self.ringer.changed.notified() => continue,
@@ -79,7 +80,8 @@ impl<N: Fn(Notice)> Dispatcher<N> {
         }
     }
 
-    /// Starts the requests that are due and allowed. Returns when the next one is, unless that waits for a request to end.
+    /// Starts a request for each wake that is due, as far as the limit on requests and any pause allow. Returns the
+    /// time at which to call this again, or `None` if the queue is empty or a request has to end first.
     fn start_due(&mut self) -> Option<u64> {
         let now_ms = self.ringer.now_ms();
         let paused_until_ms = self.ringer.paused_until_ms.load(Relaxed);
@@ -88,7 +90,7 @@ impl<N: Fn(Notice)> Dispatcher<N> {
         }
 
         while self.in_flight.len() < self.concurrency.limit() {
-            // The shards take the same lock, so it is held for one wake at a time.
+            // The shards need the queue's lock to add wakes, so it is released after each wake to avoid stalling them.
             let mut queue = self.ringer.queue();
             let Some(queued) = queue.take(now_ms) else {
                 return queue.next_due_ms();
@@ -168,7 +170,8 @@ impl<N: Fn(Notice)> Dispatcher<N> {
     fn answered(&mut self, took: Duration) {
         self.note_response();
         let ringer = &self.ringer;
-        // Over HTTP/1.1 each further request needs a socket.
+        // The limit rises only if wakes are waiting and file descriptors are to spare, since over HTTP/1.1 each further
+        // request needs a socket.
         let may_rise = || ringer.queue().has_due(ringer.now_ms()) && limits::has_spare_descriptors();
         self.concurrency.answered(took, self.in_flight.len(), may_rise);
     }

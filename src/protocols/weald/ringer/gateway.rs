@@ -66,7 +66,8 @@ impl Gateway {
         let is_empty = body.is_empty() && head.extensions.get::<BodyLost>().is_none();
         match head.status {
             status if status.is_success() => Outcome::Accepted,
-            // A 404 with a body is the error page of a proxy.
+            // Only a 404 without a body means an unknown handle. One with a body is taken for a proxy's error page, and
+            // must not delete the device's registration.
             StatusCode::NOT_FOUND if is_empty => Outcome::Gone,
             StatusCode::GONE => Outcome::Gone,
             StatusCode::TOO_MANY_REQUESTS => Outcome::Pause(pause(&head.headers)),

@@ -1,14 +1,19 @@
-//! The queue of wakes: one per handle, with calls sent first and dropped last (docs/protocol/wake.md). Workspaces take
-//! turns, and a full queue drops from the one that holds most of it. Times are monotonic milliseconds, passed in.
+//! The queue of wakes (docs/protocol/wake.md). It holds at most one wake for each handle, which is a device's name at
+//! the push gateway. Wakes for calls are sent first and dropped last. Other wakes wait for a *window* of time, in which
+//! later wakes for the same handle are merged into them.
+//!
+//! Workspaces take turns, and a full queue drops from the workspace that has the most wakes. The queue reads no clock:
+//! callers pass in monotonic milliseconds.
 
 use crate::base::tenant_queue::{Place, TenantQueue};
 use drover_engine::weald::wake::{Category, Wake, WakeHandle};
 use drover_storage::RealmId;
 use std::collections::HashMap;
 
-/// The time in the place of a call, which puts it ahead of its workspace's other wakes.
+/// The `due` time under which a wake for a call is queued. Being zero, it sorts calls ahead of the workspace's other
+/// wakes.
 const CALLS_DUE_MS: u64 = 0;
-/// The first place that a wake other than a call can have. All calls sort before it.
+/// The lowest queue position that a wake other than a call can have. All wakes for calls sort before it.
 const AFTER_CALLS: Place<u64> = Place {
     due: CALLS_DUE_MS + 1,
     serial: 0,
@@ -22,13 +27,14 @@ pub(super) struct Queued {
     pub(super) due_ms: u64,
 }
 
-/// Where a handle's wake waits.
+/// Where the queued wake for one device's handle is found in `Queue::waiting`.
 #[derive(Debug)]
 struct Position {
     realm: RealmId,
     place: Place<u64>,
-    /// The end of the window of the last wake that was coalesced with the queued one. A shard asks for no wake within
-    /// that window, so if the queued wake leaves earlier, another has to follow at this time.
+    /// When the coalescing window of the last wake that was merged into the queued one ends, or 0 if none was merged. A
+    /// shard requests no further wake for the device before then. If the queued wake is sent earlier, another is
+    /// therefore queued for this time, so that the device misses no event.
     covers_until_ms: u64,
 }
 
@@ -39,7 +45,7 @@ pub(super) struct Queue {
     bound: usize,
     /// How long a wake other than a call is delayed, to coalesce it with later ones for the same handle.
     window_ms: u64,
-    /// Set at a shutdown, after which no wake waits for its window.
+    /// Set at shutdown. From then on every wake is due at once, without waiting for `window_ms`.
     have_windows_ended: bool,
     waiting: TenantQueue<RealmId, u64, Queued>,
     places: HashMap<WakeHandle, Position>,
@@ -47,7 +53,7 @@ pub(super) struct Queue {
     in_flight: usize,
     /// The number of wakes discarded because the queue was full.
     dropped: u64,
-    /// For each workspace, the number of discarded wakes that it has not been told of.
+    /// For each workspace, the number of discarded wakes that have not been reported to its shard yet.
     drops: HashMap<RealmId, u64>,
 }
 
@@ -87,7 +93,8 @@ impl Queue {
         self.next_serial
     }
 
-    /// Queues a wake in place of its handle's earlier one, if there is one.
+    /// Queues a wake, replacing the one that is queued for the same handle, if any. If the queue then exceeds its
+    /// capacity, one wake is discarded.
     fn insert(&mut self, wake: Wake, serial: u64, window_end_ms: u64, now_ms: u64) {
         let (due, due_ms) = if wake.category == Category::Call {
             (CALLS_DUE_MS, now_ms)
@@ -114,7 +121,8 @@ impl Queue {
 
     /// Discards a wake of the workspace that has most: its oldest that is not a call, or else its oldest call.
     fn drop_one(&mut self, arriving: &RealmId) -> Option<()> {
-        // Among equals the newcomer loses. Otherwise many small workspaces would keep displacing each other.
+        // If the arriving wake's workspace has as many wakes as the largest, it is the one that loses a wake. Otherwise
+        // many small workspaces would keep displacing each other's wakes.
         let mut loser = self.waiting.largest()?.clone();
         if self.waiting.len_of(arriving) == self.waiting.len_of(&loser) {
             loser = arriving.clone();
@@ -125,8 +133,8 @@ impl Queue {
         let dropped = self.waiting.remove(&loser, &place)?;
         self.places.remove(&dropped.wake.handle);
 
-        // The workspace's other wakes leave when the dropped one would have. Under steady overload, none would otherwise
-        // live through a window of its own.
+        // The workspace's other wakes become due when the dropped one would have been. Under steady overload, each wake
+        // would otherwise be dropped before its coalescing delay is over, and none would be sent.
         if place >= AFTER_CALLS {
             self.waiting.hurry(&loser, place.due);
         }
@@ -149,7 +157,7 @@ impl Queue {
         Some(queued)
     }
 
-    /// Ends a wake's flight.
+    /// Records that the request for a wake from [`Self::take`] has ended.
     pub(super) fn finish(&mut self) {
         self.in_flight -= 1;
     }
@@ -159,7 +167,8 @@ impl Queue {
         self.have_windows_ended = true;
     }
 
-    /// The time up to which wakes are due.
+    /// The time against which due times are compared: `now_ms`, or `u64::MAX` during shutdown, which makes every wake
+    /// due.
     fn horizon_ms(&self, now_ms: u64) -> u64 {
         if self.have_windows_ended { u64::MAX } else { now_ms }
     }
