@@ -1,4 +1,5 @@
-//! What attaches each protocol to the process: its listeners, routes and metrics. The rules are in `drover_engine`.
+//! The code that attaches each protocol to the process: its listeners, routes and metrics. The protocols' logic is in
+//! `drover_engine`.
 //!
 //! | Module | Purpose |
 //! | --- | --- |

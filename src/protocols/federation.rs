@@ -1,4 +1,4 @@
-//! Federation in the process.
+//! Attaches the federation hub to the relay process.
 //!
 //! | Module | Purpose |
 //! | --- | --- |

@@ -31,7 +31,7 @@ pub(crate) trait Service: Send + Sync {
         None
     }
 
-    /// Adds the service's fields to a workspace's document.
+    /// Adds the service's fields to the JSON that the operator routes return for a workspace.
     fn describe_workspace(&self, _realm: &RealmId, _document: &mut serde_json::Value) {}
 
     /// Adds the service's lines to `/metrics`.
@@ -61,7 +61,8 @@ pub(crate) struct Setup<'a> {
     pub(crate) member: Option<&'a Member>,
     /// The configured certificate.
     pub(crate) tls: TlsSource,
-    /// If only one protocol is served, the setting that turns it on. There is no common listener to add a route to then.
+    /// If only one protocol is served, without Weald, this is the setting that turns it on. Weald's listener does not
+    /// exist then, so no route can be added to it.
     pub(crate) alone: Option<Key>,
 }
 
@@ -72,7 +73,8 @@ impl Setup<'_> {
     }
 }
 
-/// Returns `key`, with a warning, if its limit on connections could not be raised.
+/// Handles the `outcome` of changing a connection limit on SIGHUP. An error holds the highest limit that is possible
+/// without a restart; this function then logs a warning and returns `key`, as a setting that was not applied.
 pub(crate) fn unraised(key: Key, outcome: Result<(), u64>) -> Option<Key> {
     let most = outcome.err()?;
     tracing::warn!("SIGHUP: {} needs a restart to rise above {most}", key.name);

@@ -1,4 +1,5 @@
-//! Skald in the process: its routes, push notifications and metrics. The rules are in `drover_engine::skald`.
+//! Attaches Skald to the relay process: its routes, push notifications and metrics. The protocol's logic is in
+//! `drover_engine::skald`.
 
 mod gate;
 mod push;
@@ -31,7 +32,7 @@ pub(crate) fn check_files(config: &Config) -> Result<(), ConfigError> {
     push::check_files(config)
 }
 
-/// Adds Skald's rules and routes to the relay.
+/// Adds Skald's engine to every shard, and its WebSocket routes to Weald's listener or to a listener of its own.
 pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure> {
     let config = setup.config;
     if config.variable("RELAY_DB").is_some() {

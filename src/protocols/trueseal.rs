@@ -1,4 +1,4 @@
-//! TrueSeal in the process: its three ports and its metrics.
+//! Attaches TrueSeal to the relay process: its ports for receiving, pushing and health checks, and its metrics.
 
 mod disk;
 pub(crate) mod key_file;
@@ -27,7 +27,8 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The number of streams or index entries that are read at a time at the start.
+/// The number of inboxes, or of one inbox's index entries, that are read per request when the stored blobs are counted
+/// at startup.
 const PAGE: usize = 4096;
 /// A store that takes longer to answer the health check counts as unavailable.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -50,7 +51,7 @@ pub(crate) fn check_files(config: &Config) -> Result<(), ConfigError> {
     key_file::read(config).map(drop)
 }
 
-/// Adds the rules to every shard and opens the ports.
+/// Adds TrueSeal's engine to every shard, and opens its ports for receiving, pushing and health checks.
 pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure> {
     let config = setup.config;
     let keypair = key_file::read_or_create(config)?;
@@ -81,7 +82,8 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
         })
     });
 
-    // The limits have no share per source, since no limit may depend on a client's address.
+    // Unlike other listeners, these have no cap on the connections from one source address, since no limit of TrueSeal
+    // may depend on a client's address.
     let limits = [Key::TrueSealMaxConnections; 2]
         .map(|key| ConnectionLimit::with_share(config.limit(key), None).internal_set_by(key.name()));
     let listener = |port, address: &HostPort, limit: &Arc<_>| FramedListener {
@@ -142,8 +144,8 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
     }))
 }
 
-/// Binds an address, and returns the one that was bound last. Without a host it stands for both address families, as far
-/// as the machine has them.
+/// Calls `bind` for `address`, and returns the socket address that was bound last. An empty host means all IPv4 and
+/// IPv6 addresses that the machine has, which takes two sockets if IPv6 sockets do not accept IPv4.
 fn listen(
     address: &HostPort,
     mut bind: impl FnMut(&HostPort) -> Result<SocketAddr, Failure>,
@@ -183,7 +185,8 @@ fn rules(config: &Config, first_seq: u64, store_limit: Option<StoreLimit>) -> tr
         inbox_blobs_max: config.number(Key::TrueSealMaxInboxBlobs),
         inbox_bytes_max: config.number(Key::TrueSealMaxInboxBytes),
         store_limit,
-        // The rate is rounded here; `with_push_rate` gets it exactly.
+        // This field holds only whole numbers, so the rate is rounded up. The engine gets the exact rate separately,
+        // through `with_push_rate` or `reconfigure`.
         push_rate: config.fraction(Key::TrueSealPushRate).ceil() as u64,
         push_burst: config.number(Key::TrueSealPushBurst),
         receive_sessions_max: config.number(Key::TrueSealMaxReceiveSessions) as usize,
@@ -195,7 +198,8 @@ fn rules(config: &Config, first_seq: u64, store_limit: Option<StoreLimit>) -> tr
     }
 }
 
-/// Builds the store limit, with the blobs that are already stored counted against it.
+/// Builds the limit on the total size of all inboxes. It reads every inbox's index, to count the blobs that are already
+/// stored against the limit.
 fn store_limit(bytes_max: u64, store: &dyn Store) -> Result<StoreLimit, StoreError> {
     let limit = StoreLimit::new(bytes_max);
     let mut after = None;
@@ -255,7 +259,8 @@ impl Service for Attached {
         match (&mut *store_limit, config.limit(Key::TrueSealMaxStoreBytes)) {
             (Some(limit), Some(bytes)) => *limit = limit.resized(bytes),
             (None, None) => {}
-            // The stored blobs are counted only at the start.
+            // The blobs that are already stored are counted only at startup, so the limit can be resized, but not
+            // turned on or off, while the relay runs.
             _ => {
                 tracing::warn!("SIGHUP: setting or removing DROVER_TRUESEAL_MAX_STORE_BYTES needs a restart");
                 kept.push(Key::TrueSealMaxStoreBytes);

@@ -38,12 +38,13 @@ pub(crate) struct Watcher {
 }
 
 impl Watcher {
-    /// Returns the watcher and the current trust set. No later change is missed.
+    /// Starts watching the trust file, and returns the watcher with the file's current list of trusted peers. The
+    /// watcher notices every change that is made after this read.
     pub(crate) fn new(config: &Config) -> Result<(Self, Trust), Failure> {
         let path = settings::path(config, Key::FederationTrustFile)?.to_owned();
         let hangup = signal(SignalKind::hangup()).map_err(|error| Failure::unavailable(error.to_string()))?;
 
-        // The stamp is taken before the file is read, so that a change in between is noticed.
+        // The file's metadata is recorded before its content is read, so that a change in between causes a reload.
         let watcher = Self {
             stamp: stamp(&path),
             path,
@@ -52,7 +53,8 @@ impl Watcher {
         Ok((watcher, settings::trust(config)?))
     }
 
-    /// Passes each reloaded trust set, or the error from loading it, to `apply`, and logs the result.
+    /// Reloads the trust file whenever its metadata changes or SIGHUP arrives. Passes the new list of peers, or the
+    /// error from loading it, to `apply`, and logs the result.
     pub(crate) async fn run<F: Future<Output = Result<(), Error>>>(
         mut self,
         apply: impl Fn(Result<Trust, Error>) -> F,

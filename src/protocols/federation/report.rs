@@ -16,8 +16,8 @@ pub(crate) fn standing(peer: &Peer) -> &'static str {
     }
 }
 
-/// One page of the routing log. `rows` holds those within the retention, and `next` says where to continue, or is null
-/// at the end.
+/// Reads one page of the hub's routing log, starting after the sequence number `after`, as JSON. `rows` has the entries
+/// that are younger than `retention_ms`. `next` is the `after` for the next page, or null at the end.
 pub(crate) fn log_page(store: &dyn Store, after: u64, retention_ms: u64) -> Result<Value, StoreError> {
     let page = routing_log(store, after)?;
     let since_ms = now_ms().saturating_sub(retention_ms);

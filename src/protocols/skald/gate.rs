@@ -1,4 +1,5 @@
-//! Decides whether an upgrade is accepted: the TLS requirement, trusted proxies and the rate limit per address.
+//! Decides whether a WebSocket upgrade for Skald is accepted: the TLS requirement, trusted proxies and the rate limit
+//! per address.
 
 use super::text_page;
 use crate::base::config::{Config, Key};
@@ -11,17 +12,19 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-/// Addresses counted per generation. Beyond that, windows are forgotten early rather than memory growing.
+/// The most client addresses in each of the two maps of `Windows`. When the current map is full, the maps are rotated
+/// early, which forgets some counts but bounds the memory.
 const ADDRESSES_MAX: usize = 100_000;
 
 enum Proxies {
     /// The networks of the trusted proxies, on Skald's own listener.
     Networks(Vec<Network>),
-    /// The number of proxies before the common listener, which finds the client's address by counting hops.
+    /// The number of proxies in front of the listener that Skald shares with Weald. That listener finds the client's
+    /// address by counting back this many entries of `X-Forwarded-For`.
     Hops(u64),
 }
 
-/// What Skald's routes share.
+/// The rules and the rate-limit state for admitting WebSocket upgrades, which all of Skald's routes share.
 pub(super) struct Policy {
     proxies: Proxies,
     allow_insecure: bool,
@@ -75,7 +78,8 @@ impl Policy {
         self.per_minute.store(upgrades, Relaxed);
     }
 
-    /// Returns the source that an accepted upgrade is counted against, or the page that refuses the upgrade.
+    /// Decides on a WebSocket upgrade. If it is accepted, returns the client's source: the form of its address by which
+    /// limits are counted. Otherwise returns the HTTP error page to send.
     fn admit(&self, upgrade: &Upgrade<'_>) -> Result<Box<str>, Page> {
         let peer = upgrade.peer.ip().to_canonical();
         let proto = upgrade.header("x-forwarded-proto").next_back();
@@ -83,7 +87,9 @@ impl Policy {
             Proxies::Hops(hops) => (*hops > 0 && proto.is_some(), upgrade.source.into()),
             Proxies::Networks(networks) => {
                 let is_trusted = |ip| networks.iter().any(|net| net.contains(ip));
-                // An entry that is not an address ends the chain: entries before it are only the client's claim.
+                // The client is the nearest hop that is not a trusted proxy, so `X-Forwarded-For` is read from its end.
+                // The search stops at an entry that is not an address, since the entries before it are only the
+                // client's claim.
                 let forwarded = upgrade
                     .header("x-forwarded-for")
                     .rev()
@@ -95,6 +101,8 @@ impl Policy {
             }
         };
 
+        // Behind a trusted proxy, the client's connection is the one that must be encrypted, so `X-Forwarded-Proto`
+        // decides. This check comes before the rate limit, so a refused insecure request uses up none of it.
         let is_secure = if is_proxied {
             proto.is_some_and(|proto| {
                 proto.eq_ignore_ascii_case(b"https") || proto.eq_ignore_ascii_case(b"wss")
@@ -118,7 +126,9 @@ impl Policy {
     }
 }
 
-/// A fixed window per source, in two generations, so that idle sources are dropped without a scan.
+/// Counts each source address's upgrades in a fixed one-minute window. Every minute `current` becomes `previous`, and
+/// an address that is seen again moves back to `current`. Idle addresses are thus dropped with the old map, without a
+/// scan.
 #[derive(Default)]
 struct Windows {
     current: HashMap<Box<str>, Window>,

@@ -1,4 +1,5 @@
-//! Push notifications. Each push service has its own queue and requests, so that its outage delays no other.
+//! Skald's push notifications. Each push service has its own queue and its own limit on requests in flight, so that an
+//! outage of one service does not delay another.
 //!
 //! | Module | Purpose |
 //! | --- | --- |
@@ -6,7 +7,7 @@
 //! | [`queue`] | what is sent next, replaced or dropped |
 //! | [`fault`], [`retry`] | why an attempt failed, and when the next one follows |
 //! | [`apns`], [`fcm`], [`webhook`] | the services |
-//! | [`credentials`] | their key files and tokens |
+//! | [`credentials`] | the services' key files and bearer tokens |
 
 mod apns;
 mod credentials;
@@ -40,7 +41,8 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-/// How long Apple and Google get to answer. Google asks for at least this, and an earlier retry may wake a phone twice.
+/// How long APNs and FCM get to answer a request. Google asks for at least this long, and retrying earlier may wake a
+/// phone twice.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A shutdown waits for the retries that are due within this time.
@@ -100,7 +102,8 @@ impl Backend {
         }
     }
 
-    /// The pauses between retries during an outage. `None` if the service's outages are not waited out.
+    /// The pauses between retries during an outage of the service. `None` if the service gets only a few quick retries,
+    /// after which a notification is given up.
     fn pauses(&self) -> Option<&'static Pauses> {
         match self {
             Self::Apns(_) => Some(&apns::PAUSES),
@@ -135,16 +138,16 @@ enum Verdict {
     Sent,
     /// No service is configured for the platform.
     Unrouted,
-    /// The device's token is dead.
+    /// The push service no longer knows the device's token, which is therefore to be removed.
     Unregistered,
 }
 
-/// What the lanes have in common.
+/// The HTTP clients, the callback and the counters that all push services (`Lane`s) share.
 #[derive(Default)]
 struct Shared {
     /// The HTTP clients. `None` if notifications are only logged.
     http: Option<Http>,
-    /// The callback for a notification whose device token is dead.
+    /// The callback that removes a device's token once the push service has reported it as unregistered.
     forget: OnceLock<Box<dyn Fn(Notification) + Send + Sync>>,
     sent: AtomicU64,
     failed: AtomicU64,
@@ -155,12 +158,14 @@ pub(super) struct Pusher {
     lanes: Vec<Arc<Lane>>,
     shared: Arc<Shared>,
     content_max: usize,
-    /// The lanes' timers, which end when this set is dropped.
+    /// One task for each push service, which starts queued notifications when they become due. Dropping this set ends
+    /// the tasks.
     _timers: JoinSet<()>,
 }
 
 impl Pusher {
-    /// Starts a lane for each configured service. Notifications will be sent on the current runtime.
+    /// Creates a queue and a timer task for each configured push service. Notifications will be sent on the current
+    /// tokio runtime.
     pub(super) fn new(config: &Config) -> Result<Arc<Self>, Failure> {
         let backends = Backend::configured(config)?;
         let mut content_max = config.number(Key::SkaldPushContentMax) as usize;
@@ -228,7 +233,8 @@ impl Pusher {
             let notification = Notification::new(&push, pusher.content_max);
             if let Some(lane) = pusher.lanes.iter().find(|lane| lane.backend.takes(&notification)) {
                 lane.queue().push(notification, Instant::now());
-                // This is not left to the timer: a notification that need not wait must not be replaced by a newer one.
+                // Start the request now instead of leaving it to the lane's timer task. Otherwise a newer notification
+                // for the same phone could replace this one in the queue, although it had no reason to wait.
                 lane.start_due();
             }
         })
@@ -293,7 +299,8 @@ impl Pusher {
     }
 }
 
-/// A kind of failure in the log: its platform, its advice, and whether a retry follows.
+/// The key by which log lines about failures are throttled: the device's platform, the advice to the operator, and
+/// whether a retry follows.
 type LogKey = (&'static str, &'static str, bool);
 
 /// One push service with its queue.
@@ -315,7 +322,8 @@ impl Lane {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts the attempts that are due. Returns when the next one is.
+    /// Spawns a request for each queued notification that is due. Returns when the next one will be due, or `None` if
+    /// the queue is empty or no more requests may be in flight.
     fn start_due(self: &Arc<Self>) -> Option<Instant> {
         let mut queue = self.queue();
         while let Some(job) = queue.take(Instant::now()) {
@@ -324,7 +332,8 @@ impl Lane {
         queue.next_due()
     }
 
-    /// Starts the notifications that have had to wait.
+    /// The lane's timer task. It starts queued notifications when they become due, or when a finished request makes
+    /// room for them.
     async fn run(self: Arc<Self>) {
         loop {
             match self.start_due() {
@@ -336,7 +345,7 @@ impl Lane {
 
     async fn attempt(self: Arc<Self>, job: Job) {
         let notification = &job.notification;
-        // The requests are boxed, so that a task that only logs does not carry the state of one.
+        // The futures of the requests are boxed, so that this task stays small when the backend only logs.
         let result = match (&self.backend, &self.shared.http) {
             (Backend::Webhook(webhook), Some(http)) => Box::pin(webhook.send(notification, http)).await,
             (Backend::Apns(apns), Some(http)) => Box::pin(apns.send(notification, http)).await,
@@ -377,7 +386,8 @@ impl Lane {
         match job.attempts.failed(&fault, pauses, now, jitter) {
             Next::Retry(pause) => {
                 self.queue().retry(job, now + pause, fault.asks_for_pause());
-                // The operator should not learn of an outage only when its notifications are given up.
+                // A failure that indicates an outage is logged at once, so that the operator does not learn of the
+                // outage only when notifications are given up.
                 if pauses.is_some() && fault.kind != fault::Kind::Other {
                     self.log(platform, fault, true);
                 }
@@ -400,7 +410,7 @@ impl Lane {
             return;
         };
 
-        // The scrubber would take a long error name for a key.
+        // These texts are marked as safe, since the log's scrubber would redact a long error name as a secret key.
         let why = Safe(fault.why);
         let advice = Safe(fault.advice);
         if is_retried {

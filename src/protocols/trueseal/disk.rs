@@ -10,18 +10,22 @@ use drover_wire::trueseal::ENVELOPE_BYTES_MAX;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The pause between two measurements. It decides only how soon freed space is noticed: pushes are counted meanwhile.
+/// The pause between two measurements of the disk's free space. It affects only how soon freed space is noticed, since
+/// pushes are charged to the budget between measurements.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The most that the default leaves to the other protocols. A large disk that is nearly full still serves TrueSeal.
+/// The most free space, beyond the store's own reserve, that TrueSeal leaves to the other protocols by default. With
+/// this cap, a large disk that is nearly full still accepts pushes.
 const MARGIN_BYTES_MAX: u64 = 2 << 30;
 
-/// The store's own reserve, below which nobody can write, and a quarter of the rest of the disk.
+/// The default of `DROVER_TRUESEAL_MIN_FREE_BYTES`: the store's own reserve, below which no protocol can write, plus a
+/// quarter of the rest of the disk, up to [`MARGIN_BYTES_MAX`].
 fn default_min_free_bytes(disk_bytes: u64) -> u64 {
     Embedded::RESERVE_BYTES + (disk_bytes.saturating_sub(Embedded::RESERVE_BYTES) / 4).min(MARGIN_BYTES_MAX)
 }
 
-/// A budget that a thread keeps up to date while it is in use. `None` for a database, whose free space is unknown.
-/// `stated` is the free space that the settings ask for.
+/// Creates the budget of disk space that pushes may use, and starts a thread that measures the disk for as long as the
+/// budget exists. Returns `None` for an external database, whose free space is unknown. `stated` holds the value of
+/// `DROVER_TRUESEAL_MIN_FREE_BYTES`, if that is set.
 pub(super) fn budget(
     config: &Config,
     stated: Arc<ArcSwapOption<u64>>,
@@ -40,7 +44,8 @@ pub(super) fn budget(
     let folder = config.store_dir();
     let mut was_short = false;
     let mut room_bytes = move || {
-        // Some file systems report no size. The store then refuses the writes that fail.
+        // Some file systems report no size. Pushes are then not limited here, and are refused only when the store's
+        // write fails.
         let Some(space) = Space::of(&folder) else {
             return u64::MAX;
         };

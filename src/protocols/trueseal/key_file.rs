@@ -9,7 +9,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-/// More than a key and any whitespace around it.
+/// The most bytes that are read from the key file. This is more than a key and any whitespace around it.
 const FILE_BYTES_MAX: u64 = 4096;
 
 pub(crate) fn path(config: &Config) -> &Path {
@@ -38,7 +38,8 @@ fn read_file(config: &Config) -> Result<Option<Keypair>, ConfigError> {
     }
 }
 
-/// A warning if the file holds another key than the one in use.
+/// Returns a warning if the key file holds a different key than `used`, which happens when `TRUESEAL_RELAY_KEYPAIR_HEX`
+/// overrides the file.
 pub(crate) fn overridden(config: &Config, used: &Keypair) -> Option<String> {
     let stored = read_file(config).ok()??;
     (stored.public() != used.public()).then(|| {

@@ -12,10 +12,12 @@ use serde_json::json;
 use std::path::Path;
 use std::time::Duration;
 
-/// Apple accepts a provider token for an hour and refuses more than one new token in 20 minutes.
+/// How long a signed provider token is reused. Apple accepts a token for an hour, and refuses more than one new token
+/// in 20 minutes.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(30 * 60);
 
-/// Apple allows a retry 15 minutes after 5xx. For 429, which is about one device, it names no time.
+/// The pauses before retrying APNs. Apple allows a retry 15 minutes after a 5xx response. It specifies no pause for
+/// 429, which concerns only one device.
 pub(super) const PAUSES: Pauses = Pauses {
     least: Duration::from_secs(2),
     throttled: Duration::from_secs(2),
@@ -53,7 +55,8 @@ impl Apns {
             EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, der)
         })?;
 
-        // An id comes from its setting, or else from the JSON file, or from the name of the .p8 file.
+        // The team id and the key id each come from their setting, or else from the JSON file. With a .p8 file, the key
+        // id can also come from the file's name.
         let is_json = !file.json.is_null();
         let id = |setting, field, in_name: Option<&str>, needed| match config.text(setting).or(in_name) {
             Some(id) => Ok(id.to_owned()),
@@ -105,11 +108,13 @@ impl Apns {
         let request = json_post(&format!("{}/3/device/{token}", self.url))
             .header("authorization", format!("bearer {bearer}"))
             .header("apns-topic", &self.topic)
-            // Every payload shows text. Apple would ration it as `background`.
+            // The type is `alert` because every payload shows text. Apple would throttle pushes of the type
+            // `background`.
             .header("apns-push-type", "alert")
             .header("apns-priority", "10")
             .header("apns-id", id)
-            // If Apple has taken an attempt without answering in time, the phone shows the retry in its place.
+            // All attempts share one collapse id. If Apple accepted an attempt but answered too late, the retry then
+            // replaces it on the phone instead of appearing as a second notification.
             .header("apns-collapse-id", id);
         let response = super::post(&http.http2, request, notification.payload().to_string(), TIMEOUT).await?;
 
@@ -143,7 +148,7 @@ fn key_id_in_name(path: &str) -> Option<&str> {
         .filter(|id| is_apple_id(id))
 }
 
-/// What the operator can do about a `reason`.
+/// Advice to the operator for the `reason` in an error response of APNs. Empty if there is none.
 fn advice(reason: &str) -> &'static str {
     match reason {
         "InvalidProviderToken" => {
@@ -164,7 +169,8 @@ fn advice(reason: &str) -> &'static str {
     }
 }
 
-/// Percent-encodes a token: the phone chooses it, and must not choose the path.
+/// Percent-encodes a device token for use in a URL path. The token comes from the phone, which must not be able to
+/// change the request's path with characters such as `/`.
 fn path_segment(token: &str) -> String {
     let escape = |byte: u8| {
         if byte.is_ascii_alphanumeric() || b"-_".contains(&byte) {

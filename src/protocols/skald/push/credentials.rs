@@ -11,7 +11,7 @@ use std::io::Read as _;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Mutex;
 
-/// Many times the size of a service account file.
+/// The most bytes that are read from a key file. This is many times the size of a Google service account file.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// The value of a setting that the push mode needs.
@@ -66,7 +66,8 @@ impl KeyFile {
             .ok_or_else(|| self.fault(&format!("it has no {name} as a string")))
     }
 
-    /// The private key, which `parse` takes in PKCS#8 if it is of this `algorithm`.
+    /// Extracts the file's private key, and passes it to `parse` as PKCS#8 DER. `algorithm` names the expected type of
+    /// key in the error message if `parse` fails.
     pub(super) fn key<K, E>(
         &self,
         algorithm: &str,
@@ -114,7 +115,8 @@ pub(super) fn jwt<S: AsRef<[u8]>, E>(
     Ok(format!("{signed}.{signature}"))
 }
 
-/// A bearer token. Concurrent requests share one renewal, also one that fails.
+/// A cached bearer token for a push service. Concurrent requests wait for a single renewal and share its result, even
+/// if it fails.
 #[derive(Default)]
 pub(super) struct Bearer(Mutex<Renewal>);
 
@@ -123,9 +125,9 @@ pub(super) struct Bearer(Mutex<Renewal>);
 enum Renewal {
     #[default]
     None,
-    /// A token and its expiry.
+    /// The renewal succeeded: the token, and when it expires.
     Token(String, Instant),
-    /// A failure and its time.
+    /// The renewal failed: the error, and when it occurred. Requests that were already waiting then get the same error.
     Failed(Fault, Instant),
 }
 

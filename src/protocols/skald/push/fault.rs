@@ -15,7 +15,7 @@ pub(super) enum Kind {
     /// The service answered 5xx.
     ServerError,
     NoResponse,
-    /// A retry may help, but a long wait will not.
+    /// Any other failure. It gets a few quick retries, but is not treated as an outage that is worth waiting out.
     Other,
 }
 
@@ -32,7 +32,8 @@ pub(super) struct Fault {
 }
 
 impl Fault {
-    /// A response from APNs or Google. They refuse with 400, 403 or 413 what they will never accept.
+    /// Builds the fault for an error response of a push service. The statuses 400, 403 and 413 are final, since APNs
+    /// and Google use them for requests that they will never accept.
     pub(super) fn refusal(response: &Response<Value>, reason: &str, advice: &'static str) -> Self {
         // Only a plain error name is logged: a longer text might quote the token.
         let is_name = reason.len() <= 40 && reason.bytes().all(|b| b.is_ascii_alphabetic() || b == b'_');
@@ -53,7 +54,7 @@ impl Fault {
         }
     }
 
-    /// The same fault, worth another attempt whatever its status.
+    /// Reclassifies this fault as `Kind::Other`, so that it gets a few quick retries whatever its HTTP status was.
     pub(super) fn transient(self) -> Self {
         Self {
             kind: Kind::Other,

@@ -93,7 +93,8 @@ impl Fcm {
 
         match (response.status(), reason) {
             (status, _) if status.is_success() => return Ok(Verdict::Sent),
-            // Any other 404 is a wrong project or URL, which must not cost every phone its token.
+            // Only `UNREGISTERED` removes the device's token. Any other 404 means a wrong project or URL, and must not
+            // remove the tokens of all phones.
             (StatusCode::NOT_FOUND, "UNREGISTERED") => return Ok(Verdict::Unregistered),
             (StatusCode::UNAUTHORIZED, _) => self.bearer.reject(&bearer).await,
             _ => {}
@@ -130,7 +131,8 @@ impl Fcm {
         if token.is_empty() {
             let advice = oauth_advice(text("error"), text("error_description"));
             let mut fault = Fault::refusal(&response, text("error"), advice);
-            // Here it is the account that is refused, not a token that could be renewed.
+            // A 401 from the token endpoint refuses the service account itself. Unlike a 401 from FCM, it cannot be
+            // cured by a new token, so there is no retry.
             if response.status() == StatusCode::UNAUTHORIZED {
                 fault.kind = fault::Kind::Final;
             }

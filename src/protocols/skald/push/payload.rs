@@ -8,7 +8,8 @@ use drover_wire::skald::{Device, NamespaceId, Platform};
 use serde_json::{Value, json};
 use std::sync::OnceLock;
 
-/// The longest base64 that keeps a payload within the 4096 bytes that APNs and FCM accept.
+/// The longest ciphertext, measured in base64, with which a payload stays within the 4096 bytes that APNs and FCM
+/// accept.
 pub(super) const CONTENT_BASE64_MAX: usize = 3750;
 
 /// A notification that waits to be sent.
@@ -52,7 +53,8 @@ impl Notification {
         if self.content.is_some() { "content" } else { "wake" }
     }
 
-    /// Logs the notification with at most eight characters, and at most half, of the token.
+    /// Logs the notification. Of the device's token it shows only the start: at most eight characters, and at most
+    /// half.
     pub(super) fn log(&self) {
         let token = self.device.token.chars();
         let device: String = token.clone().take(8.min(token.count() / 2)).collect();
@@ -75,7 +77,7 @@ impl Notification {
                 "c": BASE64_STANDARD.encode(content),
             }),
             None if self.is_ios() => json!({"ns": ns, "wake": true}),
-            // FCM takes only strings.
+            // FCM accepts only strings as values in `data`, so the flag is not a JSON boolean here.
             None => json!({"ns": ns, "wake": "true"}),
         };
 

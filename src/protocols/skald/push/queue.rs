@@ -1,5 +1,6 @@
-//! The bounded queue of one push service: which notification is sent next, replaced or dropped. Namespaces
-//! take turns, and a full queue drops from the one that holds most of it. Times are passed in.
+//! The bounded queue of one push service, which decides which notification is sent next, replaced or dropped.
+//! Namespaces take turns, and a full queue drops from the namespace that has the most jobs waiting. The queue reads no
+//! clock: callers pass the time in.
 
 use super::payload::Notification;
 use super::retry::Attempts;
@@ -20,7 +21,8 @@ pub(super) struct Job {
     pub(super) notification: Notification,
     pub(super) attempts: Attempts,
     place: Place,
-    /// Set when the service has asked for the job's pause, which then holds for a newer notification too.
+    /// Set if the push service has asked for the pause that this job is waiting out. A newer notification that replaces
+    /// the job must then wait just as long.
     is_held: bool,
 }
 
@@ -33,11 +35,13 @@ impl Job {
 pub(super) struct Queue {
     /// The most jobs that wait or are in flight.
     capacity: usize,
-    /// Whether jobs may wait for long. Then at most one waits for each phone, and a retry gives way to a new job.
+    /// Whether jobs may wait a long time for the end of an outage. If so, at most one job waits for each phone, and in
+    /// a full queue a job that waits for a retry is dropped in favour of a new one.
     is_patient: bool,
     waiting: TenantQueue<NamespaceId, Instant, Job>,
     in_flight: usize,
-    /// In a patient queue, the place of each phone's newest job. No other one of that phone waits.
+    /// The queue position of each phone's newest job, which is the only job of that phone that may be waiting. It is
+    /// filled only if `is_patient` is set.
     newest: HashMap<Phone, Place>,
     next_serial: u64,
     /// The number of jobs that a newer one for the same phone has made needless.
@@ -92,7 +96,8 @@ impl Queue {
         let older = older_place.and_then(|place| self.waiting.line(&namespace)?.get(&place));
         if let Some(older) = older {
             self.replaced += 1;
-            // The new job keeps the older one's turn, or a busy phone would never get one.
+            // The new job inherits the due time of the job that it replaces. Otherwise a phone that gets frequent
+            // notifications would keep moving to the back of the queue.
             job.place.due = older.place.due.min(now);
             if older.is_held {
                 job.place.due = older.place.due;
@@ -108,20 +113,23 @@ impl Queue {
             self.newest.remove(&displaced.phone());
         }
 
-        // The older job goes last, since a namespace loses its turn when its line is empty.
+        // The replaced job is removed only after the new one is inserted. If the namespace had no job for a moment, it
+        // would lose its position in the order in which namespaces take turns.
         self.insert(job, now);
         if let Some(place) = older_place {
             self.waiting.remove(&namespace, &place);
         }
     }
 
-    /// Takes out the job that has to make room for a new one of this namespace. `None` if that is the new one itself.
+    /// Removes and returns a waiting job to make room for a new job of the namespace `arriving`. The candidate is the
+    /// last job of the namespace that has the most. `None` means that the new job is to be dropped instead.
     fn displace_for(&mut self, arriving: &NamespaceId, now: Instant) -> Option<Job> {
         let largest = *self.waiting.largest()?;
         let (&last, _) = self.waiting.line(&largest)?.last_key_value()?;
 
         let holds_more = self.waiting.len_of(&largest) > self.waiting.len_of(arriving) + 1;
-        // Retries must not keep new jobs from a service that has recovered.
+        // A job that waits for a retry always gives way, so that a queue full of retries does not keep new jobs from a
+        // service that has recovered.
         let is_retry = self.is_patient && last.due > now;
         if holds_more || is_retry {
             self.waiting.remove(&largest, &last)
@@ -138,7 +146,7 @@ impl Queue {
         self.waiting.insert(&namespace, job.place, job, now);
     }
 
-    /// When the next job can be taken; `None` if only another change can bring that about.
+    /// When the next job can be taken. `None` if no job is waiting, or if a request in flight has to end first.
     pub(super) fn next_due(&self) -> Option<Instant> {
         if self.in_flight >= IN_FLIGHT_MAX {
             return None;
@@ -156,7 +164,8 @@ impl Queue {
         Some(job)
     }
 
-    /// Ends a job's flight. Returns whether no newer one has replaced it.
+    /// Records that the request for `job` has ended. Returns `false` if a newer job for the same phone has replaced it
+    /// meanwhile, in which case it must not be retried.
     pub(super) fn finish(&mut self, job: &Job) -> bool {
         self.in_flight -= 1;
         let is_newest = self.newest.get(&job.phone()) == Some(&job.place);
@@ -166,7 +175,8 @@ impl Queue {
         is_newest || !self.is_patient
     }
 
-    /// Lets a job that has failed wait until `due`. `is_held` says that the service has asked for the pause.
+    /// Queues a failed job again for the time `due`, unless a newer job for the same phone has replaced it. `is_held`
+    /// says that the push service has asked for the pause.
     pub(super) fn retry(&mut self, mut job: Job, due: Instant, is_held: bool) {
         if self.finish(&job) {
             let last_due = job.place.due;

@@ -3,15 +3,18 @@
 use super::fault::{Fault, Kind};
 use std::time::{Duration, Instant};
 
-/// The pauses before the second and the third, last, attempt, if the failure does not look like an outage.
+/// The pauses before the second and the third attempt, if the failure does not look like an outage. There is no fourth
+/// attempt.
 const BRIEF_PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2)];
 /// The longest `Retry-After` that is honoured if the failure does not look like an outage.
 const BRIEF_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A notification that fails at this age is given up, as Google advises. It is also the longest `Retry-After`.
 const PATIENCE: Duration = Duration::from_secs(3600);
-/// Pauses double up to this one, so that a phone is woken soon after a long outage.
+/// The pause between retries doubles only up to this length, so that a phone is woken soon after a long outage has
+/// ended.
 const PAUSE_MAX: Duration = Duration::from_secs(300);
-/// The largest share that is added to a pause at random, so that the retries of an outage do not arrive together.
+/// The largest fraction by which a pause is lengthened at random, so that the retries after an outage do not all arrive
+/// together.
 const JITTER: f64 = 0.2;
 
 /// The first pause after each kind of outage, as a service asks for it.
@@ -51,7 +54,9 @@ impl Attempts {
         }
     }
 
-    /// Counts a failure and says what follows. Without `pauses`, no failure is taken for an outage. `random` is from 0 to 1.
+    /// Records a failed attempt, and decides whether and when to retry. `pauses` are the service's pauses for an
+    /// outage; without them, every failure that is not final gets only the quick retries. `random`, from 0 to 1, scales
+    /// the jitter.
     pub(super) fn failed(
         &mut self,
         fault: &Fault,
