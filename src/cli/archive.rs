@@ -1,8 +1,10 @@
 //! `drover export` and `drover import`: one archive of all streams, control records and objects.
 //!
-//! The archive is a tar file, optionally gzipped and encrypted: `database/` holds the store in chunks, `blobs/` the objects, and
-//! `manifest.json`, which comes last, their checksums. It can be a file, an S3 object, or standard input or output. It
-//! does not depend on the kind of store. An *increment* holds only what has changed since the archive that it follows.
+//! The archive is a tar file, optionally gzipped and encrypted: `database/` holds the store in chunks, `blobs/` the
+//! objects, and `manifest.json`, which comes last, their checksums. It can be a file, an S3 object, or standard input
+//! or output. It does not depend on the kind of store. An *increment* holds only what has changed since the archive
+//! that it follows, and a *chain* is a full archive with its increments. An *object* is an uploaded media file. A
+//! workspace *claims* an object by listing it as one that the relay must keep.
 
 mod add;
 mod changed;
@@ -65,7 +67,8 @@ impl Command {
     }
 }
 
-/// Scripts expect a usage error of `backup` or `restore` to name the command and to show its usage.
+/// Rewrites a usage error of `backup` or `restore` so that it names the command and shows its usage, as scripts expect.
+/// The failures of other commands are returned unchanged.
 pub(crate) fn name_command(args: &[std::ffi::OsString], failure: Failure) -> Failure {
     let (command, flags) = match args.get(1).and_then(|first| first.to_str()) {
         Some(command @ "backup") => (command, "--out FILE [--database-only]"),
@@ -76,7 +79,7 @@ pub(crate) fn name_command(args: &[std::ffi::OsString], failure: Failure) -> Fai
     Failure::usage(format!("{command}: {problem}\n\nUsage: drover {command} {flags}"))
 }
 
-/// The location of an archive or a receipt.
+/// The location of an archive, of a folder of archives, or of the JSON summary that `import --receipt` writes.
 #[derive(Clone, Debug, PartialEq)]
 enum Location {
     /// Standard input or output.
@@ -98,7 +101,7 @@ impl Location {
         }
     }
 
-    /// The location with another [name](Self::name).
+    /// The location in the same folder, or under the same S3 prefix, that has this [name](Self::name).
     fn sibling(&self, name: &str) -> Self {
         match self {
             Self::Pipe => Self::Pipe,

@@ -1,4 +1,5 @@
-//! `drover import --add`: adds the tenants of a file to a relay, which may be running.
+//! `drover import --add`: adds the tenants of a file to a relay, which may be running. A *tenant* is a Weald workspace,
+//! a Skald namespace or a TrueSeal inbox.
 //!
 //! The whole file is verified, and every tenant is checked against the relay, before anything is written. Then the objects
 //! are stored, and the tenants are sent one after the other. While that lasts, a file in the data folder names the source.
@@ -31,16 +32,18 @@ use drover_storage::blob::ObjectName;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::{fmt, fs, io};
 
-/// The largest number of refusals that a message names.
+/// The most refused tenants that one error message lists.
 const NAMED_MAX: usize = 100;
-/// What follows the names of tenants that clients or an operator have created since an import was interrupted.
+/// The sentence that an error message puts after its list of tenants which could not be added, because clients or an
+/// operator have created them on the relay since the import was interrupted.
 const TAKEN: &str = "Each was created on this relay meanwhile, and does not have this file's data";
 
 fn scratch_failure(error: io::Error) -> Failure {
     Failure::unavailable(format!("no scratch space for the import: {error}")).writing(&error)
 }
 
-/// Adds the tenants in `files`. If `replaced` names workspaces, it takes only those, and they replace the relay's.
+/// Adds the tenants in `files` to the relay. If `replaced` names workspaces, only those are imported, and they replace
+/// the relay's workspaces of the same names.
 pub(super) fn run(
     config: &Config,
     files: Vec<Location>,
@@ -48,7 +51,7 @@ pub(super) fn run(
     only_checks: bool,
     out: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    // The relay's clients come first.
+    // Lower this process's CPU priority, so that it does not slow down a running relay's clients.
     if drover_storage::internal::priority::may_set_priority() {
         let _ = rustix::process::setpriority_process(None, 10);
     }
@@ -65,7 +68,7 @@ pub(super) fn run(
     let object_bytes = verify_and_sort(source, &mut sorter)?;
     check_selection(&sorter, &wanted, from)?;
 
-    // Without a running relay, this command opens the store and runs the steps itself.
+    // If no relay holds the store, this command opens it and writes the tenants itself.
     check_store_exists(config, only_checks)?;
     let store = match database::try_open(config)? {
         Opened::Store(store) => Some(store),
@@ -126,7 +129,8 @@ pub(super) fn run(
 /// [prefix](owner).
 fn verify_and_sort(source: &Source, sorter: &mut Sorter<'_>) -> Result<HashMap<String, u64>, Failure> {
     let mut object_bytes = HashMap::<String, u64>::new();
-    // This error is held back, because `verify` would blame it on the file.
+    // An error in writing the scratch file is kept until the end, because `verify` would report it as a fault of the
+    // imported file.
     let mut scratch_error = None;
     source.verify(Chunks::Needed, |member| {
         match member {
@@ -144,7 +148,8 @@ fn verify_and_sort(source: &Source, sorter: &mut Sorter<'_>) -> Result<HashMap<S
     Ok(object_bytes)
 }
 
-/// Fails if the source lacks a wanted workspace. Names what the source holds and cannot be added.
+/// Fails if the source lacks one of the `wanted` workspaces. Also tells the operator which data of the source is left
+/// out: workspaces that were being added or deleted, and the federation hub's data.
 fn check_selection(sorter: &Sorter<'_>, wanted: &BTreeSet<RealmId>, from: &Location) -> Result<(), Failure> {
     if let Some(missing) = wanted.iter().find(|realm| !sorter.has(realm)) {
         return Err(Failure::bad_input(format!(
@@ -165,7 +170,8 @@ fn check_selection(sorter: &Sorter<'_>, wanted: &BTreeSet<RealmId>, from: &Locat
     Ok(())
 }
 
-/// If there is no store, fails a check, and warns an import that it creates one.
+/// Handles a missing store. With `only_checks` that is a failure. A real import only warns that it will create a new
+/// store.
 fn check_store_exists(config: &Config, only_checks: bool) -> Result<(), Failure> {
     refuse_a_stray_default_store(config)?;
     if database::is_missing(config) {
@@ -181,7 +187,7 @@ fn check_store_exists(config: &Config, only_checks: bool) -> Result<(), Failure>
 struct LeftOut {
     /// The tenants that the interrupted import has added.
     skipped: HashSet<RealmId>,
-    /// The tenants that clients or an operator have created since.
+    /// The tenants that clients or an operator have created on the relay since the interruption.
     taken: Vec<(RealmId, Problem)>,
 }
 
@@ -195,7 +201,8 @@ fn check_tenants(sender: &mut Sender<'_>) -> Result<LeftOut, Failure> {
             Problem::Added => {
                 skipped.insert(realm);
             }
-            // Such a tenant must not keep the rest of an interrupted import out.
+            // The tenant was created on the relay after the interruption. It is reported at the end, so that it does
+            // not prevent the remaining tenants from being added.
             Problem::Exists if sender.is_repeated => taken.push((realm, problem)),
             _ => refused.push((realm, problem)),
         }
@@ -254,7 +261,7 @@ fn write(
     Ok(objects)
 }
 
-/// A line for each workspace, and one for the number of skipped tenants.
+/// The text that reports a finished import: a line for each workspace, and a line with the number of skipped tenants.
 fn describe_outcome(sender: &Sender<'_>, skipped: &HashSet<RealmId>) -> String {
     let mut text = String::new();
     let is_workspace = |items: &Items| Tenant::of(&items.realm) == Some(Tenant::Workspace);
@@ -330,8 +337,8 @@ impl fmt::Display for Counts {
     }
 }
 
-/// Fails if there is any problem. A failure of the relay is reported alone. Refusals are listed as bad input, and
-/// `consequence` follows the list.
+/// Turns the tenants' `problems`, if there are any, into a failure. If the relay itself has failed, only that is
+/// reported. Otherwise the refused tenants are listed as bad input, followed by the sentence `consequence`.
 fn report(problems: &[(RealmId, Problem)], consequence: &str) -> Result<(), Failure> {
     let mut lines = Vec::new();
     for (realm, problem) in problems {
@@ -382,8 +389,9 @@ fn store_objects(
     Ok((count, held))
 }
 
-/// Stores the objects again if the bucket has lost one that was `skipped`. Until a workspace's records arrive, the running
-/// relay's collector may take its old objects for orphans.
+/// Uploads the objects again if one that was `skipped`, because the bucket already had it, has since disappeared. Until
+/// a workspace's records are imported, the running relay's garbage collector may delete its old objects as
+/// unreferenced.
 fn replace_collected(
     config: &Config,
     source: &Source,

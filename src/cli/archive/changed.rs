@@ -17,7 +17,8 @@ const NAMED_MAX: usize = 100;
 /// The objects of a new archive that do not hash to their names.
 #[derive(Default)]
 pub(super) struct Suspects {
-    /// Digests by the hash of the name. Both are shortened, so that a million objects take tens of MiB.
+    /// The digest of each object's content, keyed by a hash of its name. Both are cut to 128 bits, so that a million
+    /// objects take tens of MiB.
     digests: HashMap<u128, u128>,
 }
 
@@ -38,8 +39,9 @@ impl Suspects {
         }
     }
 
-    /// Compares each suspect with its last copy in the newest chain of `earlier`, which lists archives newest first. Names
-    /// those that differ, and returns whether any does.
+    /// Compares each noted object with its most recent copy in `earlier`, which lists archives newest first. The search
+    /// ends at the first full archive. Prints a warning that lists the objects which differ, and returns whether any
+    /// does.
     pub(super) fn warn_of_changes(mut self, access: &Access<'_>, earlier: &[Location]) -> bool {
         let mut changes = Vec::new();
         for archive in earlier {
@@ -53,7 +55,8 @@ impl Suspects {
                 }
                 Ok(manifest.link.label.follows.is_some())
             });
-            // An archive that cannot be read must not fail the backup, and the one before it may be outdated.
+            // An unreadable archive ends the search without failing the backup. Older archives are not tried, because
+            // their copies of an object may be outdated.
             let is_increment = compared.unwrap_or(false);
             if !is_increment {
                 break;
@@ -76,7 +79,8 @@ impl Suspects {
         true
     }
 
-    /// Forgets the suspects that this archive holds, and returns the names of those that it holds with other bytes.
+    /// Removes the noted objects that `manifest` lists, and returns the names of those that it lists with a different
+    /// digest.
     fn take_changed(&mut self, manifest: &mut Manifest) -> io::Result<Vec<String>> {
         let mut changed = Vec::new();
         for entry in manifest.entries.read()? {

@@ -18,8 +18,9 @@ use crate::server::identity::Instance;
 use drover_storage::first_seq_of_copy;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// How long a predecessor may take its backups back: long enough for a daily backup that fails once. A relay that
-/// returns later than that is the outdated one.
+/// How long after a restored copy has begun to continue a relay's backups the original may still reclaim them by
+/// exporting again. This is long enough for a daily backup that fails once. An original that returns later is treated
+/// as outdated.
 const RETURN_WITHIN_MS: u64 = 50 * 3600 * 1000;
 
 /// How the exporting store is related to the one that wrote the newest archive.
@@ -35,15 +36,19 @@ pub(super) enum Relation {
     Rival,
 }
 
-/// The permission to write after an archive of the same identity.
+/// The result of [`admit`]: the export may write after an existing archive whose store has the same identity.
 pub(super) struct Admission {
-    /// The relation to the archive's writer. It is [`Relation::Rival`] only if the operator takes over.
+    /// How the exporting store is related to the store that wrote that archive. It is [`Relation::Rival`] only if
+    /// `--take-over` was given.
     pub(super) relation: Relation,
-    /// The stores that may still take their backups back, for the label of the new archive.
+    /// The stores whose backups a restored copy has recently continued, and which may still reclaim them. They are
+    /// recorded in the new archive's label.
     pub(super) predecessors: Vec<Predecessor>,
 }
 
-/// Decides whether the subject may write after `newest`, the newest archive in `place`. Warns if the writer changes.
+/// Decides whether the exported store may write after `newest`, the label of the newest archive in `place`. It is
+/// refused if another store with the same identity is backing up there, unless `takes_over` is set. Warns if the
+/// backups pass between an original and its restored copy.
 pub(super) fn admit(
     subject: &Subject,
     newest: &Label,
@@ -90,7 +95,7 @@ pub(super) fn admit(
         }
     }
 
-    // The operator has decided which relay is in use.
+    // With `--take-over` the operator has decided which relay is in use, so no earlier store may reclaim the backups.
     if takes_over {
         predecessors.clear();
     }
@@ -108,7 +113,8 @@ fn relation(subject: &Subject, newest: &Label, now_ms: u64) -> Relation {
     let is_same = match &newest.instance {
         // A workspace keeps its backups when it moves to an unrelated store.
         Some(theirs) => theirs == own || theirs.store != own.store,
-        // An earlier release does not say which instance wrote.
+        // The archive is from an earlier release, which does not record its writer. It counts as this store's if this
+        // store was never restored, or if the archive was made with this data folder.
         None => own.restored_ms == 0 || subject.history.includes(newest),
     };
     if is_same {
@@ -122,7 +128,8 @@ fn relation(subject: &Subject, newest: &Label, now_ms: u64) -> Relation {
         };
         is_own && now_ms < predecessor.until_ms
     });
-    // After a move, the timer of the old machine may go on exporting the stopped store.
+    // A stopped store does not reclaim its backups: after a move to a new machine, a scheduled job on the old one may
+    // go on exporting it.
     if is_predecessor && !subject.is_stopped {
         return Relation::Predecessor;
     }
@@ -138,7 +145,8 @@ fn relation(subject: &Subject, newest: &Label, now_ms: u64) -> Relation {
 fn was_made_after(own: &Instance, archive: &Label) -> bool {
     let time_ms = archive.time_ms.unwrap_or(0);
     match &archive.instance {
-        // No import lies between the two, so a snapshot or a repair does. Those derive their numbers from the time.
+        // Both stores have the same restore time, so one is a snapshot or a repaired copy of the other. Such a copy
+        // derives its first sequence number from the time of its creation, so that number is compared instead.
         Some(theirs) if theirs.restored_ms == own.restored_ms => {
             own.first_seq > first_seq_of_copy(1, UNIX_EPOCH + Duration::from_millis(time_ms))
         }

@@ -60,22 +60,26 @@ pub(crate) fn read(config: &Config) -> Result<Reading, Failure> {
 /// What an export reads.
 pub(super) enum Records<'a> {
     Store(&'a dyn Store, Source),
-    /// What a running relay has read for the export.
+    /// Records that a running relay has read from its locked store on the export's behalf.
     Read {
         chunks: Frames,
-        /// The encoded state after the chunks.
+        /// The encoded summary of the store's contents, against which the next increment is computed.
         state: Vec<u8>,
-        /// Whether claimed objects seem to be lost.
+        /// Whether the object store seems to lack objects that workspaces claim.
         lacks_objects: bool,
     },
     NoSuchWorkspace,
 }
 
-/// What an export compares when it has read its last object.
+/// Which workspaces an export checks again after it has read its last object, to notice those that were deleted or
+/// imported meanwhile. An *incarnation* is a fingerprint that only creating, importing or deleting the workspace
+/// changes.
 pub(super) enum Watch {
-    /// No relay was running.
+    /// Nothing has to be checked: no relay was running, or its release cannot delete or replace workspaces while it
+    /// runs.
     Nothing,
-    /// The workspaces of a snapshot whose objects a deletion can take.
+    /// The records came from a snapshot, but the objects are read live. So the workspaces that have objects are checked
+    /// for a deletion.
     Objects(Incarnations),
     /// All workspaces, since the store was read live.
     Everything(Incarnations),
@@ -85,7 +89,7 @@ fn unreadable(store: &dyn Store, error: StoreError) -> Failure {
     Failure::unavailable(format!("cannot read the relay's data: {}", error.explain(store)))
 }
 
-/// The name that the relay's routes take.
+/// The workspace's name, as the private listener's HTTP routes expect it. A realm that is no workspace yields its id.
 pub(super) fn name(realm: &RealmId) -> &str {
     workspace_name(&realm.0).unwrap_or(&realm.0)
 }
@@ -101,13 +105,15 @@ impl<'a> Origin<'a> {
         read(config).map(|reading| Self { config, reading })
     }
 
-    /// Has the relays of a database save their totals, if one can be reached. A relay that holds the embedded store does so
-    /// by itself.
+    /// If the store is a database and a node can be reached, has all nodes write the workspaces' latest usage counters
+    /// to it, so that the archive includes them. A relay that holds the embedded store does that by itself when it is
+    /// exported.
     pub(super) fn save_totals(&self) {
         if !matches!(self.reading, Reading::Live(_)) {
             return;
         }
-        // Without `identity`, a relay of an earlier release would begin an export.
+        // A relay of an earlier release would take a request with only `save_totals` for a request to export.
+        // `identity` makes it merely answer.
         let body = json!({ "save_totals": true, "identity": true }).to_string();
         let answer = request_with_retries(
             self.config,
@@ -149,7 +155,8 @@ impl<'a> Origin<'a> {
             return read(&**store).map_err(|error| unreadable(&**store, error));
         }
 
-        // Without `incarnations`, a relay of an earlier release would begin an export.
+        // A relay of an earlier release that does not know `field` would take the request for a request to export.
+        // `incarnations` makes it merely answer.
         let mut body = json!({ "workspace": workspace.map(name), "after": after, "incarnations": true, "detailed": true });
         body[field] = true.into();
         let answer = request_with_retries(
@@ -185,7 +192,7 @@ impl<'a> Origin<'a> {
         })
     }
 
-    /// Visits each claimed object.
+    /// Calls `visit` for each object that a workspace claims, that is, has told the relay to keep.
     pub(super) fn claims(
         &self,
         workspace: Option<&RealmId>,
@@ -209,15 +216,16 @@ impl<'a> Origin<'a> {
         }
     }
 
-    /// The workspaces' incarnations. Returns `None` for a relay of an earlier release, which deletes and replaces nothing
-    /// while it runs.
+    /// Reads each workspace's incarnation, a fingerprint that only creating, importing or deleting it changes. Returns
+    /// `None` for a relay of an earlier release, which deletes and replaces nothing while it runs.
     fn incarnations(&self, workspace: Option<&RealmId>) -> Result<Option<Incarnations>, Failure> {
         let read = |store: &dyn Store| Incarnations::read(store, workspace).map(Some);
         self.ask("incarnations", workspace, None, read)
     }
 
-    /// Returns the realms of the workspaces that were deleted while they were read, and tells the operator of each. Fails if
-    /// a workspace was imported meanwhile, or if the deleted one is the only one of the export.
+    /// Returns the realm ids of the workspaces that were deleted while the export read them, and tells the operator of
+    /// each. Fails if a workspace was imported meanwhile, or if this is the export of a single workspace and that was
+    /// deleted.
     pub(super) fn deleted_since(
         &self,
         watch: &Watch,
@@ -254,8 +262,10 @@ impl<'a> Origin<'a> {
         Ok(changed.into_iter().map(Into::into).collect())
     }
 
-    /// Calls `reader` with the store's records. If a running relay has locked the store, `reader` gets what the relay has
-    /// read since the encoded state `previous`, or a snapshot if there is no such state.
+    /// Calls `reader` with the store's records, and also returns what `deleted_since` has to check afterwards.
+    ///
+    /// If a running relay has locked the store, that relay supplies the records: those that have changed since
+    /// `previous`, the encoded summary of what is already archived, or a whole snapshot if `previous` is `None`.
     pub(super) fn read_consistently<T, E: From<Failure>>(
         &self,
         workspace: Option<&RealmId>,
@@ -275,9 +285,11 @@ impl<'a> Origin<'a> {
                 Ok((read, watch))
             }
             Reading::Locked => {
-                // One export at a time, so each can remove what a killed one left.
+                // Locking the data folder lets only one export run at a time, so it is safe to remove the files that a
+                // killed export has left.
                 let data_dir = File::open(config.data_dir()).map_err(failed)?;
-                // On a file system without locks the snapshot fails, and says why.
+                // An error is ignored: on a file system without locks the snapshot fails below, with a message that
+                // says why.
                 let _ = data_dir.lock();
                 let folder = std::path::absolute(config.data_dir().join(EXPORT_FOLDER)).map_err(failed)?;
                 let _ = fs::remove_dir_all(&folder);

@@ -10,7 +10,8 @@ use std::io::{self, BufRead as _, BufReader, Read, Seek, Write};
 const MAGIC: &[u8] = b"age-encryption.org/";
 /// The longest header that is parsed: room for about 30 recipients.
 const HEADER_BYTES_MAX: u64 = 64 << 10;
-/// About the header for one recipient, so that little more is read from a bucket.
+/// The size of the read buffer. It is about the length of an age header with one recipient, so that little more than
+/// the header is fetched from a bucket.
 const HEADER_BYTES: usize = 2 << 10;
 const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -24,7 +25,7 @@ impl<T: Read + Seek> Seekable for T {}
 #[error("it is encrypted, and DROVER_BACKUP_KEY_FILE does not name a file with its key")]
 pub(super) struct LacksKey;
 
-/// The operator's identities. There are none without the setting.
+/// The age identities (private keys) from `DROVER_BACKUP_KEY_FILE`. There are none if that setting is unset.
 #[derive(Default)]
 pub(super) struct BackupKey {
     identities: Vec<Box<dyn Identity + Send + Sync>>,
@@ -70,7 +71,8 @@ impl BackupKey {
         encryptor.wrap_output(out)
     }
 
-    /// The plain content of an archive, which need not be encrypted, from its start.
+    /// Returns a reader of the archive's plaintext, positioned at the start. An archive that is not encrypted is passed
+    /// through.
     pub(super) fn decrypt<'a>(&self, mut input: impl Seekable + 'a) -> io::Result<Box<dyn Seekable + 'a>> {
         if !is_encrypted(&mut input)? {
             return Ok(Box::new(input));

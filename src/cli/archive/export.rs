@@ -76,7 +76,8 @@ struct Export<'a> {
     subject: &'a Subject,
     allows_missing: bool,
     previous: Previous,
-    /// The earlier archives of the subject that are at hand, newest first.
+    /// The known earlier archives of the same store or workspace, newest first. They are consulted about missing and
+    /// changed objects.
     earlier: Vec<Location>,
     to: Location,
     /// The new archive's label, as far as it is known beforehand.
@@ -94,7 +95,8 @@ struct Findings {
 /// What an export notes of each object in the object store.
 #[derive(Default)]
 struct Inventory {
-    /// The objects' part of the next state.
+    /// The encoded list of the objects. It is appended to the archive's state, the summary against which the next
+    /// increment is computed.
     state: Vec<u8>,
     /// The [version](Previous::version) of each object.
     versions: Vec<u8>,
@@ -117,13 +119,15 @@ struct Written {
     /// The archive's length, or 0 for a pipe or a device.
     bytes: u64,
     findings: Findings,
-    /// Set if the archive lacks objects, and so got another name than that of the archive that it was to replace.
+    /// Set if the archive lacks objects, and was therefore saved as `NAME.incomplete` instead of replacing the existing
+    /// archive.
     is_set_aside: bool,
 }
 
 /// Why the members of an archive were not all written.
 enum WriteError {
-    /// Reading the data or writing it has failed. Only the destination can tell which.
+    /// Reading the relay's data or writing the archive has failed. The error does not say which, so the caller checks
+    /// whether the destination has seen an error.
     Copying(io::Error),
     /// A store could not be opened or asked, or the archive could be incomplete.
     Aborted(Failure),
@@ -206,7 +210,7 @@ fn to_file(mut export: Export<'_>, args: &Args, out: &mut Output<'_>) -> Result<
     export.conclude(&written.findings.absent, supersedes_others)
 }
 
-/// Names a tenant that an import was writing when it was read.
+/// Prints a warning if `item` is the marker of a workspace or inbox whose import had not finished when it was exported.
 fn warn_if_unfinished(item: Item<'_>) {
     let realm = match item {
         Item::Control { partition, key, .. }
@@ -228,8 +232,10 @@ fn warn_if_unfinished(item: Item<'_>) {
 }
 
 impl Export<'_> {
-    /// Ends an export whose archive is written. If objects are missing it does not count as a backup, and it fails if it
-    /// `supersedes` other archives, which may hold them.
+    /// Reports missing objects after the archive was written and, for a whole relay, records the time of the backup.
+    ///
+    /// If objects are missing and `--allow-missing` was not given, the backup is not recorded. The export then also
+    /// fails if it `supersedes` other archives, since those may hold the last copies.
     fn conclude(&self, absent: &Absent, supersedes: bool) -> Result<(), Failure> {
         let config = self.access.config;
         absent.warn_of_doubtful(config);
@@ -247,7 +253,8 @@ impl Export<'_> {
         }
 
         let writer = self.subject.identity.as_ref().and_then(|it| it.instance.clone());
-        // Beside a database, the machine may have no relay and no data folder.
+        // `NotFound` is ignored: if the store is a database, the export may run on a machine that has no relay and no
+        // data folder.
         if self.subject.workspace.is_none()
             && let Err(error) = History::note(&config.data_dir(), writer)
             && error.kind() != io::ErrorKind::NotFound
@@ -301,7 +308,8 @@ impl Export<'_> {
         })
     }
 
-    /// Whether something may be where the archive goes.
+    /// Whether a file or object exists at the archive's destination. If the bucket cannot be asked, one is assumed to
+    /// exist.
     fn exists(&self) -> Result<bool, Failure> {
         Ok(match &self.to {
             Location::File(path) => path.exists(),
@@ -314,7 +322,8 @@ impl Export<'_> {
 
     /// Writes the archive, encrypted if there is a backup key and compressed if its name asks for that.
     fn write(&self, destination: &mut dyn Write) -> Result<Findings, ExportFailure> {
-        // Records whether an error came from the destination.
+        // This wrapper remembers whether a write has failed, which tells errors of the destination from errors in
+        // reading the store.
         let mut destination = Output::new(destination);
         let written = if self.access.key.is_set() {
             self.write_encrypted(&mut destination)
@@ -345,14 +354,15 @@ impl Export<'_> {
             return self.write_members(destination);
         }
 
-        // Most of the data is ciphertext, which no level compresses.
+        // The fastest level is enough: most of the data is ciphertext, which does not compress at any level.
         let mut gzip = GzEncoder::new(destination, Compression::fast());
         let findings = self.write_members(&mut gzip)?;
         gzip.try_finish()?;
         Ok(findings)
     }
 
-    /// Opens the object store. Fails if it is empty although objects are claimed, like a mount point without its mount.
+    /// Opens the object store. Fails if it is empty although workspaces claim objects, as happens when its volume is
+    /// not mounted.
     fn objects(&self, records: &Records<'_>) -> Result<BlobStore, Failure> {
         let config = self.access.config;
         let workspace = &self.subject.workspace;
@@ -373,7 +383,8 @@ impl Export<'_> {
         Ok(objects)
     }
 
-    /// Finds the absent objects after a failed export, which has left no inventory.
+    /// Finds the claimed objects that the object store lacks. This is for use after a failed export, which has left no
+    /// [`Inventory`] to compare the claims with.
     fn find_absent(&self) -> Result<Absent, Failure> {
         if self.subject.database_only {
             return Ok(Absent::default());
@@ -449,7 +460,8 @@ impl Export<'_> {
             has_changed_objects: suspects.warn_of_changes(self.access, &self.earlier),
         };
 
-        // A workspace's archive may be handed to its tenant, so it gets nothing of the relay's.
+        // The archive of one workspace may be handed to that workspace's owner, so it gets none of the relay's keys or
+        // settings.
         let collected = match workspace {
             Some(_) => setup::Collected::default(),
             None => setup::collect(config, self.access.key.is_set(), self.subject.database_only),
@@ -475,7 +487,8 @@ impl Export<'_> {
         Ok(findings)
     }
 
-    /// Adds the records that have changed since the previous archive. Returns their part of the next state.
+    /// Adds the records that have changed since the previous archive. Returns an encoded summary of all current
+    /// records, against which the next increment is computed.
     fn add_records(
         &self,
         records: Records<'_>,
@@ -531,7 +544,8 @@ impl Export<'_> {
             let digest = archive.add(&format!("blobs/{name}"), object.bytes, content)?;
             inventory.borrow_mut().note(previous, &object);
 
-            // An increment knows which objects are new, and nothing has to be compared for those.
+            // Only objects that an earlier archive may hold are compared with their earlier bytes. An increment can
+            // rule out those that the previous archive does not list.
             let is_new = previous.label.is_some() && !previous.lists(name, object.bytes);
             if !is_new && !self.earlier.is_empty() {
                 suspects.note(&object.name, digest);
@@ -539,7 +553,8 @@ impl Export<'_> {
             Ok(())
         })?;
 
-        // A directory that vanished would look like the end of the listing.
+        // Check that the object store is still there. If its folder had vanished, the listing would just have ended
+        // early, without an error.
         objects.probe()
     }
 }

@@ -1,4 +1,4 @@
-//! Gets an archive from where it lies, as a file.
+//! Opens an archive as a local file, first downloading or saving it if it is in a bucket or comes from a pipe.
 
 use super::Location;
 use super::room::ReserveKeepingWriter;
@@ -32,7 +32,8 @@ impl From<FetchError> for Failure {
 
 /// The archive as a file that can be read twice. A stream is saved in a [`scratch`] file.
 pub(super) fn fetch(config: &Config, from: &Location) -> Result<File, FetchError> {
-    /// The room that is asked for a pipe, whose length is unknown.
+    /// The length that is assumed for a pipe when the scratch file's folder is chosen, since the real length is
+    /// unknown.
     const PIPE_BYTES: u64 = 1;
 
     let not_opened = |error: io::Error| FetchError::Unusable(unusable(from, &error));
@@ -66,7 +67,8 @@ pub(super) fn fetch(config: &Config, from: &Location) -> Result<File, FetchError
     Ok(file)
 }
 
-/// An unnamed file for at least `bytes`. It is in the temporary directory if they would take the relay's reserve.
+/// Creates an unnamed scratch file for at least `bytes`, preferably in or beside the data folder. The temporary
+/// directory is used instead if the file would eat into the disk space that the embedded store keeps free.
 fn scratch(config: &Config, bytes: u64) -> io::Result<File> {
     let near = tempfile::tempfile_in(super::foreign::scratch(config))?;
     if ReserveKeepingWriter::new(&near, Some(config)).has_room(bytes) {

@@ -1,5 +1,6 @@
-//! The file that an import reads: one of our archives, or the data of a deployed relay (docs/operating/switching.md). The second is
-//! checked and converted first, and then yields the same members.
+//! The file that an import reads: a Drover archive, or data from another relay implementation
+//! (docs/operating/switching.md). Such data is checked and converted first, and then yields chunks and objects just as
+//! an archive does.
 
 use super::Location;
 use super::reader::{self, Member, Summary};
@@ -14,23 +15,25 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 
-/// Whether a reading has to pass the store's chunks to its visitor.
+/// Whether the caller of `Input::read` needs the chunks of the store's records, or only the objects.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Chunks {
     Needed,
-    /// The chunks of a converted file, which the conversion has checked, are not read again.
+    /// The caller does not need the chunks. Those of a converted file are then skipped, since the conversion has
+    /// already checked them.
     Optional,
 }
 
 /// An unencrypted file to import.
 pub(super) struct Input {
     file: File,
-    /// The result of the conversion, if the file is another relay's.
+    /// The result of the conversion, if the file is from another relay implementation.
     converted: Option<Converted>,
 }
 
 impl Input {
-    /// Takes `file`, which has the content of `from`, and converts it if it is another relay's.
+    /// Takes `file`, which has the content of `from`, and converts it if it is from another relay implementation. With
+    /// `is_gentle`, the conversion paces its disk writes so as not to delay a running relay.
     pub(super) fn open(
         config: &Config,
         from: &Location,
@@ -132,7 +135,8 @@ impl Input {
     }
 }
 
-/// Replaces the error of reading `file` as an archive with its cause, if that is the file's form, such as zstd or UTF-16.
+/// Improves the `error` from reading `file` as an archive. If the file is in a recognisable wrong format, such as zstd
+/// or UTF-16, the returned error says so instead.
 pub(super) fn explain(file: &File, error: io::Error) -> io::Error {
     drover_import::internal::explain_form(file).map_or(error, io::Error::other)
 }

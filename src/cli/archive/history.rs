@@ -1,4 +1,5 @@
-//! Which stores have backed up with a data folder. That tells a relay which was restored in its own folder from a copy.
+//! A record, kept in the data folder, of which stores were exported with that folder. It distinguishes a relay that was
+//! restored in its own data folder from a copy of the relay elsewhere.
 
 use super::manifest::Label;
 use crate::server::identity::Instance;
@@ -17,7 +18,8 @@ const FILE: &str = "backup-history";
 pub(super) struct History {
     /// When the last export ended, in Unix seconds; 0 if there was none.
     pub(super) last_backup_s: u64,
-    /// The stores that were exported, as their labels name them. `None` stands for an earlier release.
+    /// The stores that were exported, as the archives' labels identify them. `None` stands for an export by an earlier
+    /// release, which did not identify the store.
     pub(super) writers: Vec<Option<Instance>>,
 }
 
@@ -26,7 +28,8 @@ impl History {
         let text = fs::read(data_dir.join(FILE)).unwrap_or_default();
         let mut history: Self = serde_json::from_slice(&text).unwrap_or_default();
 
-        // An earlier release notes only the time.
+        // An earlier release updates the time of the last backup but not this history. So if the two times differ, such
+        // a release has exported since.
         let noted_s = last_backup_s(data_dir);
         if noted_s != history.last_backup_s {
             history.last_backup_s = noted_s;

@@ -112,7 +112,7 @@ fn import_files_or_chain(
         .files(point)
         .and_then(|files| import(config, environment, args, files, out));
     imported.map_err(|failure| match Fault::of(&failure) {
-        // An archive may be damaged, and then an earlier point may help.
+        // An archive may be damaged, so point the operator to the last restore point that is intact.
         Fault::Input => repository.name_last_good(point, failure),
         Fault::Dependency | Fault::Destination | Fault::Other => failure,
     })
@@ -194,8 +194,8 @@ fn import(
     Ok(())
 }
 
-/// Tells the operator what an archive's label says about the backup. None of it goes to standard output, whose lines scripts
-/// match.
+/// Prints the backup's time, and any warnings that follow from the archive's label. This goes to standard error,
+/// because scripts parse standard output.
 fn tell_of_label(label: &Label, from: &Location, args: &Args) {
     if (args.check || args.at.is_some())
         && let Some(ms) = label.time_ms
@@ -271,7 +271,7 @@ fn load(
     Err(failure)
 }
 
-/// Refuses a receipt that would replace the backup key or one of the archives.
+/// Refuses a `--receipt` path at which the import's JSON summary would overwrite the backup key or one of the archives.
 fn refuse_harmful_receipt(config: &Config, receipt: &Location, files: &[Location]) -> Result<(), Failure> {
     target::refuse_the_backup_key(config, receipt)?;
     if files.iter().any(|file| file.is_same(receipt)) {
@@ -282,7 +282,7 @@ fn refuse_harmful_receipt(config: &Config, receipt: &Location, files: &[Location
     Ok(())
 }
 
-/// Fails if the receipt is to be a new file in a folder that cannot be written.
+/// Fails if `--receipt` names a new file in a folder that cannot be written.
 fn check_receipt_folder(receipt: &Location) -> Result<(), Failure> {
     if let Location::File(path) = receipt
         && !path.exists()

@@ -7,7 +7,8 @@ use crate::base::logging::complain;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// The keys that lie where a setting says, by their names in an archive. The others lie in the data folder, under their names.
+/// The key files whose path is given by a setting: each one's name in an archive, and that setting. All other key files
+/// are in the data folder, where their name is their relative path.
 const BY_SETTING: [(&str, Key); 2] = [
     (TRUESEAL, Key::TrueSealKeypairPath),
     ("federation", Key::FederationKeyFile),
@@ -17,13 +18,14 @@ const DEV_KEY: &str = "dev-key.pem";
 const ACME: &str = "acme";
 const ACME_ACCOUNT: &str = "account.pem";
 const ACME_PAIR: [&str; 2] = ["privkey.pem", "fullchain.pem"];
-/// The number of parts in the longest name of a key file, `acme/hosts/HOST/FILE`.
+/// The number of path components in the longest name of a key file, `acme/hosts/HOST/FILE`.
 const NAME_PARTS_MAX: usize = 4;
 
 /// A key file's name in an archive, and its content.
 pub(super) type KeyFile = (String, Vec<u8>);
 
-/// Whether a key file may have this name. No other is ever made into a path.
+/// Whether `name` is one of the known names of key files. Only such names are turned into paths, so an archive cannot
+/// choose where a file is written.
 pub(super) fn is_name(name: &str) -> bool {
     match Vec::from_iter(name.split('/'))[..] {
         [DEV_KEY] | [ACME, ACME_ACCOUNT] => true,
@@ -86,14 +88,15 @@ pub(super) fn collect(config: &Config, is_encrypted: bool) -> (Vec<KeyFile>, Vec
         if is_encrypted {
             match read(name, &path, &mut files) {
                 Ok(()) => continue,
-                // The messages must still be backed up.
+                // An unreadable key file only causes a warning, since the messages must still be backed up.
                 Err(error) => complain(format_args!("warning: left out {}: {error}", path.display())),
             }
         }
         left_out.push(std::path::absolute(&path).unwrap_or(path).display().to_string());
     }
 
-    // Devices pin a key that a setting states just as one from a file.
+    // The TrueSeal key may be given in a setting instead of a file. Devices pin it all the same, so it is archived as a
+    // key file.
     if is_encrypted
         && let Some(hex) = config.text(Key::TrueSealKeypairHex)
         && !files.iter().any(|(name, _)| name == TRUESEAL)
@@ -111,7 +114,8 @@ pub(super) fn collect(config: &Config, is_encrypted: bool) -> (Vec<KeyFile>, Vec
     (files, left_out)
 }
 
-/// The paths of the key files that the settings call for. An archive of an earlier release lacks these.
+/// The paths of the key files that the relay needs with these settings, whether or not the files exist. An import lists
+/// them in its warning about an archive of an earlier release, which holds no key files.
 pub(super) fn configured(config: &Config) -> Vec<String> {
     let tls = match config.word(Key::Tls) {
         "acme" => Some(ACME),
@@ -140,7 +144,7 @@ pub(super) fn name_at(config: &Config, file: &str) -> Option<&'static str> {
     all_names().find(|name| absolute_path(name).as_ref() == Some(&wanted))
 }
 
-/// Names the key files that an archive lacks.
+/// Prints a warning that lists the key files which an archive lacks, if there are any.
 pub(super) fn warn_of(left_out: &[String]) {
     if !left_out.is_empty() {
         complain(format_args!(

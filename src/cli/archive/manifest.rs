@@ -3,7 +3,8 @@
 //! The list is followed by the archive's [`Link`], and that by its [`Label`] in the last line, so each can be read without
 //! what is before it. Earlier releases ignore the fields that they do not know.
 //!
-//! Those releases refuse an unknown member, so the relay's [setup](super::setup) is a field between the list and the link.
+//! Earlier releases refuse a tar member that they do not know. So the relay's [setup](super::setup), its settings and
+//! the files that they name, is not a member but a field of the manifest, between the list and the link.
 
 use crate::server::identity::Instance;
 use base64::Engine as _;
@@ -22,9 +23,10 @@ const POSTGRES_VERSION: u64 = 1;
 const VERSION: u64 = 2;
 /// The manifest version of an increment, which earlier releases must refuse.
 const INCREMENT_VERSION: u64 = 3;
-/// The manifest version of an archive with [`Link::deleted`] workspaces, of which earlier releases would restore a part.
+/// The manifest version of an archive during whose export workspaces were deleted ([`Link::deleted`]). Earlier releases
+/// must refuse it, because they would restore the incomplete remains of those workspaces.
 const DELETED_VERSION: u64 = 4;
-/// Bytes of the state in one line.
+/// How many bytes of a binary field, such as the state, go into one line of Base64 in the manifest.
 const STATE_LINE_BYTES: usize = 48 << 10;
 pub(super) const POSTGRES: &str = "this is a PostgreSQL backup of wealdrelay, not an archive of drover";
 const IN_MEMORY_BYTES: usize = 4 << 20;
@@ -47,9 +49,10 @@ impl Entry {
 /// A store whose backups a restored copy has continued, although it may still be running ([`super::copies`]).
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Predecessor {
-    /// The store's instance, or `None` if it ran an earlier release.
+    /// Which of the stores that share an identity this is. `None` if it ran an earlier release, which did not record
+    /// that.
     pub(super) instance: Option<Instance>,
-    /// The time until which the store may take its backups back, in Unix milliseconds.
+    /// Until this time, in Unix milliseconds, the store may reclaim its backups from the copy by exporting again.
     pub(super) until_ms: u64,
 }
 
@@ -57,46 +60,53 @@ pub(super) struct Predecessor {
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Label {
-    /// A hash of the archive's members and its state.
+    /// The archive's id: a hash of its members and of its state, the summary of what the store held.
     #[serde(rename = "archive")]
     pub(super) id: String,
     /// For an increment, the id of the archive before it.
     pub(super) follows: Option<String>,
     /// The [identity](crate::server::identity) of the exported store or workspace.
     pub(super) owner: Option<String>,
-    /// Which of the stores with the owner's identity wrote the archive.
+    /// Which store wrote the archive. An original and its restored copies have the same `owner`, and differ in this
+    /// field.
     pub(super) instance: Option<Instance>,
-    /// The stores with the owner's identity that wrote shortly before this archive's writer.
+    /// The stores with the same `owner` whose backups a restored copy has recently continued, and which may still
+    /// reclaim them.
     pub(super) predecessors: Vec<Predecessor>,
     /// When the export began, in Unix milliseconds. The archive holds all that was acknowledged before.
     pub(super) time_ms: Option<u64>,
-    /// The number of claimed objects that the object store lacked.
+    /// The number of objects that workspaces claimed, but that the object store had lost and the archive therefore
+    /// lacks.
     pub(super) missing_objects: u64,
-    /// The setting that states a key which clients pin, if the archive lacks that key.
+    /// The name of a setting whose value is a key that clients pin, such as the TrueSeal key, if the archive lacks that
+    /// key.
     pub(super) key_left_in: Option<String>,
     /// The keys and files that an encrypted archive should hold and could not read, by their paths or settings.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) unread: Vec<String>,
     /// Where the objects are, if `--database-only` left them out.
     pub(super) objects_left_in: Option<String>,
-    /// In a repository, the first chain that is known to be the owner's. Earlier ones are never deleted.
+    /// For an archive of `export --chain`, the number of the first chain in its folder that is known to belong to the
+    /// same store. Chains with lower numbers are never deleted. It is 0 for other archives.
     pub(super) first_chain: u32,
     /// The name that the archive was written under.
     pub(super) name: Option<String>,
-    /// The name of the archive that this one follows, if the two lay beside each other.
+    /// The file name of the archive that this one follows, if the two were in the same folder.
     pub(super) previous: Option<String>,
-    /// The length of the link's text.
+    /// The length of the [`Link`]'s JSON text, which directly precedes the label. A reader uses it to seek to the link.
     pub(super) link_bytes: u64,
-    /// A hash of the link's fields.
+    /// A hash of the [`Link`]'s fields, against which a reader checks them.
     pub(super) link_hash: String,
-    /// The hash of the encoded setup, if the archive holds one.
+    /// The hash of the encoded setup (the relay's settings and the files that they name), if the archive holds one.
     pub(super) setup_hash: Option<String>,
 }
 
-/// A label as it is hashed, with any fields of a later release.
+/// A [`Label`] as a sorted map, the form in which it is hashed. It keeps fields that only a later release knows, since
+/// the hash covers them too.
 type LabelFields = BTreeMap<String, Value>;
 
-/// What the next increment and a restore need to know of an archive.
+/// The part of a manifest that links an archive into its chain: what the next increment and a restore need to know
+/// besides the list of members.
 #[derive(Default)]
 pub(super) struct Link {
     pub(super) label: Label,
@@ -112,12 +122,14 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// The encoding of the relay's setup. Only a link that was read with its whole manifest can have it.
+    /// Takes the encoded setup: the relay's settings and the files that they name. It is `None` if the archive has
+    /// none, or if only the end of the manifest was read.
     pub(super) fn setup(&mut self) -> io::Result<Option<Vec<u8>>> {
         self.setup.take().map(Lines::into_bytes).transpose()
     }
 
-    /// Takes the setup of the archive before this one, unless this has its own. Release 0.2.0 writes none.
+    /// If this archive has no saved settings, takes those of `before`, the previous archive of its chain. Release 0.2.0
+    /// writes none.
     pub(super) fn inherit_setup(&mut self, before: &mut Self) {
         if self.setup.is_none() {
             self.setup = before.setup.take();
@@ -135,7 +147,8 @@ impl Link {
     }
 }
 
-/// A [`Link`] that is to be written. The label's `id` and what it says of the link are filled in then.
+/// A [`Link`] that is yet to be written. The label's `id`, `link_bytes`, `link_hash` and `setup_hash` are computed when
+/// it is.
 #[derive(Default)]
 pub(super) struct Draft {
     pub(super) label: Label,
@@ -349,7 +362,8 @@ impl Entries {
     }
 }
 
-/// The lowest version whose readers restore such an archive correctly.
+/// The manifest version for an archive with these `follows` and `deleted` fields. It is the lowest version that is
+/// restored correctly by every release that accepts it.
 fn format_of(follows: &Option<String>, deleted: &[String]) -> u64 {
     match (follows, deleted) {
         (None, []) => VERSION,
@@ -362,7 +376,7 @@ fn altered() -> Error {
     Error::other(format!("{MANIFEST} was altered"))
 }
 
-/// A manifest that is intact by itself.
+/// A parsed manifest whose own checksums match. It has not necessarily been compared with the archive's members.
 pub(super) struct Manifest {
     pub(super) entries: Entries,
     /// The version of the relay that wrote the archive.
@@ -400,8 +414,8 @@ pub(super) fn parse(manifest: impl Read, line_bytes_max: u64) -> io::Result<Mani
     }
 
     if id.is_none() {
-        // A tool that rewrites an archive in the oldest form, without a link, may keep fields that it does not know. They
-        // describe the original.
+        // Without an id the manifest is in the oldest format. A tool that rewrites an archive in that format may copy
+        // the fields that it does not know. Those describe the original archive, so they are dropped.
         fields.label = None;
         fields.label_hash = String::new();
         fields.versions = None;
@@ -420,7 +434,7 @@ pub(super) fn parse(manifest: impl Read, line_bytes_max: u64) -> io::Result<Mani
     })
 }
 
-/// Reads a manifest that has a label, from the start of its link.
+/// Parses only the end of a manifest, its [`Link`] and its [`Label`]. `text` must begin at the link's first field.
 pub(super) fn parse_link(text: impl Read, line_bytes_max: u64) -> io::Result<Link> {
     Fields::read(b"{".chain(text), line_bytes_max)?.into_link()
 }

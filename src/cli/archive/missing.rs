@@ -1,7 +1,8 @@
 //! Finds the claimed objects that the object store lacks, or has with another length.
 //!
-//! Such an object is *missing* only if it was once stored: the relay saw it when it was claimed, or an earlier archive
-//! holds it. Any other may never have been uploaded, and no client must be able to fail a backup that way.
+//! A *claim* is a workspace's record that the relay must keep an object. An absent object counts as *missing* only if
+//! it was once stored: the relay saw it when it was claimed, or an earlier archive holds it. Any other may never have
+//! been uploaded, and a client must not be able to make backups fail by claiming objects without uploading them.
 
 use super::Location;
 use super::database::Origin;
@@ -62,7 +63,7 @@ impl Absent {
             let held = absent.unproven.extract_if(.., |claim| holds(&archive, claim));
             absent.missing.extend(held);
 
-            // An archive that missed nothing lists every claimed object that an older one holds.
+            // Older archives need not be read: one that lacked no objects lists every claimed object that they hold.
             if archive.label.is_some_and(|label| label.missing_objects == 0) {
                 break;
             }
@@ -80,18 +81,20 @@ impl Absent {
         claims.any(|claim| holds(archive, claim))
     }
 
-    /// Whether an archive that cannot be read has to be kept, in case it holds one of the objects. A claim without an
-    /// upload is no reason, or a client could stop the deletion of old chains.
+    /// Whether any absent object may really have been lost, so that an unreadable archive has to be kept in case it
+    /// holds a copy. Claims whose objects are not known to have been uploaded count only if they are `doubtful`.
+    /// Otherwise a client could stop the deletion of old chains by claiming an object without uploading it.
     pub(super) fn any_may_be_lost(&self) -> bool {
         !self.missing.is_empty() || self.doubtful().next().is_some()
     }
 
-    /// The claims of an earlier release or another relay, which may be of lost objects or of no upload.
+    /// The unproven claims that do not record whether their object was stored, because an earlier release or another
+    /// relay implementation took them. Their objects may have been lost, or never uploaded.
     fn doubtful(&self) -> impl Iterator<Item = &Claim> {
         self.unproven.iter().filter(|claim| claim.was_stored.is_none())
     }
 
-    /// Names the objects of which it is unknown whether they are lost.
+    /// Prints a warning that lists the absent objects which may either have been lost or never have been uploaded.
     pub(super) fn warn_of_doubtful(&self, config: &Config) {
         let doubtful = Vec::from_iter(self.doubtful());
         if !doubtful.is_empty() {
@@ -117,8 +120,8 @@ impl Absent {
 
 /// Whether restoring the archive would bring back the object of this claim.
 fn holds(archive: &Previous, claim: &Claim) -> bool {
-    // If the object was absent when it was claimed, an archive from before then can only have an upload that the collector
-    // has since deleted.
+    // If the object was absent when it was claimed, a copy in an archive from before the claim does not count. It can
+    // only be an earlier upload that the garbage collector had already deleted.
     let time_ms = archive.label.as_ref().and_then(|label| label.time_ms);
     if claim.was_stored == Some(false) && time_ms.unwrap_or(0) < claim.claimed_ms {
         return false;
@@ -156,7 +159,8 @@ fn claims_without_objects(
         return Ok(unseen.into_values().collect());
     }
 
-    // Only a claim that has not changed meanwhile was there when the listing lacked its object.
+    // A running relay may have changed claims during the listing. So read them again after a pause, and report only
+    // those that are unchanged.
     std::thread::sleep(SETTLE);
     let mut absent = Vec::new();
     origin.claims(workspace, |claim| {
@@ -167,7 +171,7 @@ fn claims_without_objects(
     Ok(absent)
 }
 
-/// The names, each after a line break.
+/// The names of the claimed objects, each after a line break. Those beyond [`NAMED_MAX`] are only counted.
 fn lines(claims: &[&Claim]) -> String {
     let named = claims.iter().take(NAMED_MAX);
     let mut text = String::from_iter(named.map(|claim| format!("\n{}", claim.name)));

@@ -17,7 +17,8 @@ const BLOCK_BYTES: u64 = 4096;
 pub(super) struct Added {
     /// Each object's length, by a hash of its name. That keeps millions of objects within tens of MiB.
     lengths: HashMap<[u8; 16], u64>,
-    /// The size of the largest object that the store already has. It exists twice while it is overwritten.
+    /// The size of the largest imported object that the store already has. It needs this much extra space, because the
+    /// old and the new copy both exist while it is overwritten.
     overwritten_bytes_max: u64,
 }
 
@@ -54,8 +55,8 @@ impl Added {
         added.sum::<u64>() + self.overwritten_bytes_max
     }
 
-    /// Deletes the objects that were written, and the folders that this leaves empty. The write of `last` may have
-    /// created only its folder.
+    /// Deletes the objects that a failed import has written, and the folders that this leaves empty. `last` is the
+    /// object whose write began last. Its folder is removed too, since the write may have created nothing else.
     pub(super) fn remove(&self, config: &Config, objects: &BlobStore, last: &ObjectName) -> io::Result<()> {
         let parent = |name: &ObjectName| {
             name.as_str()

@@ -18,7 +18,8 @@ use drover_storage::blob::Object;
 use std::collections::HashSet;
 use std::io;
 
-/// What an export is a backup of.
+/// What is being exported: a whole store or one workspace, and the facts by which its own earlier archives are
+/// recognised.
 pub(super) struct Subject {
     pub(super) workspace: Option<RealmId>,
     pub(super) database_only: bool,
@@ -32,18 +33,21 @@ pub(super) struct Subject {
 }
 
 impl Subject {
-    /// Whether the archive with this label is a backup of the subject. An archive of an earlier release names no owner, and
-    /// counts as the subject's unless the store has always had an identity.
+    /// Whether the archive with this label is a backup of the store or workspace that is being exported. An archive of
+    /// an earlier release names no owner. It is accepted unless the store has had an identity since its creation, in
+    /// which case all its archives name one.
     pub(super) fn owns(&self, label: &Label) -> bool {
         match (&label.owner, &self.identity) {
             (Some(owner), Some(identity)) => *owner == identity.id,
-            // The export will report that the workspace is missing.
+            // A workspace without an identity does not exist. Accept the archive, so that the export goes on to report
+            // that instead.
             (Some(_), None) => self.workspace.is_some(),
             (None, identity) => !identity.as_ref().is_some_and(|it| it.is_original),
         }
     }
 
-    /// The refusal of another's backups in `place`. `restore` are the arguments with which an import reads them.
+    /// The error for an export to `place`, which holds the backups of a different store or workspace. It suggests
+    /// restoring them, and `restore` is the arguments of `drover import` that would read them.
     pub(super) fn refuse_foreign(&self, place: &Location, restore: &str) -> Failure {
         let (what, how) = match self.workspace.as_ref().map(name) {
             Some(name) => (
@@ -59,7 +63,9 @@ impl Subject {
         ))
     }
 
-    /// If `previous` is another kind of backup than the subject's, says how it differs. `from` is where it was read.
+    /// Explains why this export cannot be an increment of `previous`, which was read from `from`: they do not cover the
+    /// same workspace or whole relay, or `--database-only` would drop the objects that `previous` has. `None` if they
+    /// match.
     pub(super) fn other_kind(&self, previous: &Previous, from: &Location) -> Option<String> {
         match &previous.workspace {
             held if held.as_deref() == self.workspace.as_ref().map(name) => {
@@ -77,7 +83,7 @@ impl Subject {
     }
 }
 
-/// What an archive follows.
+/// What an export knows of the previous archive in its chain, from which it works out what has changed.
 pub(super) struct Previous {
     /// The label of the archive that is followed, or `None` if the new archive is a full one.
     pub(super) label: Option<Label>,
@@ -91,7 +97,7 @@ pub(super) struct Previous {
 }
 
 impl Previous {
-    /// What a full archive follows.
+    /// The starting point of a full archive: no previous archive, and an empty state, so that everything counts as new.
     pub(super) fn none() -> Self {
         let key = crate::base::random();
         Self {
@@ -142,7 +148,7 @@ impl Previous {
         Ok((previous, chain))
     }
 
-    /// The keyed hash by which a state lists an object.
+    /// The keyed hash of an object's name and length, which stands for the object in a [`State`].
     pub(super) fn hash(&self, name: &str, bytes: u64) -> [u8; 8] {
         let mut hash = Vec::new();
         self.state.note_object(name, bytes, &mut hash);
@@ -154,7 +160,7 @@ impl Previous {
         self.hash(object.name.as_str(), object.modified_ms.unwrap_or(0))
     }
 
-    /// Whether the chain's newest point has an object of this name and length.
+    /// Whether the store had an object of this name and length when the previous archive was written.
     pub(super) fn lists(&self, name: &str, bytes: u64) -> bool {
         !self.state.note_object(name, bytes, &mut Vec::new())
     }
@@ -166,7 +172,8 @@ impl Previous {
     }
 }
 
-/// Computes the state after an archive of an earlier release, which does not store one. Also sets the label's owner.
+/// Computes the encoded [`State`] of an archive of an earlier release, which does not store one, by reading all its
+/// members. Also sets the label's owner, if the archive holds the store's identity record.
 fn derive_state(content: &mut dyn super::encryption::Seekable, label: &mut Label) -> io::Result<Vec<u8>> {
     let empty = State::empty(blake3::hash(label.id.as_bytes()).into());
     let mut tracker = Tracker::new(&empty, ledger_prefixes);
@@ -231,7 +238,7 @@ fn check_ancestors(
             }
             Err(problem) if problem.cause == Cause::Damaged => return Err(broken(problem)),
             Err(problem) if problem.cause == Cause::Unavailable => return Err(problem.into()),
-            // The operator may keep that archive elsewhere.
+            // This is only a warning, because the operator may keep that archive elsewhere.
             Err(Unreadable { message, .. }) => {
                 complain(format_args!(
                     "warning: {message}. A restore of this increment needs it"

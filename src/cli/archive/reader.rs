@@ -13,11 +13,14 @@ use tar::{EntryType, Header, PaxExtensions};
 
 pub(super) const BLOCK_BYTES: u64 = 512;
 pub(super) const GZIP: &[u8] = &[0x1f, 0x8b];
-/// The key files are held in memory. This is enough for the certificates of tens of thousands of hosts.
+/// The limit on the total size of an archive's key files, which are held in memory. It is enough for the certificates
+/// of tens of thousands of hosts.
 const KEYS_BYTES_MAX: u64 = 256 << 20;
-/// Longest extended header, and the manifest's allowance per member.
+/// The longest extended tar header, which carries a long member name. A manifest may also take this many bytes for each
+/// member that it lists.
 const NAME_BYTES_MAX: u64 = 4096;
-/// The bytes that a manifest may have for the state, beyond its allowance for the members.
+/// How many bytes a manifest may take beyond its list of members. They are for the state, the summary of the store
+/// against which the next increment is computed.
 const STATE_BYTES_MAX: u64 = 1 << 30;
 
 /// A member other than the manifest.
@@ -40,7 +43,8 @@ pub(super) struct Summary {
 
 fn read_manifest(input: &mut dyn Read, bytes: u64, members: u64) -> io::Result<Manifest> {
     let limit = match members {
-        // Only the PostgreSQL relay puts its manifest first.
+        // Only the backups of wealdrelay, the PostgreSQL relay, have their manifest first. Such a manifest is read so
+        // that the error can say what the file is.
         0 => 64 << 20,
         members => (members + 256) * NAME_BYTES_MAX,
     };
@@ -76,7 +80,8 @@ impl Summary {
     }
 }
 
-/// As [`read`], for any input of about `bytes`. What the manifest says is not in the summary.
+/// Like [`read`], but for any reader. `bytes` is its approximate length, for the progress bar. The manifest is returned
+/// separately, so the summary's `relay_version` and `link` are empty.
 pub(super) fn read_from(
     input: impl Read,
     bytes: Option<u64>,

@@ -39,7 +39,8 @@ enum OldContents {
     Unreadable(io::Error),
 }
 
-/// What a store holds besides its identity.
+/// Counts what a store holds. The record of its identity is not counted, so that a store with nothing else is regarded
+/// as empty.
 fn held(store: &dyn Store) -> io::Result<Contents> {
     let mut held = contents(store)?;
     if Identity::read(store, None).is_ok_and(|identity| identity.is_some()) {
@@ -98,7 +99,7 @@ fn replace_embedded(
         Err(refusal) => refusal,
         Ok(()) => match Embedded::replace(&folder, |store| fill(store)) {
             Ok(()) => return Ok(()),
-            // Another process has opened the store meanwhile, so nothing in the folder may be removed.
+            // Another process has opened the store meanwhile, so return without the cleanup below.
             Err(error @ OpenError::Locked(_)) => return Err(store_failure(error)),
             Err(error) => store_failure(error),
         },
@@ -131,7 +132,8 @@ fn database_failure(what: impl std::fmt::Display) -> Failure {
     Failure::unavailable(format!("the database: {what}"))
 }
 
-/// A keyspace has to be emptied first, so what it holds is saved in an archive and loaded again after a failure.
+/// Replaces the contents of a ScyllaDB keyspace with what `fill` writes. The keyspace has to be emptied first, so its
+/// contents are saved in an archive beforehand, and loaded again if `fill` fails.
 fn replace_keyspace(
     config: &Config,
     store: &Scylla,
@@ -150,7 +152,7 @@ fn replace_keyspace(
     let message = match put_back {
         Ok(()) => format!("{error}. The keyspace holds what it held before"),
         Err(again) => {
-            // The archive is now the only copy.
+            // Keep the temporary archive, which is now the only copy of the old contents.
             saved.disable_cleanup(true);
             format!(
                 "{error}. What it held could not be put back ({again}). To do that, run: drover import --replace {}",
@@ -161,8 +163,8 @@ fn replace_keyspace(
     Err(database_failure(message))
 }
 
-/// Saves what a keyspace holds. Returns `None` if that could not be put back: half an import, or damaged data that the
-/// operator has given up.
+/// Saves a keyspace's contents in a temporary archive. Returns `None` if there is nothing that could be put back: the
+/// keyspace holds an interrupted import, or it is damaged and `--discard-damaged` was given.
 fn save_unless_lost(
     config: &Config,
     store: &Scylla,

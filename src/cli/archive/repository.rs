@@ -1,8 +1,8 @@
 //! The folder or bucket in which `export --chain` keeps its chains. Archive 2 of chain 7 is `000007/0002.tar`, and each
 //! chain begins with a full archive, `0000.tar`. Other files are left alone.
 //!
-//! A name gives only an archive's order. Whose it is and what it follows is read from its [`Label`], so the repository
-//! needs no index that could be lost or be wrong.
+//! A file name gives only an archive's order. Which store wrote it and which archive it follows is read from its
+//! [`Label`], so the repository needs no index that could be lost or be wrong.
 //!
 //! | Module | Purpose |
 //! | --- | --- |
@@ -36,7 +36,7 @@ const INCREMENTS: u32 = 23;
 /// The default of `--keep`.
 const KEEP: u32 = 7;
 
-/// How long chains are, and how many.
+/// The options of `export --chain` that limit the increments in a chain and the number of chains that are kept.
 #[derive(Debug, clap::Args)]
 pub(super) struct Policy {
     /// With --chain: start a new chain after this many increments (23 by default)
@@ -115,7 +115,7 @@ pub(super) struct Repository<'a> {
     /// within it then has three parts, as an [`ObjectName`] does.
     bucket: Option<(BlobStore, &'a str)>,
     archives: BTreeMap<Number, Archive>,
-    /// The folder, which its one writer has locked.
+    /// The repository's folder, opened and locked so that only one export writes to it at a time.
     lock: Option<File>,
 }
 
@@ -170,7 +170,8 @@ fn list_bucket(bucket: &BlobStore, prefix: &str) -> io::Result<BTreeMap<Number, 
 }
 
 impl<'a> Repository<'a> {
-    /// Lists the archives. A folder must exist, since it may be a missing mount.
+    /// Opens the repository at `place`, and lists its archives. A missing folder is an error and is not created, since
+    /// it may be a volume that is not mounted.
     pub(super) fn open(access: &'a Access<'a>, place: &'a Location) -> Result<Self, Failure> {
         let bucket = match place {
             Location::Pipe => return Err(Failure::usage("a chain needs a folder or a bucket")),
@@ -273,14 +274,15 @@ impl<'a> Repository<'a> {
         Err(Unreadable::new(Cause::Damaged, &self.location(number), problem))
     }
 
-    /// Checks that a chain links up. It reads a few KiB of each archive.
+    /// Checks that a chain *links up*: it begins with a full archive, and each later archive follows the one before it.
+    /// Only the labels are read, a few KiB of each archive.
     fn check_links(&self, chain: u32) -> Result<(), Unreadable> {
         self.chain(chain)
             .into_iter()
             .try_for_each(|number| self.check_link(number))
     }
 
-    /// Checks an archive's link and all of its content.
+    /// Checks that an archive follows the one before it, and then reads all of it to verify its checksums.
     fn verify(&self, number: Number) -> Result<(), Unreadable> {
         self.check_link(number)?;
         self.access
@@ -296,7 +298,8 @@ enum Verdict<T> {
 }
 
 impl<T> Verdict<T> {
-    /// Fails if it is the bucket that has failed. That says nothing about the archive, and is no reason to give up a chain.
+    /// Classifies the result of a read. If the bucket itself was unavailable, this fails instead: an outage says
+    /// nothing about the archive, and is no reason to give up a chain.
     fn of(read: Result<T, Unreadable>) -> Result<Self, Failure> {
         match read {
             Ok(value) => Ok(Self::Usable(value)),

@@ -1,4 +1,5 @@
-//! Free space: the check before an import changes anything, and keeping archives out of the relay's reserve.
+//! Checks of free disk space. An import checks that its data fits before it changes anything, and archives are kept
+//! from using up the *reserve*: the free space below which the embedded store refuses writes.
 
 use crate::base::config::{Config, Storage};
 use crate::base::failure::Failure;
@@ -9,7 +10,8 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// What a command leaves free beyond the reserve, for what the relay writes meanwhile.
+/// How much disk space a command leaves free on top of the embedded store's reserve, so that a running relay can go on
+/// writing.
 const MARGIN_BYTES: u64 = 16 << 20;
 
 /// Writes to a file, but not so much that the embedded store on the same disk would refuse writes.
@@ -20,7 +22,8 @@ pub(super) struct ReserveKeepingWriter<'a> {
 }
 
 impl<'a> ReserveKeepingWriter<'a> {
-    /// A writer that keeps the reserve of the relay with these settings. Without any, it writes until the disk is full.
+    /// Creates a writer that leaves enough disk space free for the embedded store of the relay with the settings
+    /// `relay`. With `None`, it writes until the disk is full.
     pub(super) fn new(file: &'a File, relay: Option<&Config>) -> Self {
         let device = file.metadata().ok().map(|meta| meta.dev());
         let store = relay.filter(|config| config.is_embedded()).map(Config::store_dir);
@@ -55,8 +58,9 @@ impl Write for ReserveKeepingWriter<'_> {
     }
 }
 
-/// Checks free disk space. The old embedded store stays until the new one is complete. A database and a bucket do not
-/// report their free space.
+/// Fails unless the local disks have room for an import of this size. The old embedded store stays until the new one is
+/// complete, so its space does not count as free. A database and a bucket do not report their free space, and are not
+/// checked.
 pub(super) fn check_stores(config: &Config, store_bytes: u64, object_bytes: u64) -> Result<(), Failure> {
     let store = config.store_dir();
     let storage = config.storage();

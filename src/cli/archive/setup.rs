@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// The settings whose files the operator provides. [`Key::TlsCertDir`] names a folder of them.
+/// The settings that name files which the operator provides. [`Key::TlsCertDir`] names a folder of such files.
 const FILE_SETTINGS: [Key; 10] = [
     Key::TlsCertFile,
     Key::TlsKeyFile,
@@ -61,7 +61,7 @@ pub(super) struct Collected {
     pub(super) keys: Vec<KeyFile>,
     /// The paths of the files that the archive lacks.
     pub(super) files_left_out: Vec<String>,
-    /// The setting that states a key which the archive lacks.
+    /// The name of a setting whose value is a key that clients pin, if the archive lacks that key.
     pub(super) key_left_in: Option<String>,
     /// See [`Label::unread`](super::manifest::Label::unread).
     pub(super) unread: Vec<String>,
@@ -69,8 +69,8 @@ pub(super) struct Collected {
     pub(super) setup: Option<Vec<u8>>,
 }
 
-/// Collects what an archive of the whole relay can hold, and names what it cannot. Nothing here fails an export, since the
-/// messages must still be backed up.
+/// Collects the key files and settings for an archive of the whole relay, which holds them only if it is encrypted, and
+/// tells the operator what is left out. Nothing here fails an export, since the messages must still be backed up.
 pub(super) fn collect(config: &Config, is_encrypted: bool, database_only: bool) -> Collected {
     let (keys, files_left_out) = keys::collect(config, is_encrypted);
     let mut collected = Collected {
@@ -189,12 +189,15 @@ impl Setup {
         self.unread.push(key.name().into());
     }
 
-    /// Takes the setup out of the link of a verified archive. Names all that the archive lacks for a new machine.
+    /// Takes the saved settings and files out of `link`, which is from a verified archive's manifest. Also tells the
+    /// operator what a new machine would need that the archive lacks.
     pub(super) fn take(config: &Config, link: &mut Link) -> io::Result<Option<Self>> {
         let setup = link.setup()?.map(|bytes| serde_json::from_slice::<Self>(&bytes));
         let setup = setup.transpose()?;
 
-        // Another relay's file has no id. Only earlier releases wrote an id without a time.
+        // A file converted from another relay implementation has no archive id. An archive with an id but no time is
+        // from an earlier release, which did not list the key files that it left out, so they are derived from this
+        // machine's settings.
         let is_of_whole_relay = !link.label.id.is_empty() && link.workspace.is_none();
         if is_of_whole_relay && link.label.time_ms.is_none() {
             keys::warn_of(&keys::configured(config));
@@ -236,7 +239,7 @@ impl Setup {
 }
 
 fn read_at_most(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
-    // Opening a named pipe would block.
+    // Check the file's type first, because opening a named pipe would block.
     let meta = fs::metadata(path)?;
     if !meta.is_file() || meta.len() > bytes_max {
         return Err(io::Error::other("it is not a regular file, or too large"));
@@ -249,7 +252,7 @@ fn certificates_in(folder: &Path) -> io::Result<Vec<String>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder)? {
         let name = entry?.file_name().display().to_string();
-        // Kubernetes keeps the real files of a mounted secret in hidden folders.
+        // Skip hidden entries. Kubernetes keeps the real files of a mounted secret in hidden folders.
         if name.starts_with('.') {
             continue;
         }

@@ -23,14 +23,16 @@ use std::io;
 pub(super) struct Source {
     files: Vec<(Location, Content)>,
     key: BackupKey,
-    /// The state after the last increment; `None` for one file.
+    /// The last increment's encoded state, which lists what the store held at that time. Only what it lists is imported
+    /// from the chain. `None` if there is only one file.
     last_state: Option<Vec<u8>>,
-    /// For each object of an increment, the last file that holds it. It may have been stored again with other bytes.
+    /// For each object in an increment, the index in `files` of the last file that holds it. Only that copy is
+    /// imported, since the object may have been stored again with other bytes.
     newest: HashMap<[u8; 16], usize>,
 }
 
 enum Content {
-    /// One of our archives, or another relay's file.
+    /// An unencrypted Drover archive, or a file from another relay implementation.
     Plain(Box<Input>),
     /// An encrypted archive, which is decrypted each time that it is read.
     Encrypted(File),
@@ -109,8 +111,8 @@ fn manifest_in_chain(key: &BackupKey, file: &File, from: &Location) -> Result<Ma
 }
 
 impl Source {
-    /// Opens the files, and checks that several are a chain. If `is_gentle`, a conversion of another relay's file writes its
-    /// scratch files so that they do not delay a running relay.
+    /// Opens the files and, if there are several, checks that they form a chain. If `is_gentle`, converting a file from
+    /// another relay implementation paces its disk writes so as not to delay a running relay.
     pub(super) fn open(config: &Config, locations: Vec<Location>, is_gentle: bool) -> Result<Self, Failure> {
         let is_chain = locations.len() > 1;
         let mut files = Vec::new();
@@ -120,7 +122,8 @@ impl Source {
 
         for from in locations {
             let file = fetch(config, &from)?;
-            // A folder cannot be read, and may be another relay's data.
+            // A read error is ignored here: `file` may be a folder with the data of another relay implementation, which
+            // is converted below.
             let is_encrypted = is_encrypted(&mut &file).unwrap_or(false);
             if is_encrypted {
                 key.decrypt(&file)
@@ -159,12 +162,13 @@ impl Source {
         })
     }
 
-    /// The file whose moment is restored.
+    /// The last file of the chain. The import restores the relay as it was when this file was exported.
     pub(super) fn last(&self) -> &Location {
         self.files.last().map_or(&Location::Pipe, |(from, _)| from)
     }
 
-    /// What was taken and left out of another relay's file.
+    /// For a file from another relay implementation, the report of what the conversion took and left out. It is empty
+    /// for Drover's archives.
     pub(super) fn report(&self) -> String {
         let report = |(_, content): &(Location, Content)| match content {
             Content::Plain(input) => input.report(),
@@ -173,7 +177,8 @@ impl Source {
         self.files.iter().map(report).collect()
     }
 
-    /// Reads the files for the first time. Any failure is reported as the fault of a file.
+    /// Reads and checks all files, and passes each member to `visit`. Any error, even one from `visit`, is reported as
+    /// a fault of the file being read.
     pub(super) fn verify(
         &self,
         chunks: Chunks,
@@ -209,7 +214,8 @@ impl Source {
         }
     }
 
-    /// Visits the members of the last file's moment, and then the marks of the workspaces that were deleted during its export.
+    /// Visits the chunks and objects that make up the relay's data as of the last file. Then, for each workspace that
+    /// was deleted during that file's export, visits an extra chunk that marks it as being deleted.
     fn each(
         &self,
         label: &'static str,

@@ -13,11 +13,12 @@ use std::io::{self, ErrorKind, Seek as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-/// Why an export has written no archive, by whether deleting old chains could help.
+/// Why an export has written no archive. The variants tell whether deleting old chains could help.
 pub(super) enum ExportFailure {
     /// The disk of the archive's folder is full.
     DiskFull(Failure),
-    /// A write or a dependency has failed in another way. That is also how a bucket's quota and the relay's own disk fail.
+    /// A write, a store, a bucket or the relay has failed for a reason that may be a lack of space. An exceeded bucket
+    /// quota and a full disk at the relay both look like this.
     MayLackRoom(Failure),
     /// More room would not help, as with wrong arguments or settings.
     UnrelatedToRoom(Failure),
@@ -77,7 +78,8 @@ pub(super) enum IfExists {
     Refuse,
 }
 
-/// An archive that does not have its name yet.
+/// An archive that is being written to a hidden or temporary file. [`Self::publish`] verifies it and moves it to its
+/// destination.
 pub(super) struct Staged {
     pub(super) file: File,
     /// The file's hidden name, until it is renamed. What a killed export leaves there is overwritten by the next one.
@@ -111,7 +113,8 @@ impl Staged {
             .custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
         let file = options.open(&partial).map_err(unwritable)?;
 
-        // If the inodes differ, an export that held the lock until just now has made this file its archive.
+        // Give up if another export holds the lock. Also give up if the inodes differ: another export then held the
+        // lock until just now, and has renamed the opened file to be its finished archive.
         let inode = |meta: io::Result<fs::Metadata>| meta.ok().map(|meta| meta.ino());
         if matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock))
             || inode(file.metadata()) != inode(fs::metadata(&partial))
@@ -125,7 +128,8 @@ impl Staged {
         Ok(staged)
     }
 
-    /// Verifies the archive, gives it its name, and returns its length. `to` must be beside the location that it was made for.
+    /// Verifies the archive, renames or uploads it to `to`, and returns its length. `to` must be in the same folder as
+    /// the location that was passed to [`Self::new`].
     pub(super) fn publish(
         mut self,
         access: &Access<'_>,
@@ -159,8 +163,9 @@ impl Staged {
                     return Err(Failure::unavailable(format!("the upload to {to} failed: {error}")).into());
                 }
 
-                // A refused upload may have been the retry of our own, and a service may have ignored the condition. So
-                // only the label tells whose archive is there.
+                // The result of a create-only upload is not conclusive. A refusal may answer the retry of our own
+                // successful upload, and some services ignore the condition. So the label is read back to see whose
+                // archive is there.
                 if if_exists == IfExists::Refuse {
                     match access.label(to, None) {
                         Ok(found) if found == label => {}
@@ -195,7 +200,7 @@ impl Drop for Staged {
 
 fn rename(from: &Path, to: &Path, if_exists: IfExists) -> io::Result<()> {
     if if_exists == IfExists::Refuse {
-        // Not every file system has this flag.
+        // Not every file system supports `NOREPLACE`, so after an error fall back to a check and a plain rename.
         if rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE).is_ok() {
             return Ok(());
         }

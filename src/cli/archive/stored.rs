@@ -14,10 +14,12 @@ use std::collections::HashMap;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::rc::Rc;
 
-/// The limits of one request to a bucket. While an archive is read in order, each is twice as long as the last.
+/// The least and the most bytes that one range request fetches from a bucket. While an archive is read sequentially,
+/// each request is twice as long as the last.
 const REQUEST_BYTES_MIN: u64 = 512;
 const REQUEST_BYTES_MAX: u64 = 8 << 20;
-/// What was read in order is kept up to this size, since the end of an encrypted archive is read more than once.
+/// Consecutive ranges that were fetched from a bucket accumulate in memory until they reach this size, since the end of
+/// an encrypted archive is read more than once.
 const KEPT_BYTES: usize = 256 << 10;
 
 /// Why an archive cannot be read.
@@ -92,7 +94,7 @@ pub(super) struct Access<'a> {
     buckets: RefCell<HashMap<String, Rc<BlobStore>>>,
 }
 
-/// An archive, from its start and decrypted.
+/// An opened archive, whose `content` is decrypted and positioned at the start.
 pub(super) struct Opened<'a> {
     pub(super) content: &'a mut dyn Seekable,
     pub(super) is_encrypted: bool,
@@ -195,7 +197,8 @@ struct Remote<'a> {
     held_from: u64,
     /// The length of the last request.
     request_bytes: u64,
-    /// Gets the bucket's error, which the parsers above would turn into one of the content.
+    /// Where a failed request leaves its error. The decryption and tar layers would make that error look like damage to
+    /// the archive, so the caller checks this cell first.
     fault: &'a Cell<Option<io::Error>>,
 }
 

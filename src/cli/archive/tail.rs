@@ -9,9 +9,10 @@ use std::io::{self, Error, ErrorKind, Read as _, SeekFrom};
 /// The lengths of an archive's end that are tried, until one holds the manifest's last line. The first is enough for the end
 /// marker, padding and a label.
 const TAIL_BYTES: [u64; 3] = [2560, 32 << 10, 1 << 20];
-/// The steps in which the manifest's header is searched for.
+/// How many bytes are read at a time in the backward search for the manifest's tar header.
 const SEARCH_BYTES: u64 = 64 << 10;
-/// The longest line of a manifest whose members were not counted.
+/// The longest line that a manifest may have when it is read from the archive's end. The number of members, from which
+/// the limit is otherwise derived, is unknown then.
 const LINE_BYTES_MAX: u64 = 64 << 20;
 
 /// What the last bytes of an uncompressed archive show.
@@ -82,7 +83,8 @@ fn find_manifest(input: &mut dyn Seekable, end: Option<End>) -> io::Result<Manif
     };
     let missing = || Error::other(format!("{MANIFEST} is missing"));
 
-    // The text has no zero byte, so its tar header is the last block before the end that has one.
+    // JSON text has no zero byte, and a tar header always has one. So the manifest's header is the last block before
+    // `text_end` that contains a zero.
     let mut to = text_end;
     let header = loop {
         let from = to.saturating_sub(SEARCH_BYTES);
@@ -106,7 +108,7 @@ pub(super) fn manifest(input: &mut dyn Seekable) -> io::Result<Manifest> {
     found.map_err(name_truncation)
 }
 
-/// The manifest without its list of members.
+/// Reads the archive's [`Link`]. Where a label gives its position, the list of members is not read.
 pub(super) fn link(input: &mut dyn Seekable) -> io::Result<Link> {
     let found = end(input).and_then(|end| match end {
         Some(End {
@@ -122,7 +124,7 @@ pub(super) fn link(input: &mut dyn Seekable) -> io::Result<Link> {
     found.map_err(name_truncation)
 }
 
-/// The label. For an archive of an earlier release it is made from the manifest.
+/// Reads the archive's [`Label`]. An archive of an earlier release has none, so one is derived from its manifest.
 pub(super) fn label(input: &mut dyn Seekable) -> io::Result<Label> {
     let found = end(input).and_then(|end| match end {
         Some(End {

@@ -20,8 +20,11 @@ pub(super) fn refuse_the_backup_key(config: &Config, to: &Location) -> Result<()
     }
 }
 
-/// The label of the subject's own archive that lies at `to`, if one does. Fails if anything else lies there, unless the
-/// export `takes_over`. An increment may also replace another that `follows` the same archive.
+/// Checks what an export to `to` would overwrite. Returns the label if it is an earlier archive of the same store or
+/// workspace. Fails if anything else is there, unless `takes_over` is set.
+///
+/// `follows` is the archive that a new increment follows. The increment may also replace another increment of that
+/// archive.
 pub(super) fn replaced_archive(
     access: &Access<'_>,
     subject: &Subject,
@@ -31,7 +34,7 @@ pub(super) fn replaced_archive(
 ) -> Result<Option<Label>, Failure> {
     refuse_the_backup_key(access.config, to)?;
 
-    // A script may have made an empty file with `mktemp`.
+    // An empty file may be overwritten, since a script may have created it with `mktemp`.
     let has_content = match to {
         Location::Pipe => false,
         Location::File(path) => path.metadata().is_ok_and(|meta| meta.is_file() && meta.len() > 0),
@@ -59,7 +62,7 @@ pub(super) fn replaced_archive(
         Ok(_) => Err(refuse_another(access, subject, to)),
         Err(problem) => match problem.cause {
             Cause::Missing => Ok(None),
-            // Credentials for backups often allow nothing but writing.
+            // Credentials for backups often allow nothing but writing, so a failed read only causes a warning.
             Cause::Unavailable | Cause::Cold => {
                 complain(format_args!(
                     "warning: cannot check what this export replaces: {}",
@@ -76,7 +79,9 @@ pub(super) fn replaced_archive(
     }
 }
 
-/// The refusal to replace an archive that is not the subject's. Only one of the same kind can mean that data was lost.
+/// The error for an export that would overwrite the archive of a different store or workspace. It suggests a restore
+/// only if both are whole relays, or workspaces of the same name, since only then may the archive hold data that this
+/// relay has lost.
 fn refuse_another(access: &Access<'_>, subject: &Subject, to: &Location) -> Failure {
     let held = match access.read(to, None, |archive| tail::link(archive.content)) {
         Ok(link) => link.workspace,

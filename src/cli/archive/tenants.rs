@@ -19,9 +19,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::FileExt as _;
 
-/// An extent ends with the item that takes it past this size.
+/// An [`Extent`] stops growing once it has reached this size, so it exceeds the size by one item at most.
 const EXTENT_BYTES: u32 = 128 << 10;
-/// The largest number of queues by which a namespace is identified. It covers all members that a namespace may have.
+/// The most queues that `Sorter::origin` lists to identify a Skald namespace. That is enough for all members that a
+/// namespace may have.
 const QUEUES_MAX: usize = 4200;
 
 /// Consecutive items in the scratch file.
@@ -37,9 +38,10 @@ struct Found {
     records: Vec<Extent>,
     names: Vec<Extent>,
     streams: Vec<Stream>,
-    /// A workspace's salt.
+    /// Where the record with a workspace's salt is. The salt identifies the workspace when an import is resumed.
     salt: Option<Extent>,
-    /// Whether the archive has the record or the name which says that the tenant exists.
+    /// Whether the archive has the namespace's header record or the realm's directory entry, which shows that the
+    /// tenant exists.
     exists: bool,
     /// Whether the tenant was being added or deleted when the archive was written.
     is_partial: bool,
@@ -49,7 +51,7 @@ struct Found {
 pub(super) struct Items {
     pub(super) realm: RealmId,
     pub(super) names: Vec<Extent>,
-    /// All of the tenant's extents, beginning with those of its names.
+    /// All of the tenant's extents, beginning with those of its directory entries (`names`).
     pub(super) all: Vec<Extent>,
 }
 
@@ -69,13 +71,13 @@ struct StreamExtent {
 pub(super) struct Sorter<'a> {
     file: BufWriter<Paced<'a>>,
     bytes: u64,
-    /// The only workspaces that are wanted, if there are any.
+    /// The workspaces that `--replace-workspace` selects. If it is empty, all tenants are imported.
     wanted: BTreeSet<RealmId>,
     realms: BTreeMap<RealmId, Found>,
     streams: Vec<StreamExtent>,
     unfinished_inboxes: BTreeSet<Stream>,
     first_seq: u64,
-    /// The highest blob id that the source has given out.
+    /// The highest TrueSeal blob id that the exported relay has assigned.
     inbox_floor: Option<u64>,
     /// The hash of all items, which identifies the source.
     hash: blake3::Hasher,
@@ -139,7 +141,8 @@ impl<'a> Sorter<'a> {
         Ok(())
     }
 
-    /// The tenant that a partition belongs to, if it is wanted.
+    /// The entry of the workspace or namespace that owns `partition`, created if necessary. `None` if that is not to be
+    /// imported. Also notes whether the partition is the federation hub's.
     fn found(&mut self, partition: &str) -> Option<&mut Found> {
         self.has_hub |= partition.starts_with(drover_storage::cluster::HUB_REALM);
         let realm = partition_named(partition).map_or_else(|| RealmId(partition.into()), |it| it.realm);
@@ -148,7 +151,8 @@ impl<'a> Sorter<'a> {
         is_wanted.then(|| self.realms.entry(realm).or_default())
     }
 
-    /// Notes where an item will lie. Returns whether it is needed.
+    /// Records that `item` will be at `extent` in the scratch file. Returns `false` if the item need not be written
+    /// there.
     fn sort(&mut self, item: Item<'_>, extent: Extent) -> bool {
         match item {
             Item::FirstSeq(seq) => self.first_seq = seq,
@@ -227,7 +231,8 @@ impl<'a> Sorter<'a> {
         false
     }
 
-    /// Ends the sorting. The methods below may be used from now on.
+    /// Ends the sorting and flushes the scratch file. It must be called before the tenants are listed or their extents
+    /// are read.
     pub(super) fn finish(&mut self) -> io::Result<()> {
         self.streams
             .sort_unstable_by_key(|it| (it.stream, it.extent.offset));
@@ -299,7 +304,7 @@ impl<'a> Sorter<'a> {
         }))
     }
 
-    /// Appends an extent to `out`, as a frame.
+    /// Reads an extent from the scratch file, and appends it to `out` as one frame of a step's data.
     pub(super) fn read(&self, extent: Extent, out: &mut Vec<u8>) -> io::Result<()> {
         let mut chunk = vec![0; extent.bytes as usize];
         self.file
@@ -309,7 +314,8 @@ impl<'a> Sorter<'a> {
         frames::write(out, &chunk)
     }
 
-    /// The frame by which a relay can tell that a workspace or namespace came from this source.
+    /// Returns the data by which a relay recognises a tenant that an interrupted import of this source has already
+    /// added: a workspace's salt, or the keys of a namespace's queues.
     pub(super) fn origin(&self, realm: &RealmId) -> io::Result<Vec<u8>> {
         let mut out = Vec::new();
         match (self.realms.get(realm), Tenant::of(realm)) {
@@ -323,12 +329,14 @@ impl<'a> Sorter<'a> {
         Ok(out)
     }
 
-    /// The frame that each tenant begins with.
+    /// The frame that begins each tenant's data. It carries the exported store's first sequence number.
     pub(super) fn preamble(&self) -> Vec<u8> {
         frames::of([Item::FirstSeq(self.first_seq)])
     }
 
-    /// The realm and the frame that raise the floor of the inboxes, if the source has one.
+    /// The realm and the data of the step that raises the floor of the TrueSeal inboxes, above which new blob ids are
+    /// assigned, to the source's highest id. `None` if the source has no such id, or if only chosen workspaces are
+    /// imported.
     pub(super) fn floor(&self) -> Option<(RealmId, Vec<u8>)> {
         // An import of chosen workspaces takes no inboxes.
         if !self.wanted.is_empty() {

@@ -99,7 +99,8 @@ pub(super) fn object_key(name: &str, bytes: u64) -> [u8; 16] {
 
 /// The objects that a bucket already has, which an import does not upload again.
 ///
-/// It stays empty for a folder. Writing there is cheap, and mends an object that the disk has damaged.
+/// The set stays empty if the object store is a local folder. Writing there is cheap, and repairs an object that the
+/// disk has damaged.
 #[derive(Default)]
 pub(super) struct Held(HashSet<[u8; 16]>);
 

@@ -1,5 +1,6 @@
-//! The relay beside `import --add`. The command sends it steps and watches whether it has clients. While it does, the command
-//! writes its own files slowly, so that they do not hold up the relay's syncs.
+//! How `import --add` talks to a relay that is running on this machine. The command sends it the import's steps, and
+//! watches whether it has clients. While it does, the command writes its own files slowly, so that they do not hold up
+//! the relay's disk syncs.
 
 use crate::base::config::Config;
 use crate::base::failure::Failure;
@@ -22,9 +23,11 @@ const PATIENCE: Duration = Duration::from_secs(3600);
 const IDLE_FOR: Duration = Duration::from_millis(100);
 /// How long a busy relay counts as busy before it is asked again.
 const BUSY_FOR: Duration = Duration::from_secs(1);
-/// What a file writes with one sync beside an idle relay. The first client that returns may have to wait for it.
+/// How many bytes the command writes between two syncs while the relay has no clients. The first client that returns
+/// may have to wait for one such sync.
 const IDLE_SYNCED_BYTES: usize = 8 << 20;
-/// Beside a busy relay, a file has the disk for a third of the time at most.
+/// While the relay has clients, the command pauses twice as long as each write took, so it uses the disk for a third of
+/// the time at most.
 const BUSY_PACE: Pace = Pace::pausing(2);
 
 /// What the command knows of the relay on this machine.
@@ -37,7 +40,7 @@ enum Relay {
     Unknown,
 }
 
-/// The command's view of the relay.
+/// Sends an import's steps to the running relay, and keeps track of whether that relay has clients.
 pub(super) struct Watch<'a> {
     config: &'a Config,
     /// The relay's last answer, and when it came.
@@ -56,7 +59,8 @@ impl<'a> Watch<'a> {
 
         let is_running = refuse_beside_a_relay(config).is_err();
         let mut relay = if is_running { watch.ask() } else { Relay::Absent };
-        // Clients that connect for a moment show only between two questions.
+        // Ask a second time, because the relay can report clients that connect only briefly just for the time between
+        // two requests.
         if relay == Relay::Idle {
             std::thread::sleep(IDLE_FOR);
             relay = watch.ask();
@@ -119,7 +123,8 @@ impl<'a> Watch<'a> {
         matches!(self.relay(), Relay::Busy | Relay::Unknown)
     }
 
-    /// Takes a file that is open for writing, and lies in this folder.
+    /// Wraps `file`, which is open for writing and lies in `folder`, so that writes to it slow down while the relay has
+    /// clients.
     pub(super) fn file(&'a self, file: File, folder: PathBuf) -> Paced<'a> {
         Paced {
             watch: self,
@@ -133,7 +138,8 @@ impl<'a> Watch<'a> {
 pub(super) struct Paced<'a> {
     watch: &'a Watch<'a>,
     file: PacedFile,
-    /// The file's folder, if that is within the data folder, where the store's reserve must be left alone.
+    /// The file's folder, if that is within the data folder. Each write then first checks that it leaves the disk space
+    /// which the store keeps free.
     shares_disk: Option<PathBuf>,
 }
 
@@ -142,7 +148,8 @@ impl Paced<'_> {
         &self.file.file
     }
 
-    /// Frees the file's blocks, if doing that at once would delay the relay.
+    /// Gives up the file's contents. If the relay has clients, the disk blocks are freed gradually, because freeing
+    /// them all at once would delay it.
     pub(super) fn discard(&self) {
         if let Ok(file) = self.file().try_clone() {
             drop(Scratch::of(file, self.watch.is_busy()));

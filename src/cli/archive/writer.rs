@@ -49,7 +49,8 @@ impl<W: Write> Writer<W> {
         Ok(())
     }
 
-    /// Adds the manifest. Without a draft it has no link and no label.
+    /// Ends the archive with its manifest. Without a `draft` the manifest only lists the members, and has no label or
+    /// other metadata.
     pub(super) fn finish(mut self, draft: Option<Draft>) -> io::Result<()> {
         let (bytes, manifest) = self.entries.into_manifest(draft)?;
         self.tar.append_data(&mut header(bytes), MANIFEST, manifest)?;

@@ -1,4 +1,5 @@
-//! Sends the steps of the tenants to the running relay, several in a request, or runs them here.
+//! Adds tenants in *steps*: small commands that check a tenant, carry a piece of its data, or complete it. The steps
+//! are sent to the running relay, several in a request. If no relay is running, this process runs them.
 
 use super::scratch_failure;
 use crate::base::config::Config;
@@ -21,7 +22,7 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 
-/// The largest number of steps in one request, besides a note.
+/// The most steps in one request, not counting the progress note that `Sender::send` may append.
 const REQUEST_STEPS: usize = 128;
 
 /// Queues the steps that check and add tenants, and collects their problems.
@@ -33,7 +34,8 @@ pub(super) struct Sender<'a> {
     pub(super) sorter: &'a Sorter<'a>,
     /// Whether the workspaces replace those of the same names.
     pub(super) replace: bool,
-    /// The realm of the [run](runs), in which the store notes how far this import has come.
+    /// The realm id under which the store records this import's progress through the TrueSeal inboxes. Such a record is
+    /// called a [run](runs).
     pub(super) run: RealmId,
     /// Whether an earlier command has begun the same import.
     pub(super) is_repeated: bool,
@@ -43,7 +45,7 @@ pub(super) struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// Asks what would keep each tenant from being added. Nothing is written.
+    /// Asks the relay whether each tenant could be added, and returns the problems. Nothing is written.
     pub(super) fn check(&mut self) -> Result<Vec<(RealmId, Problem)>, Failure> {
         for items in self.sorter.tenants() {
             let origin = match (self.is_repeated, Tenant::of(&items.realm)) {
@@ -52,7 +54,8 @@ impl Sender<'_> {
                 (true, _) => self.sorter.origin(&items.realm).map_err(scratch_failure)?,
             };
 
-            // A tenant with many names is checked in several steps, each of which begins with the origin.
+            // A tenant with many directory entries is checked in several steps. Each step repeats `origin`, the data by
+            // which the relay recognises a tenant that an interrupted import of this file has already added.
             let mut data = origin.clone();
             for extent in &items.names {
                 if data.len() >= STEP_BYTES / 4 {
@@ -75,7 +78,9 @@ impl Sender<'_> {
         tenants: impl Iterator<Item = Items>,
         total_bytes: u64,
     ) -> Result<(), Failure> {
-        // If the source has inboxes, the run is begun and their floor is raised first.
+        // If the source has TrueSeal inboxes, two things precede the tenants. The record of this import's progress is
+        // started, afresh unless the import is being resumed. Then the inboxes' floor, above which new blob ids are
+        // assigned, is raised to the source's highest id so that no id is used twice.
         if let Some((realm, data)) = self.sorter.floor() {
             if !self.is_repeated {
                 self.note(Note::End)?;
@@ -110,16 +115,18 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// Has the store forget the run, which is complete. A note that stays does no harm.
+    /// Deletes the store's record of this import's progress, once the import is complete. An error is ignored, because
+    /// a leftover record does no harm.
     pub(super) fn finish(&mut self) {
         if self.sorter.floor().is_some() {
             let _ = self.note(Note::End);
         }
     }
 
-    /// Hands a tenant's data over, and queues the step that adds it.
+    /// Transfers a tenant's data to the relay, and queues the final step that adds the tenant.
     fn tenant(&mut self, items: &Items, id: u64, show: &mut dyn FnMut(u32)) -> Result<(), Failure> {
-        // Each step is parsed and synced at once, and a running relay's clients would wait for a large one.
+        // The relay parses and syncs a step's data in one go, which makes its clients wait. So the data is sent in
+        // pieces of at most this size.
         const PART_BYTES: usize = Scratch::SYNCED_BYTES;
         let step = |action, offset, data: Vec<u8>| Step {
             id,
@@ -132,7 +139,9 @@ impl Sender<'_> {
             data.extend(frames::of([runs::item(&self.run)]));
         }
 
-        // An empty step has the owner create the tenant's file. If that appears here, the data need not travel in requests.
+        // An empty `Receive` step makes the node that owns the tenant create the file in which it collects the tenant's
+        // data. If that file shows up in this machine's data folder, the data is appended to it directly instead of
+        // being sent in requests.
         let path = part_file(&self.config.data_dir(), id);
         let mut file = None;
         if items.bytes() > PART_BYTES as u64 {
@@ -197,7 +206,7 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// Runs the queued steps to their end.
+    /// Sends the queued steps, or runs them in this process, and waits until each has succeeded or failed.
     fn send(&mut self) -> Result<(), Failure> {
         let added = self.steps.iter().rev().filter(|step| step.action == Action::Add);
         let last_inbox = added
@@ -209,8 +218,8 @@ impl Sender<'_> {
 
         while !self.steps.is_empty() {
             let mut steps = std::mem::take(&mut self.steps);
-            // The note of the last added inbox goes in the same request, so that it is stored even if this command is
-            // interrupted.
+            // The progress note that names the last added inbox goes in the same request as the step that adds it, so
+            // that the note is stored even if this command is interrupted.
             if self.problems.is_empty()
                 && let Some(inbox) = last_inbox
             {
@@ -232,9 +241,11 @@ impl Sender<'_> {
     fn take(&mut self, step: Step, ended: Ended) {
         let problem = match ended {
             Some(Ok(())) => return,
-            // The note has followed a step that has not succeeded, or the relay is of an earlier release.
+            // A refused progress note is ignored. The relay refuses one if the step before it has not succeeded, and a
+            // relay of an earlier release refuses all of them.
             Some(Err(Problem::Refused(_))) if step.is_note() => return,
-            // The relay was still adding the tenant for the interrupted command when this one checked.
+            // The interrupted command's step for this tenant was still running when this command checked, and has
+            // finished since. The tenant is there, so this counts as success.
             Some(Err(Problem::Added)) if self.is_repeated && step.action != Action::Check => return,
             Some(Err(Problem::Added)) if !self.is_repeated => Problem::Exists,
             Some(Err(problem)) => problem,

@@ -26,7 +26,8 @@ pub(super) fn to_repository(
     let Written { bytes, findings, .. } = write_making_room(&export, &mut repository, &next, keep, out)?;
     repository.add(&next, bytes)?;
 
-    // The warning about changed objects points to the chain before this one, so that must outlive this export.
+    // The warning about changed objects may refer the operator to the previous chain for their earlier bytes, so this
+    // export must not delete that chain.
     let keep = if findings.has_changed_objects {
         keep.max(2)
     } else {
@@ -34,7 +35,8 @@ pub(super) fn to_repository(
     };
     let pruned = repository.prune(&next, keep, &findings.absent, out);
 
-    // An increment of a damaged chain is no backup. After any other error of pruning, the backup still counts.
+    // An increment cannot be restored if its chain is damaged, so it is then not recorded as a backup. After any other
+    // error of pruning, it still is.
     if !matches!(pruned, Err(PruneError::DamagedChain(_))) {
         let supersedes_others = true;
         export.conclude(&findings.absent, supersedes_others)?;

@@ -21,9 +21,11 @@ pub(in crate::cli::archive) struct Next {
     pub(in crate::cli::archive) number: Number,
     /// See [`Label::first_chain`](crate::cli::archive::manifest::Label::first_chain).
     pub(in crate::cli::archive) first_chain: u32,
-    /// The stores that may still take their backups back, for the archive's label.
+    /// The stores whose backups a restored copy has recently continued, and which may still reclaim them. They are
+    /// recorded in the archive's label.
     pub(in crate::cli::archive) predecessors: Vec<Predecessor>,
-    /// Whether the archive is a restored copy's first in this repository.
+    /// Whether a restored copy of the relay is writing to its original's repository for the first time. It then starts
+    /// a new chain, and does not prune old ones afterwards.
     pub(super) is_first_of_copy: bool,
 }
 
@@ -49,8 +51,8 @@ impl Repository<'_> {
         Ok(())
     }
 
-    /// The newest archive that can be read. The search ends at a chain whose key is missing: with a failure, or with `None`
-    /// if the export `takes_over`.
+    /// Finds the newest archive that can be read. The search stops at a chain that is encrypted with a key which this
+    /// export lacks. That is a failure, unless `takes_over` is set, in which case the result is `None`.
     fn newest_readable(&self, takes_over: bool) -> Result<Option<(Number, Previous)>, Failure> {
         for (&number, archive) in self.archives.iter().rev() {
             let read = self
@@ -61,7 +63,8 @@ impl Repository<'_> {
                 Verdict::Unusable(problem) => problem,
             };
 
-            // If only an increment seems to need another key, it may be damaged. So the chain's first archive decides.
+            // An increment that seems to need another key may merely be damaged. So a chain counts as encrypted with
+            // another key only if its first archive does.
             if problem.cause == Cause::LacksKey && self.chain(number.chain)[0] == number {
                 if takes_over {
                     return Ok(None);
@@ -73,16 +76,19 @@ impl Repository<'_> {
         Ok(None)
     }
 
-    /// The next archive, and what it follows. A new chain begins if the newest is full or does not link up, or if another
-    /// relay wrote it. Refuses a repository that holds another kind of backup and, unless the export `takes_over`, another's
-    /// backups.
+    /// Chooses the number of the next archive, and returns it with the archive that it follows. A new chain begins if
+    /// the newest chain is full or broken, or if another relay wrote it.
+    ///
+    /// Fails if the repository holds another kind of backup, such as that of a single workspace. Also fails if it holds
+    /// a different store's backups, unless `takes_over` is set.
     pub(in crate::cli::archive) fn next(
         &self,
         subject: &Subject,
         policy: &Policy,
         takes_over: bool,
     ) -> Result<(Next, Previous), Failure> {
-        // The safe default begins a chain, and leaves all earlier ones alone. The steps below relax that as far as they can.
+        // Start from the safest choice: a new chain, with all earlier chains protected from deletion. The checks below
+        // may then allow deleting this store's own chains, and adding an increment to the newest.
         let last = self.archives.keys().next_back().copied();
         let new_chain = last.map_or(1, |last| last.chain + 1);
         let mut next = Next {
@@ -102,7 +108,7 @@ impl Repository<'_> {
             Ok((next, Previous::none()))
         };
 
-        // Are these this store's backups?
+        // Check that the existing archives are backups of this store or workspace.
         let Some((readable, previous)) = self.newest_readable(takes_over)? else {
             return leave_others(next, "no archive can be read, so it is unknown whose they are");
         };
@@ -119,7 +125,7 @@ impl Repository<'_> {
             return Err(subject.refuse_foreign(self.place, &format!("--chain {}", self.place)));
         }
 
-        // Did this store write them, or a copy or the original of it?
+        // A restored copy has its original's identity, so find out which of the two wrote the newest archive.
         let admission = copies::admit(subject, &label, self.place, takes_over)?;
         next.predecessors = admission.predecessors;
         match admission.relation {
@@ -132,7 +138,7 @@ impl Repository<'_> {
             return Ok((next, Previous::none()));
         }
 
-        // Can the newest chain take an increment?
+        // Write an increment if the newest chain can take one, and otherwise start a new chain.
         match self.newest_chain_state(last, readable, &previous, policy)? {
             ChainState::Open => {
                 next.number = Number {
@@ -149,7 +155,8 @@ impl Repository<'_> {
         }
     }
 
-    /// Whether an increment may follow `last`, the newest archive. `previous` was read from the archive `readable`.
+    /// Whether an increment may follow `last`, the newest archive. `readable` is the newest archive that could be read,
+    /// and `previous` is what was read from it.
     fn newest_chain_state(
         &self,
         last: Number,

@@ -1,21 +1,22 @@
-//! The restore points of a repository. Each archive is one: it restores with those before it in its chain.
+//! The restore points of a repository. Each archive is a restore point: together with the archives before it in its
+//! chain, it restores the relay as it was when that archive was exported.
 
 use super::{Number, Repository, Verdict};
 use crate::base::failure::Failure;
 use crate::cli::archive::Location;
 use jiff::Timestamp;
 
-/// A restore point. The order of the fields is that by which `--at` chooses.
+/// A restore point. `--at` sorts the points by the derived `Ord`, so the order of the fields matters.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Point {
     time_ms: u64,
-    /// Whether the archive follows the one before it. A copy of an archive under another's name has the original's time, and
-    /// must not hide the original.
+    /// Whether the archive follows the one before it in its chain. Of two points with the same time, `--at` prefers
+    /// such a one, so that a stray copy of an archive under another number does not hide the original.
     is_linked: bool,
     number: Number,
 }
 
-/// The newest point that can be restored, of those up to a requested one.
+/// The result of searching for the newest intact restore point that is not later than the requested one.
 enum LastGood {
     /// The requested point itself is intact.
     Requested,
@@ -36,7 +37,7 @@ pub(in crate::cli::archive) fn parse_time(text: &str) -> Result<u64, String> {
         })
 }
 
-/// A time as `--at` takes it.
+/// Formats Unix milliseconds as a timestamp that `--at` accepts.
 pub(in crate::cli::archive) fn show_time(ms: u64) -> String {
     let time = i64::try_from(ms)
         .ok()
@@ -45,7 +46,8 @@ pub(in crate::cli::archive) fn show_time(ms: u64) -> String {
 }
 
 impl Repository<'_> {
-    /// When an archive's export began. If it does not say, when it was written.
+    /// When an archive's export began, in Unix milliseconds. If its label does not say, the file's modification time is
+    /// used.
     pub(super) fn time_ms(&self, number: Number) -> u64 {
         let stated = self.label(number).ok().and_then(|label| label.time_ms);
         stated.or(self.archives[&number].modified_ms).unwrap_or(0)
@@ -86,7 +88,7 @@ impl Repository<'_> {
         archives
     }
 
-    /// The archives that restore a point, in order. Fails unless they link up.
+    /// The archives that are needed to restore `point`, in order. Fails unless each follows the one before it.
     pub(in crate::cli::archive) fn files(&self, point: Number) -> Result<Vec<Location>, Failure> {
         let mut files = Vec::new();
         for number in self.chain_until(point.chain, point) {
@@ -151,7 +153,7 @@ impl Repository<'_> {
             for number in self.chain_until(chain, point) {
                 match Verdict::of(self.verify(number)) {
                     Ok(Verdict::Usable(())) => good = Some(number),
-                    // The chain's later points need this archive too.
+                    // The chain's later restore points need this archive too, so none of them is usable.
                     Ok(Verdict::Unusable(_)) => break,
                     Err(_) => return LastGood::Unknown,
                 }

@@ -1,7 +1,7 @@
 //! Deleting old chains. A chain is deleted only if all of this holds:
 //!
 //! - It is the exporting store's own.
-//! - Enough newer chains link up, and one of those has just been verified.
+//! - Enough newer chains are unbroken according to their labels, and one of those has just been verified in full.
 //! - It holds no claimed object that the object store has lost.
 //! - It is not the last to hold a key or a file that the newest export could not read.
 //! - No other export has written to the repository since this one began.
@@ -68,7 +68,7 @@ impl Repository<'_> {
         absent: &Absent,
         out: &mut Output<'_>,
     ) -> Result<(), PruneError> {
-        // The original may still be running.
+        // A restored copy's first export deletes nothing: the chains are its original's, which may still be running.
         if written.is_first_of_copy {
             return Ok(());
         }
@@ -157,7 +157,8 @@ impl Repository<'_> {
             .try_for_each(|number| self.verify(number))
     }
 
-    /// The store's own chains that are older than the newest `keep` that link up, ascending.
+    /// The chains that `--keep` would delete, in ascending order: this store's own chains that are older than its
+    /// newest `keep` unbroken ones.
     fn chains_beyond(&self, next: &Next, keep: usize) -> Result<Vec<u32>, Failure> {
         let mut chains = self.chains();
         chains.retain(|chain| *chain >= next.first_chain);
@@ -175,7 +176,8 @@ impl Repository<'_> {
         Ok(chains)
     }
 
-    /// Whether a chain counts towards `--keep`, which it does if it links up.
+    /// Whether a chain counts towards `--keep`. It does if it begins with a full archive and each later archive follows
+    /// the one before it.
     fn counts_as_kept(&self, chain: u32) -> Result<bool, Failure> {
         match Verdict::of(self.check_links(chain))? {
             Verdict::Usable(()) => Ok(true),
@@ -189,7 +191,9 @@ impl Repository<'_> {
         archives.all(|(number, expected)| number.position == expected)
     }
 
-    /// Leaves out the chains that may hold a missing object or the last copy of a file, and names them.
+    /// Returns `chains` without those that must be kept, and prints why each is kept. A chain is kept if it may hold
+    /// the last copy of an object that the object store lacks, or of a key or other file that the newest export could
+    /// not read.
     fn without_last_copies(
         &self,
         mut chains: Vec<u32>,
@@ -234,7 +238,8 @@ impl Repository<'_> {
                 continue;
             };
 
-            // Release 0.2.0 writes no setup, and does not note what it could not read.
+            // Release 0.2.0 saves no settings, and its labels do not list the files that it could not read. For its
+            // archives, the key files are looked up on this machine and in the manifest instead.
             let has_setup = label.setup_hash.is_some();
             let files = wanted.get_or_insert_with(|| {
                 if has_setup {
@@ -328,7 +333,7 @@ impl Repository<'_> {
 
         for &chain in chains {
             let archives = self.chain(chain);
-            // From the end, so that what an interruption leaves can still be restored.
+            // Delete the newest archive first, so that what an interruption leaves can still be restored.
             for number in archives.iter().rev() {
                 self.delete_archive(*number).map_err(|error| {
                     Failure::unavailable(format!("chain {chain} was not deleted: {error}")).writing(&error)

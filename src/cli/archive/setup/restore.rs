@@ -4,9 +4,10 @@
 //! - The settings that say where the data is are never adopted. A rehearsal would otherwise serve from the original's
 //!   database, and its collector would delete the original's objects.
 //! - A file goes where this machine's settings say, or into the data folder. No path is taken from the archive.
-//! - A key of the relay's own making replaces another, which a start on the empty machine may have made. A file that the
-//!   operator provides never does: it may be a renewed certificate, or a trust file without a revoked edge.
-//! - Whatever is not put in place is saved in the data folder, and named.
+//! - A key that the relay generated overwrites an existing key file, which a start on the empty machine may have
+//!   created. A file that the operator provides never overwrites an existing one, which may be a renewed certificate,
+//!   or a trust file from which a revoked edge was removed.
+//! - Whatever is not put in place is saved in the data folder, and the operator is told where.
 
 use super::{FILE_SETTINGS, Setup};
 use crate::base::config::saved::{DEFAULT_FILE, SavedSettings, key_named};
@@ -25,7 +26,8 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Component, Path, PathBuf};
 
-/// The folder, within the data folder, for the files that adopted settings name.
+/// The folder, within the data folder, for files such as certificates when this machine takes over the archive's
+/// settings. Those settings are rewritten to point here.
 const RESTORED_FOLDER: &str = "restored";
 /// The folder, within the data folder, for an archive's files that were not put in place. Nothing reads it.
 const NOT_RESTORED_FOLDER: &str = "not-restored";
@@ -34,7 +36,7 @@ const NOT_RESTORED_FOLDER: &str = "not-restored";
 pub(in crate::cli::archive) struct Restored {
     /// A line for each file that was written.
     pub(in crate::cli::archive) report: String,
-    /// The relay's hostname, now that settings may have been adopted.
+    /// The relay's hostname after the restore, which may come from the archive's settings.
     pub(in crate::cli::archive) hostname: String,
     /// The settings file to start the relay with.
     pub(in crate::cli::archive) settings_file: Option<PathBuf>,
@@ -51,7 +53,8 @@ struct File {
     is_own_key: bool,
 }
 
-/// Puts everything in place that can be. Fails afterwards if something could not be written.
+/// Writes an archive's key files, its other files and, on an unconfigured machine, its settings. If a file cannot be
+/// written, the rest are still restored before this fails.
 pub(in crate::cli::archive) fn restore(
     config: &Config,
     environment: &Environment,
@@ -80,7 +83,8 @@ pub(in crate::cli::archive) fn restore(
         restorer.restore_file(file, &settings);
     }
 
-    // The settings come last. Until they are written, a repeated import still finds the machine without any.
+    // The settings are written last. If the import is interrupted before that, a repeated import still finds the
+    // machine unconfigured, and takes over the archive's settings again.
     let mut settings_file = config.named_file().map(Path::to_owned);
     if adopts {
         settings_file = restorer.write_settings(&settings, &places);
@@ -102,7 +106,8 @@ pub(in crate::cli::archive) fn restore(
     })
 }
 
-/// The key files and the setup's files, in one form. A file of a setting that only a later release has is left out.
+/// Merges the key files and the files that the saved settings name into one list. A file is skipped if this release
+/// does not know its setting.
 fn files_of(key_files: Vec<KeyFile>, setup: &Setup) -> Result<Vec<File>, Failure> {
     let mut files = Vec::new();
     for (name, content) in key_files {
@@ -152,7 +157,8 @@ fn is_place(name: &str) -> bool {
         || name.starts_with("DROVER_NODE_")
 }
 
-/// The settings that say how the relay serves, and those that are [places](is_place).
+/// Splits the settings in two: first those that say how the relay serves, then those that say [where its data
+/// is](is_place).
 fn split_off_places(settings: &SavedSettings) -> (SavedSettings, SavedSettings) {
     let (places, serving) = settings
         .0
@@ -162,7 +168,8 @@ fn split_off_places(settings: &SavedSettings) -> (SavedSettings, SavedSettings) 
     (SavedSettings(serving), SavedSettings(places))
 }
 
-/// Whether this machine has no settings but those that an operator gives a new machine before a restore.
+/// Whether this machine has no settings except those that an operator gives a new machine before a restore: where the
+/// data is, the hostname, listen addresses, logging, the I/O driver and the number of shards.
 fn is_unconfigured(config: &Config, own: &SavedSettings) -> bool {
     let is_of_the_machine = |key: Key| {
         let is_address = matches!(config.value(key), Value::HostPort(_));
@@ -173,22 +180,24 @@ fn is_unconfigured(config: &Config, own: &SavedSettings) -> bool {
         .keys()
         .all(|name| is_place(name) || key_named(name).is_some_and(is_of_the_machine));
 
-    // Where backups were made, the operator has removed the archive's other settings on purpose.
+    // A data folder from which backups were made is not a new machine's. If it lacks settings that the archive has, the
+    // operator has removed them on purpose.
     let is_new = last_backup_s(&config.data_dir()) == 0;
     states_only_basics && is_new && config.unread_secrets().is_empty()
 }
 
-/// Whether the machine has another store: that of a running relay, or one that the settings file or the defaults name and
-/// that variables have led this import away from. That store's relay would read the adopted settings too.
+/// Whether this machine has a store besides the one being imported into. That is the case if a relay is running, or if
+/// the settings file or the defaults name another store, which environment variables have overridden for this import.
+/// The archive's settings are then not taken over, because the other store's relay would read them too.
 fn is_second_store(config: &Config, environment: &Environment) -> bool {
-    // No relay runs on the store of an import.
+    // An import needs its store's relay to be stopped, so a relay that answers must be using another store.
     if a_relay_answers(config) {
         return true;
     }
 
     let mut others = environment.clone();
     others.retain(|(name, _)| {
-        // A prefix also matches the variable that names a secret's file.
+        // Compare by prefix, to also remove the variable that names a file with the setting's value.
         let name = name.to_string_lossy();
         !name.starts_with(Key::DataDir.name()) && !name.starts_with(Key::DatabaseUrl.name())
     });
@@ -204,7 +213,8 @@ fn is_second_store(config: &Config, environment: &Environment) -> bool {
     !is_same && Embedded::is_in(&usual.store_dir())
 }
 
-/// The archive's settings with their files in the data folder, and over them this machine's own.
+/// Returns the settings for a machine that takes over the archive's. They are `serving`, with the paths of `files`
+/// moved into the data folder, and overridden by this machine's `own` settings.
 fn adopt(config: &Config, serving: &SavedSettings, own: SavedSettings, files: &[File]) -> SavedSettings {
     let mut settings = serving.clone();
 
@@ -217,7 +227,7 @@ fn adopt(config: &Config, serving: &SavedSettings, own: SavedSettings, files: &[
         let Some(old_path) = serving.get(key) else {
             continue;
         };
-        // A file keeps its name, because that of Apple's key contains the key's id.
+        // A file keeps its name, because the name of an APNs key file contains the key's id.
         let mut path = config.data_dir().join(RESTORED_FOLDER).join(key.name());
         path.push(Path::new(old_path).file_name().unwrap_or("file".as_ref()));
         if key == Key::TlsCertDir {
@@ -231,7 +241,7 @@ fn adopt(config: &Config, serving: &SavedSettings, own: SavedSettings, files: &[
     settings
 }
 
-/// Writes files, and keeps account of that.
+/// Writes restored files, and collects the lines of the report and the failures.
 struct Restorer<'a> {
     config: &'a Config,
     report: String,
@@ -302,7 +312,8 @@ impl Restorer<'_> {
             }
         }
 
-        // A package's settings file belongs to root. Its service prefers a file in the working directory.
+        // If the settings file in use cannot be written, try the working directory. The file that a system package
+        // installs belongs to root, and the packaged service prefers a file in its working directory.
         let candidates = self
             .config
             .named_file()
@@ -327,8 +338,9 @@ impl Restorer<'_> {
         None
     }
 
-    /// Says who else would read this settings file. A stopped relay whose store only a variable names leaves no trace, so
-    /// the machine looks like a new one.
+    /// Warns that another relay might read the settings `file` too, if environment variables chose this import's store
+    /// and the file is outside the data folder. A stopped relay whose store is named only by a variable cannot be
+    /// detected, so its machine is taken for a new one.
     fn warn_if_shared(&self, file: &Path) {
         let is_variable = |key| self.config.source(key) == Source::Environment;
         let folder = file.parent().and_then(|folder| folder.canonicalize().ok());
@@ -342,7 +354,8 @@ impl Restorer<'_> {
         }
     }
 
-    /// Names the archive's settings that this machine lacks, or has with another value.
+    /// Warns of the archive's settings that this machine lacks or has with another value, and saves the archive's
+    /// settings in the data folder.
     fn name_other_settings(&self, own: &SavedSettings, serving: &SavedSettings, places: &SavedSettings) {
         let differing = serving
             .0
