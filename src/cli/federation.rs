@@ -43,7 +43,8 @@ pub(crate) enum Subcommand {
 
 impl Command {
     pub(crate) fn run(self, context: &Context<'_>, out: &mut Output<'_>) -> Result<(), Failure> {
-        // Only the hub needs the hub's settings to be complete.
+        // The commands other than `hub` load the settings with the hub turned off, so that its settings need not be
+        // complete.
         let config = || {
             let mut environment = context.environment.clone();
             environment.extend([(Key::Federation.name().into(), "off".into())]);

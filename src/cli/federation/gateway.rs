@@ -33,11 +33,13 @@ use stdio::Stdout;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::oneshot;
 
-/// How long the gateway keeps submitting after the end of its input. What is left stays queued for the next start.
+/// How long the gateway goes on sending queued envelopes to the hub after standard input has ended. Any that are left
+/// stay queued for the next start.
 const LINGER: Duration = Duration::from_secs(5);
 /// HTTP connections beyond those that long polls may hold, so that other requests are always served.
 const SPARE_CONNECTIONS: u32 = 256;
-/// Descriptors for the journal, the hub's connection and the runtime.
+/// The file descriptors that the gateway needs besides its HTTP connections: for the journal, the connection to the hub
+/// and the runtime.
 const OWN_FILES: u32 = 64;
 
 pub(super) fn run(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
@@ -47,7 +49,7 @@ pub(super) fn run(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     }
     let runtime = runtime()?;
     let ended = runtime.block_on(gateway(config, agents));
-    // A read of stdin cannot be cancelled.
+    // Do not wait for the runtime's tasks: a pending read of stdin cannot be cancelled, and would block the exit.
     runtime.shutdown_background();
     ended
 }
@@ -58,7 +60,8 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     let (watcher, trust) = Watcher::new(config)?;
     let mut options = settings::edge(config)?;
     options.agents = agents;
-    // An escape such as \u00e9 is up to three times as long as its character.
+    // A command may be longer than the envelope that it becomes, because a JSON escape such as \u00e9 is up to three
+    // times as long as its character.
     let command_bytes_max = 4 * options.envelope_bytes_max as usize;
 
     let http = config
@@ -91,7 +94,8 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     }
     let edge = &Edge::start(identity, trust, &folder, options).await?;
 
-    // A separate file detects a moved folder, because each compaction replaces the journal.
+    // To notice when the folder is moved or replaced, the gateway watches a permanent file in it. The journal cannot
+    // serve for that, because each compaction replaces it.
     let witness = folder.join("anchor");
     let anchor = File::options()
         .append(true)
@@ -160,7 +164,8 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     }
 }
 
-/// Polls the anchor, so that a moved journal folder is logged even while nothing is written.
+/// Checks twice a second that the journal's folder is still at its path, so that a move is logged even while nothing is
+/// written.
 async fn watch_folder(anchor: Arc<Anchor>) {
     loop {
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -173,7 +178,8 @@ fn router(api: Arc<Api>, anchor: Arc<Anchor>) -> Router {
         let body = api::line(&answer);
         let mut response = (status, [(header::CONTENT_TYPE, "application/json")], body).into_response();
         if status == StatusCode::SERVICE_UNAVAILABLE {
-            // A refused poll must not keep one of the spare connections.
+            // Close the connection of a refused long poll, so that it does not occupy one of the `SPARE_CONNECTIONS`
+            // that are kept for other requests.
             response.headers_mut().extend([
                 (header::CONNECTION, HeaderValue::from_static("close")),
                 (header::RETRY_AFTER, HeaderValue::from_static("1")),
@@ -183,7 +189,8 @@ fn router(api: Arc<Api>, anchor: Arc<Anchor>) -> Router {
     };
 
     let command = async move |State(api): State<Arc<Api>>, headers: HeaderMap, body: Bytes| {
-        // Browsers send Origin with every POST. A web page must not be able to use the edge's key.
+        // A web page must not be able to have envelopes signed with the edge's key. Browsers send `Origin` with every
+        // POST, so requests with that header are refused.
         if headers.contains_key(header::ORIGIN) {
             let refusal = Refusal::new("FORBIDDEN", "requests with an Origin header are refused");
             return json((
@@ -220,7 +227,7 @@ fn router(api: Arc<Api>, anchor: Arc<Anchor>) -> Router {
         .with_state(api)
 }
 
-/// Records the edge's events for both interfaces, and logs those that matter to an operator.
+/// Records the edge's events for the stdio and HTTP interfaces, and logs those that matter to an operator.
 async fn collect_events(api: &Api) {
     let mut events = api.edge.events();
     let started = Instant::now();

@@ -121,7 +121,7 @@ impl Command {
             Self::Trust(TrustCommand::Add(add)) if add.trust.trust_file.is_none() => {
                 config.refuse_duplicate(Key::FederationTrustFile)?;
             }
-            // The canonical form is defined byte for byte.
+            // Print the signed envelope without terminal escaping, because its canonical form is defined byte for byte.
             Self::Sign { .. } => _ = out.verbatim(),
             _ => {}
         }
@@ -155,7 +155,7 @@ fn input(config: &Config, file: Option<PathBuf>) -> Result<String, Failure> {
     let bytes_max = config.number(Key::FederationMaxEnvelopeBytes);
     let mut bytes = Vec::new();
     let path = file.unwrap_or("-".into());
-    // One more byte is for the final newline, and another shows that the input is too long.
+    // Read two bytes beyond the limit: one for the final newline, and one to detect that the input is too long.
     let mut read = |reader: &mut dyn Read| reader.take(bytes_max + 2).read_to_end(&mut bytes);
     let result = if path == Path::new("-") {
         read(&mut io::stdin())

@@ -20,7 +20,7 @@ const ADDRESS_RULE: &str = "must be agent@edge, with 1 to 128 bytes on each side
 const REFS_RULE: &str = "must be an array of at most 64 event ids";
 const EVENTS_BYTES_MAX: usize = 8 << 20;
 
-/// The latest events.
+/// A bounded buffer of the edge's latest events, each as a line of JSON.
 #[derive(Default)]
 struct Events {
     lines: VecDeque<String>,
@@ -34,15 +34,16 @@ pub(super) struct Api {
     edge_id: String,
     pub(super) edge: Edge,
     events: watch::Sender<Events>,
-    /// One permit for each command that may wait at the same time.
+    /// Limits the number of long polls. A command holds a permit while it waits for entries or events.
     polls: Semaphore,
     polls_max: usize,
     started: Instant,
     warnings: Mutex<LogThrottle>,
 }
 
-/// JSON text as one line for every common reader, and safe for a terminal: some readers also end a line at U+0085, U+2028
-/// or U+2029. The value is unchanged, since what is escaped occurs only inside strings, and CR and LF only outside.
+/// Formats JSON text as a single line that is safe to print on a terminal. CR and LF are removed, and characters such
+/// as U+0085, U+2028 and U+2029, which some readers take for a line end, are escaped. The JSON value is unchanged,
+/// since the escaped characters occur only inside strings, and CR and LF only outside them.
 pub(super) fn line(json: &str) -> String {
     drover_client::terminal::escape(&json.replace(['\r', '\n'], "")) + "\n"
 }
@@ -137,7 +138,8 @@ impl Api {
                 answer(reference, true, [])
             }
             "events" => {
-                // A position beyond the end is from before a restart.
+                // Events are numbered anew at each start. A position beyond the last event must date from before a
+                // restart, so begin again at 0.
                 let after = command.whole("after", Some(0))?;
                 let after = if after > self.events.borrow().count {
                     0
@@ -177,7 +179,8 @@ impl Api {
         })
     }
 
-    /// Waits up to the command's `wait_ms` for `result`. Only a command that really has to wait counts towards the limit.
+    /// Waits up to the command's `wait_ms` for `result`, and returns `None` if it is not ready by then. Only a command
+    /// that really has to wait counts towards the limit on long polls, and may be refused because of it.
     async fn poll<T>(
         &self,
         command: &Command<'_>,
@@ -186,7 +189,8 @@ impl Api {
         let wait_ms = command.number("wait_ms")?.unwrap_or(0.0).min(WAIT_MS_MAX);
         let wait = Duration::from_millis(wait_ms.ceil() as u64);
 
-        // Without `unconstrained`, a busy task's future can report that it is pending although it is ready.
+        // Without `unconstrained`, Tokio's cooperative scheduling could make a ready future report that it is pending,
+        // if this task has used up its budget.
         let mut result = pin!(tokio::task::unconstrained(result));
         let ready = result.as_mut().now_or_never();
         if ready.is_some() || wait.is_zero() {
@@ -298,7 +302,8 @@ impl Api {
         Err(Fault::new(code, field, rule).into())
     }
 
-    /// Waits for events after position `after`, and returns them with the last one's position. `None` at the end.
+    /// Waits for events after position `after`, and returns the last one's position and the events. Returns `None` once
+    /// the edge has stopped and no events are left.
     pub(super) async fn events(&self, after: u64) -> Option<(u64, Vec<String>)> {
         let mut watched = self.events.subscribe();
         let events = watched

@@ -53,7 +53,8 @@ impl From<Fault> for Refusal {
     }
 }
 
-/// An answer. `reference` is the JSON text of the command's `ref`.
+/// Builds the JSON answer to a command. `reference` is the JSON text of the command's `ref`, a value that the caller
+/// chooses and the answer echoes.
 pub(super) fn answer<'a>(
     reference: Option<&'a str>,
     ok: bool,
@@ -102,7 +103,8 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// A number that is not negative, in any notation. Beyond 53 bits it is rounded, which no position or limit notices.
+    /// Reads a member as a non-negative number in any JSON notation. A number beyond 53 bits is rounded, which is
+    /// harmless for the positions and limits that commands carry.
     pub(super) fn number(&self, key: &str) -> Result<Option<f64>, Refusal> {
         let Some(text) = self.given(key) else {
             return Ok(None);
@@ -124,13 +126,14 @@ impl<'a> Command<'a> {
     }
 }
 
-/// Finds the `ref` of a command that is too large to keep, or whose other members are not JSON.
+/// Scans a command that is too large to keep, or is not valid JSON, for its `ref` member, so that the refusal can still
+/// echo it.
 #[derive(Default)]
 pub(super) struct RefFinder {
     depth: usize,
     in_string: bool,
     escaped: bool,
-    /// The start of the current top-level member.
+    /// The text of the top-level JSON member that is being scanned, cut off at [`REF_BYTES_MAX`].
     member: Vec<u8>,
     /// The JSON text of the `ref`.
     pub(super) found: Option<String>,

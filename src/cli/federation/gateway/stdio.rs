@@ -72,7 +72,8 @@ pub(super) async fn read_commands(api: &Api, stdout: &Stdout, bytes_max: usize) 
     }
 }
 
-/// Prints every entry that is not done, including those from before this start.
+/// Prints every inbox entry that the application has not yet acknowledged with the `done` command, including those from
+/// before this start, and then each new one as it arrives.
 pub(super) async fn print_entries(edge: &Edge, stdout: &Stdout) -> io::Result<()> {
     let mut after = 0;
     while let Ok(entries) = edge.receive(after, ENTRIES_AT_ONCE).await {
