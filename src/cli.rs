@@ -172,7 +172,8 @@ fn command(args: &[OsString], environment: &Environment, out: &mut Output<'_>) -
         Ok(config::report(&config))
     };
 
-    // `drover -- demo` is what remains of `cargo run -- demo`.
+    // Accept `drover -- demo` by dropping the `--`. It is left over when `cargo run` in `cargo run -- demo` is replaced
+    // with `drover`.
     if args.len() > 2 && args[1] == "--" {
         return command(&[&args[..1], &args[2..]].concat(), environment, out);
     }
@@ -242,7 +243,7 @@ fn config_argument(args: &[OsString]) -> Option<PathBuf> {
         match text.split_once('=') {
             Some(("--config", path)) => file = file.or(Some(path.into())),
             None if text == "--config" && args.len() > 0 => file = file.or(args.next().map(PathBuf::from)),
-            // What follows `=` may be a secret.
+            // Print only the part before `=`, since the value may be a secret.
             pair => logging::complain(format_args!(
                 "warning: ignoring the argument {:?}; name a settings file with --config PATH",
                 pair.map_or(&*text, |(name, _)| name)

@@ -11,8 +11,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The values of settings that are not stated: quinn's defaults, where the relay's differ. Stating one setting then changes
-/// no other.
+/// The values that the bench's clients use for settings that the user has not given. They are quinn's defaults, listed
+/// wherever the relay's defaults differ, so that giving one setting changes no other.
 const UNSTATED: [(&str, &str); 8] = [
     ("DROVER_QUIC_MIN_WINDOW", "0"),
     ("DROVER_QUIC_PACKET_THRESHOLD", "3"),
@@ -69,7 +69,7 @@ impl QuicClient for Client {
     }
 }
 
-/// The relay's pacer, at a client.
+/// Adapts the relay's QUIC packet pacer for use by the bench's clients.
 struct ClientPacer(Pacer);
 
 impl InternalPacer for ClientPacer {

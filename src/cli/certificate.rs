@@ -52,7 +52,8 @@ impl Command {
     }
 }
 
-/// Explains the relay's document of a certificate that has not been renewed.
+/// The failure for a certificate that was not renewed, built from the relay's JSON answer. Either the order is still in
+/// progress, or it has failed and will be retried.
 fn not_renewed(host: &str, document: &Value) -> Failure {
     let (Some(error), Some(retry_at_ms)) = (document["error"].as_str(), document["retry_at"].as_u64()) else {
         return Failure::unavailable(format!(

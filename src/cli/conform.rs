@@ -85,7 +85,9 @@ enum FormArg {
 }
 
 /// Runs the checks and prints the table. Exits 75 if the run ended early, otherwise 1 if a required rule is violated.
-/// Before that: 64 for bad arguments or invites, 69 if the run cannot begin, 74 for a report file, 78 for bad scripts.
+///
+/// The other exit codes are 64 for bad arguments or invites, 69 if the run cannot begin, 74 if a report file cannot be
+/// written, and 78 for bad scripts.
 pub(crate) fn run(args: &ConformArgs, out: &mut Output<'_>) -> Result<(), Failure> {
     if args.list {
         return list(out);
@@ -101,7 +103,7 @@ pub(crate) fn run(args: &ConformArgs, out: &mut Output<'_>) -> Result<(), Failur
         .build()
         .map_err(|error| Failure::unavailable(format!("no runtime: {error}")))?;
     if args.invite.is_empty() && options.invites.len() > 1 {
-        // The run itself reports any error that occurs here.
+        // An error is ignored here, because the conformance run below meets it too and reports it.
         _ = runtime.block_on(keep_live_invites(&mut options));
     }
     let report = match args.protocol {

@@ -27,7 +27,8 @@ impl Context<'_> {
         Ok(config)
     }
 
-    /// As [`Context::config_with_warnings`], for a command that only moves data. The files for serving may be missing.
+    /// Like [`Context::config_with_warnings`], for a command that only moves data. Files that are needed only for
+    /// serving, such as certificates, may be missing.
     pub(crate) fn config_for_data(&self) -> Result<Config, Failure> {
         let config = Config::load_for_data(self.environment, self.file)?;
         print_warnings(&config);
@@ -41,7 +42,8 @@ fn print_warnings(config: &Config) {
     }
 }
 
-/// The settings with these switches turned on, for a protocol's own commands.
+/// Loads the settings with each of `switches` forced to `on`. A protocol's own commands use this to enable that
+/// protocol.
 pub(crate) fn config_with(context: &Context<'_>, switches: &[Key]) -> Result<Config, Failure> {
     let mut environment = context.environment.clone();
     environment.extend(switches.iter().map(|key| (key.name().into(), "on".into())));

@@ -49,8 +49,8 @@ fn status(config: &Config, out: &mut Output<'_>) -> Result<(), Failure> {
     }
 }
 
-/// Adds the store's version to a bare verdict. It is taken from the metrics, which need no token. `None` if the report has
-/// it already, or the relay does not show it.
+/// Adds the store's version to the short readiness report that `/readyz` gives without a token. The version is taken
+/// from the metrics, which need no token. Returns `None` if the report has it already, or the relay does not show it.
 fn with_store_version(config: &Config, report: &str) -> Option<String> {
     let mut report: Map<String, Value> = serde_json::from_str(report).ok()?;
     if report.contains_key("store") {

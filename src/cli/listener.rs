@@ -18,7 +18,8 @@ use serde_json::Value;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
-/// The wait for a list of workspaces. The first one after a start reads them from the store.
+/// The timeout of a request for the list of workspaces. It is long because the first such request after a start reads
+/// them all from the store.
 const LISTING: Duration = Duration::from_secs(300);
 
 /// The option that names a relay on another machine.
@@ -41,10 +42,10 @@ pub(crate) struct Listener<'a> {
 }
 
 impl<'a> Listener<'a> {
-    /// Sends nothing yet.
+    /// Prepares requests to the relay at `--url`, or to the one on this machine. Nothing is sent yet.
     ///
     /// # Errors
-    /// 64 for a wrong URL, and 78 if there is no token for it.
+    /// Exit code 64 if the URL is malformed, and 78 if no token is configured to send to it.
     pub(crate) fn new(config: &'a Config, location: &Location) -> Result<Self, Failure> {
         let remote = location.url.as_ref().map(|url| Remote::new(config, url));
         Ok(Self {
@@ -68,10 +69,10 @@ impl<'a> Listener<'a> {
         }
     }
 
-    /// The running relay's JSON answer.
+    /// Sends a request to the running relay, and returns its JSON answer.
     ///
     /// # Errors
-    /// 64 if it refuses the request as wrong, and 78 if it refuses the token; otherwise 69.
+    /// Exit code 64 if the relay refuses the request as wrong, 78 if it refuses the token, and otherwise 69.
     pub(crate) fn request(&self, method: &str, path: &str, body: &str) -> Result<Value, Failure> {
         if !self.is_remote() && operator_key::read(&self.config.data_dir()).is_err() {
             ask(self.config, "GET", "/healthz", None, "").map_err(|failure| {
@@ -188,7 +189,8 @@ impl Remote {
     }
 }
 
-/// A proxy may decode and resolve what is in a path, so an unusual name of a workspace is moved into the query.
+/// Rewrites a request path so that it passes through a proxy intact. A proxy may decode escapes and resolve `..` in a
+/// path, so a workspace name that has an escape or begins with a dot is moved into the query.
 fn for_a_proxy(path: &str) -> String {
     let named = path.strip_prefix("/workspaces/").unwrap_or_default();
     let (name, rest) = named.split_at(named.find('/').unwrap_or(named.len()));
@@ -214,7 +216,8 @@ fn split_url(url: &str) -> Option<(String, Option<Vec<u8>>)> {
         None => (None, authority),
     };
 
-    // A slash in a password would make the rest of it a path.
+    // Refuse an `@` in the path. It appears there if a password has an unescaped slash, which makes the rest of the
+    // password parse as the path.
     let path = Some(uri.path().trim_end_matches('/')).filter(|path| !path.contains('@'))?;
     Some((format!("{scheme}://{host}{path}"), login))
 }

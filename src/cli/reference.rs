@@ -107,7 +107,7 @@ fn subcommands(out: &mut String, command: &Command) {
     }
 }
 
-/// Lists a command's own arguments. A global one stands only with the command that declares it.
+/// Writes the table of a command's own arguments. A global argument is listed only for the command that declares it.
 fn arguments(out: &mut String, command: &Command, parent: Option<&Command>) {
     let is_inherited = |argument: &Arg| {
         let mut above = parent.into_iter().flat_map(Command::get_arguments);

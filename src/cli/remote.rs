@@ -41,7 +41,8 @@ pub(crate) fn refuse_beside_a_relay(config: &Config) -> Result<(), Failure> {
     )))
 }
 
-/// Refuses an embedded store that the running relay does not hold. Creates nothing.
+/// Fails if a relay is running but does not hold the embedded store that the settings name, which suggests a wrong data
+/// folder. It does not create a missing store.
 pub(crate) fn refuse_a_stray_store(config: &Config) -> Result<(), Failure> {
     if !config.is_embedded() {
         return Ok(());
@@ -58,8 +59,11 @@ pub(crate) fn refuse_a_stray_store(config: &Config) -> Result<(), Failure> {
     })
 }
 
-/// As [`refuse_a_stray_store`], for a command that may prepare a second store if the settings name it. Also fails within
-/// the data folder of a stopped relay, and warns if it may have been meant for a store nearby.
+/// Like [`refuse_a_stray_store`], but only if the settings leave the store at its default location. A store that they
+/// name explicitly is accepted, so that an operator can prepare a second one beside a running relay.
+///
+/// With the default location, this also fails if the working directory is a relay's data folder, and warns if the
+/// default store is missing while the working directory or the systemd service's folder has one.
 pub(crate) fn refuse_a_stray_default_store(config: &Config) -> Result<(), Failure> {
     if config.names_store() {
         return Ok(());
@@ -75,7 +79,8 @@ pub(crate) fn refuse_a_stray_default_store(config: &Config) -> Result<(), Failur
     Ok(())
 }
 
-/// For an import that replaces data. Fails if the default store does not exist, but one nearby does.
+/// Guards an import that is to replace data. Fails if the default store does not exist, but the working directory or
+/// the systemd service's data folder has one, which the operator probably meant.
 pub(crate) fn refuse_to_replace_nothing(config: &Config) -> Result<(), Failure> {
     match store_nearby(config) {
         Some(folder) => {
@@ -86,7 +91,8 @@ pub(crate) fn refuse_to_replace_nothing(config: &Config) -> Result<(), Failure> 
     }
 }
 
-/// The working directory or the service's data folder, if that has a store while the settings neither name nor find one.
+/// Looks for a store that the operator may have meant, if the settings name none and the default store does not exist.
+/// Returns the working directory or the systemd service's data folder, whichever first has a relay's data.
 fn store_nearby(config: &Config) -> Option<PathBuf> {
     if config.names_store() || Embedded::is_in(&config.store_dir()) {
         return None;

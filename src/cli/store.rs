@@ -74,7 +74,7 @@ fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Fail
     if !config.store_dir().exists() {
         return Err(no_store(config));
     }
-    // The relay may have a different working directory.
+    // Make the path absolute, since the relay may have a different working directory.
     let folder =
         std::path::absolute(folder).map_err(|error| Failure::usage(format!("{folder:?}: {error}")))?;
     let existed = Embedded::is_complete(&folder);
@@ -149,8 +149,9 @@ fn migrate_embedded(config: &Config) -> Result<(u32, Version), Failure> {
     Ok((before.unwrap_or(after.current), after))
 }
 
-/// Runs a command, and says so if the embedded store's version has risen meanwhile, even if the command has failed. The version is
-/// read from the folder, so it does not matter whether the command or a running relay has raised it.
+/// Runs `command`, and prints a warning if the embedded store's format version was raised meanwhile, even if the
+/// command has failed. The version is read from the store's folder, so it does not matter whether the command or a
+/// running relay has raised it.
 pub(super) fn telling_of_rise<T>(config: &Config, command: impl FnOnce() -> T) -> T {
     if !config.is_embedded() {
         return command();

@@ -1,6 +1,6 @@
 //! `drover verify`, which checks every byte of a stopped store's log, and `drover repair`, which copies its intact data
-//! into a new store and repeats earlier DROPs there. It also prints the result of `drover snapshot`, and warns of a copy
-//! on a file system that does not last.
+//! into a new store and applies the clients' earlier DROP requests (deletions of messages) there again. This module
+//! also prints the result of `drover snapshot`, and warns if a copy is on a temporary file system.
 
 use crate::base::config::{Config, Key};
 use crate::base::database::store_failure;
@@ -11,7 +11,8 @@ use drover_storage::embedded::{Damage, Embedded};
 use serde_json::Value;
 use std::path::Path;
 
-/// What a repair tells the operator if the control store has lost commits.
+/// What a repair tells the operator if the latest changes to the control records, which hold everything but messages,
+/// were lost.
 const LOST_CONTROL_COMMITS: &str = "the lost control commits were the newest changes to workspaces, access sets, invites, \
     key packages, claims of objects, limits and pairings; they held no messages\n\
     repeat what was done just before the failure, above all any removal of a device and any revocation of an invite\n";
@@ -19,8 +20,8 @@ const LOST_CONTROL_COMMITS: &str = "the lost control commits were the newest cha
 /// Verifies the store, and prints the location of any damage.
 ///
 /// # Errors
-/// 78 if the store is damaged or unusable; 69 if a relay holds it, I/O fails, or a relay runs on another store while
-/// the settings name none.
+/// Exit code 78 if the store is damaged or unusable. Exit code 69 if a relay holds it, if I/O fails, or if a relay runs
+/// on another store while the settings name none.
 pub(crate) fn verify(config: &Config, out: &mut Output) -> Result<(), Failure> {
     let findings = Embedded::verify(&config.store_dir()).map_err(store_failure)?;
     if !config.names_store() {
@@ -70,7 +71,7 @@ fn listed(damage: &[Damage]) -> String {
 /// Copies the intact data into a new store.
 ///
 /// # Errors
-/// 69 or 78, as when a store is opened.
+/// Exit code 78 if a store is unusable, and 69 if it is in use or I/O fails.
 pub(crate) fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(), Failure> {
     crate::cli::remote::refuse_a_stray_default_store(config)?;
     let mut deleted = 0;
@@ -79,7 +80,8 @@ pub(crate) fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(),
         // The lost commits may include deletions, so apply those again.
         deleted = drover_engine::weald::repeat_drops(new)?;
         if has_lost_control_commits {
-            // The control records have gone back in time, as they do in a restore.
+            // The control records are now older than they were, as after a restore, so mark the store as restored.
+            // Among other things, that keeps the garbage collector from deleting objects whose records were lost.
             set_restore_marker(new, RESTORE_MARKER_PASSES)?;
             drover_engine::federation::mark_restored(new)?;
             advice = LOST_CONTROL_COMMITS;
@@ -132,10 +134,10 @@ fn how_to_start(store: &Path) -> String {
     format!("start a relay on it with {key}=file://{}\n", store.display())
 }
 
-/// Prints what was copied.
+/// Prints the result of `drover snapshot`. `copied` is the JSON summary of the copy that was written to `to`.
 ///
 /// # Errors
-/// 78 if the copy is damaged, which means that the store itself is.
+/// Exit code 78 if the copy is damaged, which means that the original store is damaged too.
 pub(crate) fn tell_snapshot(copied: &Value, to: &Path, out: &mut Output) -> Result<(), Failure> {
     let number = |name: &str| copied.get(name).and_then(Value::as_u64).unwrap_or_default();
     let _ = out.print(&format!(

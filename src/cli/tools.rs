@@ -42,8 +42,8 @@ impl Command {
     }
 }
 
-/// The help that these arguments of the program ask for, if a tool writes it itself. The bench does, because most of its flags
-/// are for only some of its scenarios.
+/// Returns the help text for this command line if the tool writes its own, or `None` if clap's is to be used. The bench
+/// writes its own, because most of its flags apply to only some of its scenarios.
 pub(super) fn help(args: &[OsString]) -> Option<String> {
     match args {
         #[cfg(feature = "bench")]

@@ -13,13 +13,13 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
 
-/// The connections that are asked for. A workspace's backlog is the sum over these.
+/// How many connections are requested from the relay for each screen. A workspace's backlog is summed over these only.
 const CONNECTIONS: usize = 500;
-/// The height of a frame if the terminal tells none, or there is none.
+/// The number of lines to print if there is no terminal, or if it does not report its height.
 const LINES: usize = 48;
-/// The lines of a frame that are not rows of a table.
+/// The number of lines on the screen that are not rows of a table.
 const FIXED_LINES: usize = 10;
-/// The time over which the first frame's rates are taken, if the interval is longer.
+/// How long rates are measured before the first screen is drawn. Later screens use `--interval`.
 const FIRST: Duration = Duration::from_secs(1);
 const BAR_WIDTH: usize = 20;
 
@@ -49,7 +49,8 @@ impl Command {
         let relay = &Listener::new(&config, &location)?;
         let mut earlier = relay.request("GET", "/nodes", "")?;
 
-        // This starts the measurement of the workspaces' rates, which may take the whole time.
+        // The first request for the busiest workspaces makes the relay start measuring their rates. It may itself take
+        // as long as `FIRST`, so only the rest of that time is slept.
         let began = Instant::now();
         let _ = busiest(relay, 1);
         std::thread::sleep(FIRST.saturating_sub(began.elapsed()));
@@ -62,7 +63,8 @@ impl Command {
         let _ = out.verbatim().print("\x1b[2J");
         while !out.is_closed() {
             let height = height();
-            // A relay that restarts is waited for.
+            // An error is shown in place of the tables and the loop goes on, so that `top` outlasts a restart of the
+            // relay.
             let text = frame(relay, &sort, &mut earlier, height).unwrap_or_else(|failure| failure.message);
             let text = terminal::escape(&text);
             let lines = String::from_iter(
@@ -70,7 +72,8 @@ impl Command {
                     .take(height - 1)
                     .flat_map(|line| ["\x1b[K", line, "\n"]),
             );
-            // Wrapping is off only within a frame, so there is nothing to restore on a signal.
+            // Line wrapping is turned off and on again within one write, so the terminal needs no restoring if a signal
+            // ends the program.
             let _ = out.print(&format!("\x1b[H\x1b[?7l{lines}\x1b[?7h\x1b[J"));
             std::thread::sleep(Duration::from_secs(interval));
         }
@@ -78,7 +81,7 @@ impl Command {
     }
 }
 
-/// The lines of the terminal.
+/// The terminal's height in lines, or [`LINES`] if it is unknown.
 fn height() -> usize {
     let mut size = libc::winsize {
         ws_row: 0,
@@ -102,7 +105,8 @@ fn busiest(relay: &Listener<'_>, rows: usize) -> Result<Value, Failure> {
     relay.request("GET", &format!("/workspaces?sort=rate&limit={rows}"), "")
 }
 
-/// Asks the relay, and renders one frame. `earlier` is the previous answer of `/nodes`, and is replaced.
+/// Asks the relay, and renders one screen. `earlier` is the previous answer of `/nodes`, from which rates are computed.
+/// It is replaced with the new answer.
 fn frame(relay: &Listener<'_>, sort: &str, earlier: &mut Value, height: usize) -> Result<String, Failure> {
     let busiest = busiest(relay, height.min(LINES));
     let listed = relay.request(
@@ -169,7 +173,8 @@ fn frame(relay: &Listener<'_>, sort: &str, earlier: &mut Value, height: usize) -
     ))
 }
 
-/// A node's figures, and its previous ones unless it has started since.
+/// A node's entry in the latest answer of `/nodes`, and its entry in the previous answer unless it has restarted in
+/// between.
 struct Node<'a> {
     now: &'a Value,
     before: Option<&'a Value>,
@@ -193,7 +198,8 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// The load and the row of each shard. A node that tells none has one row, which sorts first.
+    /// The load and the table row of each of the node's shards. A node that reports no shards gets one row with an
+    /// infinite load, so that it sorts first.
     fn shards(&self) -> Vec<(f64, [String; 6])> {
         let row = |cells: [String; 4]| {
             let [shard, connections, load, bar] = cells;
@@ -227,8 +233,9 @@ impl<'a> Node<'a> {
     }
 }
 
-/// A table of each workspace's sums over its connections. Such sums miss a flood that is spread over many connections, so
-/// the rates of the `busiest` workspaces replace them.
+/// A table of each workspace's traffic and backlog, summed over `connections`. Those are only the relay's top
+/// connections, so the sums miss traffic that is spread over many. For the `busiest` workspaces, the relay's own rates
+/// are therefore shown instead.
 fn workspace_table(connections: &[Value], busiest: &[Value], sort: &str, rows: usize) -> String {
     // Each workspace has its figures in the order of `SORTS`, and then its number of connections.
     let mut sums = BTreeMap::<&str, [f64; 5]>::new();

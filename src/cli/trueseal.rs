@@ -11,7 +11,8 @@ use std::ffi::OsString;
 use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 
-/// The long flags, which trueseal-relay spells with one dash.
+/// The long flags that trueseal-relay, the original TrueSeal server, spells with one dash. That spelling is accepted
+/// here too.
 const FLAGS: [&str; 8] = [
     "-config",
     "-no-config",
@@ -140,7 +141,8 @@ fn address(config: &Config, host: Option<&str>) -> Result<RelayAddress, Failure>
     }
 
     let host = host.map_or(config.hostname(), str::trim);
-    // The address is parsed from text, since the host name of Weald may carry a port of its own.
+    // The hostname setting may include Weald's port. Parsing a whole address separates that port from the host, and
+    // TrueSeal's ports then replace it.
     let named = match host.parse::<Ipv6Addr>() {
         Ok(_) => format!("trueseal://{key}@[{host}]").parse(),
         Err(_) => format!("trueseal://{key}@{host}").parse(),

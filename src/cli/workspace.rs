@@ -128,7 +128,7 @@ impl Command {
     }
 }
 
-/// A command's result, for programs and for people.
+/// A command's result in both forms: JSON for `--json`, and text otherwise.
 struct Answer {
     document: Value,
     text: String,
@@ -190,7 +190,8 @@ fn new_workspace(relay: &Listener<'_>, name: &str, json: bool, out: &mut Output<
     };
     let document = banner.to_json();
     let text = banner.to_string();
-    // The code is shown only once, so report its loss even if the reader merely closed the pipe.
+    // The invite's code is shown only once, so a failure to print it is an error even if the reader merely closed the
+    // pipe.
     Answer { document, text }.print(json, out).map_err(|error| {
         Failure::output(format!(
             "the workspace was made, and its invite is lost, because it could not be printed: {error}; make another"

@@ -148,7 +148,8 @@ impl DeviceArgs {
         let dialer = Dialer::new(device.endpoint.clone());
         let client = device.connect(&dialer, &invite).await.map_err(|error| {
             let is_refused = error.code() == Some(Code::SeatsExhausted) || matches!(error, Error::Invalid(_));
-            // No relay knows the new key, so its file is of no use.
+            // If the invite was refused or no connection was made, no relay knows the new key, so its device file is
+            // removed again.
             if is_new && (is_refused || dialer.transport().is_none()) {
                 _ = fs::remove_file(&self.device);
             }
@@ -184,7 +185,8 @@ impl Device {
             }
         }
 
-        // A plain connection comes first, because it fails where a `Client` would keep retrying.
+        // Try a single `Connection` before the `Client` is started. It reports errors on which a `Client` would keep
+        // retrying.
         let first = Dialer::retry(async || {
             let mut first = Connection::open_with(dialer).await?;
             first
@@ -210,7 +212,8 @@ impl Device {
         SigningKey::from_bytes(&self.identity.seed())
     }
 
-    /// The control that makes the device's key the group's retention key.
+    /// The signed retention control record that makes this device's key the one with which the group's manifests, its
+    /// lists of objects to keep, are signed.
     fn control(&self) -> Control {
         let verifier = self.identity.public();
         Control {
@@ -223,7 +226,8 @@ impl Device {
         .signed(&self.key())
     }
 
-    /// Adds `hash` to the group's manifest. `false` if that is full, or the group's retention key is not ours.
+    /// Adds `hash` to the group's manifest, the signed list of objects that the relay must keep. Returns `false` if the
+    /// list is full, or if this device's key is not the one that may sign it.
     async fn claim(&self, client: &mut Client, hash: Hash) -> Result<bool, Error> {
         let mut refused = None;
         loop {
@@ -245,7 +249,8 @@ impl Device {
                 sig: Signature([0; 64]),
             };
             match retention::publish_manifest(client, &manifest.signed(&self.key())).await {
-                // Another upload may have taken this sequence number, so try again unless it was refused before.
+                // Another upload may have taken this sequence number, so try again. A second refusal of the same number
+                // is returned as an error.
                 Err(error) if error.code() == Some(Code::MalformedHeader) && refused != Some(sequence) => {
                     refused = Some(sequence);
                 }

@@ -24,7 +24,8 @@ pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let serving = async {
         let failed = serve(out).await;
-        // Ctrl-C stops the relay too, and its close may be noticed before the signal.
+        // Ctrl-C stops the relay too, and the closed connection may be noticed before the signal. Wait briefly, so that
+        // the signal wins the `select!` and no error is reported.
         tokio::time::sleep(Duration::from_millis(200)).await;
         failed
     };

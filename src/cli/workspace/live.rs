@@ -14,9 +14,9 @@ use serde_json::{Map, Value, json};
 
 /// Workspaces in one request of a listing without `--limit`.
 const PAGE: u32 = 500;
-/// The orders of `GET /connections`.
+/// The values of the `sort` parameter of `GET /connections`.
 pub(crate) const SORTS: [&str; 4] = ["in", "out", "backlog", "backlog_age"];
-/// The orders of `GET /workspaces`.
+/// The values of the `sort` parameter of `GET /workspaces`.
 const ORDERS: [&str; 5] = ["name", "size", "traffic", "rate", "refusals"];
 const USAGE: [&str; 9] = [
     "log_bytes",
@@ -103,7 +103,7 @@ impl Listing {
         });
         let mut text = table(titles, rows);
 
-        // A figure that decides the order and is in no column gets one of its own, on the left.
+        // If the list is sorted by a figure that has no column, add a column for it on the left.
         if let Some((title, figure)) = self.sort.as_deref().and_then(hidden_figure) {
             let figures = table(
                 [title, ""],
@@ -124,7 +124,8 @@ impl Listing {
     }
 }
 
-/// For an order whose figure is in no column of the usage: its title, and the field whose numbers add up to it.
+/// For a `--sort` value whose figure is not among the usage columns, returns the title of an extra column and the JSON
+/// field whose numbers add up to that figure.
 fn hidden_figure(sort: &str) -> Option<(&'static str, &'static str)> {
     let figures = [("BYTES/S", "rate"), ("REFUSALS", "refusals")];
     figures.into_iter().find(|(_, field)| *field == sort)
@@ -143,7 +144,8 @@ fn used(workspace: &Value, field: &str) -> String {
     }
 }
 
-/// Adds the state, the usage and the limits to a workspace's counts.
+/// Formats the relay's JSON description of one workspace as text: its summary, state, usage, limits and identity, and
+/// any refusals, failures and certificate.
 fn told(document: Value) -> Result<Answer, Failure> {
     if let Some(warning) = document["warning"].as_str() {
         crate::base::logging::complain(format_args!("warning: {warning}"));
@@ -208,8 +210,8 @@ fn told(document: Value) -> Result<Answer, Failure> {
     Ok(Answer { document, text })
 }
 
-/// As [`see`], but prefers a running relay. A database can be read beside its relays, but they answer faster, and only
-/// they know the connections and the latest totals.
+/// Runs a query about workspaces like [`see`], but asks a running relay first if the store is a database. The database
+/// could be read directly, but a relay answers faster, and only it knows the connections and the latest usage.
 pub(super) fn see_latest(relay: &Listener<'_>, question: &Question) -> Result<Answer, Failure> {
     let is_beside = !relay.is_remote() && !relay.config.is_embedded();
     if is_beside && let Ok(document) = relay.request("GET", &question.path(), "") {
@@ -292,7 +294,7 @@ impl Change {
 pub(super) fn delete(relay: &Listener<'_>, name: &str, yes: bool) -> Result<Answer, Failure> {
     let path = path_of(name)?;
     if !yes {
-        // A wrong name is reported before the question.
+        // Look the workspace up first, so that a wrong name is reported before the operator is asked to confirm.
         relay.request("GET", &path, "")?;
         if !confirmed(name) {
             return Err(Failure::usage("nothing was deleted: confirm, or pass --yes"));
