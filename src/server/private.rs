@@ -1,5 +1,6 @@
-//! The private listener (docs/reference/monitoring.md): liveness, readiness, metrics and operator routes. It speaks plain HTTP
-//! and must not be exposed publicly. Operator routes exist only here, and for other nodes on the link.
+//! The private listener (docs/reference/monitoring.md): liveness, readiness, metrics and operator routes. It speaks
+//! plain HTTP and must not be exposed publicly. Operator routes are served only here and, to other nodes, over the
+//! cluster's links.
 //!
 //! `/healthz`, `/servingz`, `/metrics`, `/openapi.json`, `/console` and the verdict of `/readyz` need no credential. The routes
 //! that commands use, and `/quic/connections`, accept a token or the content of `operator.key`. The other operator routes, and
@@ -15,7 +16,7 @@
 //! | [`mod@metrics`] | `/metrics` |
 //! | [`mod@sweep`] | `/gc/sweep` |
 //! | [`workspaces`] | `/workspaces` |
-//! | [`listing`], [`ranking`] | all workspaces, or a page of them; which ones a page has |
+//! | [`listing`], [`ranking`] | listing all workspaces or a page of them; selecting and sorting the workspaces of a page |
 //! | [`hostnames`] | `/hostnames` |
 //! | [`transfer`] | `/export` and `/import` |
 //! | [`store_version`] | what these routes show of the store's version |
@@ -67,7 +68,7 @@ const PROGRAM: &str = "wealdrelay";
 /// The program name and version.
 const BUILD: &str = concat!("wealdrelay ", env!("CARGO_PKG_VERSION"));
 
-/// The description of all routes. A new route or field belongs there too.
+/// The response with the OpenAPI description of all routes. Add every new route or field to that file too.
 const OPENAPI: ([(&str, &str); 1], &str) = (
     [("content-type", "application/json")],
     include_str!("private/openapi.json"),
@@ -134,7 +135,8 @@ pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
         .layer(Extension(for_peers))
         .with_state(surface);
 
-    // A router's own layers run after it has chosen the route.
+    // A router's layers run after it has chosen the route. `name_from_query` rewrites the path, so it goes on an outer
+    // router, where it runs before the route is chosen.
     Router::new()
         .fallback_service(routes)
         .layer(middleware::map_request(workspaces::name_from_query))
@@ -217,7 +219,7 @@ async fn version(State(surface): State<Arc<Surface>>) -> Json<Value> {
     }))
 }
 
-/// Entries of the newest access set, summed over all workspaces.
+/// `GET /admitted`: the number of entries in each workspace's newest access set, summed over all workspaces.
 async fn admitted(State(surface): State<Arc<Surface>>) -> Response {
     match listing::all(&surface.running).await {
         Ok(all) => {

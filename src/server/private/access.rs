@@ -15,7 +15,8 @@ const UNAUTHORIZED: (StatusCode, [(&str, &str); 1], &str) = (
     "operator token required\n",
 );
 
-/// The credential of a request. Behind a guard, it is among the request's extensions.
+/// The credential that a request has presented. The middleware in this module puts it into the request's extensions,
+/// where handlers can read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     /// `WEALD_RELAY_OPERATOR_TOKEN`.
@@ -64,13 +65,14 @@ impl Surface {
         found.map(|(_, role)| role)
     }
 
-    /// The role of a request that carries one of the two tokens.
+    /// The role of a request that carries the operator token or the read token. `None` for any other, even with
+    /// `operator.key`.
     pub(super) fn token_role(&self, headers: &HeaderMap) -> Option<Role> {
         self.role(headers).filter(|role| *role != Role::Key)
     }
 }
 
-/// Middleware: requires a token. While none is set, the route does not exist.
+/// Middleware that requires the operator token or the read token. While neither is configured, the route answers 404.
 pub(super) async fn token_only(
     State(surface): State<Arc<Surface>>,
     request: Request,

@@ -1,7 +1,8 @@
 //! The audit log: one line for each request that has a credential and may change something, on the node that accepted it.
 //!
 //! A refused request may hold anything, such as a token pasted in the wrong place, so its line names only the route.
-//! Otherwise the line also has the path and the body's fields, but of most strings only that they were given.
+//! Otherwise the line also has the path and the body's fields. Most string fields are logged by name only, without
+//! their value.
 
 use crate::base::http::listener::RefusedBody;
 use crate::base::logging::{AUDIT, Safe};
@@ -15,18 +16,18 @@ use drover_engine::internal::workspace_name;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// The largest body, which is also the limit of the handlers.
+/// The largest request body that is read for the audit log. The handlers have the same limit.
 const BODY_BYTES_MAX: usize = 2 << 20;
-/// The fields whose strings are logged.
+/// The body fields whose string values may appear in the audit log.
 const PUBLIC_FIELDS: [&str; 4] = ["name", "workspace", "state", "hostname"];
-/// More fields than any route has.
+/// The most body fields in one line of the audit log. No route takes this many.
 const FIELDS_MAX: usize = 16;
 /// The longest name of a field, and the longest string, that are logged.
 const NAME_BYTES_MAX: usize = 32;
 const TEXT_BYTES_MAX: usize = 256;
 
-/// One line of the audit log, which is written when this is dropped. If the client hangs up, the handler is dropped too,
-/// but the change may still be made.
+/// One line of the audit log. It is written on drop, so that a request is logged even if the client hangs up: that
+/// cancels the handler, but the change may still be made.
 struct Entry {
     /// The name of the request's role.
     by: &'static str,
@@ -112,7 +113,8 @@ pub(super) async fn record<F: Future<Output = Response>>(
         return response;
     }
 
-    // The answer has the workspace's last bill and may be lost on its way, so the log gets a copy.
+    // The answer to a deletion has the workspace's final usage totals and may be lost on its way, so the log gets a
+    // copy.
     let (head, body) = response.into_parts();
     let body = to_bytes(body, BODY_BYTES_MAX).await.unwrap_or_default();
     let document: Value = serde_json::from_slice(&body).unwrap_or_default();
@@ -123,7 +125,8 @@ pub(super) async fn record<F: Future<Output = Response>>(
     Response::from_parts(head, body.into())
 }
 
-/// `ACTION.workspace=NAME` for each step of an import. Namespaces and inboxes are named after keys, so they are only counted.
+/// The audit log's fields for an import: `ACTION.workspace=NAME` for each step about a workspace. Namespaces and
+/// inboxes are named after keys, so they are only counted.
 fn describe_steps(steps: &[Step]) -> Vec<String> {
     let mut fields = Vec::new();
     let mut counts = BTreeMap::<_, usize>::new();
@@ -148,7 +151,8 @@ fn describe_steps(steps: &[Step]) -> Vec<String> {
     fields
 }
 
-/// Adds `name=value` for each field of an object. Those of an object within it are `outer.inner`.
+/// Adds `name=value` for each field of a JSON object, or only `name` if the value is not to be logged. The fields of a
+/// nested object are named `outer.inner`.
 fn describe(prefix: &str, object: &Value, fields: &mut Vec<String>) {
     for (name, value) in object.as_object().into_iter().flatten() {
         let is_plain = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');

@@ -28,7 +28,7 @@ use std::time::UNIX_EPOCH;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-/// The protocols whose connections are shown. TrueSeal reveals only totals.
+/// The protocols whose connections are shown. TrueSeal is left out, because the relay reveals only totals about it.
 const PROTOCOLS: [(Protocol, &str); 3] = [
     (weald::PROTOCOL, "weald"),
     (skald::PROTOCOL, "skald"),
@@ -43,7 +43,7 @@ const SORTS: [(&str, Ranking, &str); 4] = [
 ];
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1000;
-/// Where a node answers other nodes about its own connections.
+/// The route at which a node lists or closes its own connections for another node.
 const PEER_PATH: &str = "/peer/connections";
 
 pub(super) fn routes() -> Router<Arc<Surface>> {
@@ -66,7 +66,7 @@ pub(super) fn peer_routes() -> Router<Arc<Surface>> {
         .route(&format!("{PEER_PATH}/{{id}}"), delete(close))
 }
 
-/// Names a connection in the whole cluster, and never another one later.
+/// Identifies a connection across the whole cluster. An id is never reused for a later connection.
 #[derive(Clone, Copy)]
 struct Id {
     /// The process that has the connection: see [`origin`].
@@ -121,7 +121,7 @@ fn unavailable() -> Refusal {
     (StatusCode::SERVICE_UNAVAILABLE, text.to_owned())
 }
 
-/// The query, and the field that it sorts by.
+/// Parses the query string of `/connections`. Also returns the name of the JSON field that the rows are sorted by.
 fn parse(query: Option<&str>) -> Result<(ConnectionQuery, &'static str), Refusal> {
     let query = Query::parse(query, &["sort", "limit", "workspace"])?;
     let [(default_sort, ..), ..] = SORTS;
@@ -157,7 +157,8 @@ async fn list(State(surface): State<Arc<Surface>>, RawQuery(text): RawQuery) -> 
     Ok(sorted(page).into_response())
 }
 
-/// Merges the pages of all nodes. Only its owner serves a workspace's connections.
+/// Asks every node for its connections and merges the answers. If the query names a workspace, only its owner is asked,
+/// since that node serves all of the workspace's connections.
 async fn list_cluster(
     link: &Link,
     query: &ConnectionQuery,

@@ -15,7 +15,8 @@ use axum::extract::Path;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-/// Nothing but these files and this listener, no inline code, and no string that becomes markup.
+/// The Content Security Policy. The page may load and contact only this listener, may run no inline code, and may not
+/// turn strings into markup.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
@@ -46,7 +47,7 @@ fn served(content_type: &'static str, text: &'static str) -> Response {
         (header::CONTENT_TYPE, content_type),
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        // After an upgrade, the files of two releases must not mix.
+        // Nothing is cached, so that a browser does not mix the files of two releases after an upgrade.
         (header::CACHE_CONTROL, "no-store"),
     ];
     (headers, text).into_response()

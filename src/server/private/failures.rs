@@ -26,9 +26,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// Where a node answers other nodes about its own failures.
+/// The route at which a node reports its own clients' failures to another node.
 const PEER_PATH: &str = "/peer/failures";
-/// A node that takes longer is left out, because the others' failures matter most while one is down.
+/// How long to wait for another node's failures. A slower node is left out instead of failing the request, because the
+/// failures on the other nodes matter most while one is down.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1000;
@@ -90,7 +91,7 @@ impl Recent {
 }
 
 impl Failures {
-    /// What this node knows.
+    /// The failures that this node has recorded.
     fn local(running: &Running) -> Self {
         let Some(log) = running.with_relay(Relay::internal_causes) else {
             return Self::default();
@@ -100,7 +101,8 @@ impl Failures {
             .and_then(Link::view)
             .map(|view| view.me.to_string());
 
-        // The recent failures are read first, so that the counts, which hold the advice, cover them all.
+        // The recent failures are read before the counts, so that every recent failure's cause has an entry in
+        // `causes`, which holds the advice for it.
         let recent = log.recent();
         let has_occurred =
             |cause: &&Cause| log.count(**cause) > 0 || recent.iter().any(|failure| failure.cause == **cause);
@@ -183,8 +185,8 @@ pub(super) async fn list(
     ))
 }
 
-/// Chooses `limit` failures and orders them by time, newest first. Every cause gets one place before any gets a second, so
-/// that a flood hides no other cause.
+/// Chooses `limit` failures and orders them by time, newest first. The newest failure of every cause is chosen before
+/// the second of any, so that a flood with one cause hides no other.
 fn newest_of_each_cause_first(mut recent: Vec<Recent>, limit: usize) -> Vec<Recent> {
     recent.sort_by_key(|failure| Reverse(failure.at_ms));
 
@@ -202,7 +204,8 @@ fn newest_of_each_cause_first(mut recent: Vec<Recent>, limit: usize) -> Vec<Rece
     chosen
 }
 
-/// The field `failures` of a workspace's document.
+/// The field `failures` of a workspace's JSON document: how often each cause has occurred in logins, in joins and
+/// elsewhere.
 pub(super) fn of_workspace(running: &Running, realm: &RealmId) -> Value {
     let counts = running.with_relay(|relay| relay.internal_causes().of_tenant(realm));
 
@@ -219,7 +222,8 @@ pub(super) fn of_workspace(running: &Running, realm: &RealmId) -> Value {
     failures
 }
 
-/// Answers a request for a path that the private listener lacks. An upgrade comes from a client that has the wrong port.
+/// Answers 404 for an unknown path. A WebSocket upgrade comes from a client that was given the private port by mistake,
+/// so it is also recorded as a client failure.
 pub(super) async fn not_found(State(surface): State<Arc<Surface>>, headers: HeaderMap) -> StatusCode {
     if headers.contains_key(header::SEC_WEBSOCKET_KEY)
         && let Some(log) = surface.running.with_relay(Relay::internal_causes)

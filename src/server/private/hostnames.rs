@@ -1,5 +1,6 @@
-//! `/hostnames`: which node serves each workspace whose name is a DNS name. A load balancer that follows it sends clients
-//! straight to their owner (docs/operating/load-balancer.md). It needs only the map and the list of names, so it loads no workspace.
+//! `/hostnames`: which node serves each workspace whose name is a DNS name. A load balancer that follows this list
+//! sends clients straight to their workspace's owner (docs/operating/load-balancer.md). The list needs only the
+//! cluster's map and the workspaces' names, so no workspace is loaded for it.
 
 use super::{Surface, listing};
 use crate::base::config::sections::tls::dns_name;
@@ -16,10 +17,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const WAIT_S_MAX: usize = 60;
-/// How often a request that waits looks for a change.
+/// How often a long-polling request checks whether the list has changed.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// What a list is made of.
+/// The state that the `/hostnames` list depends on: this node's view of the cluster, and the version of the list of
+/// workspaces.
 struct Source {
     view: Option<Arc<View>>,
     names_version: u64,
@@ -33,7 +35,8 @@ impl Source {
         }
     }
 
-    /// The list's ETag. Under one version of the map a node can only stop more slots, so their number is enough.
+    /// The list's ETag. While the map's version stays the same, the set of slots that this node has stopped serving can
+    /// only grow, so the size of that set is enough to detect a change.
     fn tag(&self) -> String {
         let view = self.view.as_ref();
         let (node, map_version, stopped) = view.map_or((0, 0, 0), |view| {
@@ -78,7 +81,8 @@ pub(super) async fn list(
     let refreshed = tokio::spawn(async move { surface.names.refresh(&surface.running).await });
 
     match headers.get(header::IF_NONE_MATCH) {
-        // A node that has died holds up the names, and must not hold up the news of its successor.
+        // A long poll does not wait for the refresh of the workspace names. A dead node delays that refresh, and the
+        // client must learn promptly which node has taken over from it.
         Some(known) => {
             while Source::now(&running).tag() == *known {
                 if Instant::now() >= deadline || running.is_stopping() {

@@ -1,4 +1,4 @@
-//! The metrics of the links to other nodes. Those of the membership come from the store.
+//! The metrics of the links to other nodes. The metrics of cluster membership are written by the store instead.
 
 use drover_storage::prometheus::Page;
 use drover_transport::link::LinkMetrics;

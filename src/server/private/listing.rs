@@ -1,5 +1,6 @@
-//! All workspaces, for `/workspaces` and `/admitted`, or a page of them. In a cluster, the accepting node lists the names
-//! and asks the owner of each slot. A workspace that is removed meanwhile is left out.
+//! Lists all workspaces, or a page of them, for `/workspaces` and `/admitted`. In a cluster, the node that accepted the
+//! request lists the workspaces' names, and asks the owner of each slot for their details. A workspace that is removed
+//! meanwhile is left out.
 
 use super::Surface;
 use super::peers::{self, NoAnswer};
@@ -28,28 +29,34 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The route at which a node tells others the version of its list of names.
+/// The route at which a node reports the version of its list of workspace names, by which other nodes notice that a
+/// workspace was created or removed.
 const VERSION_PATH: &str = "/peer/names-version";
-/// The route at which a node ranks its own workspaces. It takes the query of a page.
+/// The route at which a node filters and sorts the workspaces that it serves. It takes the same query string as a page
+/// of `/workspaces`.
 const RANKING_PATH: &str = "/peer/ranking";
-/// How long a node works on one call at [`RANKING_PATH`]. It is within the link's timeout.
+/// How long a node works on one request at [`RANKING_PATH`] before it tells the caller to ask again. It is shorter than
+/// the timeout of requests between nodes.
 const RANKING_CALL: Duration = Duration::from_secs(10);
 /// The most calls at [`RANKING_PATH`] that one node gets for one page.
 const RANKING_CALLS_MAX: usize = 30;
-/// Workspaces in one call.
+/// The most workspaces whose details are asked for in one request to another node.
 const PER_CALL: usize = 256;
-/// Calls in flight for one listing.
+/// The most requests to other nodes that one listing has in flight.
 const CALLS_MAX: usize = 16;
-/// Workspaces that are loaded at once for one call, or for a listing on a single relay.
+/// The most workspaces that are loaded concurrently for one request from another node, or for a listing on a single
+/// relay.
 const LOADS_MAX: usize = 4;
-/// How often a call to an owner is made. It is repeated because its slot may have moved while it ran.
+/// The most attempts at a request to a slot's owner. A failed request is repeated because the slot may have moved to
+/// another node while it ran.
 const ATTEMPTS: usize = 2;
-/// The names are read again after this long, since a creation with an unknown outcome changes no version.
+/// The workspace names are read from the database again after this long, even if no node's version of them has changed.
+/// A creation whose commit had an unknown outcome may have added a workspace without changing any version.
 const NAMES_AGE_MAX: Duration = Duration::from_secs(60);
 
-/// How much is told of each workspace.
+/// What a listing shows of each workspace: a short summary, or its whole JSON document.
 trait Detail: Serialize + DeserializeOwned + Send + 'static {
-    /// The route that only other nodes reach. It takes a JSON array of realm ids.
+    /// The route at which other nodes ask for this kind of detail. It takes a JSON array of realm ids.
     const PATH: &str;
 
     /// The details of workspaces that this node serves, in any order, without those that have been removed.
@@ -77,7 +84,7 @@ impl Detail for Summary {
     }
 }
 
-/// A [`document`].
+/// The detail is the workspace's whole JSON document, as built by [`document`].
 impl Detail for Value {
     const PATH: &str = "/peer/workspaces";
 
@@ -93,7 +100,8 @@ impl Detail for Value {
     }
 }
 
-/// A workspace's document, with what the services know of it.
+/// A workspace's JSON document, including its clients' failures and the fields that the services add, such as its
+/// certificate.
 pub(super) fn document(running: &Running, realm: &RealmId, tenant: &Tenant) -> Value {
     let mut document = inspect::document(tenant);
     document["failures"] = super::failures::of_workspace(running, realm);
@@ -103,16 +111,18 @@ pub(super) fn document(running: &Running, realm: &RealmId, tenant: &Tenant) -> V
     document
 }
 
-/// Each member, with the version of its list of names.
+/// Each member of the cluster, with the version of its list of workspace names.
 type Versions = Vec<(NodeId, Bytes)>;
 
-/// When the workspaces' names were last read from a database, which keeps them in no useful order, so that a page would
-/// have to read them all. But every creation or removal changes some node's version, and asking for those is cheap.
+/// When the workspace names were last read from the database, and every node's version of its list of names at that
+/// time. The database keeps the names in no useful order, so each page would otherwise have to read them all. Every
+/// creation or removal changes some node's version, and versions are cheap to ask for, so they show when to read again.
 #[derive(Default)]
 pub(super) struct Names(tokio::sync::Mutex<Option<(Instant, Versions)>>);
 
 impl Names {
-    /// Brings the directory's list up to date.
+    /// Reads the workspace names from the database again, unless the last read is recent and no node's version has
+    /// changed since. Does nothing on the embedded store.
     pub(super) async fn refresh(&self, running: &Running) -> anyhow::Result<()> {
         if !running.directory.is_shared() {
             return Ok(());
@@ -163,8 +173,8 @@ pub(super) async fn all(running: &Running) -> anyhow::Result<Vec<Summary>> {
     Ok(all)
 }
 
-/// The documents of one page, the number of workspaces that match, and where the next page begins. `query` is the text of
-/// `selection`.
+/// The JSON documents of one page of workspaces, the number of workspaces that match, and the cursor of the next page.
+/// `query` is the query string that `selection` was parsed from, which is passed on to other nodes.
 ///
 /// # Errors
 /// As [`all`].
@@ -173,7 +183,7 @@ pub(super) async fn page(surface: &Surface, selection: &Selection, query: &str) 
     let mut ranking = match running.link() {
         Some(link) if !selection.needs_only_names() => match rank_cluster(link, query).await {
             Ok(ranking) => ranking,
-            // A slot may have moved meanwhile.
+            // A slot may have moved to another node during the ranking, so try once more.
             Err(_) => rank_cluster(link, query).await?,
         },
         _ => {
@@ -209,7 +219,8 @@ pub(super) async fn page(surface: &Surface, selection: &Selection, query: &str) 
 /// A node's answer at [`RANKING_PATH`]: the slots that it serves, and the ranking of their workspaces.
 type Share = (Vec<usize>, Ranking);
 
-/// Merges the rankings of all nodes, which must cover each slot once.
+/// Asks every node that owns slots to rank its workspaces, and merges the results. Fails unless the answers cover each
+/// slot exactly once.
 async fn rank_cluster(link: &Link, query: &str) -> anyhow::Result<Ranking> {
     let view = link.view().ok_or(NoAnswer)?;
     let owners = BTreeSet::from_iter(view.map.slots.iter().filter_map(|slot| slot.node));
@@ -278,7 +289,7 @@ async fn gather<D: Detail>(running: &Running, mut realms: Vec<RealmId>) -> anyho
     stream::iter(calls).buffer_unordered(CALLS_MAX).try_concat().await
 }
 
-/// Asks for some workspaces of one slot.
+/// Asks the owner of a slot for the details of `realms`, which must all be in that slot.
 async fn of_owner<D: Detail>(link: &Link, realms: &[RealmId]) -> anyhow::Result<Vec<D>> {
     let ids = json!(Vec::from_iter(realms.iter().map(|realm| &*realm.0))).to_string();
     let mut no_answer = None;

@@ -19,9 +19,10 @@ use serde_json::{Value, json};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-/// The route that only other nodes reach. It returns the figures of this one.
+/// The route at which other nodes ask for this node's figures.
 pub(super) const PATH: &str = "/peer/figures";
-/// A node that takes longer is reported as unreachable, so that the others are still seen.
+/// How long to wait for another node's figures. A slower node is reported as unreachable, so that the others are still
+/// shown.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Adding up the store's files takes time in proportion to its size, so the sum is reused for this long.
 const STORE_BYTES_KEPT: Duration = Duration::from_secs(5);
@@ -49,7 +50,8 @@ pub(super) async fn all(
     let nodes = match member.and_then(|member| member.node.view()) {
         None => vec![local(surface.clone()).await],
         Some(view) => {
-            // A node that is joining, or was fenced, is not in its own map.
+            // A node that is joining, or was fenced, is not among the map's members, so this node's id is added
+            // explicitly.
             let mut ids = Vec::from_iter(view.map.members.iter().map(|member| member.id).chain([view.me]));
             ids.sort();
             ids.dedup();
@@ -78,7 +80,7 @@ pub(super) async fn all(
     }))
 }
 
-/// The limits of a workspace without its own. `None` is no limit.
+/// The default limits, which apply to a workspace that has none of its own. JSON `null` means no limit.
 fn default_limits(config: &Config) -> Value {
     json!({
         "log_bytes": config.bytes(Key::MaxLogGb),
@@ -125,7 +127,7 @@ fn figures(surface: &Surface) -> Option<Value> {
     let shards =
         shards.map(|(busy, engine)| json!({ "busy_seconds": busy, "connections": engine.ready.get() }));
     let (uploaded, downloaded) = running.media.get().map_or((0, 0), |media| media.moved());
-    // An infinite bound becomes null.
+    // The infinite upper bound of the histogram's last bucket becomes `null` in JSON.
     let commits = running.with_relay(Relay::commit_durations)?.buckets.into_iter();
     let commits = commits.map(|(bound, count)| json!({ "up_to_seconds": bound, "count": count }));
 

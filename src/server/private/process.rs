@@ -38,7 +38,7 @@ pub(super) fn add(page: &mut Page) {
     }
 
     if let Ok(descriptors) = std::fs::read_dir("/proc/self/fd") {
-        // One of them is the directory being read.
+        // One descriptor is that of this listing of `/proc/self/fd`, so it is not counted.
         page.gauge(
             "process_open_fds",
             "Open file descriptors.",

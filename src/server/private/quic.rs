@@ -12,7 +12,8 @@ use std::time::Duration;
 /// How long a shard may take to list its connections.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Adds whether QUIC is on, and the settings of each profile that is served, to the readiness document.
+/// Adds to the readiness document whether QUIC is on, and the settings of each profile (a named QUIC listener with its
+/// own settings) that is served.
 pub(crate) fn readiness(running: &Running, document: &mut Value) {
     let served = running.with_relay(Relay::quic_profiles).unwrap_or_default();
     let mut profiles = Vec::new();
@@ -125,7 +126,8 @@ pub(crate) fn metrics(running: &Running, page: &mut Page) {
     }
 }
 
-/// The sum of the last column of `/proc/net/udp` over the sockets of a local port.
+/// The packets that the kernel has dropped on a local UDP port. `table` is the text of `/proc/net/udp`, whose last
+/// column counts the drops of each socket.
 fn kernel_drops(table: &str, port: u16) -> u64 {
     let suffix = format!(":{port:04X}");
     let drops = |line: &str| {

@@ -1,7 +1,8 @@
 //! Selects the workspaces of one page of `/workspaces`, and counts those that match (docs/reference/hosting.md).
 //!
-//! It goes through the names a few hundred at a time and keeps only the best so far, so its memory and a shard's turns do not
-//! grow with their number. In a cluster, each node ranks the workspaces that it serves.
+//! The selection goes through the workspaces a few hundred at a time and keeps only those that sort first so far.
+//! Neither its memory nor the length of a shard's turn therefore grows with the number of workspaces. In a cluster,
+//! each node ranks the workspaces that it serves.
 
 use crate::base::http::body::Refusal;
 use crate::base::http::query::Query;
@@ -22,10 +23,11 @@ const PAGE_DEFAULT: usize = 100;
 /// The most workspaces on a page.
 const PAGE_MAX: usize = 1000;
 const STATES: [State; 4] = [State::Active, State::ReadOnly, State::Suspended, State::Deleting];
-/// The wait for a measurement of rates, with a margin for the shards' clocks.
+/// How long to wait for the shards to measure the workspaces' transfer rates: one measuring window, with a margin for
+/// the shards' clocks.
 const RATE_WAIT: Duration = Duration::from_millis(RATE_WINDOW_MS + 20);
 
-/// The figure whose highest value comes first. Equal ones are ordered by name.
+/// What the workspaces are sorted by. Except with `Name`, the highest value comes first, and ties are ordered by name.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sort {
     Name,
@@ -43,7 +45,7 @@ const SORTS: [(&str, Sort); 5] = [
     ("refusals", Sort::Refusals),
 ];
 
-/// A position in the order.
+/// A workspace's sort key: the value that is sorted by, highest first, and then its realm id.
 type Place = (Reverse<u64>, RealmId);
 
 /// The parameters of a page.
@@ -55,10 +57,11 @@ pub(super) struct Selection {
     limit: usize,
 }
 
-/// The first workspaces that follow a selection's `after`. Consecutive releases share its JSON.
+/// The first matching workspaces after a selection's `after` cursor. Nodes of consecutive releases exchange this as
+/// JSON, so its format must stay compatible.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Ranking {
-    /// The workspaces that match, on any page.
+    /// The number of workspaces that match, on all pages together.
     pub(super) total: usize,
     /// The first workspaces in order: one more than the page has, if another page follows.
     pub(super) first: Vec<Ranked>,
@@ -96,7 +99,7 @@ impl Selection {
         })
     }
 
-    /// Whether any node can make the ranking alone.
+    /// Whether the page depends only on the workspaces' names. Any node can then rank it without asking their owners.
     pub(super) fn needs_only_names(&self) -> bool {
         self.sort == Sort::Name && self.state.is_none()
     }
@@ -105,7 +108,8 @@ impl Selection {
         self.state.is_some() || !matches!(self.sort, Sort::Name | Sort::Rate)
     }
 
-    /// The figure of a row that matches.
+    /// The value by which the row is sorted. `None` if the row fails the state filter or lacks the figures that are
+    /// needed.
     fn figure(&self, row: &Row) -> Option<u64> {
         if let Some(state) = self.state {
             let (figures, _) = row.figures()?;
@@ -124,12 +128,12 @@ impl Selection {
         }
     }
 
-    /// Ranks the workspaces of these slots, or all.
+    /// Ranks the workspaces in `slots`, or all workspaces if that is `None`.
     ///
     /// # Errors
-    /// If the store does not answer, or this node does not serve one of them.
+    /// If the store does not answer, or this node does not serve one of the workspaces.
     pub(super) async fn rank(&self, running: &Running, slots: Option<&SlotSet>) -> anyhow::Result<Ranking> {
-        // The directory is in the order of the names, so such a page can be cut out of it.
+        // The directory lists workspaces by name, so an unfiltered page in that order is just a range of it.
         if self.needs_only_names() && self.search.is_empty() {
             let after = self
                 .after
@@ -212,7 +216,8 @@ impl Selection {
         Ok((Ranking { total, first }, has_rates))
     }
 
-    /// Cuts a ranking to the page, and returns the `after` of the next.
+    /// Truncates a ranking to the page size. Returns the `after` cursor of the next page, or `None` if this is the
+    /// last.
     pub(super) fn cut(&self, ranking: &mut Ranking) -> Option<String> {
         let has_more = ranking.first.len() > self.limit;
         ranking.first.truncate(self.limit);

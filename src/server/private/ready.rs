@@ -101,7 +101,8 @@ fn health(health: &Health) -> Value {
     }
 }
 
-/// Counters since start, except `open` and `connections`.
+/// The field `call_stats` of the readiness document. `open` and `connections` are current values; the others count from
+/// the relay's start.
 fn call_stats(running: &Running) -> Value {
     let counters = running.counters();
     let transport = counters.as_ref().map(|c| c.transport.clone()).unwrap_or_default();

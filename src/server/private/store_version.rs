@@ -49,7 +49,7 @@ pub(super) fn metrics(store: &dyn Store, page: &mut Page) {
     );
 }
 
-/// The version that a page of [`metrics`] shows.
+/// Parses the store's version from the text of `/metrics`, to which [`metrics`] has written it.
 pub(crate) fn from_metrics(page: &str) -> Option<Version> {
     let value_of = |name: &str| {
         let mut samples = page.lines().filter_map(|line| line.split_once(' '));
@@ -82,7 +82,8 @@ pub(super) async fn tell_of_rise(
     }
 }
 
-/// A JSON object gets the field `warning`. A refusal, which is text, gets another line.
+/// Adds a warning to a response: as the field `warning` if the body is a JSON object, and otherwise as another line of
+/// text.
 async fn with_warning(response: Response, warning: String) -> Response {
     let (mut head, body) = response.into_parts();
     let body = to_bytes(body, usize::MAX).await.unwrap_or_default();

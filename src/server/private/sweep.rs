@@ -11,7 +11,8 @@ use drover_engine::weald::collector::Collected;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Runs a pass, with a listing unless the body says otherwise.
+/// Runs a garbage collection pass. It also searches the object store for objects without a record, unless the body has
+/// `"storage_listing": false`.
 pub(super) async fn sweep(State(surface): State<Arc<Surface>>, body: Bytes) -> Result<Response, Refusal> {
     let body = Body::parse(&body, &["storage_listing"])?;
     let listing = body.optional("storage_listing", "true or false")?.unwrap_or(true);
@@ -24,7 +25,7 @@ pub(super) async fn sweep(State(surface): State<Arc<Surface>>, body: Bytes) -> R
     })
 }
 
-/// The pass summary under its published names.
+/// The counts of a garbage collection pass as JSON, under the field names of the published API.
 fn summary(collected: &Collected) -> Value {
     let overdue = &collected.retention_overdue;
     json!({

@@ -29,18 +29,21 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-/// Where a node takes a step for a realm that it owns.
+/// The route at which a node accepts an import step from another node, for a realm that it owns.
 pub(super) const PEER_PATH: &str = "/peer/import-step";
-/// How long a step is waited for, well below the timeout of a call between nodes.
+/// How long a request waits for an import step before it answers that the step is still running. It is well below the
+/// timeout of requests between nodes.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Namespaces and inboxes of one request that are written at once. Workspaces are written one by one.
+/// How many import steps of one request run concurrently on a relay with clients. If the request writes a workspace,
+/// its steps run one by one instead.
 const CONCURRENCY: usize = 8;
-/// Tenants of any kind that an idle relay writes at once, so that they share their syncs.
+/// How many import steps of one request run concurrently on an idle relay, so that their writes share disk syncs.
 const IDLE_CONCURRENCY: usize = 32;
-/// How often the files of killed commands are looked for.
+/// How often to look for temporary files that a killed `drover import` has left behind.
 const SWEEP: Duration = Duration::from_secs(300);
 
-/// For each realm, the `Add` that is running or whose end nobody has asked for.
+/// For each realm, the import step (`Add` or `Abandon`) that is still running, or whose outcome has not been fetched
+/// yet.
 #[derive(Default)]
 pub(super) struct Adding(Mutex<HashMap<String, PendingAdd>>);
 
@@ -63,9 +66,11 @@ impl Adding {
     }
 }
 
-/// `{"workspace": …}`: reads the store, or one workspace, into the export's folder. With `"incarnations": true`, only
-/// answers with its [`Incarnations`]; likewise with its [`Identity`], or with a page of its `claims`. With
-/// `"save_totals": true`, only has every node save its totals.
+/// `POST /export`: reads the store, or the one workspace that `"workspace"` names, into the export's folder. Four
+/// boolean fields select another action instead. `"identity"` returns the [`Identity`] of the store or workspace.
+/// `"incarnations"` returns the [`Incarnations`], which show whether a workspace was deleted or replaced during an
+/// export. `"claims"` returns a page of the media objects that workspaces refer to. `"save_totals"` has every node save
+/// its usage totals.
 pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> Result<Response, Refusal> {
     let body = Body::parse(
         &body,
@@ -134,8 +139,8 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
     }
 }
 
-/// A page of claims as JSON. The command of an earlier release does not ask for details, and reads only pairs of name
-/// and length.
+/// A page of claims (media objects that workspaces refer to) as JSON. The export command of an earlier release does not
+/// ask for details and can read only pairs of name and length, so it gets those.
 fn claims_answer(claims: Vec<export::Claim>, is_detailed: bool) -> serde_json::Value {
     if is_detailed {
         return json!({ "claims": claims });
@@ -144,10 +149,10 @@ fn claims_answer(claims: Vec<export::Claim>, is_detailed: bool) -> serde_json::V
     json!({ "claims": Vec::from_iter(pairs) })
 }
 
-/// Where a node is asked to save its totals.
+/// The route at which another node asks this one to save its workspaces' usage totals.
 pub(super) const SAVE_PATH: &str = "/peer/save-totals";
 
-/// Has every node save its totals. Returns whether all have done so.
+/// Has every node save its workspaces' usage totals to the store. Returns whether all have done so.
 async fn save_totals_everywhere(running: &Running) -> bool {
     let view = running.member.as_ref().and_then(|it| it.node.view());
     let (Some(link), Some(view)) = (running.link(), view) else {
@@ -195,7 +200,8 @@ pub(super) async fn import(
     let running = surface.running.clone();
     let adding = surface.adding.clone();
     let run = move |step| on_owner(running.clone(), adding.clone(), step);
-    // A task of its own goes on if the command is interrupted, so that what it adds is also noted.
+    // The steps run in their own task, which continues if the command is interrupted. The last step may be a note that
+    // records the import's progress, and it must not be skipped once the steps before it have added their tenants.
     let ended = tokio::spawn(async move {
         let note = steps.pop_if(|step| step.is_note());
         let running = Vec::from_iter(steps.into_iter().map(&run));
@@ -244,7 +250,8 @@ fn on_owner(running: Arc<Running>, adding: Arc<Adding>, step: Step) -> BoxFuture
 
         let body = steps::encode(std::slice::from_ref(&step));
         let mut answer = peers::call(link, &realm, &Method::POST, PEER_PATH, &body).await;
-        // The owner is of a release that takes only JSON.
+        // A 400 means that the owner runs an earlier release, which accepts steps only as JSON, so send the step again
+        // in that form.
         if answer.status() == StatusCode::BAD_REQUEST {
             let body = serde_json::to_vec(&step).unwrap_or_default();
             answer = peers::call(link, &realm, &Method::POST, PEER_PATH, &body).await;
@@ -255,7 +262,8 @@ fn on_owner(running: Arc<Running>, adding: Arc<Adding>, step: Step) -> BoxFuture
     run.boxed()
 }
 
-/// Calls `work` with the relay's receiver, on a thread that may block. It goes on if the future is dropped.
+/// Calls `work` with a [`Receiver`] for the running relay, on a thread that may block. The work continues even if the
+/// returned handle is dropped.
 fn with_receiver<T: Send + 'static>(
     running: Arc<Running>,
     adding: Arc<Adding>,
@@ -307,7 +315,8 @@ async fn here(running: Arc<Running>, adding: Arc<Adding>, step: Step) -> Ended {
         Err(_) => failed("the step ended early"),
     };
 
-    // The outcome has been fetched. Another import may have taken the realm's entry meanwhile, and keeps it.
+    // The outcome has been fetched, so the realm's entry is removed, unless another import has replaced it with its own
+    // meanwhile.
     let mut all = adding.lock();
     if all
         .get(&realm)
@@ -318,7 +327,8 @@ async fn here(running: Arc<Running>, adding: Arc<Adding>, step: Step) -> Ended {
     outcome
 }
 
-/// If an import has left a workspace of this node unfinished, lists it as being deleted. Fails while one is writing it.
+/// If an import has left this workspace unfinished, marks the workspace as being deleted. This node must own it. Fails
+/// while an import is still writing it.
 pub(super) async fn abandon(surface: &Surface, realm: &RealmId) -> Result<(), Refusal> {
     let store = surface.running.store.clone();
     let main = Partition::main(realm.clone());
@@ -337,7 +347,8 @@ pub(super) async fn abandon(surface: &Surface, realm: &RealmId) -> Result<(), Re
     }
 }
 
-/// Finishes the workspaces whose import a crash interrupted, and from then on removes what killed commands leave.
+/// Finishes the workspaces whose import a crash interrupted. Then starts a task that periodically removes the temporary
+/// files of import commands that were killed.
 pub(in crate::server) async fn resume(running: &Arc<Running>) {
     let _ = with_receiver(running.clone(), Arc::default(), |receiver| receiver.resume()).await;
 

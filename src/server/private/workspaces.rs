@@ -1,4 +1,5 @@
-//! The routes below `/workspaces` (docs/reference/hosting.md). In a cluster, a request about one workspace has reached its owner.
+//! The routes below `/workspaces` (docs/reference/hosting.md). In a cluster, a request about one workspace is forwarded
+//! to that workspace's owner, so its handler always runs there.
 
 use super::ranking::Selection;
 use super::{Surface, listing};
@@ -32,7 +33,7 @@ const STATES: [tenant::State; 3] = [
 
 type Answer = Result<Json<Value>, Refusal>;
 
-/// The routes, without authorisation.
+/// The routes below `/workspaces`. They check no credentials, so the caller must add that middleware.
 pub(super) fn routes() -> Router<Arc<Surface>> {
     Router::new()
         .route("/workspaces", get(list).merge(at_owner(in_body, post(create))))
@@ -47,8 +48,8 @@ pub(super) fn routes() -> Router<Arc<Surface>> {
         )
 }
 
-/// Turns `/workspaces/-…?workspace=NAME` into `/workspaces/NAME…`. A proxy may decode and resolve a name in the path, but
-/// passes on one in the query.
+/// Turns `/workspaces/-…?workspace=NAME` into `/workspaces/NAME…`. The first form exists because a proxy may decode and
+/// normalise a name in the path, but leaves the query as it is.
 pub(super) async fn name_from_query(mut request: axum::extract::Request) -> axum::extract::Request {
     let moved = || {
         let rest = request.uri().path().strip_prefix("/workspaces/-")?;
@@ -149,7 +150,8 @@ async fn create(
     }
 }
 
-/// `{"state": …, "limits": {…}}`: changes what it names, all at once.
+/// `{"state": …, "limits": {…}}`: changes the workspace's state and limits together. Whatever the body omits stays as
+/// it is.
 async fn change(
     State(surface): State<Arc<Surface>>,
     Path(name): Path<String>,
@@ -179,7 +181,7 @@ fn parse_change(body: &[u8]) -> Result<Change, Refusal> {
     Ok(change)
 }
 
-/// The limits that the field `limits` names.
+/// Parses the body's field `limits` into the limits to change. A value of `None` restores the relay's default.
 fn parse_limits(body: &Body) -> Result<Vec<(Limit, Option<u64>)>, Refusal> {
     let Some(limits) = body.optional::<Map<String, Value>>("limits", "an object or null")? else {
         if !body.has("limits") {
@@ -215,7 +217,8 @@ fn parse_limits(body: &Body) -> Result<Vec<(Limit, Option<u64>)>, Refusal> {
     Ok(named)
 }
 
-/// Begins the deletion, and answers with the last totals. A repeated request gets the same ones.
+/// Begins the deletion of a workspace, and answers with its final usage totals. A repeated request gets the same
+/// totals.
 async fn delete(
     State(surface): State<Arc<Surface>>,
     Path(name): Path<String>,
@@ -247,7 +250,8 @@ async fn delete(
     Ok((StatusCode::OK, sorted(last)))
 }
 
-/// Replaces the first invite of a workspace that is unclaimed, and answers with the new one.
+/// Replaces the bootstrap invite of a workspace that nobody has claimed by redeeming it yet, and answers with the new
+/// invite.
 async fn replace_invite(
     State(surface): State<Arc<Surface>>,
     Path(name): Path<String>,
