@@ -24,7 +24,7 @@ struct AcmeCounts {
     issued: u64,
     /// The failed attempts since the start.
     failures: u64,
-    /// The names whose last attempt gave no certificate.
+    /// The number of host names whose last attempt gave no certificate.
     failing_names: u64,
 }
 
@@ -32,7 +32,8 @@ fn now_s() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 
-/// The file with the public key that the relay served last, by which a start notices a new one.
+/// The file with the public key of the certificate that the relay served last. The next start compares against it, to
+/// warn if the key has changed.
 pub(super) fn last_key_path(config: &Config) -> PathBuf {
     config.data_dir().join("tls-public-key.der")
 }
@@ -54,7 +55,8 @@ pub(super) fn source(config: &Config) -> Result<TlsSource, Failure> {
     })
 }
 
-/// Adds the folder of certificates. Returns the service that reports on them, and obtains them if ACME is on.
+/// Serves the certificates in the operator's certificate folder too, if one is configured. Returns the service that
+/// reports on all certificates, and that obtains them if ACME is on.
 pub(super) fn attach(
     config: &Config,
     certificates: Option<Arc<Certificates>>,

@@ -1,15 +1,15 @@
-//! Obtains and renews certificates by ACME (RFC 8555): the relay's own, and those of workspaces with a host name. A name
-//! keeps its key, and the relay serves whatever it has while the authority is down. This file is what the rest of the
-//! server sees of that.
+//! Obtains and renews certificates by ACME (RFC 8555): the relay's own, and those of workspaces with a host name. Each
+//! host name keeps its private key across renewals, and the relay goes on serving the certificates that it has while
+//! the certificate authority is down. This file is the interface to the rest of the server.
 //!
 //! | Module | Purpose |
 //! | --- | --- |
-//! | [`renewer`] | the task that attends to each name |
-//! | [`plan`] | a name's order, pauses and renewal time, which outlast a restart |
+//! | [`renewer`] | the task that orders and renews the certificate of each host name |
+//! | [`plan`] | a host name's open order, retry delays and renewal time, which outlast a restart |
 //! | [`authority`] | the exchanges with the authority |
 //! | [`fault`] | why an attempt has not given a certificate |
 //! | [`files`] | keys and certificates in the data folder |
-//! | [`rename`] | moves them when the relay's name has changed |
+//! | [`rename`] | moving keys and certificates when the relay's host name has changed |
 
 mod authority;
 mod fault;
@@ -45,13 +45,15 @@ fn unusable(error: anyhow::Error) -> Failure {
     Failure::config(format!("WEALD_RELAY_TLS=acme: {error:#}")).writing(&*error)
 }
 
-/// Makes sure that the relay has the key of its name, and a certificate to start with.
+/// Makes sure that the relay has a private key for its own host name, and a certificate to start with, self-signed if
+/// need be.
 pub(super) fn prepare(config: &Config) -> Result<TlsSource, Failure> {
     let files = Files::of(config);
     let own = own_host(config);
     make_private(Key::DataDir, &files.hosts_folder())?;
     if rename::follow(&files, &own).map_err(unusable)? {
-        // The key of the last run was another name's, so no client needs to be warned about.
+        // The public key recorded by the last run belonged to another host name. Forget it, so that this start does not
+        // warn that clients will see a changed key.
         let _ = std::fs::remove_file(super::last_key_path(config));
     }
     let pair = files.own();
@@ -78,7 +80,7 @@ pub(super) struct Acme {
 }
 
 impl Acme {
-    /// Serves the certificates that were obtained earlier.
+    /// Serves the certificates that were obtained earlier, and spawns the [`Renewer`], which waits for [`Self::start`].
     pub(super) fn attach(
         config: &Config,
         certificates: Arc<Certificates>,
@@ -119,7 +121,8 @@ impl Acme {
         hosts.map(str::to_owned).collect()
     }
 
-    /// Whether the operator's certificate is served for `host`, so that none is ordered.
+    /// Whether `host` is a workspace's host name for which the operator's certificate folder has a certificate. The
+    /// relay then orders none for it.
     fn is_supplied(&self, host: &str) -> bool {
         host != self.own && is_in_folder(&self.config, host)
     }
@@ -128,8 +131,8 @@ impl Acme {
         host == self.own && self.is_standing_in.load(Relaxed) && !is_in_folder(&self.config, host)
     }
 
-    /// Why the last attempt for `host` gave no certificate, and the Unix time of the next. A failure that concerns all
-    /// names is told only if the host's certificate is not valid.
+    /// Why the last attempt for `host` gave no certificate, and the Unix time of the next attempt. A failure that
+    /// affects all host names is reported only if this host has no valid certificate (`is_valid` is false).
     pub(super) fn trouble(&self, host: &str, is_valid: bool) -> Option<(String, u64)> {
         let now_s = now_s();
         let look = |plan: &Plan| (plan.reason.clone(), plan.pause_end_s(now_s));
@@ -168,11 +171,13 @@ impl Acme {
         self.force(host)?;
 
         while Instant::now() < deadline {
-            // The count rises last, when the certificate is in use.
+            // `issued` is incremented last, once the new certificate is being served, so it is checked as well as the
+            // flag.
             if !self.plans.read(host, Plan::is_forced) && self.issued.load(Relaxed) > issued_before {
                 return Ok(true);
             }
-            // An open order goes on after a short pause, so only a pause without one is the outcome.
+            // An order that is still open is continued after a short pause, so keep waiting for it. A pause without an
+            // open order means that the attempt has failed.
             let has_order = self.plans.read(host, |plan| plan.order.is_some());
             let is_paused = |name| self.plans.read(name, |plan| plan.pause_end_s(now_s()) > 0);
             if !has_order && (is_paused(host) || is_paused(ALL_NAMES)) {

@@ -1,5 +1,5 @@
-//! Whether each workspace's host name has a valid certificate: the field in its document, the metrics, and the route that
-//! renews one.
+//! Reports whether each workspace's host name has a valid certificate, in the workspace's JSON document and in the
+//! metrics. Also has the route that forces a renewal.
 
 #[cfg(feature = "acme")]
 use super::acme::Acme;
@@ -20,7 +20,7 @@ use drover_transport::Certificates;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// What a client finds when it connects to a host name.
+/// The state of the certificate that a client is shown when it connects to a host name.
 #[derive(Clone, Copy, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Standing {
@@ -78,7 +78,8 @@ impl Coverage {
         hosts.filter(|host| host.map_or(own_lacks, lacks)).count()
     }
 
-    /// Has the certificate renewed, and returns its document. With `waits`, the document also tells the outcome. Blocks.
+    /// Forces a renewal of `host`'s certificate, and returns the certificate's state as JSON. With `waits`, it first
+    /// waits for the attempt, and adds the field `renewed`. Blocks.
     #[cfg_attr(not(feature = "acme"), expect(unused_variables, reason = "only ACME renews"))]
     fn force(&self, host: &str, waits: bool) -> Result<Value, Refusal> {
         #[cfg(feature = "acme")]

@@ -22,13 +22,13 @@ use tokio::time::{Instant, sleep};
 
 /// How long the authority may take to answer one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// The first pause between two looks at an order. Each further one is half as long again.
+/// The first pause between two polls of an order's status. Each further pause is 1.5 times the one before.
 const POLL: Duration = Duration::from_millis(250);
-/// How long the directory's address for renewal information is remembered, in seconds.
+/// How long the URL for renewal information, read from the authority's ACME directory, is cached, in seconds.
 const DIRECTORY_KEPT_S: u64 = 6 * 3600;
 const USER_AGENT: &str = concat!("drover/", env!("CARGO_PKG_VERSION"));
 
-/// What the ACME library does not tell about the last response.
+/// Details of the last HTTP response that the ACME library does not expose.
 #[derive(Clone, Copy, Default)]
 struct LastResponse {
     is_success: bool,
@@ -56,10 +56,12 @@ impl Http {
             retry_after: retry_after(response.headers()),
         };
 
-        // The library would add this header's value to the time without a check for overflow.
+        // The library would add this header's value to the current time without a check for overflow, so it must not
+        // see the header.
         response.headers_mut().remove(header::RETRY_AFTER);
 
-        // The library repeats a request whose nonce was refused, which has status 400.
+        // Status 400 is passed on to the library, because a refused nonce has that status and the library then repeats
+        // the request.
         if !status.is_success() && status != StatusCode::BAD_REQUEST {
             return Err(problem(&response).into());
         }
@@ -80,7 +82,8 @@ impl Http {
     }
 }
 
-/// The reason of a refusal. One from a proxy or a balancer has only its status.
+/// Parses an error response as an ACME problem document. A response from a proxy or a load balancer has no such
+/// document, and is described by its HTTP status alone.
 fn problem(response: &Response<Bytes>) -> Problem {
     let stated = serde_json::from_slice::<Problem>(response.body()).ok();
     let (r#type, detail, subproblems) = stated
@@ -117,7 +120,7 @@ pub(super) struct Advice {
     pub(super) explanation: Option<String>,
 }
 
-/// What finishing an order needs.
+/// The inputs that are needed to take an open ACME order through to a certificate.
 pub(super) struct Job<'a> {
     pub(super) host: &'a str,
     /// The signing request, as DER.
@@ -125,7 +128,7 @@ pub(super) struct Job<'a> {
     pub(super) certificates: &'a Certificates,
     /// The answer to the challenge, which must be served for as long as the order is open.
     pub(super) answer: &'a mut Option<ChallengeAnswer>,
-    /// How long to wait for the authority before other names get their turn.
+    /// How long to wait for the authority before moving on to other host names.
     pub(super) patience: Duration,
 }
 
@@ -134,7 +137,8 @@ pub(super) struct Authority {
     url: String,
     http: Http,
     account: Option<Account>,
-    /// The directory's address for renewal information, if it has one, and the Unix time at which that was read.
+    /// The URL for renewal information in the authority's ACME directory, if it has one, and the Unix time at which
+    /// that was read.
     advice_url: Option<(Option<String>, u64)>,
 }
 
@@ -188,7 +192,8 @@ impl Authority {
         Ok(self.account.insert(account).clone())
     }
 
-    /// Forgets the account. After an outage the authority may have lost it, or changed its addresses.
+    /// Drops the cached account, so that the next attempt signs in again. After an outage the authority may have lost
+    /// the account, or changed its URLs.
     pub(super) fn sign_out(&mut self) {
         self.account = None;
     }
@@ -204,7 +209,8 @@ impl Authority {
         if let Some(replaces) = replaces {
             let ordered = account.new_order(&NewOrder::new(&names).replaces(replaces)).await;
             match ordered.map_err(|error| self.fault(error)) {
-                // The authority lacks this extension, ignores it, or does not accept that predecessor.
+                // The authority lacks the `replaces` extension, ignores it, or does not accept that predecessor, so
+                // order again without it.
                 Err(fault) if fault.kind == Kind::Refused || self.http.last().is_success => {}
                 ordered => return ordered,
             }
@@ -268,7 +274,7 @@ impl Authority {
         }
     }
 
-    /// Where renewal information is, if the authority offers it.
+    /// The URL of the authority's renewal information (RFC 9773), if it offers any.
     pub(super) async fn advice_url(&mut self) -> Result<Option<String>, Fault> {
         if let Some((url, read_s)) = &self.advice_url
             && read_s.abs_diff(now_s()) < DIRECTORY_KEPT_S
@@ -307,7 +313,8 @@ impl Authority {
     }
 }
 
-/// Answers the challenge. One name has one authorization, which is still valid if the name was proved recently.
+/// Answers the order's TLS-ALPN-01 challenge. The order is for one host name, and so has one authorization. Nothing
+/// needs to be done if that is still valid from a recent validation.
 async fn prove(order: &mut Order, job: &mut Job<'_>) -> Result<(), Fault> {
     if let Some(mut authorization) = order.authorizations().next().await.transpose()?
         && authorization.status == AuthorizationStatus::Pending

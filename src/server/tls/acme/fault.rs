@@ -1,4 +1,5 @@
-//! Why an attempt has not given a certificate. The kind decides the pause before the next, and whether the order is kept.
+//! Why an attempt to obtain a certificate has failed. The kind of fault decides how long to wait before the next
+//! attempt, and whether the ACME order is kept.
 
 use instant_acme::{Error, Problem};
 
@@ -45,8 +46,8 @@ impl Fault {
     }
 }
 
-/// Shortens a text and replaces what the log would escape. The scrubber recognises a safe text only if the log's
-/// format has not escaped any of it.
+/// Shortens a text and replaces the characters that the log would escape. The log's scrubber, which redacts sensitive
+/// values, recognises a text marked as `Safe` only if the log's format has not escaped any of it.
 pub(super) fn one_line(text: &str) -> String {
     let plain = |c| match c {
         '"' => '\'',

@@ -1,7 +1,8 @@
-//! ACME's files in `DROVER_DATA_DIR/acme`: `account.pem`, the relay's own `privkey.pem` and `fullchain.pem`, and the same
-//! two in `hosts/HOST` for each other name. A key is on disk before it is used, and a name's key is never replaced. A
-//! certificate's first line names its authority, so that a change of authority renews it. Each `state.json` is a
-//! [plan](super::plan), which backups leave out.
+//! ACME's files in `DROVER_DATA_DIR/acme`: `account.pem`, the relay's own `privkey.pem` and `fullchain.pem`, and the
+//! same two in `hosts/HOST` for each other host name. A key is on disk before it is used, and a host name's key is
+//! never replaced. A certificate file's first line names the authority that issued it, so that a change of authority
+//! causes a renewal. Each `state.json` holds a host name's renewal state, its [plan](super::plan), and is left out of
+//! backups.
 
 use crate::base::config::Config;
 use crate::base::config::sections::tls::is_dns_name;
@@ -22,14 +23,17 @@ use x509_cert::der::Decode as _;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{AuthorityKeyIdentifier, SubjectAltName};
 
-/// The lifetime of the certificate that stands in until the first is issued. It is short, so that expiry alerts fire.
+/// The lifetime of the self-signed certificate that is served until the authority has issued one. It is short, so that
+/// expiry alerts fire.
 const STAND_IN: Duration = Duration::from_secs(86_400);
 
-/// The name of the plan whose pause applies to all names, after a failure that has nothing to do with any one of them.
+/// The pseudo host name under which the back-off is kept for failures that affect every host, such as a failure to sign
+/// in at the authority.
 pub(super) const ALL_NAMES: &str = "";
 const PLAN: &str = "state.json";
 
-/// When a certificate with this validity period is due without the authority's advice, in Unix seconds.
+/// The default time to renew a certificate with this validity period, in Unix seconds: when a third of the period is
+/// left. It applies unless the authority suggests another time.
 pub(super) fn renewal_s([from_s, until_s]: [u64; 2]) -> u64 {
     until_s - until_s.saturating_sub(from_s) / 3
 }
@@ -59,7 +63,7 @@ impl Files {
         Pair::new(&self.hosts_folder().join(host))
     }
 
-    /// The file of a name's plan.
+    /// The path of the file with a host name's renewal state.
     pub(super) fn plan(&self, host: &str) -> PathBuf {
         match host {
             ALL_NAMES => self.0.join(PLAN),
@@ -169,7 +173,8 @@ pub(super) struct Issued {
     /// The start and the end of the validity period, in Unix seconds.
     pub(super) validity: [u64; 2],
     pub(super) fingerprint: String,
-    /// What the authority knows the certificate by (RFC 9773, 4.1). `None` if it does not name its issuer's key.
+    /// The identifier by which the authority knows the certificate (RFC 9773, 4.1). `None` if the certificate has no
+    /// Authority Key Identifier.
     pub(super) id: Option<CertificateIdentifier<'static>>,
 }
 
@@ -230,7 +235,8 @@ pub(super) fn write(path: &Path, content: &str) -> anyhow::Result<()> {
     written.with_context(|| path.display().to_string())
 }
 
-/// A synced, hidden file with mode 0600 beside `path`.
+/// Writes `content` to a hidden temporary file with mode 0600 beside `path`, and syncs it, ready to be renamed to
+/// `path`.
 fn staged(path: &Path, content: &str) -> io::Result<NamedTempFile> {
     let folder = path.parent().unwrap_or(path);
     DirBuilder::new().recursive(true).mode(0o700).create(folder)?;

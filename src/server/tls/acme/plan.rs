@@ -1,7 +1,8 @@
-//! What is remembered about each name, also across restarts: its open order, its pauses, and when to renew it.
+//! A *plan* is the renewal state of one host name, which is kept across restarts: its open ACME order, the pauses
+//! (back-off periods) before the next request to the authority, and when to renew its certificate.
 //!
-//! The pauses keep a name within the limits of Let's Encrypt: five failed validations an hour, and five certificates a
-//! week, of which one comes back every 34 hours. All times are Unix seconds.
+//! The pauses keep a host name within the rate limits of Let's Encrypt: five failed validations an hour, and five
+//! certificates a week, an allowance that refills by one every 34 hours. All times are Unix seconds.
 
 use super::fault::{Fault, Kind};
 use super::files::{self, ALL_NAMES, Files, Issued};
@@ -11,25 +12,29 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 const HOUR_S: u64 = 3600;
 const WEEK_S: u64 = 7 * 24 * HOUR_S;
-/// The time after which a name may have one more certificate.
+/// The time in which Let's Encrypt's rate limit refills by one certificate for a host name.
 const REFILL_S: u64 = 34 * HOUR_S;
-/// With this many certificates within a week, an early renewal waits for [`REFILL_S`]. That leaves two for emergencies.
+/// Once a host name has had this many certificates within a week, an early renewal waits for [`REFILL_S`]. Of the five
+/// a week that Let's Encrypt allows, that leaves two for emergencies.
 const ISSUED_MAX: usize = 3;
 /// The first and the longest pause after the authority did not answer.
 const OUTAGE_PAUSE_S: [u64; 2] = [1, 600];
 /// The first and the longest pause after a refusal.
 const REFUSAL_PAUSE_S: [u64; 2] = [120, 6 * HOUR_S];
-/// The time after which the authority forgives one failed validation.
+/// The time after which one failed validation no longer counts against the authority's limit of five an hour.
 const VALIDATION_REFILL_S: u64 = HOUR_S / 5;
-/// A start repeats a failed validation only while at most this many are not forgiven yet, so a crash loop leaves one spare.
+/// A restart retries a failed validation at once only if at most this many failures still count against the authority's
+/// limit of five an hour. Even a crash loop therefore leaves one attempt spare.
 const RESTART_VALIDATIONS_MAX: u64 = 3;
-/// The pauses after the first, the second and any further lost order, each of which may have used up a certificate.
+/// The pauses after the first, the second and any further order that the authority no longer knows. Each such order may
+/// have counted against the weekly limit of certificates.
 const LOST_PAUSE_S: [u64; 3] = [1, HOUR_S, REFILL_S];
 /// The shortest, the usual and the longest time between two requests for renewal information.
 const INQUIRY_S: [u64; 3] = [60, 6 * HOUR_S, 24 * HOUR_S];
-/// The longest time for which a name's files are not looked at.
+/// The longest time between two checks of a host name's certificate files.
 const REST_S: u64 = HOUR_S;
-/// A clock that is set back by more than this ends a pause, which could otherwise last for years.
+/// If the clock is set back to more than this before the start of a pause, the pause counts as over. It could otherwise
+/// last for years.
 const CLOCK_SLACK_S: u64 = 60;
 
 /// Counts a failure, and returns a pause that doubles with each.
@@ -67,7 +72,8 @@ impl Pause {
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct OpenOrder {
     pub(super) url: String,
-    /// A hash of the account's key and the name's. With other keys, the order is of no use.
+    /// A hash of the account's key and the host name's public key. If either key has changed, the order cannot be
+    /// continued.
     pub(super) keys: String,
     pub(super) begun_s: u64,
 }
@@ -78,10 +84,11 @@ pub(super) struct OpenOrder {
 struct Timing {
     /// The certificate's fingerprint.
     certificate: String,
-    /// The time in which a new certificate is not renewed by its age. If our clock is far ahead, every new certificate
-    /// looks due, and that must not make us order without a pause.
+    /// The period after ordering in which the certificate is not renewed on account of its age. If our clock is far
+    /// ahead, every new certificate looks due at once, and without this period the relay would order one after another.
     youth: Pause,
-    /// The window that the authority has suggested, and the time that was chosen in it.
+    /// The renewal window that the authority has suggested, and the random time within it that was chosen for the
+    /// renewal.
     advice: Option<([u64; 2], u64)>,
     /// The pause until the next request for renewal information.
     inquiry: Pause,
@@ -103,14 +110,14 @@ pub(super) struct Plan {
     outages: u32,
     refusals: u32,
     lost_orders: usize,
-    /// Whether the back-off is the one after a failed validation.
+    /// Whether the current back-off was caused by a failed validation, in which case a restart may end it early.
     has_failed_validation: bool,
-    /// The time until the authority has forgiven all failed validations.
+    /// The period until no failed validation counts against the authority's hourly limit any more.
     unforgiven: Pause,
     /// When the last [`ISSUED_MAX`] certificates were obtained.
     issued_s: Vec<u64>,
     timing: Timing,
-    /// The time in which there is nothing to do for this name.
+    /// The period in which nothing is due for this host name, so that the renewer skips it.
     #[serde(skip)]
     rest: Pause,
 }
@@ -121,7 +128,8 @@ impl Plan {
         self.back_off.end_s(now_s).max(self.asked.end_s(now_s))
     }
 
-    /// The time before which an early renewal could lead to a lockout; 0 if there is no such risk.
+    /// The time before which an early renewal could exhaust the authority's weekly limit of certificates for this host
+    /// name; 0 if there is no such risk.
     pub(super) fn hold_end_s(&self, now_s: u64) -> u64 {
         match self.issued_s[..] {
             [first_s, .., last_s]
@@ -133,7 +141,8 @@ impl Plan {
         }
     }
 
-    /// Forgets the timing of any other certificate than this one, such as after a restore.
+    /// Resets the renewal timing if it was worked out for another certificate than `issued`, as happens after a
+    /// restore.
     pub(super) fn observe(&mut self, issued: &Issued) {
         if self.timing.certificate != issued.fingerprint {
             self.timing = Timing {
@@ -149,7 +158,7 @@ impl Plan {
         let Some((_, chosen_s)) = self.timing.advice else {
             return usual_s;
         };
-        // A late window must not run into the time in which the log and the alerts warn of expiry.
+        // Even if the authority suggests a later time, renew before the log and the alerts begin to warn of expiry.
         let latest_s = until_s - (until_s.saturating_sub(from_s) / 5).min(2 * WEEK_S);
         chosen_s.min(latest_s).max(self.hold_end_s(now_s).min(usual_s))
     }
@@ -172,7 +181,8 @@ impl Plan {
             && self.attempt_s(Some(issued), now_s) > now_s
     }
 
-    /// Takes the authority's window. `random` chooses the time in it, unless the window is known already.
+    /// Records the renewal window that the authority suggests, and schedules the next request for renewal information.
+    /// `random` picks the renewal time within the window; if the window is unchanged, the earlier pick stays.
     pub(super) fn advised(&mut self, window: [u64; 2], asked_s: Option<u64>, random: u64, now_s: u64) {
         let [shortest_s, usual_s, longest_s] = INQUIRY_S;
         if self.timing.advice.is_none_or(|(known, _)| known != window) {
@@ -203,11 +213,12 @@ impl Plan {
         self.rest.end_s(now_s) > 0
     }
 
-    /// Rests until the next attempt or inquiry. Returns whether an attempt is due instead.
+    /// Returns whether an attempt to obtain a certificate is due now. If not, has the renewer skip this host name until
+    /// the next attempt or request for renewal information, at most for [`REST_S`].
     pub(super) fn rest_unless_due(&mut self, issued: Option<&Issued>, now_s: u64) -> bool {
         let attempt_s = self.attempt_s(issued, now_s);
         if !self.is_forced && self.order.is_none() && attempt_s > self.pause_end_s(now_s).max(now_s) {
-            // No certificate is wanted any more.
+            // No new certificate is needed now, so the last failure is no longer reported.
             self.reason = None;
         }
 
@@ -219,7 +230,8 @@ impl Plan {
         attempt_s <= now_s
     }
 
-    /// Lets a name that needs no certificate for now rest for `length_s`.
+    /// Has the renewer skip, for `length_s`, a host name that needs no certificate for now. Its last failure and any
+    /// forced renewal are forgotten.
     pub(super) fn suspend(&mut self, length_s: u64, now_s: u64) {
         self.reason = None;
         self.is_forced = false;
@@ -285,7 +297,8 @@ impl Plan {
 
         self.order.take_if(|order| match fault.kind {
             Kind::Invalid | Kind::Interrupted | Kind::Lost => true,
-            // By now a new order costs nothing, even if this one has a certificate.
+            // The refused order is dropped once it is this old. The rate limit has refilled by then, so a new order is
+            // affordable even if a certificate was issued for this one.
             Kind::Refused => order.begun_s.abs_diff(now_s) >= REFILL_S,
             Kind::Unavailable | Kind::Waiting | Kind::Limited => false,
         });
@@ -296,7 +309,8 @@ impl Plan {
             self.unforgiven = Pause::new(now_s, unforgiven_s + VALIDATION_REFILL_S);
         }
 
-        // No limit lasts longer than a week. The clock's second has begun already, so one more is added.
+        // `Retry-After` is capped at a week, since no rate limit lasts longer. One second is added because `now_s` is
+        // rounded down, which would otherwise end the pause early.
         let asked_s = fault.asked_s.map(|asked_s| asked_s.min(WEEK_S));
         self.asked = asked_s.map_or(Pause::default(), |asked_s| Pause::new(now_s, asked_s + 1));
         self.back_off = Pause::new(now_s, pause_s);
@@ -305,7 +319,7 @@ impl Plan {
     }
 }
 
-/// The plans of all names. Each has a file, which is read when the plan is first needed.
+/// The renewal state of every host name. Each plan has a file, which is read when the plan is first needed.
 pub(super) struct Plans {
     files: Files,
     authority: String,
@@ -314,7 +328,7 @@ pub(super) struct Plans {
 
 struct Loaded {
     plan: Plan,
-    /// The plan as its file has it.
+    /// The plan's JSON as it was last read or written, so that an unchanged plan is not written again.
     saved: String,
 }
 
@@ -356,7 +370,8 @@ impl Plans {
     /// Changes a plan and saves it. Blocks.
     ///
     /// # Errors
-    /// The file cannot be written. The change still holds until the relay ends, and the next one tries again.
+    /// If the file cannot be written. The change then still holds in memory, and the next update tries again to save
+    /// it.
     pub(super) fn update(&self, host: &str, change: impl FnOnce(&mut Plan)) -> anyhow::Result<()> {
         self.with(host, |loaded| {
             change(&mut loaded.plan);
@@ -369,7 +384,7 @@ impl Plans {
         })
     }
 
-    /// Unloads the plans of other names. Their files stay.
+    /// Drops from memory the plans of the host names for which `is_wanted` is false. Their files stay.
     pub(super) fn retain(&self, is_wanted: impl Fn(&str) -> bool) {
         self.loaded()
             .retain(|host, _| host == ALL_NAMES || is_wanted(host));

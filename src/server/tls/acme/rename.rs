@@ -1,8 +1,9 @@
-//! Keeps each key with its name when `WEALD_RELAY_HOSTNAME` changes.
+//! Keeps each private key with its host name when `WEALD_RELAY_HOSTNAME` changes.
 //!
-//! The relay's own key and certificate are at the top of the folder, where every release looks for them, and the
-//! certificate says whose they are. Those of an earlier name are copied to that name's folder, and those of the new name
-//! are moved up from its folder. A name that has never had a key continues with the relay's.
+//! The relay's own key and certificate are at the top level of the `acme` folder, where every release looks for them,
+//! and the certificate says which host name they belong to. If that is an earlier name, they are copied to that name's
+//! folder under `hosts`, and the files of the new name are moved up from its folder. A new name that has never had a
+//! key takes over the relay's current key.
 //!
 //! The steps can be interrupted anywhere, and the next start may have either name. No key is ever deleted.
 
@@ -13,7 +14,8 @@ use drover_storage::folder::sync_if_supported;
 use std::fs;
 use std::path::Path;
 
-/// Puts the files of `own` at the top. Returns whether they replace those of another name.
+/// Moves the key and certificate of `own`, the relay's current host name, to the top level of the `acme` folder.
+/// Returns whether they replace the files of another host name.
 pub(super) fn follow(files: &Files, own: &str) -> anyhow::Result<bool> {
     let top = files.own();
     let stored = files.host(own);
@@ -25,7 +27,8 @@ pub(super) fn follow(files: &Files, own: &str) -> anyhow::Result<bool> {
         tracing::info!(host = %Safe(earlier), "the relay has a new name; its earlier one keeps its key");
     }
 
-    // If both places have a certificate for this name, the one in its folder is the one that clients were shown.
+    // The top-level files stay if this host name's folder has no key, or if only they have a certificate for the name.
+    // If both places have one, the folder's wins, because it is the one that clients were shown.
     if !exists(&stored.key)? || (is_named && !stored.is_for(own)) {
         return Ok(false);
     }
@@ -37,7 +40,8 @@ pub(super) fn follow(files: &Files, own: &str) -> anyhow::Result<bool> {
         [Some(&*stored.key), copy.as_deref()].into_iter().flatten(),
     )?;
 
-    // The certificate goes first. The pair at the top then belongs to no name, until the key follows.
+    // The certificate is moved first. Until the key follows, the top-level certificate and key do not match, so a start
+    // after a crash does not take them for any host name's pair.
     if exists(&stored.cert)? {
         rename(&stored.cert, &top.cert)?;
     } else {
@@ -47,9 +51,9 @@ pub(super) fn follow(files: &Files, own: &str) -> anyhow::Result<bool> {
     Ok(earlier.is_some())
 }
 
-/// Copies the key and the certificate at the top to the folder of the name that they belong to.
+/// Copies the top-level key and certificate to `target`, in the folder of the host name that they belong to.
 fn copy_out(top: &Pair, target: &Pair) -> anyhow::Result<()> {
-    // If that folder has a whole pair already, it is the one that clients were shown.
+    // If the target already has a key and a certificate, they are the ones that clients were shown, so they are kept.
     if exists(&target.cert)? && exists(&target.key)? {
         return Ok(());
     }
@@ -61,7 +65,8 @@ fn copy_out(top: &Pair, target: &Pair) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Copies a key that is about to be overwritten, unless one of `copies` has it too.
+/// Saves a key that is about to be overwritten to a `replaced-…` file beside it, unless one of the files in `copies`
+/// holds the same key.
 fn set_aside<'a>(path: &Path, copies: impl IntoIterator<Item = &'a Path>) -> anyhow::Result<()> {
     if !exists(path)? {
         return Ok(());

@@ -1,5 +1,6 @@
-//! The task that attends to each name in turn: it asks for renewal information, and begins or continues an order if one is
-//! due. It never sleeps through a name's pause, so one name's trouble does not hold up the others.
+//! The task that goes through the host names in turn. For each it asks the authority when to renew, and begins or
+//! continues an ACME order if one is due. A host name that is backing off is skipped, not waited for, so its trouble
+//! does not hold up the others.
 
 use super::authority::{Authority, Job};
 use super::fault::{Fault, Kind, one_line};
@@ -16,13 +17,14 @@ use std::time::Duration;
 use tokio::task::block_in_place;
 use tokio::time::timeout;
 
-/// How often the list of workspaces and the plans are looked at.
+/// How often the renewer checks the list of workspaces and each host name's renewal state.
 const CHECK: Duration = Duration::from_secs(2);
 /// How often to look whether the operator's folder still has a host's certificate, in seconds.
 const SUPPLIED_CHECK_S: u64 = 60;
 /// How long a new order is waited for. Most are finished by then.
 const NEW_PATIENCE: Duration = Duration::from_secs(10);
-/// How long a continued order is waited for. It has been slow before.
+/// How long to wait for an order that is continued from an earlier attempt. The wait is short, since that order has
+/// already been slow.
 const RESUMED_PATIENCE: Duration = Duration::from_secs(1);
 
 pub(super) struct Renewer {
@@ -50,7 +52,8 @@ impl Renewer {
     pub(super) async fn run(mut self) {
         let acme = self.acme.clone();
         acme.started.notified().await;
-        // Only the relay's own name is tried again, since a host may have thousands of workspaces whose names fail.
+        // A restart ends the back-off only for the relay's own host name, since a relay may have thousands of
+        // workspaces whose host names fail validation.
         self.note(&acme.own, |plan| plan.restarted(now_s()));
         block_in_place(|| self.log_pauses());
 
@@ -60,14 +63,16 @@ impl Renewer {
             self.attend(&acme.own).await;
             for host in &hosts {
                 self.attend(host).await;
-                // Thousands of orders take hours, which the relay's own certificate may not have.
+                // The relay's own host name is checked again after every workspace's, because thousands of orders take
+                // hours, and its certificate could expire meanwhile.
                 self.attend(&acme.own).await;
             }
             let _ = timeout(CHECK, acme.forced.notified()).await;
         }
     }
 
-    /// Tells of the pauses that an earlier run has begun. Otherwise this run's log would not say why nothing happens.
+    /// Logs the back-off periods that an earlier process began and that have not ended. Otherwise this process's log
+    /// would not say why no certificate is ordered.
     fn log_pauses(&self) {
         let acme = &self.acme;
         let hosts = acme.workspace_hosts();
@@ -84,8 +89,9 @@ impl Renewer {
         }
     }
 
-    /// Removes the certificate of a host without a workspace, but only once it is due: after a start on the wrong store,
-    /// all of them would have to be ordered again. The key and the plan stay.
+    /// Removes the certificates of host names that no longer have a workspace, but each only once it is due for
+    /// renewal. If they were removed at once, a start on the wrong store would force all of them to be ordered again.
+    /// The key and the saved renewal state stay.
     fn retire_all_but(&mut self, hosts: &BTreeSet<String>) {
         let is_wanted = |host: &str| host == self.acme.own || hosts.contains(host);
         self.acme.plans.retain(is_wanted);
@@ -100,7 +106,8 @@ impl Renewer {
         });
     }
 
-    /// Changes a plan that need not be on disk before the work goes on.
+    /// Changes a host name's renewal state and saves it. A failure to save is only logged, so this is for changes that
+    /// need not be on disk before the work goes on.
     fn note(&self, host: &str, change: impl FnOnce(&mut Plan)) {
         if let Err(error) = block_in_place(|| self.acme.plans.update(host, change)) {
             tracing::warn!(error = %format!("{error:#}"), "cannot save the state of ACME");
@@ -138,7 +145,7 @@ impl Renewer {
             self.note(host, |plan| plan.observe(issued));
             self.inquire(host, issued).await;
         }
-        // A failed inquiry may have paused all names.
+        // A failed request for renewal information may have begun a back-off for all host names.
         if self.is_paused() {
             return;
         }
@@ -190,7 +197,8 @@ impl Renewer {
         self.note(host, |plan| plan.advised(advice.window, asked_s, random, now_s()));
     }
 
-    /// Logs a failed inquiry about `host`, and begins a pause in the plan of `name`, which is `host` or [`ALL_NAMES`].
+    /// Logs a failed request for renewal information about `host`, and begins a back-off for `name`, which is either
+    /// `host` or, if the failure affects every host, [`ALL_NAMES`].
     fn inquiry_failed(&self, host: &str, name: &str, fault: &Fault) {
         self.note(name, |plan| match name {
             ALL_NAMES => _ = plan.failed(fault, now_s()),
@@ -199,10 +207,12 @@ impl Renewer {
         tracing::warn!(host = %Safe(host), cause = %Safe(&fault.reason), "cannot get renewal information by ACME");
     }
 
-    /// Tries to obtain a certificate. A fault pauses this name, or all names if it is common to them.
+    /// Tries to obtain a certificate. A failure begins a back-off for this host name, or for all host names if it
+    /// affects them all.
     async fn attempt(&mut self, host: &str, pair: &Pair, old: Option<Issued>) {
         let (fault, is_common) = match self.sign_in().await {
-            // Whatever keeps the relay from signing in, it has nothing to do with this name.
+            // A failure to sign in has nothing to do with this host name, so it counts as an outage that affects all of
+            // them.
             Err(fault) => (
                 Fault {
                     kind: Kind::Unavailable,
@@ -263,7 +273,7 @@ impl Renewer {
         let (request, public_key) = block_in_place(|| pair.request(host))?;
         let keys = blake3::hash(&[account_key, &public_key].concat()).to_string();
 
-        // An open order is of no use if the account's key or the name's has changed.
+        // An open order is continued only if neither the account's key nor the host name's key has changed.
         let kept = self.acme.plans.read(host, |plan| plan.order.clone());
         let kept = kept.filter(|order| order.keys == keys);
         let was_interrupted = kept.is_some() && !self.open.contains_key(host);
@@ -285,7 +295,8 @@ impl Renewer {
             }
         };
 
-        // Nothing is issued for an order that a restart would forget.
+        // The order is saved before it goes on, and a failure to save ends the attempt, so that no certificate is
+        // issued for an order that a restart would forget.
         block_in_place(|| self.acme.plans.update(host, |plan| plan.order = Some(kept)))?;
         let job = Job {
             host,
@@ -319,7 +330,8 @@ impl Renewer {
     }
 }
 
-/// Removes a certificate that will not be renewed, once it is due. Returns when that will be, or 0 if it is gone.
+/// Removes a certificate that the relay will not renew, once its renewal time has come. Returns that time if it is
+/// still ahead, or 0 if the certificate is gone.
 fn remove_if_due(pair: &Pair, issued: Option<&Issued>) -> u64 {
     let due_s = issued.map_or(0, |issued| files::renewal_s(issued.validity));
     if due_s > now_s() {
