@@ -1,14 +1,15 @@
 //! The relay's side of `drover export` and `drover import --add` (docs/operating/backup.md).
 //!
-//! A *tenant* is a workspace, a Skald namespace or a TrueSeal inbox. The command sends each tenant's items in *steps*,
-//! which run on its owner, or in the command itself if no relay has the store open.
+//! A *tenant* is a workspace, a Skald namespace or a TrueSeal inbox. The import command sends each tenant's data in
+//! *steps*: requests that each check the tenant, carry a piece of its data, or add it. A step runs on the node that
+//! owns the tenant, or in the command itself if no relay has the store open.
 //!
 //! | Module | Purpose |
 //! | --- | --- |
 //! | [`export`] | reading one workspace, or what has changed; the time of the last backup |
 //! | [`steps`] | the steps, and their encoding |
 //! | [`receiver`] | receiving tenants, and finishing those that a crash interrupted |
-//! | `host` | holding a realm, and the pace of the writes |
+//! | `host` | keeping a realm's shard from using it during an import, and throttling the import's writes |
 //!
 //! Each protocol checks and writes its own records, in its `adding` module in the engine.
 
@@ -22,7 +23,8 @@ use drover_engine::{skald, trueseal};
 use drover_storage::RealmId;
 use drover_wire::hex;
 
-/// A check of this name succeeds if the relay has no clients that an import could delay.
+/// A pseudo realm name with which the import command asks whether the relay is idle. A `Check` step for it succeeds if
+/// the relay has no clients that an import could delay.
 pub(crate) const IDLE: &str = "relay:idle";
 
 /// The kinds of tenants.
@@ -43,7 +45,7 @@ impl Tenant {
     }
 }
 
-/// A tenant as the operator knows it.
+/// Names a tenant in a message for the operator, such as `workspace NAME`.
 pub(crate) fn describe(realm: &RealmId) -> String {
     if let Some(name) = workspace_name(&realm.0) {
         format!("workspace {}", name.escape_debug())

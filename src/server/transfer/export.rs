@@ -22,16 +22,19 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The file in the data folder through which the command passes the previous state to the relay.
+/// The file in the data folder through which the export command tells the relay what the previous backup holds (its
+/// `State`), so that only the changes are read.
 pub(crate) const PREVIOUS_FILE: &str = "export.since";
-/// The file in the export's folder that holds the chunks.
+/// The file in the export's folder that holds the exported data, as a series of archive chunks.
 pub(crate) const CHUNKS_FILE: &str = "chunks";
-/// The file in the export's folder that holds the state after the chunks.
+/// The file in the export's folder that holds the new `State`, which describes what the backup holds once these chunks
+/// are added.
 pub(crate) const STATE_FILE: &str = "state";
 /// The file in the data folder that holds the Unix time of the last backup, in seconds.
 const LAST_BACKUP_FILE: &str = "last-backup";
 
-/// The state that an export starts from: an encoded one, or only the key of a new chain.
+/// Decodes the `State` that an export starts from. `bytes` is the encoded state of the previous backup or, for the full
+/// backup that begins a chain of increments, only that chain's key.
 pub(crate) fn previous_state(bytes: &[u8]) -> io::Result<State> {
     let state = match bytes.try_into() {
         Ok(key) => Some(State::empty(key)),
@@ -40,8 +43,9 @@ pub(crate) fn previous_state(bytes: &[u8]) -> io::Result<State> {
     state.ok_or_else(|| frames::invalid("the state in its manifest is malformed"))
 }
 
-/// Passes on what the store, or one workspace, has and `previous` lacks. Returns the next state without its objects, or
-/// `None` if there is no such workspace.
+/// Writes to `sink` whatever the store, or one workspace, holds and the backup described by `previous` lacks. Returns
+/// the encoded `State` for the next increment, which lists no media objects yet, or `None` if there is no such
+/// workspace.
 pub(crate) fn read(
     store: &dyn Store,
     source: Source,
@@ -89,7 +93,8 @@ pub(in crate::server) fn read_running(
         frames::write(&mut chunks, chunk)
     };
 
-    // The control records wait in this scratch file.
+    // The control records are buffered in a temporary file, so check first that the disk has room for as many as the
+    // previous backup had.
     check_room(&folder, previous.internal_control_bytes())?;
     let source = Source::Live(tempfile::tempfile_in(&folder)?);
     let Some(state) = read(&*running.store, source, workspace, &previous, &mut sink)? else {
@@ -109,7 +114,8 @@ pub(in crate::server) fn read_running(
 /// The number of claims in each page but the last.
 pub(crate) const CLAIMS_PAGE: usize = 20_000;
 
-/// An object that a workspace claims. A relay of an earlier release sends only the first two fields, as an array.
+/// A media object that a workspace claims, that is, has recorded as in use. A relay of an earlier release sends only
+/// the first two fields, as an array.
 #[derive(PartialEq, Serialize, Deserialize)]
 pub(crate) struct Claim {
     pub(crate) name: String,
@@ -123,7 +129,8 @@ pub(crate) struct Claim {
     pub(crate) was_stored: Option<bool>,
 }
 
-/// One page of the claimed objects that come after the name `after`. Blocks.
+/// One page of the media objects that workspaces have recorded as in use, beginning after the object named `after`.
+/// Blocks.
 pub(crate) fn claims(
     store: &dyn Store,
     workspace: Option<&RealmId>,
@@ -140,7 +147,7 @@ pub(crate) fn claims(
     Ok(claims.collect())
 }
 
-/// Fails if writing `bytes` in the folder would take from the embedded store's reserve.
+/// Fails if writing `bytes` in the folder would leave less free disk space than the embedded store keeps in reserve.
 pub(crate) fn check_room(folder: &Path, bytes: usize) -> io::Result<()> {
     match Space::of(folder).map(|space| space.free_bytes) {
         Some(free) if free < Embedded::RESERVE_BYTES + bytes as u64 => Err(io::Error::other(
@@ -154,7 +161,7 @@ pub(crate) fn check_room(folder: &Path, bytes: usize) -> io::Result<()> {
 pub(crate) fn note_backup(data_dir: &Path) -> io::Result<()> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let file = tempfile::NamedTempFile::new_in(data_dir)?;
-    // The relay must be able to read what root has written.
+    // The backup may run as root, so the file is made readable by all, including the relay's user.
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644))?;
     fs::write(&file, format!("{}\n", now.as_secs()))?;
     file.as_file().sync_all()?;

@@ -1,4 +1,5 @@
-//! What a tenant that is added needs from this process: a hold on its realm, and a pace that spares the relay's clients.
+//! What the import of a tenant needs from this process: a *hold*, which keeps the realm's shard from loading or
+//! changing the realm meanwhile, and a throttle on the import's writes that spares the relay's clients.
 
 use super::Tenant;
 use crate::server::running::Running;
@@ -10,11 +11,12 @@ use drover_storage::internal::pace::Pace;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant, SystemTime};
 
-/// How long a realm's own writes may take to end.
+/// How long an import waits for the writes that the realm's shard still has in flight, before it gives up.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
-/// The pause before a realm's shard is asked again to hold it.
+/// The pause before a shard is asked again to stop using a realm that is being imported.
 const HOLD_RETRY: Duration = Duration::from_millis(5);
-/// On the embedded store, other tenants' commits usually share a writer and a sync with an import's. In a database they do not.
+/// How much an import pauses between writes while the relay has clients. It pauses longer on the embedded store, where
+/// other tenants' commits usually share a writer and a sync with the import's. In a database they do not.
 const EMBEDDED_PACE: Pace = Pace::pausing(3);
 const DATABASE_PACE: Pace = Pace::pausing(1);
 
@@ -57,7 +59,8 @@ impl Host for Process<'_> {
             let reply = Box::new(move |is_held| _ = sender.send(is_held));
             running.with_relay(|relay| relay.post(shard, Mail::hold(protocol, realm.clone(), reply)));
             match receiver.recv_timeout(HOLD_TIMEOUT) {
-                // Without a reply, the protocol is turned off.
+                // A shard that does not serve the protocol drops the request without a reply. Nothing uses the realm
+                // then, so it counts as held.
                 Ok(true) | Err(RecvTimeoutError::Disconnected) => return Ok(()),
                 Ok(false) | Err(RecvTimeoutError::Timeout) => std::thread::sleep(HOLD_RETRY),
             }

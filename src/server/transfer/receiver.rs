@@ -1,4 +1,4 @@
-//! Runs the steps in which a tenant arrives.
+//! Runs the steps of an import, which bring a tenant's data to this process and add it to the store.
 //!
 //! Nothing is written to the store before all of a tenant is here, so a command that is killed leaves only a file, which
 //! is removed later. A workspace's file is durable before the first write, and stays until the last, so that the next
@@ -26,10 +26,11 @@ use std::time::Duration;
 
 /// The folder in the data folder that holds arriving tenants (`.part`), and workspaces that are being written (`.whole`).
 const FOLDER: &str = "import.tmp";
-/// A file that has not grown for this long belongs to a command that was killed.
+/// A `.part` file that has not grown for this long is taken to be left over from an import command that was killed, and
+/// is removed.
 const ABANDONED: Duration = Duration::from_secs(600);
 
-/// The file in which the tenant with this id arrives.
+/// The file that collects a tenant's data during an import. `id` is the `Step::id` of the tenant's steps.
 pub(crate) fn part_file(data_dir: &Path, id: u64) -> PathBuf {
     data_dir.join(FOLDER).join(part_name(id))
 }
@@ -174,7 +175,8 @@ impl<'a> Receiver<'a> {
         Ok(path)
     }
 
-    /// All data of a tenant whose last part is `data`.
+    /// Returns all of a tenant's data: the pieces that earlier steps have appended to its file, if any, followed by
+    /// `data`, the last piece.
     fn frames(&self, step: &Step, data: Bytes) -> io::Result<Frames> {
         if step.offset == 0 {
             return Ok(Frames::Memory(data));
@@ -259,7 +261,8 @@ pub(in crate::server) fn remove_abandoned(data_dir: &Path) {
     }
 }
 
-/// Removes a file. Its blocks are freed afterwards, so a crash cannot leave a part of it.
+/// Removes a file. It is unlinked first, and its blocks are freed afterwards (gradually, if `is_paced`), so a crash
+/// cannot leave a truncated file behind.
 fn remove(path: &Path, is_paced: bool) -> io::Result<()> {
     let file = File::options().write(true).open(path)?;
     fs::remove_file(path)?;

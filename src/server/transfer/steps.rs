@@ -1,4 +1,5 @@
-//! The steps in which a tenant arrives, and their encoding between the command, the relay and other nodes.
+//! The steps of an import, which are the requests that bring a tenant to the relay, and their encoding between the
+//! command, the relay and other nodes.
 //!
 //! A body is a CBOR sequence (RFC 8742) with one array for each step: `[realm, action, id, offset, data, replace]`. Release
 //! 588bd21a knows only JSON with the data in Base64, and answers anything else with 400. That form is still accepted, and is
@@ -14,23 +15,26 @@ use serde::{Deserialize, Serialize};
 
 /// The most data in one step, and in all steps of a request.
 pub(crate) const STEP_BYTES: usize = 256 << 10;
-/// The first byte of a step, an array of six. No JSON text begins with it.
+/// The first byte of a step in CBOR, the head of an array of six items. No JSON text begins with it, so it tells the
+/// two encodings apart.
 const STEP_HEAD: u8 = 0x86;
 
 /// What a step does.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Action {
-    /// Only checks that the tenant could be added. The data has some of its names and, if the command is repeated, what
-    /// shows that it has added the tenant before.
+    /// Only checks that the tenant could be added. The step's data holds some of the tenant's directory names and, if
+    /// the import is a repeat, the records that show that it has added this tenant before.
     Check,
     /// Takes the next part of the tenant's data.
     Receive,
-    /// Takes the last part, and adds the tenant. For the realm of a run, stores a [note](runs::Note).
+    /// Takes the last part of the tenant's data, and adds the tenant. If the realm is instead the one that tracks the
+    /// progress of this `drover import --add`, stores a progress [note](runs::Note).
     Add,
     /// Waits for an `Add` that was still running.
     Wait,
-    /// Makes a placeholder give up the groups in the data. One owner sends this to another.
+    /// Makes a placeholder, the realm that keeps a deleted workspace's group ids, release the ids in the step's data.
+    /// The owner of the workspace that is being imported sends this to the placeholder's owner.
     Reclaim,
     /// Gives up a workspace whose import is unfinished. Only the route that deletes a workspace uses this.
     #[serde(skip)]
@@ -65,7 +69,8 @@ pub(crate) struct Step {
     pub(crate) action: Action,
     /// A random number that is the same in all steps of one tenant.
     pub(crate) id: u64,
-    /// The bytes that earlier steps have brought, or that the command has appended to the tenant's file itself.
+    /// The position of `data` within the tenant's data: the number of bytes that earlier steps have brought, or that
+    /// the command has appended to the tenant's file itself.
     pub(crate) offset: u64,
     /// A part of the tenant's [frames](drover_storage::internal::frames).
     #[serde(with = "in_base64")]
@@ -93,12 +98,14 @@ impl Step {
         RealmId(self.realm.as_str().into())
     }
 
-    /// A note comes last in its request, and runs only after all other steps have succeeded.
+    /// Whether this step stores a note of how far the import has come, instead of adding a tenant. A note comes last in
+    /// its request, and runs only if all other steps have succeeded.
     pub(crate) fn is_note(&self) -> bool {
         self.action == Action::Add && runs::is_run(&self.realm)
     }
 
-    /// The outcome of this step if it must not run, because it is a note and an `earlier` step has not succeeded.
+    /// The refusal to report if this step must not run, because it is a progress note and an `earlier` step has not
+    /// succeeded. `None` if it may run.
     pub(crate) fn withheld_after(&self, earlier: &[Ended]) -> Option<Ended> {
         let has_unsuccessful = || earlier.iter().any(|ended| *ended != Some(Ok(())));
         if self.is_note() && has_unsuccessful() {
@@ -124,7 +131,7 @@ pub(crate) fn encode(steps: &[Step]) -> Vec<u8> {
     body
 }
 
-/// The steps in a command's body, of either form.
+/// Decodes the steps in a request from the import command, which may be CBOR or JSON.
 pub(crate) fn decode(body: &Bytes) -> Result<Vec<Step>, String> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
@@ -134,7 +141,7 @@ pub(crate) fn decode(body: &Bytes) -> Result<Vec<Step>, String> {
     decode_or(body, |Steps { steps }| steps)
 }
 
-/// The step in another node's body, of either form.
+/// Decodes the single step in a request from another node, which may be CBOR or JSON.
 pub(crate) fn decode_one(body: &Bytes) -> Result<Step, String> {
     let steps: Result<[Step; 1], _> = decode_or(body, |step| vec![step])?.try_into();
     steps
