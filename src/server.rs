@@ -5,16 +5,16 @@
 //! | [`serve`] | startup and shutdown |
 //! | [`preflight`] | checks before the store is opened |
 //! | [`node`] | joining the cluster of a keyspace |
-//! | [`policy`] | the settings that its nodes compare |
+//! | [`policy`] | the settings that the nodes of a cluster compare |
 //! | [`tls`] | where the certificates come from |
 //! | [`systemd`] | socket activation and readiness notices |
 //! | [`services`] | the list of protocols |
 //! | [`running`] | the running relay's state, for the operator routes |
 //! | [`private`] | the private listener: readiness, metrics, operator routes |
-//! | [`tenants`] | orders about workspaces; saving their totals and finishing their deletion |
+//! | [`tenants`] | saving the usage totals of workspaces, and deleting workspaces |
 //! | [`rows`] | the figures of many workspaces, for a list |
 //! | [`operator_key`] | the key file that authorises commands to a running relay |
-//! | [`identity`] | the store's identity, by which backups know whose they are |
+//! | [`identity`] | the store's random id, which tells which store a backup was taken from |
 //! | [`snapshot`] | copies of the store |
 //! | [`transfer`] | exporting one workspace or an increment; adding tenants |
 //! | [`traffic`] | whether the relay has clients that an import could delay |

@@ -1,9 +1,11 @@
-//! The build digest. It is self-reported, so it reveals drift but proves nothing.
+//! The build digest, a hash that identifies the running build. The relay reports it itself, so it shows when relays run
+//! different builds by mistake, but is no proof of what a relay runs.
 
 use std::fs::File;
 use std::path::PathBuf;
 
-/// The digest the image was given; else a hash of the running executable; else `unknown`.
+/// Returns `image`, the digest that was configured for the container image. Without one it returns a hash of the
+/// running executable, or `unknown` if that cannot be read.
 pub(crate) fn build_digest(image: Option<&str>) -> String {
     let own = || {
         let mut hasher = blake3::Hasher::new();

@@ -1,4 +1,4 @@
-//! The identity of a store, by which a backup knows whose it is (docs/operating/backup.md).
+//! The identity of a store, which tells which store a backup was taken from (docs/operating/backup.md).
 //!
 //! It is a random value in a control record, so it is in every archive and survives a restore or a move. The first relay
 //! that starts on a store without one writes it. Earlier releases copy the record and do not read it.
@@ -22,14 +22,14 @@ const ID_BYTES: usize = 16;
 /// The key of the record with the time of the import that made the store, in Unix milliseconds, as 8 bytes big-endian.
 const RESTORED: &[u8] = b"restored";
 
-/// Whose data an archive holds: a store's, or one workspace's.
+/// Identifies the store or workspace whose data an archive holds.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Identity {
     pub(crate) id: String,
-    /// Whether the store or workspace has had this identity from its beginning, so that no archive without one can be
-    /// its own.
+    /// Whether the store or workspace has had this identity since it was created. If so, an archive that has no
+    /// identity cannot have been taken from it.
     pub(crate) is_original: bool,
-    /// The store that has the data now. `None` from a relay of an earlier release.
+    /// The store that has the data now. `None` if the identity was reported by a relay of an earlier release.
     pub(crate) instance: Option<Instance>,
 }
 
@@ -55,9 +55,11 @@ impl Instance {
         })
     }
 
-    /// Makes a store that an import has just filled a new instance. Blocks.
+    /// Records the current time in a store that an import has just filled, so that its `Instance` differs from that of
+    /// the original. Blocks.
     pub(crate) fn begin(store: &dyn Store) -> Result<(), StoreError> {
-        // A store without an identity gets a new one at its first start, and so is nobody's copy.
+        // A store without an identity gets a new one at its first start, so it cannot be mistaken for another store and
+        // needs no such record.
         if Identity::read(store, None)?.is_none() {
             return Ok(());
         }
@@ -119,8 +121,8 @@ impl Identity {
     }
 }
 
-/// Gives the store an identity unless it has one. Returns whether that is done. In a cluster only one node can write it,
-/// and a read-only relay never does.
+/// Gives the store an identity unless it has one. Returns `false` if the caller should try again later. In a cluster
+/// only the node that owns the record's realm can write it. A read-only relay never writes it, and returns `true`.
 pub(super) async fn establish(running: &Arc<Running>) -> bool {
     let running = running.clone();
     let establish = move || match Identity::read(&*running.store, None) {

@@ -1,4 +1,5 @@
-//! `SSLKEYLOGFILE`. It is honoured only with `DROVER_LAB=on`, since a shell may export it for a browser.
+//! Logs TLS secrets to the file that `SSLKEYLOGFILE` names. The variable is honoured only with `DROVER_LAB=on`, since a
+//! shell may have exported it for a browser.
 
 use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
@@ -8,7 +9,7 @@ const VARIABLE: &str = "SSLKEYLOGFILE";
 /// Starts to log TLS secrets, if the settings ask for it.
 ///
 /// # Errors
-/// 78 if the file cannot be opened.
+/// Fails with exit code 78 if the file cannot be opened.
 pub(super) fn start(config: &Config) -> Result<(), Failure> {
     let Some(path) = config.variable(VARIABLE) else {
         return Ok(());

@@ -1,8 +1,10 @@
-//! Keeps the last document of a deleted workspace, so that a repeated DELETE still gets its final totals (docs/reference/hosting.md).
+//! Keeps the last *bill* of a deleted workspace: the JSON document that the operator's routes show for it, with its
+//! final usage totals. A repeated DELETE request therefore still gets those totals (docs/reference/hosting.md).
 //!
-//! The documents are records of the placeholder that takes over the workspace's groups. That is in the same slot, so they
-//! change owner together. A record is named by a hash and lacks the workspace's name. Expired ones are removed when the
-//! next one of their slot is written. Everything here blocks.
+//! The documents are control records of the *placeholder*, the realm that takes over a deleted workspace's group ids.
+//! The placeholder is in the workspace's slot, so the same node owns both. A record's key is a hash, and its value
+//! lacks the workspace's name. Expired records are removed when the next bill of their slot is written. Every function
+//! here blocks.
 
 use crate::protocols::weald::inspect;
 use crate::protocols::weald::workspace::now_ms;
@@ -16,7 +18,7 @@ use serde_json::Value;
 
 /// How long a document is kept: 35 days, so that a monthly job finds it.
 const KEPT_MS: u64 = 35 * 86_400_000;
-/// Bytes of records in which one write looks for expired ones.
+/// The most bytes of stored bills that are scanned for expired ones when a new bill is written.
 const PRUNED_BYTES: usize = 64 << 10;
 
 #[derive(Serialize, Deserialize)]
@@ -34,7 +36,8 @@ fn unexpired(record: &[u8], now_ms: u64) -> Option<Value> {
     (now_ms < bill.expires_ms).then_some(bill.document)
 }
 
-/// The last document of the workspace that was most recently deleted under this name.
+/// The final JSON document, with the usage totals, of the workspace that was most recently deleted under this name.
+/// `None` if there is none or it has expired.
 pub(super) fn find(store: &dyn Store, realm: &RealmId) -> Result<Option<Value>, StoreError> {
     let record = wait(|done| store.get(partition(realm), realm_key(realm).name, done))?;
     let mut document = record.and_then(|record| unexpired(&record, now_ms()));
@@ -44,8 +47,8 @@ pub(super) fn find(store: &dyn Store, realm: &RealmId) -> Result<Option<Value>, 
     Ok(document)
 }
 
-/// Stores the document of a workspace that is being deleted, and returns it. The first one is final, since the removal
-/// clears what a later one would be made of.
+/// Stores the JSON document of a workspace that is being deleted, and returns it. If one is already stored for this
+/// workspace, that one is kept and returned, since the removal clears the records from which a new one would be built.
 pub(super) fn keep(store: &dyn Store, tenant: &Tenant) -> Result<Value, StoreError> {
     let realm = &tenant.report.realm;
     let document = inspect::document(tenant);

@@ -1,9 +1,9 @@
-//! Starting a relay on a keyspace (docs/operating/cluster.md): it is checked against the live members, binds its ports, starts its
-//! shards, and only then joins.
+//! Starts a relay on a database keyspace (docs/operating/cluster.md). The relay compares its settings with those of the
+//! live members, binds its ports, starts its shards, and only then joins the cluster.
 //!
-//! With a secret, all nodes must agree on it, on the protocols served, on TrueSeal's and the hub's key, and for Weald
-//! on the object store. None may have a laxer [`policy`] than a member. A shared blob folder is recognised by a marker file
-//! in it. Without a secret the relay must be the keyspace's only member.
+//! If a node secret is set, all nodes must agree on that secret, on the protocols served, on TrueSeal's and the hub's
+//! key, and for Weald on the object store. A joining node may not have a laxer [`policy`] than a member. A shared blob
+//! folder is recognised by a marker file in it. Without a node secret the relay must be the keyspace's only member.
 
 use super::policy;
 use crate::base::config::sections::{federation, node as settings};
@@ -23,16 +23,19 @@ use std::io::{self, ErrorKind, Write as _};
 use std::path::Path;
 use std::sync::Arc;
 
-/// The file by which nodes recognise that their blob folders are one.
+/// The file in the blob folder whose random content lets nodes verify that they all use the same folder.
 const MARKER: &str = ".drover-cluster";
-/// Stands for the switch that Weald lacks: it is off only where another protocol runs alone.
+/// The name under which nodes compare whether they serve Weald. Unlike the other protocols, Weald has no on/off setting
+/// whose name could be used: it is off only when another protocol runs alone.
 const WEALD: &str = "WEALD";
 
-/// Connects to the keyspace, without holding anything in it yet.
+/// Connects to the keyspace without joining the cluster, so the node owns no slots yet. `alone` is the on/off setting
+/// of the protocol that runs without Weald, if one does.
 ///
 /// # Errors
-/// 78 if the settings differ from those of the live members; 69 if there are live members and they or we have no
-/// secret, or if the database, the blob folder or an address to advertise is unavailable.
+/// Fails with exit code 78 if the settings differ from those of the live members. Fails with 69 if there are live
+/// members and either they or this node have no node secret, or if the database, the blob folder or an address to
+/// advertise is unavailable.
 pub(super) fn open(
     config: &Config,
     keyspace: Options,
@@ -71,7 +74,8 @@ pub(super) fn open(
     Ok((store, Member { node, link }))
 }
 
-/// Advice for the settings whose text may be the same on two nodes that differ in them.
+/// Advice that is appended to the refusal when nodes disagree on one of these settings. Their text may be the same on
+/// two nodes that still disagree, such as one path that holds different keys.
 #[rustfmt::skip]
 fn advice() -> [(&'static str, &'static str); 4] {
     [
@@ -82,8 +86,8 @@ fn advice() -> [(&'static str, &'static str); 4] {
     ]
 }
 
-/// What all nodes must agree on besides the secret, under the name that a refusal shows. The names are stored, so later
-/// releases must keep them.
+/// The values that all nodes must agree on besides the node secret, each with the name that the error message shows on
+/// a mismatch. The names are stored in the database, so later releases must keep them.
 fn common_settings(config: &Config, alone: Option<Key>) -> Result<Vec<(&'static str, String)>, Failure> {
     let serves = |switch| policy::serves(config, alone, switch);
     let mut settings = vec![(WEALD, alone.is_none().to_string())];
@@ -113,13 +117,14 @@ fn common_settings(config: &Config, alone: Option<Key>) -> Result<Vec<(&'static 
             bucket => bucket.to_string(),
         };
         settings.push((Key::StorageUrl.name(), store));
-        // This is compared on its own for the sake of nodes that report no policy.
+        // This setting is also part of the policy, but is listed here so that it is compared with nodes that report no
+        // policy too.
         settings.push((Key::AccessSet.name(), config.word(Key::AccessSet).to_owned()));
     }
     Ok(settings)
 }
 
-/// The random content of a folder's marker, which the first node to ask creates.
+/// Returns the random content of the blob folder's marker file, and creates the file if no node has done so yet.
 fn marker(folder: &Path) -> io::Result<String> {
     let path = folder.join(MARKER);
     if !path.try_exists()? {

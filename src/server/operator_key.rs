@@ -13,7 +13,7 @@ fn path(data_dir: &Path) -> PathBuf {
     data_dir.join(NAME)
 }
 
-/// The key of a running relay.
+/// The content of `operator.key`, and the lock that a running relay holds on that file.
 pub(crate) struct Held {
     pub(crate) key: String,
     /// Whether another relay, with another store, was already running on this data folder.
@@ -35,7 +35,7 @@ pub(crate) fn hold(data_dir: &Path) -> io::Result<Held> {
         renew(data_dir)?
     };
     let file = File::open(path(data_dir))?;
-    // Not every file system has locks.
+    // Not every file system supports locks, so a failure to lock is ignored.
     let _ = file.try_lock_shared();
     Ok(Held {
         key,
@@ -56,7 +56,7 @@ fn renew(data_dir: &Path) -> io::Result<String> {
         return Err(error);
     }
 
-    // Always a new file: an existing one could be readable by others.
+    // The key always goes into a newly created file, because an existing one could be readable by others.
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)

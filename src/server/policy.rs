@@ -1,5 +1,6 @@
-//! The settings that the nodes of a cluster compare, because an owner applies them to the clients of all nodes
-//! (docs/reference/cluster.md). Limits on a node's own connections, calls and memory are not among them.
+//! The *policy*: the settings that the nodes of a cluster compare, because the node that owns a realm applies its own
+//! values to the clients of all nodes (docs/reference/cluster.md). Limits on a node's own connections, calls and memory
+//! are not among them.
 
 use crate::base::config::{Config, Key, Value};
 use drover_backends::internal::Policy;
@@ -57,12 +58,13 @@ const COMPARED: [Compared; 4] = [
     },
 ];
 
-/// Whether the relay serves the protocol with this switch. `alone` is the switch of one that runs alone.
+/// Whether the relay serves the protocol that the setting `switch` turns on. If one protocol runs alone, without Weald,
+/// `alone` is its on/off setting, and no other protocol is served.
 pub(super) fn serves(config: &Config, alone: Option<Key>, switch: Key) -> bool {
     alone.map_or(config.on(switch), |only| only == switch)
 }
 
-/// The policy of the protocols that are served.
+/// Collects the settings that nodes compare, for each protocol that this relay serves.
 pub(super) fn of(config: &Config, alone: Option<Key>) -> Policy {
     let mut policy = Policy::default();
     policy.is_read_only = alone.is_none() && config.word(Key::WriteMode) == "read_only";

@@ -1,10 +1,10 @@
 //! Checks before the store is opened, shared by the start and `--check-config`.
 //!
-//! Both refuse a folder setting that names a file, a relative path that would create a second key or data folder, data
-//! of another user that we may not access, listeners that collide, and a Weald node without a stated object store.
-//! `--check-config` also checks the certificate, and warns of addresses that cannot be bound and paths that cannot be
-//! created, since these may work where the service runs. For the same reason it only warns of inaccessible data if the
-//! data folder belongs to neither root nor us.
+//! Both refuse a folder setting that names a file, a relative path that would create a second key or data folder,
+//! inaccessible data of another user, listeners that collide, and a cluster node that serves Weald without an
+//! explicitly configured object store. `--check-config` also checks the certificate. It only warns of addresses that
+//! cannot be bound and paths that cannot be created, since these may work where the service runs. For the same reason
+//! it only warns of inaccessible data if the data folder belongs to neither root nor the current user.
 
 use crate::base::config::sections::{federation, node};
 use crate::base::config::{Config, HostPort, Key, Storage, other_listeners};
@@ -87,7 +87,8 @@ fn unbindable(config: &Config) -> impl Iterator<Item = String> {
     })
 }
 
-/// Binds without listening, which disturbs no relay. A port in use is probably the running relay's.
+/// Tests whether the address can be bound. The socket never listens, so a running relay is not disturbed. A port that
+/// is in use counts as a success, since the running relay probably has it.
 fn try_bind(address: &HostPort) -> std::io::Result<()> {
     let mut result = Ok(());
     let host = if address.host.is_empty() {
@@ -119,7 +120,7 @@ fn lacks_directory_sync(folder: &Path) -> Option<String> {
     (error.kind() == std::io::ErrorKind::Unsupported).then(|| format!("{}: {error}", folder.display()))
 }
 
-/// Why the start could not create a path that is missing.
+/// A warning if `path` does not exist and this user could not create it.
 fn uncreatable(key: Key, path: &Path) -> Option<String> {
     let path = std::path::absolute(path).ok().filter(|path| !path.exists())?;
     let parent = path.ancestors().find(|folder| folder.exists())?;
@@ -159,7 +160,8 @@ pub(super) fn open_embedded(config: &Config) -> Result<Arc<dyn Store>, Failure> 
     Ok(store)
 }
 
-/// Finds files left by a command that ran as another user, usually root.
+/// Fails if the data folder has inaccessible files of another user. They are typically left by a command that ran as
+/// root.
 pub(crate) fn check_owners(config: &Config) -> Result<(), Failure> {
     let data = config.data_dir();
     let write = Access::READ_OK | Access::WRITE_OK;
@@ -189,7 +191,7 @@ pub(crate) fn check_owners(config: &Config) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Refuses a path, or one up to `depth` below it, that belongs to another user and denies this access.
+/// Fails if `path`, or an entry up to `depth` levels below it, belongs to another user and denies the `needed` access.
 pub(crate) fn check_owner(path: &Path, needed: Access, depth: u8) -> Result<(), Failure> {
     let Ok(metadata) = path.metadata() else {
         return Ok(());
@@ -217,7 +219,8 @@ pub(crate) fn check_owner(path: &Path, needed: Access, depth: u8) -> Result<(), 
     Ok(())
 }
 
-/// Refuses a start that would create a second key or data folder because of its working directory.
+/// Refuses to start if a relative path, resolved from this working directory, would create a second key or data folder
+/// although one exists elsewhere.
 fn check_duplicates(config: &Config) -> Result<(), Failure> {
     if config.on(Key::TrueSeal) && !config.is_set(Key::TrueSealKeypairHex) {
         config.refuse_duplicate(Key::TrueSealKeypairPath)?;

@@ -1,4 +1,5 @@
-//! Completes the [`Row`]s of a listing on a running relay: first from the shards, and then from the store.
+//! Fills in the [`Row`]s of a list of workspaces on a running relay: first from what the shards have in memory, and
+//! then from the store.
 
 use super::running::{Running, TIMEOUT};
 use anyhow::Context as _;
@@ -7,13 +8,13 @@ use drover_engine::internal::{Row, Unlisted};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// The rows that are handled at once. A shard fills in that many in well under a millisecond.
+/// The most rows that are handled in one batch. A shard fills in that many in well under a millisecond.
 pub(super) const ROWS_MAX: usize = 512;
 
 /// Has the shards fill in what they know. The rows come back in another order.
 ///
 /// # Errors
-/// If this node does not serve one of them, or is stopping.
+/// If this node does not serve one of the workspaces, or is stopping.
 pub(super) async fn ask_shards(running: &Running, rows: Vec<Row>) -> anyhow::Result<Vec<Row>> {
     let shards = running.config.shards();
     let mut filled = Vec::with_capacity(rows.len());
@@ -43,7 +44,8 @@ pub(super) async fn ask_shards(running: &Running, rows: Vec<Row>) -> anyhow::Res
     Ok(filled)
 }
 
-/// Reads what the rows lack from the store. Listings take turns, so together they load it no more than one does.
+/// Reads from the store whatever the rows still lack. Only one listing reads at a time, so concurrent listings put no
+/// more load on the store than one does.
 ///
 /// # Errors
 /// If the store does not answer.

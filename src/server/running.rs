@@ -47,8 +47,8 @@ pub(crate) struct Running {
     current: ArcSwap<Config>,
     /// The build's digest.
     pub(crate) digest: String,
-    /// The lock on `operator.key`. It is declared before the store, so that it is released first: a successor must not
-    /// find it in use.
+    /// The lock on `operator.key`. It is declared before the store so that it is dropped first: the next relay to open
+    /// the store must not find the key still in use.
     pub(crate) operator_key: crate::server::operator_key::Held,
     /// When the relay started.
     pub(crate) started: SystemTime,
@@ -68,7 +68,7 @@ pub(crate) struct Running {
     pub(crate) directory: Arc<Directory>,
     /// Wakes the task that removes the workspaces that are being deleted.
     pub(super) deletions: tokio::sync::Notify,
-    /// Sets the pace of imports.
+    /// Tracks whether clients are active, which decides whether an import may run at full speed.
     traffic: super::traffic::Traffic,
     /// The client of the push gateway. `None` with push off.
     pub(crate) ringer: Option<Arc<Ringer>>,
@@ -77,7 +77,7 @@ pub(crate) struct Running {
 /// The outcome of creating a workspace.
 #[derive(Debug)]
 pub(crate) enum Mint {
-    /// The workspace was created. The banner is to be printed once.
+    /// The workspace was created. The banner describes its bootstrap invite, and is to be shown only once.
     Minted(Banner),
     /// The workspace already existed.
     Existed,
@@ -103,7 +103,8 @@ pub(super) fn closed(transport: &Snapshot, reason: &str) -> u64 {
 }
 
 impl Running {
-    /// Whether an import may go at full speed. Never on a database, where other nodes may have clients.
+    /// Whether no client is active, so that an import may run at full speed. Always `false` on a database, where other
+    /// nodes may have clients.
     pub(super) fn is_idle(&self) -> bool {
         let now = std::time::Instant::now();
         let Some(counts) = self.with_relay(Relay::metrics) else {
@@ -157,7 +158,8 @@ impl Running {
         self.current.store(config);
     }
 
-    /// The other protocols, Weald's media and the certificate's expiry metric. Empty until the shards have started.
+    /// The optional parts of the relay: the protocols other than Weald, Weald's media objects, and the certificate
+    /// services. Empty until the shards have started.
     pub(crate) fn services(&self) -> impl Iterator<Item = &dyn Service> {
         self.services.get().into_iter().flatten().map(Box::as_ref)
     }
@@ -170,7 +172,7 @@ impl Running {
         *self.relay.write().unwrap_or_else(PoisonError::into_inner) = Some(relay);
     }
 
-    /// Readiness fails from now on.
+    /// Marks the relay as stopping, so that its readiness checks fail from now on.
     pub(crate) fn begin_stopping(&self) {
         self.stopping.store(true, Ordering::Release);
     }
@@ -219,7 +221,8 @@ impl Running {
         })
     }
 
-    /// Creates a workspace with these limits, unless it exists. `first` marks the relay's own workspace.
+    /// Creates a workspace with these limits, unless it exists. `first` is set for the workspace that the relay creates
+    /// for itself at its first start.
     ///
     /// # Errors
     /// When the store or the system's randomness fails, or the relay is stopping.
@@ -246,7 +249,8 @@ impl Running {
         }
     }
 
-    /// The records of a new workspace, and what is shown of its invite.
+    /// Generates the records of a new workspace with its bootstrap invite, and the banner that shows that invite to the
+    /// operator. Nothing is stored yet.
     ///
     /// # Errors
     /// When the system's randomness fails.
@@ -271,7 +275,7 @@ impl Running {
         Space::of(&self.store_dir()).map_or_else(String::new, |space| room(space.free_bytes))
     }
 
-    /// The relay's own workspace, if it has one.
+    /// The workspace that the relay created for itself at its first start, if there is one.
     pub(crate) fn first(&self) -> Option<RealmId> {
         self.directory.first()
     }
@@ -295,8 +299,9 @@ impl Running {
         self.member.as_ref()?.link.as_ref()
     }
 
-    /// False if another relay runs on this data folder, and so may have objects in the same blob folder. A node of a cluster
-    /// always may: its object store does not depend on that folder, and no other node deletes its objects.
+    /// Whether this relay may delete media objects. It may not if another relay runs on this data folder, since that
+    /// relay may keep objects in the same blob folder. A node of a cluster always may: its object store does not depend
+    /// on the data folder, and no other node deletes the objects of its workspaces.
     pub(crate) fn may_delete_objects(&self) -> bool {
         !self.operator_key.is_shared || self.link().is_some()
     }
@@ -390,16 +395,19 @@ impl Running {
             .await
     }
 
-    /// Tells a workspace what has become of its wakes.
+    /// Tells a workspace's shard that some of its wakes (push notifications) were lost, or that the push gateway does
+    /// not know one of its devices' handles.
     pub(crate) fn pass_on(&self, notice: ringer::Notice) {
         let (shard, message) = notice.mail(self.config.shards());
         self.with_relay(|relay| relay.post(shard, message));
     }
 
-    /// Groups frozen by a retention conflict, as the first twelve hex digits of their ids. Those of a workspace that has
-    /// not been loaded are read once, if `may_read`. One that cannot be read is left out: the database's own health reports that.
+    /// The groups that are frozen by a retention conflict, each as the first twelve hex digits of its id. If `may_read`
+    /// is set, the frozen groups of workspaces that are not loaded are read from the store, once. A workspace that
+    /// cannot be read is left out, since the database's health check reports that failure.
     ///
-    /// A node of a cluster reads nothing for this. It knows those of its own workspaces that it has served or swept.
+    /// A node of a cluster never reads the store for this. It reports only the groups of its own workspaces that it has
+    /// served or garbage-collected.
     pub(crate) async fn frozen(&self, may_read: bool) -> Vec<String> {
         if may_read && self.link().is_none() {
             let directory = self.directory.clone();

@@ -1,6 +1,6 @@
-//! Startup and shutdown (docs/operating/running.md). The store opens before any port is bound, and the one-time code is
-//! printed only when serving is about to begin. On a signal, readiness fails first, then other nodes take over, then the
-//! shards drain.
+//! Startup and shutdown (docs/operating/running.md). The store opens before any port is bound, and the first invite's
+//! one-time code is printed only when serving is about to begin. On a signal, readiness fails first, then other nodes
+//! take over this node's slots, then the shards drain.
 //!
 //! A second signal exits at once, with 0. If a shard, the store or the private listener fails, the relay shuts down
 //! under a deadline and exits with 69, for its supervisor to restart it. After a failure of a shard or the store it
@@ -45,12 +45,14 @@ use tokio::task::JoinHandle;
 /// How long the shards may take to drain, unless a served protocol has a setting for that. Shorter than the 10 s that
 /// container runtimes allow by default.
 const DRAIN: Duration = Duration::from_secs(5);
-/// How long after the start of the drain the last push notifications may be sent. The whole still fits into those 10 s.
+/// How long after the start of the drain the last push notifications may be sent. The whole shutdown still fits into
+/// the 10 s that container runtimes allow by default.
 const LAST_PUSHES: Duration = Duration::from_secs(7);
-/// The time that the last push notifications get even after a long drain. The requests on the private listener, and
-/// whatever else still uses the store, then get as much.
+/// The least time that the last push notifications get during shutdown, even after a long drain. The same time is then
+/// allowed for the background task to end, and again for the private listener's requests and other users of the store.
 const LAST_REQUESTS: Duration = Duration::from_secs(1);
-/// How long a node waits for its totals to be saved before it hands its slots over.
+/// How long a stopping node waits for its workspaces' usage totals to be saved before it hands its slots to other
+/// nodes.
 const LAST_SAVE: Duration = Duration::from_secs(1);
 /// How often a stopped relay looks whether the store's last user has ended.
 const RELEASE_CHECK: Duration = Duration::from_millis(2);
@@ -64,12 +66,13 @@ const FOREVER_MS: u64 = 1 << 48;
 /// Serves until a signal or a failure.
 ///
 /// # Errors
-/// 69 or 78 if it can't start; 69 if a listener, a shard or the store dies.
+/// Fails with exit code 69 or 78 if the relay cannot start, and with 69 if a listener, a shard or the store dies.
 pub(crate) fn serve(config: Config, out: &mut dyn Write) -> Result<(), Failure> {
     run(config, None, out)
 }
 
-/// As [`serve`], for only the protocol with this switch: Weald gets no listener, no workspace and no banner.
+/// As [`serve`], but serves only the protocol that the setting `switch` turns on. Weald gets no listener, no workspace
+/// is created, and no invite is printed.
 pub(crate) fn alone(config: Config, switch: Key) -> Result<(), Failure> {
     run(config, Some(switch), &mut io::sink())
 }
@@ -218,8 +221,8 @@ impl Server {
 
         let address = config.address(Key::ObservabilityListen).clone();
         let (listener, private) = match listen_http(&address) {
-            // A protocol run alone replaces a server that had no private listener, so a busy default port must not stop
-            // it.
+            // A protocol that runs alone is a drop-in replacement for a server that had no private listener. A busy
+            // default port must therefore not stop it, and any free port is used instead.
             Err(_) if alone.is_some() && !config.is_stated(Key::ObservabilityListen) => {
                 listen_http(&HostPort { port: 0, ..address })?
             }
@@ -280,7 +283,8 @@ impl Server {
         if let Some(member) = &running.member {
             node::join(member, running.with_relay(Relay::host).flatten()).await?;
         }
-        // Before the first workspace, so that a new store is still empty. `Upkeep` tries again.
+        // The identity is written before the first workspace is created, because it records whether the store was still
+        // empty. If this fails, `Upkeep` tries again.
         super::identity::establish(&running).await;
         private::transfer::resume(&running).await;
 
@@ -293,7 +297,8 @@ impl Server {
         }
         logging::flush();
 
-        // Requests to the private listener have waited until now, so any response implies that the line above was logged.
+        // The private listener begins to answer only now, so any response from it implies that the "listening" line has
+        // been logged.
         let router = private::router(running.clone(), &running.operator_key.key);
         let (end_surface, ended) = oneshot::channel();
         let surface = tokio::spawn(listener::serve(listener, router, listener::HEADERS, ended));
@@ -340,11 +345,12 @@ impl Server {
         let drain = self.running.services().filter_map(Service::stopping).max();
 
         let node = self.running.member.as_ref().map(|member| &member.node);
-        // A handover needs the database and every shard.
+        // Handing the slots to other nodes needs the database and every shard, so it is skipped after a failure.
         if let Some(node) = node
             && self.running.failure().is_none()
         {
-            // Totals that are unsaved at the handover pass to the successor, which may be stopping too, so save them now.
+            // Usage totals that are unsaved at the handover pass to the slot's next owner, which may be stopping too,
+            // so save them now.
             self.running.save_totals_within(LAST_SAVE).await;
             node.drain().await;
         }
@@ -399,8 +405,9 @@ fn hold_operator_key(config: &Config) -> Result<operator_key::Held, Failure> {
     Ok(key)
 }
 
-/// Closes the store once nothing else holds it. Work on blocking threads, such as the checks that a start sets off, cannot
-/// be cancelled. If it held the store last, the folder would stay locked after the stop, or the exit would cut the closing short.
+/// Waits until this is the last reference to the store, and then drops it, which closes the store. Work on blocking
+/// threads, such as the checks that run after a start, cannot be cancelled. If such a thread held the last reference,
+/// the store's folder would stay locked after the stop, or the process would exit while the store was still closing.
 async fn close(store: Arc<dyn Store>) {
     while Arc::strong_count(&store) > 1 {
         tokio::time::sleep(RELEASE_CHECK).await;
@@ -419,7 +426,8 @@ fn announce(running: &Running, public: SocketAddr, private: SocketAddr) {
     );
 }
 
-/// Opens the directory. That of a keyspace is only a cache, so nothing but the list of workspaces is read into it.
+/// Opens the directory of relay-wide names. On the embedded store it is loaded whole. On a database (`is_shared`) the
+/// directory in memory is only a cache, so just the list of workspaces is read into it.
 fn open_directory(store: &dyn Store, is_shared: bool) -> Result<Arc<Directory>, Failure> {
     let explain = |error: StoreError| format!("the directory: {}", error.explain(store));
     if !is_shared {
@@ -456,7 +464,8 @@ fn open_blobs(config: &Config) -> Result<(), Failure> {
     })
 }
 
-/// The sealed handoff's page, which needs the key. It answers only while there is an operator token.
+/// Builds the public page that serves bootstrap invites sealed to the operator's public key (the *handoff key*).
+/// Returns `None` if no such key is configured. The page answers only while an operator token is set.
 fn handoff_page(
     config: &Config,
     store: &Arc<dyn Store>,

@@ -1,5 +1,5 @@
-//! The protocols besides Weald. Each runs inside `drover serve` when its switch is on, or alone under its own command.
-//! A protocol adds a [`Service`] and one entry to [`SERVICES`].
+//! The protocols besides Weald. Each runs inside `drover serve` when its on/off setting is on, or alone under its own
+//! command. To add a protocol, implement [`Service`] and add an entry to [`SERVICES`].
 
 use super::running::Running;
 use crate::base::config::sections::federation::check_files as check_federation_files;
@@ -11,14 +11,15 @@ use crate::protocols::{federation, skald, trueseal, weald};
 use std::path::Path;
 
 struct Protocol {
-    /// The setting that turns it on.
+    /// The setting that turns the protocol on.
     switch: Key,
-    /// Checks the files that its settings name, such as keys.
+    /// Checks the files that the protocol's settings name, such as keys.
     check_files: fn(&Config) -> Result<(), ConfigError>,
     attach: Attach,
 }
 
-/// Adds a protocol's rules and listeners. Runs on the tokio runtime, with the store open, before the shards start.
+/// Adds a protocol's message handling (its `Rules`) and its listeners to the relay. Runs on the tokio runtime, with the
+/// store open, before the shards start.
 type Attach = fn(&mut Setup<'_>) -> Result<Box<dyn Service>, Failure>;
 
 #[rustfmt::skip]

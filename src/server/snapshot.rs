@@ -12,7 +12,7 @@ use std::sync::Weak;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-/// The snapshot of a running relay's store during an export, in the data directory.
+/// The folder, within the data folder, that holds the snapshot of a running relay's store during an export.
 pub(crate) const EXPORT_FOLDER: &str = "export.tmp";
 
 const ABANDONED_CHECK: Duration = Duration::from_secs(5);
@@ -50,7 +50,8 @@ fn take(store: &dyn drover_storage::Store, to: &Path) -> Result<Box<dyn Snapshot
     })
 }
 
-/// Removes the snapshot of an interrupted export, for as long as the relay runs. `copying` is locked during a copy.
+/// Checks periodically, for as long as the relay runs, for a snapshot that an interrupted export has left, and removes
+/// it. `copying` is locked while the relay writes a snapshot, which is then left alone.
 pub(super) async fn remove_abandoned(data_dir: PathBuf, copying: Weak<Mutex<()>>) {
     while let Some(copying) = copying.upgrade() {
         let data_dir = data_dir.clone();

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 /// How long a shutdown waits for the requests of connections that were accepted before it.
 const HANDSHAKES: Duration = Duration::from_secs(2);
 
-/// The sockets of a socket unit.
+/// The listening sockets that systemd has passed to the process through socket activation, if any.
 #[derive(Default)]
 pub(crate) struct Sockets(pub(super) Option<Arc<InheritedSockets>>);
 
@@ -39,7 +39,8 @@ impl Sockets {
         self.0.iter().flat_map(|sockets| sockets.unused()).collect()
     }
 
-    /// Has clients served on systemd's socket if the settings name no address, so that changing the socket is enough.
+    /// Makes the address of systemd's socket the default for the public listener. If the settings name no address, an
+    /// operator then only has to change the socket unit to move the relay.
     pub(super) fn supply_address(&self, config: &mut Config) {
         let mut sockets = self.unused();
         let usual = self.address(config.address(Key::Listen));
@@ -57,8 +58,9 @@ impl Sockets {
         config.listen_by_default(HostPort { host, port });
     }
 
-    /// The address to listen on for `wanted`. systemd's socket for a bare port is `[::]`, with IPv4 too, or `0.0.0.0` on a
-    /// machine without IPv6. Either stands in for the other.
+    /// The address to listen on for `wanted`. For a socket unit that names only a port, systemd binds `[::]`, which
+    /// accepts IPv4 too, or `0.0.0.0` on a machine without IPv6. If `wanted` is one of these wildcards and systemd has
+    /// bound the other, systemd's address is returned, so that its socket is used.
     pub(super) fn address(&self, wanted: &HostPort) -> String {
         let unused = self.unused();
         let ipv4 = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), wanted.port);
@@ -79,7 +81,8 @@ impl Sockets {
         self.refuse(|_| true)
     }
 
-    /// Refuses an unused socket on this port. It is why a listener could not be bound there.
+    /// Fails if systemd has passed a socket on this port that no listener has taken. Called after a bind has failed, to
+    /// name that socket as the cause.
     pub(super) fn check_port(&self, port: u16) -> Result<(), Failure> {
         self.refuse(|address| address.port() == port)
     }
@@ -102,7 +105,7 @@ impl Sockets {
         notify(NotifyState::Stopping);
         let began = Instant::now();
         while self.0.is_some() && began.elapsed() < HANDSHAKES {
-            // The pause comes first: a shard may have accepted a connection that it has not counted yet.
+            // Sleep before checking, because a shard may have accepted a connection that it has not counted yet.
             tokio::time::sleep(HANDSHAKES / 100).await;
             if running.with_relay(Relay::handshakes).unwrap_or(0) == 0 {
                 break;

@@ -1,5 +1,5 @@
-//! Tenants on a running relay (docs/reference/hosting.md): the background task that has their totals
-//! saved and removes those that are being deleted.
+//! The upkeep of workspaces on a running relay (docs/reference/hosting.md): a background task that has their usage
+//! totals saved, and removes the workspaces that are marked for deletion.
 //!
 //! The task looks for such workspaces at the start, after a request to delete one, and whenever the cluster's map changes.
 //! It removes those that this node serves, one at a time, and rests between the steps. It also keeps trying to give the
@@ -27,30 +27,34 @@ use std::time::{Duration, Instant};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-/// The interval between saves of the totals. It leaves time for a save that is slow or fails once, within the minute that a
-/// crash may lose.
+/// The interval between saves of the workspaces' usage totals. A crash may lose at most a minute of usage, and this
+/// interval keeps that bound even if a save is slow or fails once.
 const SAVE: Duration = Duration::from_secs(25);
 /// How often a node looks at the version of the cluster's map, which it has in memory.
 const WATCH: Duration = Duration::from_secs(1);
 /// The wait before work that has failed is continued.
 const AGAIN: Duration = Duration::from_secs(5);
-/// A removal has a fifth of the store's time at most. Its pauses are short, so that it soon notices a shutdown.
+/// The removal of a workspace pauses four times as long as each step took, so that it takes at most a fifth of the
+/// store's time. Each pause is capped, so that the removal soon notices a shutdown.
 const REMOVAL_PACE: Pace = Pace::pausing(4).at_most_ms(250);
 
 impl Running {
-    /// Begins the deletion of a workspace that this node serves, and returns its last document.
+    /// Begins the deletion of a workspace that this node serves, and returns its JSON document with the final usage
+    /// totals.
     ///
     /// # Errors
     /// See [`Refused`].
     pub(crate) async fn delete(&self, realm: &RealmId) -> Result<Value, Refused> {
         let _removal = WakeOnDrop(&self.deletions);
         let tenant = self.ask(realm, Request::Delete).await?;
-        // A full disk must not keep the operator from deleting. The removal tries again.
+        // A failure to store the final totals is ignored, because a full disk must not keep the operator from deleting.
+        // The background removal tries again to store them.
         let kept = timeout(TIMEOUT, self.keep_bill(&tenant)).await.ok().flatten();
         Ok(kept.unwrap_or_else(|| inspect::document(&tenant)))
     }
 
-    /// Stores the last document of a workspace that is being deleted, and returns it. `None` if that has failed.
+    /// Stores the JSON document, with the final usage totals, of a workspace that is being deleted, and returns it.
+    /// `None` if it could not be stored.
     async fn keep_bill(&self, tenant: &Tenant) -> Option<Value> {
         let store = self.store.clone();
         let tenant = tenant.clone();
@@ -60,7 +64,8 @@ impl Running {
             .ok()
     }
 
-    /// The last document of a workspace that was deleted, while it is kept.
+    /// The JSON document, with the final usage totals, of a deleted workspace. `None` if there is none or it has
+    /// expired.
     ///
     /// # Errors
     /// When the store does not answer.
@@ -70,8 +75,8 @@ impl Running {
         Ok(spawn_blocking(move || last_bills::find(&*store, &realm)).await??)
     }
 
-    /// Saves what this node has counted so far, for a copy of the store. Returns whether that has worked. The copy is made
-    /// all the same, since a relay whose disk is full needs it most.
+    /// Saves the usage totals that this node has counted so far, so that a copy of the store includes them. Returns
+    /// whether that has worked. Callers make the copy even if not, since a relay whose disk is full needs a copy most.
     pub(crate) async fn save_totals(&self) -> bool {
         let is_saved = self.save_totals_within(TIMEOUT).await;
         if !is_saved {
@@ -80,7 +85,8 @@ impl Running {
         is_saved
     }
 
-    /// Has every shard save what it has counted so far. Returns whether all have done so in time.
+    /// Has every shard save the usage totals that it has counted so far. Returns whether all have done so within
+    /// `patience`.
     pub(super) async fn save_totals_within(&self, patience: Duration) -> bool {
         if self.media.get().is_none() {
             return true;
@@ -90,7 +96,7 @@ impl Running {
         saved.iter().all(|saved| matches!(saved, Ok(true)))
     }
 
-    /// Why this relay removes no workspace, if it does not.
+    /// The reason why this relay cannot delete workspaces, or `None` if it can.
     pub(crate) fn why_no_deletion(&self) -> Option<&'static str> {
         if !self.writes() {
             Some("the relay is read-only, and deletes nothing")
@@ -118,7 +124,8 @@ impl Running {
     }
 }
 
-/// Wakes the removal also if a deletion fails or its client hangs up, since the commit may have been made.
+/// Wakes the task that removes deleted workspaces when it is dropped. The task is thus woken even if the request to
+/// delete fails or its client hangs up, since the mark for deletion may have been committed all the same.
 struct WakeOnDrop<'a>(&'a tokio::sync::Notify);
 
 impl Drop for WakeOnDrop<'_> {
@@ -127,7 +134,8 @@ impl Drop for WakeOnDrop<'_> {
     }
 }
 
-/// The background task. Dropping this ends it.
+/// The background task that saves usage totals, removes deleted workspaces and gives the store an identity. Dropping
+/// this aborts it.
 pub(super) struct Upkeep(JoinHandle<()>);
 
 impl Upkeep {
@@ -139,7 +147,7 @@ impl Upkeep {
                 }
                 std::future::pending().await
             };
-            // Without media, Weald is not served.
+            // `media` is set only if Weald is served, and without Weald there are no workspaces to look after.
             let has_tenants = running.media.get().is_some();
             tokio::select! {
                 () = identify => {}
@@ -150,7 +158,7 @@ impl Upkeep {
         }))
     }
 
-    /// Waits for a stopping relay's task to release the store.
+    /// Wakes the task of a stopping relay, and waits up to `patience` for it to end and so release the store.
     pub(super) async fn stop(mut self, running: &Running, patience: Duration) {
         running.deletions.notify_one();
         let _ = timeout(patience, &mut self.0).await;
@@ -172,7 +180,8 @@ async fn save_totals(running: &Running) {
     }
 }
 
-/// Removes marked workspaces until the relay stops: again after a failure, a new map or a request to delete one.
+/// Removes the workspaces that are marked for deletion, until the relay stops. It looks for them again after a failure,
+/// a change of the cluster's map, or a request to delete one.
 async fn finish_deletions(running: &Arc<Running>) {
     while !running.is_stopping() {
         let version = running.map_version();
@@ -196,7 +205,7 @@ async fn finish_deletions(running: &Arc<Running>) {
     }
 }
 
-/// Removes the marked workspaces that this node serves. Returns whether none is left.
+/// Removes the workspaces that are marked for deletion and that this node serves. Returns whether none is left.
 async fn remove_marked(running: &Arc<Running>) -> bool {
     let store = running.store.clone();
     let Ok(Ok(entries)) = spawn_blocking(move || wait(|done| store.names(Names::Realms, done))).await else {
@@ -220,7 +229,8 @@ async fn remove_marked(running: &Arc<Running>) -> bool {
     is_done
 }
 
-/// Removes one marked workspace: keeps its last bill, clears its data, and then frees its name.
+/// Removes a workspace that is marked for deletion: stores its final usage totals, clears its data, and then frees its
+/// name.
 async fn remove(running: &Arc<Running>, realm: &RealmId) -> anyhow::Result<()> {
     let tenant = running.ask(realm, Request::Show).await?;
     anyhow::ensure!(
@@ -242,7 +252,7 @@ async fn remove(running: &Arc<Running>, realm: &RealmId) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Deletes a marked workspace's objects and records. Blocks.
+/// Deletes the objects and records of a workspace that is marked for deletion. Blocks.
 fn clear(running: &Running, realm: &RealmId, generation: Generation) -> anyhow::Result<()> {
     let step_began = Cell::new(Instant::now());
     let pause = || {
@@ -273,7 +283,8 @@ fn clear(running: &Running, realm: &RealmId, generation: Generation) -> anyhow::
         deletes_ranges: running.config.is_embedded(),
     };
     removal.clear()?;
-    // A database's directory is too slow to read whole.
+    // Finding directory entries that none of the workspace's records led to means reading the whole directory. That is
+    // too slow on a database, so it is done only on the embedded store.
     if !running.directory.is_shared() {
         removal.release_strays()?;
     }

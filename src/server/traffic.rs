@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 /// A relay is idle once no message has come in or gone out for this long.
 const QUIET: Duration = Duration::from_secs(5);
 
-/// The last look at the relay's traffic. Nothing watches it between imports.
+/// The latest sample of the relay's message count. Samples are taken only when an import asks whether the relay is
+/// idle.
 #[derive(Default)]
 pub(super) struct Traffic(Mutex<Option<Look>>);
 
@@ -24,7 +25,8 @@ impl Traffic {
         let busy_until = match last.filter(|last| now < last.at + QUIET) {
             Some(last) if last.messages == messages => last.busy_until,
             None if sockets == 0 => now,
-            // Without a recent look, any connection may be in use.
+            // Either messages have moved since the last sample, or there is no recent sample and any open connection
+            // may be in use. Both count as busy.
             _ => now + QUIET,
         };
         *last = Some(Look {

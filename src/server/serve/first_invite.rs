@@ -1,6 +1,7 @@
 //! The first workspace, which is named after the hostname. The start that creates it prints its invite's link and code.
-//! While it is unused, later starts print the link without the code, or a notice once it has expired. With a handoff
-//! key, link and code are never printed. In a cluster only the workspace's owner does this.
+//! While the invite is unused, later starts print the link without the code, or a notice once it has expired. If the
+//! operator has configured a public key to which invites are sealed (the *handoff key*), link and code are never
+//! printed. In a cluster only the workspace's owner does any of this.
 
 use crate::base::config::sections::tls::link_hostname;
 use crate::base::logging::{self, Safe};
@@ -15,8 +16,9 @@ use std::time::Duration;
 /// The interval between attempts to create the first workspace.
 const MINT_AGAIN: Duration = Duration::from_secs(1);
 
-/// Retries until the first workspace exists, and prints its invite if this relay created it. The first attempt fails on a
-/// full disk, and in a cluster it is left to the owner of the workspace's slot, which may change. Never returns.
+/// Retries until the first workspace exists, and prints its invite if this relay created it. The attempt at startup can
+/// fail, as on a full disk. In a cluster only the owner of the workspace's slot may create it, and that owner may
+/// change. Never returns.
 pub(super) async fn invite_once_possible(running: &Running, out: &mut dyn Write) -> ! {
     while running.first().is_none() {
         tokio::time::sleep(MINT_AGAIN).await;
@@ -72,7 +74,7 @@ async fn first_banner(running: &Running) -> anyhow::Result<Option<String>> {
                 tracing::info!(workspace = %realm, %fingerprint, redeemed = false, "minted the genesis key");
                 return Ok(Some(banner.to_string()));
             }
-            // Another node has printed the invite.
+            // Another node has created the workspace, and so has printed its invite.
             Mint::Existed if running.link().is_some() => return Ok(None),
             Mint::Existed => {}
         }
@@ -117,7 +119,7 @@ async fn remind(running: &Running, realm: &RealmId) -> Option<String> {
         );
     }
 
-    // With a handoff key, the invite must not appear in the output.
+    // If invites are sealed to the operator's public key (the handoff key), they must not appear in the output.
     let banner = banner?;
     if config.handoff_key().is_some() {
         return None;

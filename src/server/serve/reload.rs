@@ -66,7 +66,7 @@ fn record_key(config: &Config, certificates: &Certificates) -> bool {
     let key = certificates.public_key();
     let old = std::fs::read(&path).unwrap_or_default();
     if old != key {
-        // The file only serves a warning, so a full disk must not stop the relay.
+        // The file is only needed for a warning, so a failed write, as on a full disk, is ignored.
         let _ = std::fs::write(path, &key);
     }
     old != key && !old.is_empty()

@@ -89,7 +89,7 @@ fn apply(
         tracing::warn!("SIGHUP: {} has changed and needs a restart", key.name);
     }
     for key in applied {
-        // Only numbers are shown, so no token is.
+        // Only numeric values are logged, so that a token never appears in the log.
         let limit = config.limit(key);
         tracing::info!(target: AUDIT, by = "SIGHUP", setting = key.name, limit, outcome = "done", "audit");
     }
