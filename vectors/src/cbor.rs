@@ -20,7 +20,7 @@ const SIMPLE_FALSE: u8 = 20;
 const SIMPLE_TRUE: u8 = 21;
 const SIMPLE_NULL: u8 = 22;
 
-/// One item.
+/// A CBOR data item.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
     /// An unsigned integer (major type 0).
@@ -194,7 +194,7 @@ fn head(major: u8, argument: u64, out: &mut Vec<u8>) {
     }
 }
 
-/// The start of an item.
+/// The head of a CBOR item: its first byte, and the argument that may follow it.
 struct Head {
     major: u8,
     /// The low five bits of the first byte.

@@ -1,15 +1,15 @@
-//! Why a run could not start.
+//! The errors that keep a conformance run from starting.
 
 use crate::link::Stop;
 use crate::values::Bad;
 
-/// Why the run could not start.
+/// Why a conformance run could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A data file is invalid.
     #[error("the scripts: {0}")]
     Scripts(#[from] Bad),
-    /// An entry of `only` matches no rule.
+    /// An entry of `Options::only`, which selects the rules to run, matches no rule.
     #[error("no rule is called {0}, nor does a case have this number")]
     NoSuchRule(String),
     /// The relay refused an invite.

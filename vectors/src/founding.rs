@@ -1,7 +1,8 @@
-//! Founds the workspace that all scripts share, and with a second invite another one for the scripts' outsiders. It
-//! redeems the bootstrap invite, reads the workspace's salt and the relay's clock, and publishes the first access set
-//! (docs/protocol/access.md). An invite founds only one workspace, so that set admits the actors of all selected
-//! scripts at once, except strangers and those of the other workspace.
+//! Founds the workspace that all scripts share and, given a second invite, another one for the scripts' *outsiders*,
+//! the actors who must belong to a different workspace. It redeems the bootstrap invite, reads the workspace's salt and
+//! the relay's clock, and publishes the first access set (docs/protocol/access.md). An invite founds only one
+//! workspace, so that set admits the actors of all selected scripts at once. It leaves out the actors of the other
+//! workspace, and the *strangers*, who must belong to none.
 
 use crate::cbor::Item;
 use crate::error::Error;

@@ -109,7 +109,8 @@ impl Schema {
 
     fn parse(text: &str) -> Result<Self, Bad> {
         let mut json: Json = serde_json::from_str(text).map_err(|error| Bad(error.to_string()))?;
-        // Fields are evaluated in the order of their names, not as they are written.
+        // Sort the keys, so that fields are evaluated in the order of their names and not in the order in which the
+        // file has them.
         json.sort_all_objects();
         let Some(frames) = json["frames"].as_object() else {
             return bad("no frames");
@@ -157,7 +158,8 @@ impl Schema {
         let mut fields = Fields::new();
         let signature = kind.sign.as_ref().map(|sign| sign.field.as_str());
         for (field, json) in kind.default.iter().chain(given) {
-            // A signature that is given as a rule is computed last, from the other fields.
+            // If the script says who is to sign (`signed_by`, `signatures_of`) instead of giving the signature's bytes,
+            // the signature is computed last, from the other fields.
             let is_rule = json.get("signed_by").is_some() || json.get("signatures_of").is_some();
             if Some(field.as_str()) != signature || !is_rule {
                 fields.insert(field.clone(), scope.item(json)?);
@@ -299,7 +301,8 @@ fn get<'a>(fields: &'a Fields, name: &str) -> Result<&'a Item, Bad> {
         .ok_or_else(|| Bad(format!("field {name} is missing")))
 }
 
-/// The value of a frame's signature field. `given` may name the signer, or several; by default the frame's own key signs.
+/// The value of a frame's signature field. `given` is what the script has for that field, and may name one signer or
+/// several. By default the key in the frame's own key field signs.
 fn signature_of(sign: &Sign, given: Option<&Json>, fields: &Fields, scope: &Scope<'_>) -> Result<Item, Bad> {
     let over = build(&sign.over, fields)?;
     let message = match (sign.raw, over) {
@@ -380,8 +383,8 @@ fn build(shape: &Shape, fields: &Fields) -> Result<Item, Bad> {
     })
 }
 
-/// Matches an item against a shape, and the shape's fields against their patterns. The outer error is the script's, and
-/// the inner one describes a mismatch.
+/// Matches an item against a shape, and the shape's fields against their patterns. The outer error means that the
+/// script is invalid, and the inner one describes a mismatch.
 fn fits(
     shape: &Shape,
     patterns: &Map<String, Json>,
@@ -561,7 +564,8 @@ impl Schema {
     }
 }
 
-/// The detail that an ERROR has in this form. The map form drops everything but state hashes.
+/// What is left of an ERROR's `detail` in this wire form. The map form carries it only if it is a state hash, of 32
+/// bytes.
 pub(crate) fn detail_in(form: Form, detail: Vec<u8>) -> Vec<u8> {
     match form {
         Form::Map if detail.len() != 32 => Vec::new(),

@@ -38,8 +38,8 @@ pub(crate) async fn run(
     target: &Target,
     run: &crate::run::Run,
 ) -> Result<(), Stop> {
-    // A budget that is reset at each full minute must not be reset while the script fills it. The relay's clock is
-    // known to within a second.
+    // Some rate limits reset at each full minute, which must not happen while the script uses one up. If the minute is
+    // nearly over, wait for the next, and a second more, since the relay's clock is known only to within a second.
     let minute_left_ms = 60_000 - run.now_ms() % 60_000;
     if script.fills_a_minute_budget() && minute_left_ms < 10_000 {
         tokio::time::sleep(std::time::Duration::from_millis(minute_left_ms + 1000)).await;

@@ -67,7 +67,7 @@ pub(crate) struct Link {
     /// Whether AUTH succeeded.
     pub(crate) ready: bool,
     pub(crate) closed: bool,
-    /// The unanswered JOIN, and how many times it was retried.
+    /// The encoded JOIN_RESERVE frame that awaits its answer, and how many times it was retried.
     reserve: Option<(Bytes, u32)>,
 }
 

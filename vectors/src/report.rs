@@ -20,7 +20,7 @@ pub enum Verdict {
     Failed(String),
     /// The rule was skipped, with the reason.
     Skipped(String),
-    /// The relay went away or was full during the rule, with the symptom.
+    /// The relay went away or reached its connection limit during the rule. Holds the error that was seen.
     CutOff(String),
     /// The rule was not started, because the relay had gone away or was full.
     NotRun,
@@ -39,7 +39,7 @@ pub struct Counts {
     pub not_run: usize,
 }
 
-/// One rule in one form.
+/// One line of the report: the result of checking one rule in one wire form.
 #[derive(Clone, Debug)]
 pub struct Line {
     pub(crate) index: usize,
@@ -74,14 +74,14 @@ impl Line {
     }
 }
 
-/// A whole run.
+/// The results of a whole conformance run.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// The results, in the order of the files, form by form.
     pub lines: Vec<Line>,
-    /// The capabilities that the relay lacks, each with the reason why its probe failed.
+    /// The capabilities that the relay lacks, each with the reason why the script that tests for it failed.
     pub missing: Vec<(String, String)>,
-    /// The symptom, if the relay went away or was full before the run ended.
+    /// The error that was seen, if the relay went away or reached its connection limit before the run ended.
     pub gone: Option<String>,
     /// The time from the first connection to the last.
     pub took: Duration,

@@ -47,7 +47,8 @@ pub struct Run {
     limits: Mutex<HashMap<String, u64>>,
     /// Relay time minus ours, in milliseconds.
     skew_ms: AtomicI64,
-    /// The first workspace has every actor but strangers and outsiders. The second, if there is one, has the outsiders.
+    /// The workspaces founded for this run. The second, if there is one, has the actors that scripts list as
+    /// `outsiders`. The first has all others, except the `strangers`, who are in no workspace.
     pub workspaces: Vec<Workspace>,
 }
 
@@ -116,7 +117,7 @@ impl Run {
 }
 
 impl Head {
-    /// A list of the set, such as `entries`.
+    /// The items of one of the access set's list fields, such as `entries`; empty if there is no such list.
     pub fn list(&self, field: &str) -> Vec<Item> {
         match self.set.get(field) {
             Some(Item::Array(items)) => items.clone(),

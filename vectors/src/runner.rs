@@ -37,7 +37,7 @@ pub struct Options {
     pub only: Vec<String>,
     /// A folder of scripts to run instead of those built in.
     pub scripts: Option<PathBuf>,
-    /// Forms to run in.
+    /// The wire forms in which to run each script.
     pub forms: Vec<Form>,
     /// Whether to run the rules that wait for real timeouts.
     pub slow: bool,
@@ -233,8 +233,9 @@ impl Runner {
         Link::open(&self.target, Form::Array).await.is_ok() || !self.is_gone().await
     }
 
-    /// The verdict for a rule whose expected close was followed by the relay accepting no connection. That counts as a
-    /// crash, unless the relay is merely full.
+    /// The verdict for a rule after which the relay accepts no new connection, although it closed the script's
+    /// connection as expected. That counts as a crash and fails the rule, unless the relay is merely at its connection
+    /// limit.
     async fn crashed(&self, rule: &str) -> Verdict {
         let mut gone = self.gone.lock().await;
         if gone.as_deref() == Some(FULL) {

@@ -59,7 +59,7 @@ pub struct Script {
     pub probe: bool,
     /// Actors who are in no access set.
     pub strangers: Vec<String>,
-    /// Actors of the second workspace.
+    /// Actors who belong to a second workspace, not to the one that all scripts share.
     pub outsiders: Vec<String>,
     /// Actors who are recovery keys of the first workspace, not devices.
     pub recovery: Vec<String>,
@@ -137,7 +137,7 @@ pub struct Exhausts {
     pub code: String,
     /// The refusal's retry delay in seconds.
     pub retry_after: u64,
-    /// Whether the window is aligned to the clock's minutes rather than starting with the first frame.
+    /// Whether the rate limit's window is aligned to the clock's minutes rather than starting with the first frame.
     pub aligned: bool,
 }
 
@@ -271,7 +271,7 @@ fn row(json: &Json) -> Result<Script, Bad> {
     let mut steps = vec![json!(["member", "opens", {"until": state}])];
     steps.push(json!(["member", "sends", json["sends"]]));
     steps.push(match &json["refused"] {
-        // A row without a code, such as BYE, expects the connection to close.
+        // A row without an error code, such as one that sends BYE, expects the connection to close.
         Json::Null => json!(["member", "closed"]),
         code => json!(["member", "refused", code, options]),
     });
@@ -371,8 +371,9 @@ impl Script {
         })
     }
 
-    /// Whether the script fills a budget that may be reset at each full minute of the relay's clock. Every refusal that
-    /// asks to retry in a minute counts, whatever its code. An `exhausts` step allows for the reset itself.
+    /// Whether the script uses up a rate limit that may reset at each full minute of the relay's clock. Any `refused`
+    /// step that expects a retry delay of 60 seconds counts, whatever its code. An `exhausts` step does not, since it
+    /// allows for the reset itself.
     pub(crate) fn fills_a_minute_budget(&self) -> bool {
         any(
             &self.steps,

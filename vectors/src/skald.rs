@@ -56,7 +56,7 @@ pub async fn conform(target: &Target) -> Result<Report, String> {
             (None, None) => to_verdict(check_keys()),
         };
 
-        // A failure breaks no rule if the relay is full or has gone away.
+        // If the relay is at its connection limit or has gone away, the rule is reported as cut off rather than failed.
         if let Verdict::Failed(why) = &verdict {
             report.gone = if why == FULL {
                 Some(FULL.into())
@@ -139,7 +139,8 @@ fn check_keys() -> Checked {
     Ok(())
 }
 
-/// Connects. While the relay answers 429, its limit of upgrades per minute, retries for up to 65 seconds.
+/// Opens a connection. While the relay answers 429, because its limit of WebSocket upgrades per minute is reached, this
+/// retries for up to 65 seconds.
 async fn connect(target: &Target) -> Result<RawConnection, String> {
     let endpoint = skald::endpoint_at(&target.endpoint, PATH).map_err(|error| error.to_string())?;
     let began = Instant::now();

@@ -19,7 +19,8 @@ pub(crate) fn bad<T>(what: impl Into<String>) -> Result<T, Bad> {
     Err(Bad(what.into()))
 }
 
-/// Names that mean the same in every script.
+/// The actor and group names that refer to the same key or group in every script. All other names are local to their
+/// script.
 const SHARED: &[&str] = &[
     "founder", "founder2", "recovery", "quorum1", "quorum2", "quorum3", "root", "root2",
 ];
@@ -28,10 +29,11 @@ const SHARED: &[&str] = &[
 pub struct Scope<'r> {
     /// The state that all scripts share.
     pub run: &'r Run,
-    /// The script's form and rule, so that no two scripts have an actor or a group in common, except [`SHARED`].
+    /// The prefix of the script's actor and group names, made of its wire form and rule. It keeps two scripts from
+    /// having an actor or a group in common, except those in [`SHARED`].
     name: String,
     outsiders: Vec<String>,
-    /// Saved values.
+    /// The values that steps have saved, which a script refers to as `$name`.
     pub saved: HashMap<String, Item>,
 }
 
@@ -64,7 +66,7 @@ impl<'r> Scope<'r> {
         self.outsiders.iter().any(|outsider| outsider == actor)
     }
 
-    /// An actor's entry hash in its workspace.
+    /// The hash of an actor's key and its workspace's salt, by which the access set lists the actor.
     pub fn entry(&self, actor: &str) -> Result<[u8; 32], Bad> {
         let workspace = if self.is_outsider(actor) {
             self.run.workspaces.get(1)
@@ -461,7 +463,7 @@ fn as_bytes(item: &Item) -> Result<Vec<u8>, Bad> {
     }
 }
 
-/// Argon2id of a code's twelve symbols, salted with the token.
+/// The Argon2id hash of an invite code's twelve symbols, without its dashes, salted with the invite's token.
 pub fn code_hash(code: &[u8], token: &[u8]) -> Result<Vec<u8>, Bad> {
     let symbols: Vec<u8> = code.iter().copied().filter(|symbol| *symbol != b'-').collect();
     let mut hash = vec![0; 32];

@@ -12,8 +12,9 @@ use serde_json::Map;
 const PIPELINED: u64 = 100;
 
 impl Interpreter<'_> {
-    /// Sends until refused. The relay's limit may differ from the specification's, but a refusal in the array form must
-    /// state it, and exactly that many frames must be accepted (up to twice as many with an aligned window).
+    /// Sends a frame repeatedly until the relay refuses it. The relay's limit may differ from the specification's, but
+    /// a refusal in the array form must state it, and exactly that many frames must be accepted. If the limit resets at
+    /// each full minute (`aligned`), up to twice as many may be.
     pub(super) async fn exhaust(&mut self, who: &str, exhausts: &Exhausts) -> Result<(), Stop> {
         let mut sent = 0;
         let mut refused = 0;
@@ -29,7 +30,8 @@ impl Interpreter<'_> {
             if sent > most {
                 return fail(format!("{sent} were accepted and none refused"));
             }
-            // Frames without answers fill no queue, so large batches are safe and need few fences.
+            // Frames without answers fill no queue at the relay, so large batches are safe. They also need fewer of the
+            // extra requests that mark the end of a batch.
             let batch = if answered {
                 PIPELINED.min(exhausts.figure + 1)
             } else {
@@ -41,7 +43,8 @@ impl Interpreter<'_> {
             }
 
             if !answered {
-                // Only refusals can come before the answer to a fence.
+                // Accepted frames get no answer, so end the batch with a request that is always answered. Every message
+                // before its answer must be a refusal.
                 self.link(who)?
                     .send_frame("ACCESS_QUERY", &Fields::new(), form)
                     .await?;
@@ -81,7 +84,8 @@ impl Interpreter<'_> {
         if let Some(limit) = limit {
             self.scope.run.learn_limit(self.rule, limit);
         }
-        // Map errors state no limit. Use the one that the array form reported, or else the specification's.
+        // An ERROR in the map form states no limit. Use the limit that the array form reported, or else the
+        // specification's.
         let limit = limit.or_else(|| self.scope.run.known_limit(self.rule));
         let limit = limit.unwrap_or(exhausts.figure);
 

@@ -11,7 +11,7 @@ use crate::values::{Bad, bad};
 use serde_json::{Map, Value as Json, json};
 
 impl Interpreter<'_> {
-    /// Publishes a successor of the newest set.
+    /// Publishes a successor of the newest access set, and expects the refusal in `refused`, or else acceptance.
     pub(super) async fn publish(
         &mut self,
         who: &str,
