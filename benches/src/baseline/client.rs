@@ -11,7 +11,7 @@ use std::io;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// Bytes of a reader's request for the next batch.
+/// The length of the request by which the reader of `raw-stream` asks for the next batch of messages.
 const REQUEST_BYTES: usize = 50;
 /// How long answers may be outstanding after the last request.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -95,7 +95,7 @@ impl Client {
         }
 
         self.open = false;
-        // Operations that finish after the window still count towards its latencies.
+        // Operations that finish after the measured time has ended still count towards the run's latencies.
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         while self.in_flight.iter().any(|under_way| under_way.count() > 0) {
             if Instant::now() > deadline {
@@ -157,7 +157,7 @@ impl Client {
         Ok(())
     }
 
-    /// Sends what this socket may send now.
+    /// Sends as many messages on socket `number` as the limit on messages in flight, or the pacer, allows now.
     fn send(&mut self, number: usize) -> Result<(), Error> {
         if !self.open {
             return Ok(());

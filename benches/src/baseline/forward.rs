@@ -115,7 +115,7 @@ pub(crate) fn connect(address: SocketAddr, connections: usize) -> Result<Vec<Pee
         .collect()
 }
 
-/// Accepts and serves the number of connections that `forwarding` names.
+/// Accepts `forwarding.connections` connections, and forwards their messages until one of them closes.
 pub(crate) fn serve(forwarding: &ForwarderArgs, listener: &TcpListener) -> Result<(), Error> {
     let mut poll = Poll::new().doing("make an epoll instance")?;
     let mut sockets = Vec::new();

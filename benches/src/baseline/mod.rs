@@ -45,7 +45,8 @@ const STREAM_BATCH: usize = 255;
 pub(crate) const PACED_RATE: f64 = 100.0;
 /// Bytes of a SEND_ACK on the wire.
 const ACK_BYTES: usize = 42;
-/// Baselines reach a steady state quickly, so longer runs would add nothing.
+/// The longest run of a baseline, whatever `--seconds` says. Baselines reach a steady state quickly, so longer runs
+/// would add nothing.
 const SECONDS_MAX: f64 = 2.0;
 /// How long the load runs before a measurement begins.
 const RAMP: Duration = Duration::from_millis(200);
@@ -63,7 +64,7 @@ enum Work {
     Stream,
 }
 
-/// One baseline over the network.
+/// The parameters of one baseline that runs over loopback TCP.
 struct Plan {
     name: &'static str,
     work: Work,
@@ -75,7 +76,8 @@ struct Plan {
     rate: Option<f64>,
 }
 
-/// Baselines of ingest.
+/// Measures the baselines of the `ingest` scenario: echoing messages, acknowledging them after a sync, and appending to
+/// a file without a network.
 pub(crate) fn ingest(args: &Options) -> Result<Vec<Row>, Error> {
     let plan = |name, work| Plan {
         name,
@@ -101,7 +103,8 @@ pub(crate) fn ingest(args: &Options) -> Result<Vec<Row>, Error> {
     Ok(rows)
 }
 
-/// Baselines of fan-out, which are paced if the scenario is.
+/// Measures the baselines of the `fanout` scenario. With `--rate` the writer sends at that rate, and otherwise as fast
+/// as it can.
 pub(crate) fn fanout(args: &Options) -> Result<Vec<Row>, Error> {
     let plan = |name, batched| Plan {
         name,
@@ -120,7 +123,7 @@ pub(crate) fn fanout(args: &Options) -> Result<Vec<Row>, Error> {
     ])
 }
 
-/// The baseline of replay.
+/// Measures the baseline of the `replay` scenario, in which one reader asks for batch after batch of messages.
 pub(crate) fn replay(args: &Options) -> Result<Vec<Row>, Error> {
     let size_bytes = args.size_or(STREAM_SIZE_BYTES);
     let plan = Plan {
@@ -158,7 +161,7 @@ fn log_file(args: &Options) -> Result<File, Error> {
     .doing("make a temporary file")
 }
 
-/// Appends and syncs batches of records.
+/// Measures appending `batch` records at a time to a temporary file, with one sync for each batch.
 fn append(args: &Options, name: &'static str, batch: usize) -> Result<Row, Error> {
     let record_bytes = message_bytes(args.size_or(SIZE_BYTES));
     let mut log = log_file(args)?;

@@ -1,7 +1,8 @@
 //! Two QUIC forwarders without relay logic: quinn-proto on a bare loop, and quinn on tokio. Both use one thread and the
 //! library's default transport settings.
 //!
-//! A client writes the hello and one frame with the number of its call, and both are echoed. After that each of its
+//! A client first writes its *greeting* to the control stream: the hello of Drover's QUIC mapping (a version and
+//! feature bits), and one frame with the number of its call. The forwarder echoes both. After that each of the client's
 //! datagrams goes to the other connections of the call.
 
 use crate::error::{Doing, Error};
@@ -24,7 +25,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::RwLock;
 
-/// The hello, a length, and a 32-bit call number.
+/// The length of the greeting with which a client joins a call: the two-byte hello of Drover's QUIC mapping, a one-byte
+/// frame length, and a 32-bit call number.
 const GREETING_BYTES: usize = 7;
 
 /// Opens a connection to a forwarder and joins a call.
@@ -53,8 +55,8 @@ pub(super) fn run(stack: Stack, out: &mut dyn Write) -> Result<(), Error> {
     serve().doing("forward datagrams")
 }
 
-/// The QUIC configuration of a forwarder. The load generator does not parse the certificate, so that is filler of a
-/// typical size.
+/// The QUIC configuration of a forwarder. The load generator does not parse the certificate, so filler bytes of a
+/// typical size stand in for it.
 pub(crate) fn config() -> Result<ServerConfig, Box<dyn std::error::Error + Send + Sync>> {
     const ED25519_PKCS8: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -81,7 +83,7 @@ pub(crate) fn config() -> Result<ServerConfig, Box<dyn std::error::Error + Send 
     Ok(config)
 }
 
-/// A connection of the forwarder on the bare loop.
+/// A client's connection to the forwarder that drives quinn-proto directly, without tokio.
 struct Member {
     connection: Box<Connection>,
     greeting: Vec<u8>,
@@ -127,7 +129,7 @@ fn on_bare_loop(udp: &Udp, config: ServerConfig) -> io::Result<()> {
     let mut timers: BinaryHeap<Reverse<(Instant, usize)>> = BinaryHeap::new();
     let mut dirty = Vec::new();
     loop {
-        // Timers have the millisecond resolution of epoll and tokio.
+        // Wait a millisecond beyond the next timer, so that timers are as coarse here as they are with epoll and tokio.
         let wait = timers
             .peek()
             .map(|Reverse((at, _))| at.saturating_duration_since(Instant::now()) + Duration::from_millis(1));

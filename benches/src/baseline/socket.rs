@@ -20,7 +20,7 @@ impl Socket {
         Self::over(poll, Link::Plain(stream), number)
     }
 
-    /// As [`Self::new`], for a link of any transport.
+    /// Registers a connection of any transport with `poll` under this number. [`Self::new`] takes plain TCP only.
     pub(crate) fn over(poll: &Poll, mut stream: Link, number: usize) -> Result<Self, Error> {
         stream.register(poll, number)?;
         Ok(Self {
@@ -41,7 +41,7 @@ impl Socket {
         }
     }
 
-    /// See [`Link::short_read_is_last`].
+    /// Whether a read that did not fill its buffer has left nothing to read. See [`Link::short_read_is_last`].
     pub(crate) fn short_read_is_last(&self) -> bool {
         self.stream.short_read_is_last()
     }
