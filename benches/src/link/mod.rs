@@ -34,9 +34,10 @@ pub(crate) struct Target {
     transport: Transport,
     tls: Arc<ClientConfig>,
     quic: quinn_proto::ClientConfig,
-    /// The variant's QUIC settings. `None` stands for quinn's defaults.
+    /// The `DROVER_QUIC_*` settings under measurement, as they apply to the bench's clients. `None` stands for quinn's
+    /// defaults.
     quic_client: Option<Arc<dyn quic_client::QuicClient>>,
-    /// The client address that a proxy would report.
+    /// The client address to claim in `X-Forwarded-For`, as a proxy in front of the relay would.
     forwarded_for: Option<String>,
 }
 
@@ -84,14 +85,15 @@ impl Target {
         }
     }
 
-    /// This target with the variant's QUIC settings.
+    /// Returns this target with the `DROVER_QUIC_*` settings of `args` applied to its QUIC connections.
     pub(crate) fn tuned(self, args: &Options) -> Result<Self, Error> {
         let quic_client = quic_client::client(args)?;
         Ok(Self { quic_client, ..self })
     }
 
-    /// Verifies the relay's certificate against `--ca`. Without one it tries the system's roots, by a `handshake`, and only
-    /// warns if they do not accept it.
+    /// Returns this target set up to verify the relay's certificate against `--ca`. Without `--ca`, it calls
+    /// `handshake` to try the system's root certificates. If they do not accept the certificate, the target stays
+    /// unverified and the report gets a warning.
     pub(crate) fn verified(
         self,
         args: &Options,
@@ -150,7 +152,7 @@ impl Target {
         }
     }
 
-    /// The header line a proxy would add, or nothing.
+    /// The `X-Forwarded-For` line of the upgrade request, or an empty string if this target claims no client address.
     pub(crate) fn forwarded_line(&self) -> String {
         let line = |source| format!("X-Forwarded-For: {source}\r\n");
         self.forwarded_for.as_ref().map_or_else(String::new, line)
@@ -197,8 +199,8 @@ impl Target {
         self.secure(TcpStream::connect_timeout(&address, SETUP_TIMEOUT).doing("connect")?)
     }
 
-    /// As [`Self::connect`], but over QUIC the link gets no socket of its own. It takes the seat that `seat` finds for the
-    /// relay's address, and is not blocking.
+    /// As [`Self::connect`], but a QUIC connection is non-blocking and uses a UDP socket that it shares with other
+    /// clients. `seat` gets the relay's address, and returns that socket and the client's number on it.
     pub(crate) fn connect_sharing(
         &self,
         seat: impl FnOnce(SocketAddr) -> Result<shared::Seat, Error>,
@@ -232,7 +234,8 @@ impl Target {
         })))
     }
 
-    /// The relay's WebSocket listener on the same port.
+    /// Returns the target for a WebSocket connection to the same port: `wss` if this target uses QUIC, and otherwise
+    /// this target unchanged.
     pub(crate) fn websocket(&self) -> Self {
         let is_quic = self.transport.quic().is_some();
         self.over(if is_quic { Transport::Wss } else { self.transport })
@@ -247,8 +250,8 @@ impl Target {
     }
 }
 
-/// Tries each address for 250 ms, and then each for 3 s. If none answers, returns the first, so that the
-/// caller's own connection reports the error.
+/// Returns the first of `addresses` that accepts a TCP connection. It tries each for 250 ms, and then each for 3 s. If
+/// none answers, it returns the first address, so that the caller's own connection reports the error.
 fn first_to_answer(addresses: &[SocketAddr]) -> io::Result<SocketAddr> {
     if addresses.len() > 1 {
         for timeout in [250, 3000].map(Duration::from_millis) {
@@ -279,7 +282,7 @@ pub(crate) enum Link {
 }
 
 impl Link {
-    /// Whether a short read means that nothing is left to read.
+    /// Whether a read that did not fill its buffer has left nothing to read, so that the caller need not read again.
     pub(crate) fn short_read_is_last(&self) -> bool {
         match self {
             Link::Plain(_) | Link::Quic(_) => true,
@@ -304,7 +307,7 @@ impl Link {
         }
     }
 
-    /// Answers the QUIC packets that have arrived, as the kernel does for TCP.
+    /// Acknowledges the QUIC packets that have arrived. Other transports need no such call: for TCP the kernel does it.
     pub(crate) fn acknowledge(&mut self) -> Result<(), Error> {
         match self {
             Link::Quic(quic) => quic.receive().and_then(|()| quic.flush()).doing("acknowledge"),

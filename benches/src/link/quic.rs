@@ -1,8 +1,8 @@
 //! A QUIC connection that is read and written like a WebSocket, so that every scenario runs over it unchanged.
 //!
 //! Each message written goes to the control stream or into a datagram. Frames from all streams and datagrams are read
-//! as WebSocket messages, in order of arrival. A connection has its own UDP socket, as a real client does,
-//! unless it is given a seat on a [shared](super::shared) one.
+//! as WebSocket messages, in order of arrival. A connection has its own UDP socket, as a real client does, unless it is
+//! opened on a socket that is [shared](super::shared) with other clients.
 
 use super::shared::{NumberedIds, Seat};
 use super::udp::{Sending, Udp};
@@ -26,12 +26,14 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The largest packet that the relay may send: a jumbo frame, so that its own setting decides.
+/// The largest UDP payload that this client accepts. It is the size of a jumbo frame, so that the relay's own setting,
+/// and not the client, limits the size of packets.
 const PACKET_BYTES_MAX: u16 = 9000;
-/// A PING after this much silence is a keep-alive. Earlier ones probe the path, or for lost packets.
+/// A PING that arrives after this much silence is counted as a keep-alive. PINGs that arrive sooner probe the path's
+/// MTU or look for lost packets, and are not counted.
 const KEEP_ALIVE_SILENCE: Duration = Duration::from_secs(10);
 
-/// The client configuration for a TLS configuration.
+/// Builds the QUIC client configuration from a TLS configuration, with Drover's ALPN and no idle timeout.
 pub(super) fn config(tls: &rustls::ClientConfig) -> ClientConfig {
     let mut tls = tls.clone();
     tls.alpn_protocols = vec![mapping::ALPN.to_vec()];
@@ -58,14 +60,15 @@ pub(crate) struct Quic {
     endpoint: Endpoint,
     handle: ConnectionHandle,
     connection: Connection,
-    /// Set if the connection is traced.
+    /// Replaces `Connection::handle_event` if a qlog trace of the connection is written.
     handle_event: Option<HandleEvent>,
-    /// Set if the emulated link records its congestion state.
+    /// Where each flush publishes the connection's congestion state for the report. `None` unless the connection runs
+    /// over the emulated link.
     watched: Option<Arc<Mutex<Sender>>>,
     features: Features,
     /// The control stream, then the streams that the relay opened.
     streams: Vec<Stream>,
-    /// The group whose stream is not being read.
+    /// The group whose stream is deliberately left unread, to imitate a stalled reader.
     stalled: Option<GroupId>,
     /// Bytes waiting for the control stream.
     outbound: Vec<u8>,
@@ -83,21 +86,23 @@ pub(crate) struct Quic {
 /// The receiving side of one stream.
 struct Stream {
     id: StreamId,
-    /// Whether the hello or stream header has been read.
+    /// Whether the stream's preamble has been read: the relay's hello on the control stream, or the header on any other
+    /// stream.
     has_begun: bool,
     group: Option<GroupId>,
     /// Received bytes that do not make a whole frame yet.
     partial: Vec<u8>,
 }
 
-/// A socket for one connection.
+/// Binds a UDP socket for one connection alone, and connects it to the relay at `address`.
 fn own_socket(target: &Target, address: SocketAddr) -> io::Result<Udp> {
     let source = target
         .forwarded_for
         .as_deref()
         .and_then(|source| source.parse::<Ipv4Addr>().ok());
     let udp = match (address.ip(), source.map(|source| source.octets())) {
-        // QUIC has no proxy header, but the loopback network has enough addresses.
+        // QUIC has no `X-Forwarded-For`. To appear as a different client, the socket is bound to a loopback address
+        // that is derived from the address to claim.
         (IpAddr::V4(relay), Some([a, _, c, d])) if relay.is_loopback() => {
             Udp::bind(([127, a, c, d], 0).into())?
         }
@@ -108,7 +113,8 @@ fn own_socket(target: &Target, address: SocketAddr) -> io::Result<Udp> {
 }
 
 impl Quic {
-    /// Prepares the handshake, which leaves with the first flush.
+    /// Creates the connection, on the shared socket of `seat` or else on a socket of its own. Nothing is sent until the
+    /// first flush, which begins the handshake.
     pub(super) fn connect(
         target: &Target,
         address: SocketAddr,
@@ -139,7 +145,8 @@ impl Quic {
         let mut endpoint = Endpoint::new(Arc::new(accepts), None, true, None);
 
         let now = Instant::now();
-        // The qlog traces of both ends have this id, which pairs them.
+        // This is the first destination connection id. It appears in the qlog traces of both the client and the relay,
+        // so the two can be paired by it.
         let id = crate::keys::random();
         let tuned = target
             .quic_client
@@ -177,13 +184,14 @@ impl Quic {
         })
     }
 
-    /// Blocks until the relay has answered the hello.
+    /// Blocks until the relay has sent its hello, the version and the granted features that begin the control stream.
     pub(crate) fn await_hello(&mut self) -> io::Result<()> {
         self.wait_until(|quic| quic.streams.first().is_some_and(|control| control.has_begun))?;
         self.lost.clone().map_or(Ok(()), |reason| Err(reason.into()))
     }
 
-    /// Stops reading one group's stream, or resumes. Returns false if groups have no streams of their own.
+    /// Stops reading the stream of `group`, or resumes reading with `None`. Returns `false` if this connection's groups
+    /// have no streams of their own, in which case nothing is stalled.
     pub(crate) fn stall(&mut self, group: Option<GroupId>) -> bool {
         self.stalled = group;
         self.features.contains(Features::GROUP_STREAMS)
@@ -198,13 +206,14 @@ impl Quic {
         }
     }
 
-    /// When the next timer of the library or of the pacer fires.
+    /// When the next timer of quinn or of the pacer fires.
     fn timeout(&mut self) -> Option<Instant> {
         let paced = self.sending.pacer.as_ref().and_then(|pacer| pacer.timeout());
         paced.into_iter().chain(self.connection.poll_timeout()).min()
     }
 
-    /// Takes one packet. [`Self::receive`] must follow.
+    /// Feeds one received UDP packet to the connection. Call [`Self::receive`] afterwards to read the frames that it
+    /// brought.
     pub(crate) fn deliver(
         &mut self,
         now: Instant,
@@ -318,7 +327,10 @@ impl Stream {
         }
     }
 
-    /// Reads the stream's bytes, and returns whether it is still open. A reset becomes a downgrade notice.
+    /// Reads the stream's bytes into `self.partial`, and returns whether the stream is still open.
+    ///
+    /// A reset of a group's stream is appended to `inbound` as a SUB_ACK with head 0. That is the downgrade notice, by
+    /// which a WebSocket client learns that it has missed envelopes and must reconcile.
     fn fill(&mut self, connection: &mut Connection, inbound: &mut Vec<u8>) -> bool {
         let mut stream = connection.recv_stream(self.id);
         let Ok(mut chunks) = stream.read(true) else {
@@ -362,7 +374,8 @@ impl Stream {
         while let Some((frame, len)) =
             mapping::frame(&self.partial[at..], FRAME_BYTES_MAX).map_err(io::Error::other)?
         {
-            // A group stream repeats the SUB_ACK of the control stream.
+            // A group's stream repeats the SUB_ACK that the control stream has carried. The copy is skipped, so that a
+            // scenario sees one SUB_ACK, as it does over WebSocket.
             let is_repeated_sub_ack = self.group.is_some() && matches!(frame, [0x82, 8, ..]);
             if !is_repeated_sub_ack {
                 put_message(frame, inbound);
@@ -398,7 +411,8 @@ impl Read for Quic {
 }
 
 impl Write for Quic {
-    /// Takes the first message of `bytes`, which must be complete.
+    /// Queues the first WebSocket message of `bytes`, which must be complete, for the control stream or as a datagram.
+    /// Returns the length of that message.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let (masked, rest) = wsframe::split_sent(bytes).ok_or(io::ErrorKind::InvalidInput)?;
         let start = self.outbound.len();

@@ -9,15 +9,16 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The clients on one socket. Even the kernel's default buffer holds a packet for each.
+/// The number of QUIC clients that share one UDP socket. Even the kernel's default receive buffer holds a packet for
+/// each of them.
 pub(crate) const CLIENTS_PER_SOCKET: usize = 128;
-/// The address of the first client of a relay on loopback.
+/// The source address of client 0 if the relay is on loopback. Further clients get the addresses that follow it.
 const FIRST_LOOPBACK_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
 /// Where the destination id begins in a packet with a short header, and in one with a long header (RFC 8999).
 const SHORT_HEADER_ID_AT: usize = 1;
 const LONG_HEADER_ID_AT: usize = 6;
 
-/// A client's place on a shared socket.
+/// The shared UDP socket that a QUIC client uses, and the number by which packets for that client are recognised.
 pub(crate) struct Seat {
     pub(crate) udp: Arc<Udp>,
     pub(crate) number: u32,
@@ -39,7 +40,8 @@ pub(super) struct NumberedIds(pub(super) u32);
 
 impl ConnectionIdGenerator for NumberedIds {
     fn generate_cid(&mut self) -> ConnectionId {
-        // The random half tells a client's ids apart, also from those of its earlier connections.
+        // The high 32 bits are the client's number. The random low bits tell the client's ids apart, also from those of
+        // its earlier connections.
         let id = u64::from(self.0) << 32 | u64::from(fastrand::u32(..));
         ConnectionId::new(&id.to_be_bytes())
     }

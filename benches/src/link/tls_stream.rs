@@ -1,4 +1,5 @@
-//! TLS over TCP with large reads. rustls's own stream reads 4 KiB per system call, which makes the generator the limit.
+//! TLS over TCP with large reads. rustls's own stream reads only 4 KiB per system call, which would make the load
+//! generator the bottleneck of a measurement.
 
 use rustls::{ClientConnection, StreamOwned};
 use std::io::{self, ErrorKind, Read};
@@ -23,8 +24,8 @@ impl Read for TlsStream {
             return self.inner.read(into);
         }
 
-        // The buffer's front part has room for the plaintext of its back part, plus a record that began in an
-        // earlier read.
+        // The ciphertext is read into the back part of `into` and decrypted into its front part. The front is larger by
+        // one record, because a record that began in an earlier read may be completed now.
         let (plain, cipher) = into.split_at_mut(into.len() / 2 + RECORD_BYTES);
         let mut filled = 0;
         while filled == 0

@@ -22,14 +22,15 @@ const FIRST_CHANNEL: u16 = 0x4000;
 /// How often a request is sent, a second apart, before it fails.
 const ATTEMPTS: usize = 5;
 
-/// A participant's socket, read and written like a WebSocket. Payloads stay masked.
+/// The UDP socket of a call's participant, which is read and written like a WebSocket. Payloads are sent on without
+/// being unmasked, so they arrive with the WebSocket mask still applied.
 pub(crate) struct Participant {
     pub(crate) socket: UdpSocket,
     server: SocketAddr,
     channels: u16,
 }
 
-/// The participants of one call, each with a channel to every other.
+/// Sets up one call on the TURN server: each participant gets an allocation, and a channel to every other participant.
 pub(crate) fn call(server: SocketAddr, participants: usize) -> io::Result<Vec<Participant>> {
     let sockets = (0..participants)
         .map(|_| UdpSocket::bind("127.0.0.1:0"))
@@ -61,7 +62,7 @@ pub(crate) fn call(server: SocketAddr, participants: usize) -> io::Result<Vec<Pa
     sockets.into_iter().zip(&ports).map(join).collect()
 }
 
-/// Type, length and value: the layout of an attribute and of a ChannelData message.
+/// Encodes a type, a length and a value, which is the layout of both a STUN attribute and a ChannelData message.
 fn field(kind: u16, value: &[u8]) -> Vec<u8> {
     [&kind.to_be_bytes(), &(value.len() as u16).to_be_bytes(), value].concat()
 }

@@ -9,7 +9,7 @@ use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Instant;
 
-/// Reads per system call.
+/// The number of buffers that one `recvmmsg` call may fill.
 const BATCH: usize = 16;
 /// The most that one read returns with receive offload.
 const READ_BYTES: usize = 64 << 10;
@@ -26,9 +26,9 @@ thread_local! {
 /// How one connection's packets are sent.
 #[derive(Default)]
 pub(super) struct Sending {
-    /// One of the socket's addresses. `None` leaves the choice to the kernel.
+    /// The source address of the packets, which must be one of the socket's. `None` leaves the choice to the kernel.
     pub(super) source: Option<IpAddr>,
-    /// Whether the packets say that they may be marked instead of dropped.
+    /// Whether the packets are sent as ECN-capable, so that a congested queue may mark them instead of dropping them.
     pub(super) uses_ecn: bool,
     pub(super) pacer: Option<Box<dyn InternalPacer>>,
 }
