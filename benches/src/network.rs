@@ -40,17 +40,21 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::SetOnce;
 
-/// The addresses of the two ends.
+/// The IP address of the client's end of the emulated link.
 pub(crate) const CLIENT: &str = "10.77.0.1";
+/// The IP address of the relay's end of the emulated link.
 const RELAY: &str = "10.77.0.2";
 
-/// The report warns if the 99th percentile of the link's own lateness exceeds this.
+/// The report warns if the link's thread delivered packets later than they were due by more than this many ms, at the
+/// 99th percentile.
 const LATE_P99_MS_MAX: u64 = 2;
 
-/// The shortest interval of a link's time series. Longer runs get this many samples instead.
+/// The shortest interval between two samples of the link's time series.
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// The number of samples of the link in a run that is long enough to keep them [`SAMPLE_INTERVAL_MIN`] apart.
 const SAMPLES: f64 = 100.0;
-/// A ramp is sampled once in a round trip, which is the step of slow start, but at most this often.
+/// The shortest interval between two samples of the warm-up before a measurement. The warm-up is otherwise sampled once
+/// per round trip, since slow start grows the congestion window at that pace.
 const RAMP_INTERVAL_MIN: Duration = Duration::from_millis(20);
 
 /// The link of the variant that is being measured.
@@ -73,14 +77,15 @@ struct Emulated {
     relay: Namespace,
     carrier: Carrier,
     shapes: Shapes,
-    /// Where in its traces the current run begins, from 0 to 1.
+    /// The point of the bandwidth traces (`--link trace=FILE`) at which the current run begins, as a fraction of their
+    /// length.
     trace_share: Mutex<f64>,
     sample_interval: Duration,
-    /// When the first window opened.
+    /// When the first measurement on this link began. Competing flows with a start time count from it.
     measured_from: Arc<SetOnce<Instant>>,
     /// The TCP sockets at the client's end and at the relay's. `None` if the kernel has no sock_diag.
     tcp_sockets: [Mutex<Option<TcpSockets>>; 2],
-    /// Each QUIC client that was opened. The index identifies it.
+    /// The congestion state of each QUIC client that was opened on the link. The index is the client's id.
     quic_clients: Mutex<Vec<Weak<Mutex<Sender>>>>,
     quic_page: Mutex<Option<QuicPage>>,
 }
@@ -120,7 +125,8 @@ impl Emulated {
         )
     }
 
-    /// The senders at the client's end (0) or at the relay's (1).
+    /// Returns the congestion state of every TCP and QUIC connection at one end of the link: the client's if `end` is
+    /// 0, and the relay's if it is 1.
     fn senders(&self, end: usize) -> Vec<(Id, Sender)> {
         let tcp = lock(&self.tcp_sockets[end])
             .as_ref()
@@ -140,21 +146,25 @@ impl Emulated {
     }
 }
 
-/// Where in a trace a run begins, from 0 to 1. The runs are evenly spaced, and `--seed` shifts them all.
+/// The point of a bandwidth trace at which a run begins, as a fraction of the trace's length. The runs are evenly
+/// spaced, and `--seed` shifts them all.
 fn trace_share(args: &Options) -> f64 {
-    // Multiples of the golden ratio stay apart from each other. The default seed gives 0.
+    // The seed is multiplied by the golden ratio modulo 1, so that consecutive seeds give shifts that lie far apart.
+    // The default seed, 1, gives no shift.
     let shift = args.seed.wrapping_sub(1).wrapping_mul(0x9e37_79b9_7f4a_7c15) as f64 / u64::MAX as f64;
     (shift + args.round.index as f64 / args.round.count.max(1) as f64).fract()
 }
 
-/// Selects the stretch of the traces for this run's windows.
+/// Chooses the point of the emulated link's bandwidth traces at which the run `args.round` begins. It takes effect when
+/// the run's warm-up or measurement starts.
 pub(crate) fn begin_run(args: &Options) {
     if let Some(link) = current() {
         *lock(&link.trace_share) = trace_share(args);
     }
 }
 
-/// Where a new QUIC client reports its congestion state, if it is on the emulated link.
+/// Registers a new QUIC client with the emulated link, and returns the cell in which the client publishes its
+/// congestion state. `None` if there is no emulated link.
 pub(crate) fn watch_quic_client() -> Option<Arc<Mutex<Sender>>> {
     let link = current()?;
     let state = Arc::default();
@@ -169,7 +179,8 @@ pub(crate) fn watch_quic_relay(fetch: impl Fn() -> Option<String> + Send + Sync 
     }
 }
 
-/// The kernel's name for TCP's congestion controller: the stated one, else the one that matches QUIC's.
+/// The kernel's name for the congestion controller that TCP uses on the link: that of `--link tcp=NAME`, or else the
+/// same algorithm as QUIC uses.
 pub(crate) fn tcp_congestion(args: &Options, shapes: &Shapes) -> String {
     let settings = quic_settings(args);
     let quic = settings.get(CONGESTION).map(String::as_str);
@@ -212,7 +223,8 @@ pub(crate) fn through<T: Send>(
     result
 }
 
-/// Links two namespaces of `benches/link`, prints a line, and stays until the process is killed.
+/// Joins two network namespaces that the script `benches/link` has created with an emulated link, prints `ready`, and
+/// keeps the link up until the process is killed.
 pub(crate) fn join(args: &Options, client: &str, relay: &str, out: &mut dyn Write) -> Result<(), Error> {
     let link = Emulated::between(
         Namespace::named(client)?,
@@ -227,7 +239,8 @@ pub(crate) fn join(args: &Options, client: &str, relay: &str, out: &mut dyn Writ
     }
 }
 
-/// Records the load before a window, so that the time series shows slow start. The traces begin at the run's stretch.
+/// Starts to record the emulated link during the warm-up before a measurement, so that the time series shows slow
+/// start. It also moves the bandwidth traces to this run's starting point. `None` if there is no emulated link.
 pub(crate) fn ramp_begins() -> Option<Recorder> {
     let link = current()?;
     link.carrier.restart(*lock(&link.trace_share));
@@ -235,15 +248,16 @@ pub(crate) fn ramp_begins() -> Option<Recorder> {
     Some(link.record(interval, Duration::MAX))
 }
 
-/// Turns loss on, and records the link for at most `length`. With `restarts`, the traces return to the run's stretch
-/// and the outages begin again, so that all variants meet the same ones.
+/// Tells the emulated link that a measurement begins: turns loss on, and records the link for at most `length`. With
+/// `restarts`, the bandwidth traces return to this run's starting point and the cycle of outages begins again, so that
+/// all variants meet the same conditions. `ramp` is the recording of the warm-up, if there was one.
 pub(crate) fn window_opens(restarts: bool, length: Duration, ramp: Option<Recording>) -> Option<Recorder> {
     let link = current()?;
     if restarts {
         link.carrier.restart(*lock(&link.trace_share));
     }
     link.carrier.set_lossy(true);
-    // This fails for every window but the first.
+    // Only the start of the first measurement is kept, so later calls fail harmlessly.
     let _ = link.measured_from.set(Instant::now());
 
     let interval = link.sample_interval;
@@ -265,7 +279,8 @@ pub(crate) fn marks_ecn() -> bool {
     current().is_some_and(|link| link.shapes.marks_ecn())
 }
 
-/// The time at which the first window on the emulated link opens, which can be awaited.
+/// Returns a cell that can be awaited, and that is set to the current time when the first measurement on the emulated
+/// link begins.
 pub(crate) fn measured_from() -> Arc<SetOnce<Instant>> {
     current()
         .map(|link| link.measured_from.clone())
@@ -288,7 +303,7 @@ pub(crate) fn has_carried(time: Instant) -> bool {
     current().is_none_or(|link| link.carrier.has_carried(time))
 }
 
-/// The impairments of the script's link, in words.
+/// The delay, loss and other impairments in words, if the bench runs under the script `benches/link`.
 pub(crate) fn description() -> Option<String> {
     env::var("LINK_DESCRIPTION").ok()
 }

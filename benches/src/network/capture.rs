@@ -1,6 +1,7 @@
 //! `--pcap`: the packets at the client's end of the link as a pcapng file, with the TLS secrets that decrypt them.
 //!
-//! Wireshark needs a secret before its packets, and a client learns it after them. So the packets wait in a temporary file.
+//! Wireshark needs a TLS secret to precede the packets that it decrypts, but a client learns the secret only after some
+//! of them were captured. So the packets wait in a temporary file, and are written after all the secrets at the end.
 
 use crate::error::Error;
 use std::fs::File;

@@ -15,9 +15,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// The client's device, and the direction that begins there. The relay's is the other.
+/// The index of the client's TUN device, and of the direction from the client to the relay. The relay's device and the
+/// opposite direction have index 1.
 const CLIENT: usize = 0;
-/// Packets read from one device, or delivered, before the others get their turn.
+/// The most packets that are read from one device before the thread turns to the other device and to delivery. Twice as
+/// many may be delivered in one pass.
 const BATCH: usize = 32;
 /// The most bytes in transit. Only a sender without congestion control reaches it; further packets are
 /// dropped.
@@ -25,7 +27,8 @@ const HELD_BYTES_MAX: usize = 256 << 20;
 /// How soon an idle thread notices that it should stop.
 const IDLE_NS: u64 = 20_000_000;
 
-/// The byte of an IPv4 header that has the two ECN bits. A sender sets one of them, and a congested queue both.
+/// The offset of the byte of an IPv4 header that has the two ECN bits. An ECN-capable sender sets one of them, and a
+/// congested queue sets both.
 const ECN_AT: usize = 1;
 const ECN_BITS: u8 = 0b11;
 const CHECKSUM_AT: usize = 10;
@@ -43,11 +46,11 @@ struct Shared {
     epoch: Instant,
     /// The model of the direction towards the relay, then that of the direction from it.
     models: Mutex<[Model; 2]>,
-    /// Whether a measurement has begun.
+    /// Whether a measurement has begun. The lateness of deliveries is recorded only from then on.
     has_restarted: AtomicBool,
     /// The latest time at which no packet was in transit.
     empty_ns: AtomicU64,
-    /// See [`Model::is_lossy`].
+    /// Whether loss, outages and reordering apply. The thread copies it to [`Model::is_lossy`] for each packet.
     is_lossy: AtomicBool,
     is_stopped: AtomicBool,
 }
@@ -80,7 +83,8 @@ impl Carrier {
         let thread = thread.spawn(move || {
             let carried = carry(&devices, &theirs);
             if carried.is_err() {
-                // After a failure, nobody should wait for packets.
+                // No more packets will be delivered, so make `has_carried` true for all times. Otherwise its callers
+                // would keep waiting.
                 theirs.empty_ns.store(u64::MAX, Relaxed);
             }
             carried
@@ -91,7 +95,8 @@ impl Carrier {
         })
     }
 
-    /// See [`Model::restart`].
+    /// Restarts the cycle of outages in both directions, and moves their bandwidth traces to the fraction `share` of
+    /// their length. See [`Model::restart`].
     pub(super) fn restart(&self, share: f64) {
         for model in self.shared.models().iter_mut() {
             model.restart(self.shared.now_ns(), share);
@@ -99,7 +104,7 @@ impl Carrier {
         self.shared.has_restarted.store(true, Relaxed);
     }
 
-    /// See [`Model::take_counts`].
+    /// Returns what each direction has counted since the last call. See [`Model::take_counts`].
     pub(super) fn take_counts(&self) -> [Counts; 2] {
         let mut models = self.shared.models();
         models
@@ -107,7 +112,7 @@ impl Carrier {
             .map(|model| model.take_counts(self.shared.now_ns()))
     }
 
-    /// See [`Model::is_lossy`]. Loss is off at first.
+    /// Turns loss, outages and reordering on or off. They are off at first. See [`Model::is_lossy`].
     pub(super) fn set_lossy(&self, is_lossy: bool) {
         self.shared.is_lossy.store(is_lossy, Relaxed);
     }
@@ -117,7 +122,8 @@ impl Carrier {
         self.shared.epoch + Duration::from_nanos(self.shared.empty_ns.load(Relaxed)) > time
     }
 
-    /// Ends the thread. Returns how late it delivered packets since the first restart, or its error if it ended earlier.
+    /// Ends the thread. Returns a histogram of how late it delivered packets since the first measurement began, or the
+    /// error that ended it earlier.
     pub(super) fn stop(&self) -> io::Result<Latencies> {
         self.shared.is_stopped.store(true, Relaxed);
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -244,7 +250,8 @@ fn mark_congestion(packet: &mut [u8]) {
     packet[CHECKSUM_AT..][..2].copy_from_slice(&(!sum).to_be_bytes());
 }
 
-/// The protocol and the client's port of an IPv4 packet. `None` for others, such as the kernel's router solicitations.
+/// Identifies the connection of an IPv4 packet by its IP protocol and the client's port. Returns `None` for packets
+/// that are not IPv4, such as the kernel's router solicitations.
 fn connection(packet: &[u8], from: usize) -> Option<u32> {
     let header_bytes = usize::from(packet.first().filter(|first| *first >> 4 == 4)? & 15) * 4;
     let protocol = *packet.get(PROTOCOL_AT)?;

@@ -1,16 +1,18 @@
 //! CoDel (RFC 8289), which signals congestion once packets have queued for too long.
 
 const MS: u64 = 1_000_000;
-/// The queueing delay that is acceptable, and the time for which it may be exceeded. Both are the RFC's.
+/// The queueing delay that is acceptable. The value is the RFC's.
 const TARGET_NS: u64 = 5 * MS;
+/// How long the queueing delay may exceed [`TARGET_NS`] before congestion is signalled. The value is the RFC's.
 const INTERVAL_NS: u64 = 100 * MS;
-/// A queue of one packet is never too long, however slow the link is.
+/// The size of the largest packet. A queue that holds no more than this is never too long, however slow the link is.
 const PACKET_BYTES_MAX: u64 = 1500;
 
 /// The state of one queue.
 #[derive(Default)]
 pub(super) struct Codel {
-    /// While the delay is above the target, when it will have been so for an interval.
+    /// The time at which the queueing delay will have been above [`TARGET_NS`] for [`INTERVAL_NS`]. `None` while it is
+    /// below the target.
     too_long_at_ns: Option<u64>,
     /// Set from the first signal until the delay falls below the target. The RFC calls this the dropping state.
     is_signalling: bool,
@@ -33,7 +35,8 @@ impl Codel {
         }
 
         if !self.is_signalling {
-            // A queue that comes back soon probably needs the rate of signals that removed it last time.
+            // If the queue is too long again soon after signalling ended, it probably needs the rate of drops or marks
+            // that drained it last time. So start from that rate.
             let last_signals = self.count - self.count_at_start;
             let is_back_soon = now_ns < self.next_signal_ns + 16 * INTERVAL_NS;
             self.count = if is_back_soon { last_signals.max(1) } else { 1 };

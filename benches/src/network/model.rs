@@ -4,9 +4,9 @@
 //! for all, a burst would be spread over many connections, and each would see independent losses. The bottleneck and the
 //! outages are shared.
 //!
-//! The queue is first in, first out, so the time at which a packet reaches its head is known when the packet arrives, and
-//! CoDel's decision for that time is taken at once. Only the queue's length then is not known. The length that the packet
-//! found stands in for it.
+//! The queue is first in, first out, so the time at which a packet will reach its head is known when the packet
+//! arrives, and CoDel's decision for that time is taken at once. Only the length that the queue will have then is not
+//! known, so CoDel gets the length at the packet's arrival instead.
 
 use super::codel::Codel;
 use super::shape::{COMPETITORS_MAX, Shape};
@@ -15,12 +15,13 @@ use hdrhistogram::Histogram;
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
 
-/// The bytes that one line of a Mahimahi trace lets through.
+/// The bytes that may leave at one *opportunity*. A bandwidth trace in the format of the Mahimahi emulator lists the
+/// time of one opportunity on each line.
 const OPPORTUNITY_BYTES: u64 = 1500;
 const MS: u64 = 1_000_000;
 
-/// The client's ports of the competing flows: first those towards the relay, then those from it. The kernel never picks
-/// them itself.
+/// The ports that the competing flows use at the client's end: first for the flows towards the relay, then for those
+/// from it. They lie below the ephemeral range, so the kernel never gives them to another connection.
 pub(super) const COMPETITOR_PORTS: Range<u16> = 5201..5201 + 2 * COMPETITORS_MAX as u16;
 
 /// The client's port of a competing flow. `way` is 0 towards the relay and 1 from it.
@@ -48,7 +49,7 @@ impl Packet {
     }
 }
 
-/// A packet that gets through.
+/// The outcome for a packet that is neither lost nor dropped.
 #[derive(Clone, Copy)]
 pub(super) struct Passage {
     /// When the packet arrives.
@@ -68,7 +69,7 @@ struct Queued {
 /// What one direction did during an interval. Except for `competing_bytes`, competing flows are left out.
 #[derive(Clone, Debug)]
 pub(super) struct Counts {
-    /// What the bottleneck could have carried; 0 without one.
+    /// The bytes that the bottleneck could have carried during the interval; 0 if the direction has no bottleneck.
     pub(super) capacity_bytes: f64,
     /// Bytes of IP packets that left the bottleneck.
     pub(super) carried_bytes: u64,
@@ -129,23 +130,26 @@ pub(super) struct Model {
     shape: Shape,
     /// Whether loss, outages and reordering apply. While they do not, no random numbers are used.
     pub(super) is_lossy: bool,
-    /// Seeds the connections, in the order of their first packets.
+    /// Provides the seed of each connection's random numbers, in the order of the connections' first packets.
     seeds: Rng,
     flows: HashMap<u32, Flow>,
-    /// When the outages' first period and the trace began.
+    /// The time of the last restart, from which the cycle of outages and the position in the bandwidth trace are
+    /// counted.
     origin_ns: u64,
-    /// The time of the trace at `origin_ns`.
+    /// The position in the bandwidth trace at `origin_ns`, in ms from the trace's start.
     trace_from_ms: u64,
     queue: VecDeque<Queued>,
     queued_bytes: u64,
     codel: Codel,
-    /// The trace's current opportunity, counted through its repetitions, and the bytes that have used it.
+    /// The index of the bandwidth trace's entry that is being used to send. It keeps counting when the trace repeats.
     opportunity: u64,
+    /// The bytes that have been sent at the current `opportunity`, of at most [`OPPORTUNITY_BYTES`].
     used_bytes: u64,
     /// The counts since `counted_ns`.
     counts: Counts,
     counted_ns: u64,
-    /// When the last packet leaves that was queued under an earlier stretch of the trace.
+    /// The departure time of the last packet that was already queued at the last restart. Until then the link's
+    /// capacity is counted from the packets that leave, since the trace has been moved.
     inherited_until_ns: u64,
 }
 
@@ -176,8 +180,8 @@ impl Model {
         }
     }
 
-    /// Begins the period of outages again, and moves to the point `share` of the trace, from 0 to 1. Queued packets keep
-    /// their departure times, and the link counts as full until they have left.
+    /// Begins the cycle of outages again, and moves the bandwidth trace to the fraction `share` of its length. Queued
+    /// packets keep their departure times, and the link counts as fully used until they have left.
     pub(super) fn restart(&mut self, now_ns: u64, share: f64) {
         self.origin_ns = now_ns;
         self.opportunity = 0;
@@ -186,7 +190,7 @@ impl Model {
         self.inherited_until_ns = self.queue.back().map_or(0, |last| last.leaves_ns);
     }
 
-    /// The counts since the last call.
+    /// Returns what this direction has carried, dropped and lost since the last call, and resets the counts.
     pub(super) fn take_counts(&mut self, now_ns: u64) -> Counts {
         self.release(now_ns);
         let from_ns = std::mem::replace(&mut self.counted_ns, now_ns);
@@ -201,7 +205,7 @@ impl Model {
         std::mem::take(&mut self.counts)
     }
 
-    /// The first time of the trace that is not before `at_ns`.
+    /// Converts the link's time `at_ns` to a position in the bandwidth trace, rounded up to whole ms.
     fn trace_ms(&self, at_ns: u64) -> u64 {
         self.trace_from_ms + at_ns.saturating_sub(self.origin_ns).div_ceil(MS)
     }
@@ -237,7 +241,8 @@ impl Model {
             return self.pass(now_ns, packet, self.shape.delay_ms);
         }
 
-        // Every packet draws all three, so that no parameter shifts the losses of later packets.
+        // Every packet draws all three random numbers, even those that it does not need. So setting a parameter such as
+        // `reorder` does not change which later packets are lost.
         let [transition, loss, reorder] = [(); 3].map(|()| flow.rng.f64());
         let mut loss_percent = shape.loss_percent;
         if shape.burst_packets > 0.0 {
@@ -310,7 +315,8 @@ impl Model {
         }
 
         if is_measured {
-            // At a fixed rate, the packet's own transmission is not queueing.
+            // At a fixed rate, a packet's wait ends when it reaches the head of the queue, since its own transmission
+            // is not queueing. With a trace it waits until it leaves.
             let begins_ns = if self.shape.trace.is_some() {
                 leaves_ns
             } else {
@@ -329,13 +335,14 @@ impl Model {
         })
     }
 
-    /// When the last byte of a packet leaves that reaches the head of the queue at `head_ns`.
+    /// Sends a packet that reaches the head of the queue at `head_ns` through the bottleneck, and returns the time at
+    /// which its last byte leaves.
     fn transmit(&mut self, head_ns: u64, bytes: u64) -> u64 {
         let Some(times) = self.shape.trace.as_deref() else {
             return head_ns + (bytes as f64 * 8e6 / self.shape.rate_kbit).round() as u64;
         };
 
-        // Opportunities that passed while the queue was empty are gone.
+        // The trace's opportunities to send that passed while the queue was empty cannot be used later, so skip them.
         let first = first_opportunity(times, self.trace_ms(head_ns));
         if first > self.opportunity {
             self.opportunity = first;
@@ -350,13 +357,15 @@ impl Model {
     }
 }
 
-/// The time of an opportunity, in ms. A trace repeats from its last time on.
+/// The time in ms of the opportunity to send with this index, in the bandwidth trace `times`. The trace repeats from
+/// its last time on, so the index may exceed its length.
 fn time_of(times: &[u64], opportunity: u64) -> u64 {
     let count = times.len() as u64;
     opportunity / count * times[times.len() - 1] + times[(opportunity % count) as usize]
 }
 
-/// The first opportunity at or after a time.
+/// The index of the first opportunity to send at or after `ms` in the bandwidth trace `times`, counted through the
+/// trace's repetitions.
 fn first_opportunity(times: &[u64], ms: u64) -> u64 {
     let length_ms = times[times.len() - 1];
     let repetitions = ms.saturating_sub(1) / length_ms;

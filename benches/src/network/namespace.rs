@@ -1,4 +1,5 @@
-//! Network namespaces and their TUN devices. A namespace is entered by a thread of its own, and vanishes with its last user.
+//! Network namespaces and their TUN devices. Work inside a namespace runs on a new thread, so the calling thread stays
+//! where it is. The kernel removes a namespace when nothing uses it any more.
 
 #![allow(unsafe_code)]
 
@@ -14,7 +15,8 @@ use std::{env, io, thread};
 const DEVICE: &str = "link0";
 /// Packets that the kernel holds while the link's thread is not running. The default of 500 would add loss.
 const DEVICE_QUEUE: usize = 20_000;
-/// Set in a process that has started itself again in a user namespace.
+/// An environment variable that is set when the bench executes itself again in a user namespace, so that it does so
+/// only once.
 const RESTARTED: &str = "LINK_USER_NAMESPACE";
 
 /// A network namespace.
@@ -62,7 +64,8 @@ impl Namespace {
     }
 }
 
-/// If this process may not create network namespaces, replaces it by itself in a user namespace, where it may.
+/// Makes sure that this process may create network namespaces. If it lacks the privilege, it executes itself again
+/// inside a new user namespace, where it has it, and this call does not return.
 pub(crate) fn gain_privileges() -> Result<(), Error> {
     const DOING: &str = "the emulated link needs root, or user namespaces and the program unshare";
     match create() {
@@ -71,7 +74,8 @@ pub(crate) fn gain_privileges() -> Result<(), Error> {
         created => return created.map(drop).doing(DOING),
     }
 
-    // The kernel lets only a process with a single thread enter a user namespace, so another program has to.
+    // The kernel lets only a process with a single thread enter a user namespace. So the program `unshare` enters it,
+    // and starts this program again there.
     let unshare = || {
         let mut command = Command::new("unshare");
         command.args(["--user", "--map-root-user"]);

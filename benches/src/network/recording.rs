@@ -8,24 +8,27 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// Figures by name, with `at_s` for the end of their interval. It is counted from the opening of the window.
+/// The link's figures for one interval, by name. The entry `at_s` is the end of the interval, in seconds since the
+/// measurement began.
 pub(crate) type LinkSample = BTreeMap<String, f64>;
 
-/// One direction during an interval.
+/// What one direction of the link, and the connections that send in it, did during an interval.
 #[derive(Clone, Debug, Default)]
 struct Way {
     link: Counts,
     sent: u64,
     retransmitted: u64,
-    /// Sums over the packets sent, so that an idle connection does not affect the means.
+    /// The senders' round-trip times, summed over the packets sent, so that an idle connection does not affect the
+    /// mean. `window_bytes` sums their congestion windows in the same way.
     rtt_us: f64,
     window_bytes: f64,
 }
 
-/// The names of a direction's figures, in the order of [`Way::values`].
+/// Expands to two arrays of figure names: the given names with the prefix `up_`, and with the prefix `down_`.
 macro_rules! names {
     ($($name:literal),*) => { [[$(concat!("up_", $name)),*], [$(concat!("down_", $name)),*]] };
 }
+/// The names of the figures of the uplink and of the downlink, in the order of [`Way::values`].
 const NAMES: [[&str; 13]; 2] = names!(
     "kbit_per_s",
     "capacity_kbit_per_s",
@@ -53,7 +56,7 @@ const FLOW_NAMES: [[&str; COMPETITORS_MAX]; 2] = names!(
     "flow8_kbit_per_s"
 );
 
-/// What a direction of the link has, which decides the figures that apply to it.
+/// The optional features of one direction of the link. They decide which figures are reported for it.
 #[derive(Clone, Copy, Debug)]
 struct Parts {
     has_bottleneck: bool,
@@ -133,11 +136,11 @@ impl Way {
     }
 }
 
-/// Both directions during one or more windows.
+/// What both directions of the emulated link did during one or more measured windows, as totals and as a time series.
 #[derive(Debug)]
 pub(crate) struct Recording {
     parts: [Parts; 2],
-    /// For each direction with a trace, where in it the run began.
+    /// For each direction that replays a bandwidth trace, the position in the trace at which the run began.
     trace_from_ms: [Option<u64>; 2],
     seconds: f64,
     ways: [Way; 2],
@@ -170,7 +173,7 @@ impl Recording {
         figures
     }
 
-    /// The figures of the whole time.
+    /// Returns the link's figures by name, over the whole recording.
     pub(crate) fn figures(&self) -> Vec<(&'static str, f64)> {
         let mut figures = self.figures_of(&self.ways, self.seconds);
         let starts = ["up_trace_from_s", "down_trace_from_s"]
@@ -187,7 +190,8 @@ impl Recording {
         }
     }
 
-    /// Puts the ramp's samples before this recording's. They get times up to 0, and count towards no figure.
+    /// Puts the samples of the warm-up, `ramp`, before this recording's. They are shifted to times up to 0, and appear
+    /// only in the time series, not in the totals.
     fn prepend(&mut self, mut ramp: Self) {
         for at_s in ramp
             .samples
@@ -217,7 +221,7 @@ impl Recording {
 pub(crate) struct Recorder {
     stop: mpsc::Sender<()>,
     thread: JoinHandle<Recording>,
-    /// What was recorded of the load before this window.
+    /// The recording of the warm-up before the measurement. [`Self::finish`] puts its samples first.
     pub(super) ramp: Option<Recording>,
 }
 
@@ -253,7 +257,8 @@ impl Recorder {
                 let seconds = (at - before).as_secs_f64();
                 recording.add(&ways, seconds);
 
-                // Rates over a short remainder would be noise.
+                // The last interval may be short, and its rates would be noise. Below half the usual length it counts
+                // towards the totals, but gives no sample.
                 if at - before >= interval / 2 {
                     let figures = recording
                         .figures_of(&ways, seconds)

@@ -24,7 +24,7 @@ const SEGS_OUT: usize = 136;
 /// The congestion state of one end of a connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sender {
-    /// Packets since the connection began.
+    /// The number of packets sent since the connection began.
     pub(crate) sent: u64,
     /// Segments that TCP sent again, or packets that QUIC declared lost.
     pub(crate) retransmitted: u64,
@@ -124,7 +124,7 @@ fn tcp_sender(message: &[u8]) -> Option<(Id, Sender)> {
     Some((Id::Tcp(u64::from_ne_bytes(field(socket, 40)?)), sender))
 }
 
-/// The senders on the relay's page `/quic/connections`.
+/// Parses the JSON of the relay's page `/quic/connections` into the congestion state of each of its QUIC connections.
 pub(super) fn of_page(page: &str) -> Vec<(Id, Sender)> {
     let page: serde_json::Value = serde_json::from_str(page).unwrap_or_default();
     let connections = page["connections"].as_array().into_iter().flatten();

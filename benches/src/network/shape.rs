@@ -58,21 +58,25 @@ const NUMBERS: [NumericParameter; 10] = [
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Shape {
     pub(crate) delay_ms: f64,
-    /// The delay varies by this much either way.
+    /// Each packet's delay varies at random by up to this much either way, which reorders packets.
     pub(super) reorder_ms: f64,
-    /// The mean loss over the good and the bad state.
+    /// The mean percentage of packets that are lost. With `burst_packets`, it is the mean over the good and the bad
+    /// state.
     pub(super) loss_percent: f64,
-    /// The mean stay in the bad state. With 0 there are no states, and losses are independent.
+    /// The mean number of packets for which a connection stays in the bad state of the Gilbert-Elliott loss model. With
+    /// 0 there are no states, and losses are independent.
     pub(super) burst_packets: f64,
-    /// The loss in each state.
+    /// The percentage of packets that are lost in the bad state of the Gilbert-Elliott model.
     pub(super) bad_percent: f64,
+    /// The percentage of packets that are lost in the good state of the Gilbert-Elliott model.
     pub(super) good_percent: f64,
-    /// Everything is lost for this long, at the end of each period.
+    /// The length of an outage, during which every packet is lost. There is one at the end of each `period_ms`.
     pub(super) outage_ms: f64,
     pub(super) period_ms: f64,
     /// The bottleneck's rate, or 0 for no limit.
     pub(super) rate_kbit: f64,
-    /// The times in ms at which 1500 bytes may leave. They ascend, and the last is above 0.
+    /// A bandwidth trace, which takes the place of a fixed rate: the times in ms at which 1500 bytes may leave. They
+    /// ascend, and the last is above 0.
     pub(super) trace: Option<Arc<[u64]>>,
     pub(super) queue_kib: f64,
     /// Whether CoDel manages the queue. A full queue drops new packets either way.
@@ -151,7 +155,7 @@ pub(crate) struct Shapes {
     /// The direction towards the relay.
     pub(crate) up: Shape,
     pub(crate) down: Shape,
-    /// TCP's congestion controller, if it is stated.
+    /// The kernel's name for TCP's congestion controller, if `--link tcp=NAME` gives one.
     pub(super) tcp: Option<String>,
 }
 
@@ -225,7 +229,7 @@ impl Shapes {
     }
 
     /// Takes competing flows and CoDel out of a direction without a bottleneck, where a bulk transfer would only use up
-    /// the CPU and no queue forms. Fails if one of them is then left in no direction.
+    /// the CPU and no queue forms. Fails if competing flows or CoDel were asked for and neither direction keeps them.
     fn confine_to_bottlenecks(&mut self) -> Result<(), &'static str> {
         let asks_for_competitors = self.has_competitors();
         let asks_for_codel = self.up.has_codel || self.down.has_codel;
@@ -306,12 +310,14 @@ impl Shape {
         self.has_codel && self.has_ecn
     }
 
-    /// The time of the trace, in ms, that lies this share of its length from its start.
+    /// The position in the bandwidth trace, in ms, at the fraction `share` of its length. `None` if this direction has
+    /// no trace.
     pub(super) fn trace_ms(&self, share: f64) -> Option<u64> {
         Some((*self.trace.as_ref()?.last()? as f64 * share) as u64)
     }
 
-    /// The share of packets that meet the bad state.
+    /// The fraction of packets that must be sent in the bad state of the Gilbert-Elliott model for the mean loss to be
+    /// `loss_percent`.
     pub(super) fn bad_share(&self) -> f64 {
         (self.loss_percent - self.good_percent) / (self.bad_percent - self.good_percent)
     }
@@ -332,7 +338,7 @@ pub(crate) fn unit(name: &str) -> Option<&'static str> {
     found.map(|number| number.unit)
 }
 
-/// A valid pair in words, such as `delay 20 ms`.
+/// Puts a valid `NAME=VALUE` of `--link` in words for the report, such as `delay 20 ms`.
 pub(crate) fn describe(pair: &str) -> String {
     let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
     match unit(name) {
@@ -341,7 +347,8 @@ pub(crate) fn describe(pair: &str) -> String {
     }
 }
 
-/// Reads a Mahimahi trace. Each file is read once, so it may be a pipe.
+/// Reads a bandwidth trace in the format of the Mahimahi emulator: one time in ms on each line. The result is cached
+/// and each file is read only once, so the file may be a pipe.
 fn trace(path: &str) -> Result<Arc<[u64]>, Error> {
     static READ: Mutex<BTreeMap<String, Arc<[u64]>>> = Mutex::new(BTreeMap::new());
     let mut read = READ.lock().unwrap_or_else(PoisonError::into_inner);
