@@ -109,7 +109,7 @@ pub enum Side {
     Far,
 }
 
-/// The properties of the selected scenario that the options depend on.
+/// The scenario that the command line has selected, as far as the options need to know it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Selected {
     pub(crate) name: &'static str,
@@ -123,9 +123,11 @@ pub(crate) struct Round {
     pub(crate) count: usize,
 }
 
-/// The defaults of `--seconds`, `--window` and `--missing`.
+/// The default of `--seconds`.
 const SECONDS: f64 = 5.0;
+/// The default of `--window`.
 const WINDOW: usize = 64;
+/// The default of `--missing`.
 const MISSING: usize = 10;
 
 /// Options of a measurement.
@@ -134,7 +136,8 @@ pub(crate) struct Options {
     #[arg(skip)]
     pub(crate) scenario: Selected,
 
-    // This comes before the flags, because parsing a field removes its flag from the matches.
+    // This field must come before the flags. clap removes each flag from the matches as it parses its field, and
+    // `StatedFlags` has to see them all.
     #[command(flatten)]
     pub(crate) stated: StatedFlags,
 
@@ -323,12 +326,13 @@ impl Options {
             .unwrap_or(Transport::Ws)
     }
 
-    /// Whether one of the selected transports is of this kind.
+    /// Whether the predicate `kind` holds for one of the selected transports.
     pub(crate) fn has_transport(&self, kind: impl Fn(Transport) -> bool) -> bool {
         kind(self.transport()) || self.transports.iter().copied().any(kind)
     }
 
-    /// The link and code of the invite, in either spelling.
+    /// The link and code of the invite, whether they were given as `--invite LINK CODE` or as `--invite LINK --code
+    /// CODE`.
     pub(crate) fn invite(&self) -> Option<(&str, &str)> {
         match (&self.invite[..], &self.code) {
             ([link, code], None) | ([link], Some(code)) => Some((link, code)),
@@ -357,7 +361,8 @@ impl Options {
             && self.rate.is_none_or(|rate| rate == 100.0)
     }
 
-    /// The seed of this run. It is the same for all variants of a round.
+    /// The random seed of this run: `--seed` plus the run's number. The first runs of all variants therefore share a
+    /// seed, as do their second runs, and so on.
     pub(crate) fn run_seed(&self) -> u64 {
         self.seed.wrapping_add(self.round.index as u64)
     }
@@ -478,7 +483,7 @@ impl Options {
         Ok(())
     }
 
-    /// Envelopes in the stored log that is read.
+    /// The number of envelopes to store in a group's log before a scenario reads it: `--envelopes`, or 20 000.
     pub(crate) fn stored(&self) -> usize {
         self.envelopes.unwrap_or(20_000)
     }

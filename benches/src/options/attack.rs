@@ -48,7 +48,7 @@ impl Attack {
         Self::DeclaredLengths,
     ];
 
-    /// The row's name.
+    /// The name of this attack's row in the report.
     pub(crate) const fn row(self) -> &'static str {
         match self {
             Self::SlowUpgrades => "slow-upgrades",
@@ -66,7 +66,7 @@ impl Attack {
         }
     }
 
-    /// The row's description.
+    /// The description of this attack's row in the report.
     pub(crate) fn what(self) -> String {
         let doing = match self {
             Self::SlowUpgrades => "1000 upgrades, a byte at a time",

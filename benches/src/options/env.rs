@@ -7,7 +7,8 @@ use crate::error::Error;
 /// The prefix of the setting that names a database.
 pub(crate) const URL: &str = "WEALD_RELAY_DATABASE_URL=scylla://";
 
-/// The database's hosts, separated by commas.
+/// Returns the database's hosts, separated by commas, from the URL that `--env` gives. Fails unless the relay is
+/// spawned and the URL's keyspace is the placeholder `{name}`.
 pub(crate) fn hosts(args: &Options) -> Result<&str, Error> {
     let mut settings = args.env.iter();
     let hosts = settings.find_map(|pair| pair.strip_prefix(URL)?.strip_suffix("/{name}"));
@@ -19,7 +20,7 @@ pub(crate) fn hosts(args: &Options) -> Result<&str, Error> {
     }
 }
 
-/// A variant's values of the relay's settings that are varied, as `NAME=VALUE`.
+/// Returns the value that `args` has for each of the relay's settings that `--vary` names, as `NAME=VALUE`.
 pub(crate) fn varied_settings(args: &Options) -> Vec<&str> {
     let names = args.vary.iter().filter_map(|vary| Some(vary.split_once('=')?.0));
     names

@@ -78,11 +78,13 @@ pub(crate) fn has_link(args: &Options) -> bool {
         || args.scenario.name == "link"
 }
 
-/// Refuses a link where it would have no effect.
+/// Checks that the scenario can run over the emulated link, and that the relay is spawned, without which the link would
+/// have no effect.
 pub(crate) fn check(args: &Options) -> Result<(), Error> {
     match args.scenario.name {
         "link" => Ok(()),
-        // Such a scenario needs a server or a port that the link's namespaces do not reach.
+        // A scenario that does not take the link's flags needs a server or a port that cannot be reached from the
+        // link's network namespaces.
         name if !Usage::of(name).has_heading(LINK) => Err(Error::Usage(format!(
             "{name} does not run over the emulated link"
         ))),

@@ -31,7 +31,7 @@ pub(crate) struct Outputs {
 }
 
 impl Outputs {
-    /// Creates the folder, and checks that the files can be written.
+    /// Creates the folder of `--svg`, and checks that it and the other output files can be written.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let refuse = |path: &PathBuf, source| Error::Output {
             path: path.clone(),

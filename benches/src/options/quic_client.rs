@@ -7,13 +7,14 @@ use quinn_proto::{Connection, ConnectionEvent, Transmit, TransportConfig};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Takes the place of [`Connection::handle_event`].
+/// A function that is called in place of [`Connection::handle_event`] for each received packet of a traced connection.
 pub type HandleEvent = Box<dyn Fn(&mut Connection, ConnectionEvent) + Send + Sync>;
 
-/// Keeps one connection to the rate that its congestion controller states. It is no part of the public interface.
+/// Paces the packets of one connection at the rate that its congestion controller asks for. This trait is not part of
+/// the public interface.
 #[doc(hidden)]
 pub trait InternalPacer: Send + Sync {
-    /// Takes the place of [`Connection::poll_transmit`].
+    /// Returns the next packets that the pacing rate allows. It is called in place of [`Connection::poll_transmit`].
     fn transmit(
         &mut self,
         connection: &mut Connection,
@@ -37,7 +38,7 @@ pub trait QuicClient: Send + Sync {
         self.connection(now)
     }
 
-    /// The pacer of a new connection, if its controller may state a rate.
+    /// Returns a pacer for a new connection, or `None` if its congestion controller never asks for a pacing rate.
     #[doc(hidden)]
     fn internal_pacer(&self) -> Option<Box<dyn InternalPacer>> {
         None
@@ -47,7 +48,8 @@ pub trait QuicClient: Send + Sync {
 /// Makes a [`QuicClient`] from the names and values of `DROVER_QUIC_*` settings, or says which is wrong.
 pub type NewQuicClient = fn(&[(&str, &str)]) -> Result<Arc<dyn QuicClient>, String>;
 
-/// The client for a variant; `None` if it has quinn's defaults.
+/// Makes the clients' QUIC configuration from the `DROVER_QUIC_*` settings of `args`. Returns `None`, for quinn's
+/// defaults, if there are no such settings or the calling program has supplied no parser for them.
 pub(crate) fn client(args: &Options) -> Result<Option<Arc<dyn QuicClient>>, Error> {
     let stated = crate::options::network::quic_settings(args);
     let pairs: Vec<_> = stated.iter().map(|(name, value)| (&**name, &**value)).collect();

@@ -12,14 +12,15 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 pub(crate) struct Members {
     pub(crate) devices: Vec<SigningKey>,
     pub(crate) groups: Vec<GroupId>,
-    /// Whether the devices may create groups by naming them.
+    /// Whether the devices may create new groups, which they do by naming them in CONNECT.
     pub(crate) creates_groups: bool,
 }
 
 /// State shared by all runs of one command.
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
-    /// The workspace that `--invite` opened.
+    /// The devices and groups of the workspace that `--invite` founded or joined. Later runs reuse them, because the
+    /// invite can be redeemed only once.
     pub(crate) workspace: OnceLock<Members>,
     /// Makes the clients' QUIC configuration, if the calling program has supplied that function.
     pub(crate) quic_client: OnceLock<NewQuicClient>,

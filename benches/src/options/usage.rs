@@ -1,14 +1,15 @@
 //! Which flags each scenario takes. The warnings about ignored flags, the scenario's help and the reference of commands all come
 //! from [`USAGES`].
 //!
-//! A scenario never sees a flag of the workload that its entry leaves out, so it cannot depend on one unnoticed. A test compares
-//! the entries with the flags that the scenario's source files read.
+//! A flag under the heading "Workload" that a scenario's entry leaves out is reset to its default before the scenario
+//! runs, so the scenario cannot depend on it unnoticed. A test compares the entries with the flags that the scenario's
+//! source files read.
 
 use super::Options;
 use super::heading::{CALLS, LINK, REPORT, RUNNING, SPAWNED, TRANSPORTS};
 use clap::Arg;
 
-/// The command line of one scenario.
+/// The flags that one scenario takes, and an example of its command line.
 #[derive(Debug)]
 pub(crate) struct Usage {
     /// The scenario's name, followed by the flags of a typical command.
@@ -35,7 +36,8 @@ impl Usage {
         heading == REPORT || self.headings.contains(&heading)
     }
 
-    /// The text of a flag that this entry names.
+    /// Returns this scenario's help text for the flag with this field name, which is empty if the flag's own help
+    /// applies. `None` if [`Self::flags`] does not list the flag.
     pub(crate) fn meaning(&self, field: &str) -> Option<&'static str> {
         let found = self.flags.iter().find(|(name, _)| *name == field);
         found.map(|(_, meaning)| *meaning)
@@ -43,7 +45,8 @@ impl Usage {
 
     /// Whether the flag has an effect on the scenario.
     pub(crate) fn takes(&self, flag: &Arg) -> bool {
-        // Only the link and the traffic of calls are random. `hosted`, whose traffic is too, takes the link.
+        // `--seed` matters only where something is random: on the emulated link and in the traffic of calls. The
+        // traffic of `hosted` is random too, but that scenario is covered because it takes the link's flags.
         if flag.get_id() == "seed" {
             return self.has_heading(LINK) || self.has_heading(CALLS);
         }
@@ -57,8 +60,8 @@ impl Usage {
 }
 
 impl Options {
-    /// These options with the default for each flag of the workload that the scenario does not take. [`Self::check`] refuses
-    /// the remaining ones.
+    /// Returns these options with each flag of the heading "Workload" that the scenario does not take reset to its
+    /// default. The few that are not reset here, such as `--lease`, are refused by [`Self::check`].
     pub(crate) fn without_ignored(&self) -> Self {
         let usage = Usage::of(self.scenario.name);
         let mut args = self.clone();
@@ -91,7 +94,7 @@ impl Options {
 const ANY_RELAY: &[&str] = &[TRANSPORTS, SPAWNED, RUNNING, LINK];
 const ANY_RELAY_WITH_CALLS: &[&str] = &[CALLS, TRANSPORTS, SPAWNED, RUNNING, LINK];
 const OWN_RELAY: &[&str] = &[TRANSPORTS, SPAWNED, LINK];
-/// For the scenarios that run over plain WebSocket only.
+/// The headings of the scenarios that need a spawned relay and run over plain WebSocket only.
 const OWN_PLAIN_RELAY: &[&str] = &[SPAWNED, LINK];
 
 /// The name of a flag's field, and the flag's meaning in a scenario.
