@@ -17,12 +17,13 @@ use crate::measure::Row;
 use crate::options::{Options, Transport};
 use redis::Work;
 
-/// Connections and subscribers of the reference settings.
+/// The default number of writers, as in the `ingest` scenario.
 const CONNECTIONS: usize = 64;
+/// The default number of subscribers, as in the `fanout` scenario.
 const SUBSCRIBERS: usize = 200;
 const SIZE_BYTES: usize = 256;
 
-/// The counterpart of durable ingest.
+/// Measures Redis's counterpart of the `ingest` scenario: durable appends to Redis streams.
 pub(crate) fn ingest(args: &Options) -> Result<Vec<Row>, Error> {
     let connections = args.connections.unwrap_or(CONNECTIONS).max(1);
     let streams = args.groups.unwrap_or(connections).max(1);
@@ -34,7 +35,7 @@ pub(crate) fn ingest(args: &Options) -> Result<Vec<Row>, Error> {
     )
 }
 
-/// The counterpart of fan-out.
+/// Measures Redis's counterpart of the `fanout` scenario: one publisher and many subscribers.
 pub(crate) fn fanout(args: &Options) -> Result<Vec<Row>, Error> {
     let subscribers = args.connections.unwrap_or(SUBSCRIBERS).max(1);
     let names = if args.rate.is_some() {
@@ -45,8 +46,8 @@ pub(crate) fn fanout(args: &Options) -> Result<Vec<Row>, Error> {
     run(args, names, Work::PubSub, 1 + subscribers)
 }
 
-/// Measures Redis without TLS, and then with it if one of the relay's transports has it. `names` are those of the two
-/// rows.
+/// Measures Redis without TLS, and then with TLS if one of the transports selected for the relay uses it. `names` are
+/// the names of those two rows in the report.
 fn run(args: &Options, names: [&'static str; 2], work: Work, connections: usize) -> Result<Vec<Row>, Error> {
     let size_bytes = args.size_or(SIZE_BYTES);
     let pace = match (work, args.rate) {

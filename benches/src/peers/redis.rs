@@ -60,7 +60,7 @@ struct Connection {
     in_flight: InFlight,
     /// The bytes that the connection sends for one operation.
     request: Vec<u8>,
-    /// Lines received of an incomplete answer.
+    /// The number of lines that have arrived of an answer that is not complete yet.
     lines: usize,
 }
 
@@ -77,7 +77,8 @@ struct Client {
     open: bool,
     done: u64,
     latencies: Latencies,
-    /// Latencies of the publisher's own answers, which are not reported.
+    /// The latencies of Redis's answers to the PUBLISH commands. They are not reported: only those of the subscribers
+    /// are.
     publishes: Latencies,
     /// The schedule of the PUBLISH commands in a paced run.
     pacer: Option<Pacer>,
@@ -183,7 +184,7 @@ impl Client {
             run.extra.extend(lateness(&pacer.late));
         }
 
-        // Operations that finish after the window still count towards its latencies.
+        // Operations that finish after the measured time has ended still count towards the run's latencies.
         self.open = false;
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         while self.connections.iter().any(|c| c.in_flight.count() > 0) {
@@ -266,7 +267,7 @@ impl Client {
         Ok(())
     }
 
-    /// Sends what this connection may send now.
+    /// Sends as many commands on connection `number` as the limit on operations in flight, or the pacer, allows now.
     fn send(&mut self, number: usize) -> Result<(), Error> {
         if !self.open {
             return Ok(());

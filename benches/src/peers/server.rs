@@ -1,4 +1,5 @@
-//! The process of another server, on a free loopback port and a temporary directory.
+//! Runs a server that the relay is compared with, such as Redis or coturn, on a free loopback port and in a temporary
+//! directory.
 
 use crate::error::{Doing, Error};
 use crate::options::Options;
