@@ -1,4 +1,5 @@
-//! The result of a measurement in a sentence, and the figure that it is about. Invalid rows never give the answer.
+//! Sums up a measurement in the sentence that its report gives as the answer, and chooses the figure that the sentence
+//! is about. Values of invalid rows are never used in it.
 
 use super::document::{Document, RowDocument};
 use super::figures::{Direction, Figure, question};
@@ -6,11 +7,12 @@ use super::labels::{self, Sweep};
 use super::text::number;
 use crate::settings::Saturation;
 
-/// From this share of packets on, the sentence mentions the drops at the bottleneck.
+/// The summary mentions the drops at the emulated link's bottleneck if they reach this percentage of the packets.
 const DROPS_PERCENT: f64 = 1.0;
 /// The most variants that a sentence lists.
 const LISTED_MAX: usize = 3;
-/// Below this MOS a call counts as degraded. One without loss or much delay scores 4.36.
+/// A call counts as degraded if its mean opinion score (MOS), an estimate of voice quality, is below this. A call
+/// without loss or much delay scores 4.36.
 const CLEAN_MOS: f64 = 4.3;
 
 const fn figure(
@@ -89,7 +91,8 @@ impl Figure {
     }
 }
 
-/// The rows that the command asks about.
+/// Returns the rows that are results, as opposed to the baselines and other servers that they are compared with. If
+/// there are only rows of the latter kind, it returns those.
 fn results(document: &Document) -> Vec<&RowDocument> {
     let results = Vec::from_iter(document.rows.iter().filter(|row| !document.is_yardstick(row)));
     if results.is_empty() {
@@ -99,7 +102,7 @@ fn results(document: &Document) -> Vec<&RowDocument> {
     }
 }
 
-/// The figure that the measurement is about.
+/// Chooses the report's main figure, which the summary compares between rows and the page plots first.
 pub(super) fn lead(document: &Document) -> Option<&'static Figure> {
     let results = results(document);
     let first = results.first()?;
@@ -109,7 +112,8 @@ pub(super) fn lead(document: &Document) -> Option<&'static Figure> {
 
     let has_suffered = |row: &&RowDocument| row.valid && row.median("mos").is_some_and(|mos| mos < CLEAN_MOS);
     let is_voice = first.setting("traffic").is_some_and(|traffic| traffic == "voice");
-    // A paced load has the rate that was asked for.
+    // A paced load runs at the rate that was asked for, so its latency is the result, not its rate. Only paced loads
+    // have the figure `late_p99_ms`.
     let is_paced = first.median("late_p99_ms").is_some();
 
     let candidates = [
@@ -197,7 +201,8 @@ fn capacity(row: &RowDocument, saturation: &Saturation) -> Option<String> {
     let calls = row.median("calls")?;
     let limit = saturation.limit(calls as usize);
     let cores = limit.and_then(|step| step.server_cores);
-    // Older reports have no figure for a thread, but all their calls were on one shard.
+    // Older reports lack the CPU use of the busiest thread. All their calls were on one shard, so that of the whole
+    // server stands in for it.
     let busiest = limit.and_then(|step| step.busiest_thread_cores).or(cores);
     let is_busy = busiest.is_some_and(|cores| cores >= Saturation::BUSY_CORES);
     let by = saturation.stopped_by.split([',', ':']).next().unwrap_or_default();
@@ -248,7 +253,9 @@ fn capacity(row: &RowDocument, saturation: &Saturation) -> Option<String> {
     Some(found)
 }
 
-/// Says how a figure changes along each line of a sweep, if there are few lines and all cover the same span.
+/// Says how `figure` changes from the lowest to the highest value of the swept setting, for each combination of the
+/// other settings. Returns `None` if there are more than [`LISTED_MAX`] combinations, or if they cover different ranges
+/// of the setting.
 fn swept(sweep: &Sweep<'_>, figure: &Figure) -> Option<String> {
     let name = &sweep.lines[0].first_row().name;
     let lines: Vec<_> = sweep
@@ -290,7 +297,7 @@ fn swept(sweep: &Sweep<'_>, figure: &Figure) -> Option<String> {
     ))
 }
 
-/// Why a difference between these rows is not a result.
+/// Returns the phrase that says why a difference between these two rows may be noise.
 fn doubt(rows: [&RowDocument; 2]) -> &'static str {
     if rows.iter().all(|row| row.runs.len() > 1) {
         "within the spread of the runs"
@@ -299,8 +306,9 @@ fn doubt(rows: [&RowDocument; 2]) -> &'static str {
     }
 }
 
-/// Describes the range of a figure. It names the rows at each end only if the ends differ beyond the spread, and then
-/// with every row that does not differ from that end.
+/// Says in a sentence between which values `figure` ranges over `rows`. The rows with the lowest and the highest value
+/// are named only if they differ by more than the spread of their runs, and each is then named together with the rows
+/// that are tied with it.
 fn extremes(rows: &[(&RowDocument, String)], figure: &Figure) -> Option<String> {
     let values = || {
         rows.iter()
@@ -330,7 +338,8 @@ fn extremes(rows: &[(&RowDocument, String)], figure: &Figure) -> Option<String> 
     ))
 }
 
-/// The label of `end`, and the rows that cannot be told from it.
+/// Joins the labels of the row `end` and of the rows that are tied with it in `figure`, because they differ within the
+/// spread of the runs or print the same value. More than [`LISTED_MAX`] rows are only counted.
 fn ties(rows: &[(&RowDocument, String)], end: &RowDocument, figure: &Figure) -> String {
     let text = |row: &RowDocument| row.median(figure.name).map(|value| figure.text(value));
     let tied = rows
@@ -342,7 +351,8 @@ fn ties(rows: &[(&RowDocument, String)], end: &RowDocument, figure: &Figure) -> 
     }
 }
 
-/// What the measured connections got of a bottleneck that they shared with competing flows.
+/// Says in a sentence what percentage of the bottleneck's traffic belonged to the measured connections. `None` if there
+/// were no competing flows.
 fn shares(document: &Document, rows: &[(&RowDocument, String)]) -> Option<String> {
     let is_shared = |way: &&Direction| rows.iter().any(|(row, _)| row.median(way.share.name).is_some());
     let way = Direction::busy(&document.rows).find(is_shared)?;
@@ -361,7 +371,8 @@ fn shares(document: &Document, rows: &[(&RowDocument, String)]) -> Option<String
     ))
 }
 
-/// The drops at a bottleneck, if they are high. A rate alone does not show what it cost the network.
+/// Says in a sentence how many packets the emulated link's queue dropped, if that is at least [`DROPS_PERCENT`]. The
+/// summary mentions it because a throughput alone does not show what it cost the network.
 fn drops(document: &Document, rows: &[(&RowDocument, String)]) -> Option<String> {
     let all = Direction::busy(&document.rows).flat_map(|way| {
         rows.iter()
@@ -384,7 +395,7 @@ fn drops(document: &Document, rows: &[(&RowDocument, String)]) -> Option<String>
     ))
 }
 
-/// One row's main figures.
+/// Lists the main figures of one row in a sentence.
 fn single(row: &RowDocument) -> String {
     if let Some(figures) = question(row) {
         let parts = figures.iter().filter_map(|figure| {

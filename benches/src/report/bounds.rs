@@ -137,7 +137,7 @@ const TARGETS: [Target; 33] = [
         Bound::AtMost(0.0),
         "dropped connections open at the answer",
     ),
-    // The scenario itself fails if a race has no winner or several.
+    // An upper bound is enough here, since the scenario itself fails if a race has no winner or several.
     target(
         "join-race",
         "winners_each",
@@ -230,7 +230,8 @@ const TARGETS: [Target; 33] = [
     ),
 ];
 
-/// A generator that costs more than the relay cannot find the relay's limit with as many cores.
+/// The target for the load generator itself: it must not use more CPU per frame than the relay. Otherwise it could not
+/// drive the relay to its limit with the same number of cores.
 const GENERATOR: Target = target(
     "media",
     "generator_cpu_ratio",
@@ -238,10 +239,10 @@ const GENERATOR: Target = target(
     "CPU per frame, generator / relay",
 );
 
-/// The most an attack may slow down a client beside it.
+/// The largest factor by which an attack may raise the p99 latency of another client's SENDs.
 const HOSTILE: Bound = Bound::AtMost(3.0);
 
-/// Every figure for which there is a bound.
+/// Checks `rows` against the performance targets, and returns a verdict for each figure that has a target.
 pub(super) fn judged(rows: &[RowDocument]) -> Vec<Judged> {
     let hostile = Attack::ALL.iter().map(|attack| {
         target(
@@ -273,7 +274,8 @@ pub(super) fn judged(rows: &[RowDocument]) -> Vec<Judged> {
 }
 
 impl Target {
-    /// Whether the target applies to a row. Each target is stated for one transport, and two differ by driver.
+    /// Whether the target applies to a row. Each target holds for one transport only, and the CPU time of MEDIA has one
+    /// target for io_uring and one for the other drivers.
     fn is_for(&self, row: &RowDocument) -> bool {
         let stated_for = if self.row == "idle-tls" { "wss" } else { "ws" };
         let is_of_transport = row
@@ -289,7 +291,8 @@ impl Target {
     }
 }
 
-/// Each row's rate, CPU and p99 as multiples of its baseline's. A baseline matches if the row has all its settings.
+/// Each row's rate, CPU and p99 as multiples of its baseline's. `compared` pairs the name of a row with that of its
+/// baseline. A baseline matches if the row has the same value for each of the baseline's settings.
 pub(super) fn multiples(rows: &[RowDocument], compared: &[(&str, &str)]) -> Vec<Multiple> {
     let mut multiples = Vec::new();
     for (name, raw) in compared.iter().copied() {
@@ -310,7 +313,8 @@ pub(super) fn multiples(rows: &[RowDocument], compared: &[(&str, &str)]) -> Vec<
     multiples
 }
 
-/// Each row as a multiple of the first row that differs from it in exactly one of the variant axes.
+/// Compares variants with each other. For each setting in [`AXES`], such as the driver, a row is divided by the first
+/// earlier row that agrees with it in all other settings.
 pub(super) fn variants(rows: &[RowDocument]) -> Vec<Multiple> {
     let mut multiples = Vec::new();
     for axis in AXES {

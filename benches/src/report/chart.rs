@@ -8,12 +8,14 @@ use super::xml::Xml;
 
 /// The class and the width in pixels of the two drawings.
 const SIZES: [(&str, f64); 2] = [("wide", 860.0), ("narrow", 360.0)];
-/// Room for one character in a wide font, and the height of a line.
+/// The width in pixels that is allowed for one character. It is enough for a wide font.
 const CHAR_WIDTH: f64 = 7.6;
+/// The height of a line of text, in pixels.
 const LINE_HEIGHT: f64 = 16.0;
 const BAR_HEIGHT: f64 = 14.0;
 const PLOT_HEIGHT: f64 = 260.0;
-/// Colours for a white and for a black background. The first six also suit most colour-blind people.
+/// The colours of results. Each is legible on both a white and a black background, and the first six also suit most
+/// colour-blind people.
 const COLOURS: [&str; 12] = [
     "#0072b2", "#e69f00", "#009e73", "#cc79a7", "#56b4e9", "#8a8f00", "#8250df", "#a0522d", "#00c8c8",
     "#e0218a", "#5fcf2f", "#b5a1ff",
@@ -53,12 +55,12 @@ pub(crate) struct Bar {
     pub(crate) spread: (f64, f64),
 }
 
-/// One line, or one point.
+/// The data of one line in a plot. It may consist of a single point.
 pub(super) struct Series {
     pub(super) label: String,
     pub(super) tone: Tone,
     pub(super) points: Vec<(f64, f64)>,
-    /// Points that are marked with a cross rather than joined.
+    /// The points of failed or invalid measurements. They are marked with a cross, and are not joined to the line.
     pub(super) failed: Vec<(f64, f64)>,
     /// Error bars: an x, and the minimum and maximum over the runs there.
     pub(super) spreads: Vec<(f64, (f64, f64))>,
@@ -104,13 +106,15 @@ impl Axis {
         }
     }
 
-    /// The ends of an axis that shows these values, and between them at most `count` values with their labels.
+    /// Chooses the ticks of an axis that covers `values`, as pairs of a value and its label. The first and the last
+    /// tick are the ends of the axis, and at most `count` lie between them.
     fn ticks(self, values: impl Iterator<Item = f64>, count: usize) -> Vec<(f64, String)> {
         let (least, most) = values.fold((f64::INFINITY, 0.0), |(least, most): (f64, f64), value| {
             (least.min(value), most.max(value))
         });
 
-        // Division gives 0.3 where multiplication by 0.1 would not.
+        // These are the round values 1, 2 and 5 times each power of ten from 0.0001 on. They are computed by division,
+        // because multiplying by an inexact fraction adds rounding errors: 3 / 10 is 0.3, but 3 * 0.1 is not.
         let round_values =
             (0..19).flat_map(|exponent| [1.0, 2.0, 5.0].map(|digit| digit * 10f64.powi(exponent) / 1e4));
         let labelled = |value: f64| {
@@ -133,8 +137,9 @@ impl Axis {
                     .find(|step| span / step <= (count - 1) as f64)
                     .unwrap_or(span);
 
-                // A value just beyond a tick, such as the ramp before a run, would leave another step mostly empty.
-                // The axis then ends at that value, without a label.
+                // A value just beyond a tick, such as the negative time of the warm-up before a run, would add a step
+                // to the axis that stays mostly empty. The axis therefore ends at that value, with a tick that has no
+                // label.
                 let steps_from_zero = (least / step).ceil() as i64..=(most / step - 0.25).ceil() as i64;
                 let mut ticks = Vec::from_iter(steps_from_zero.map(|at| labelled(at as f64 * step)));
                 if least < ticks[0].0 {
@@ -175,7 +180,8 @@ impl Axis {
     }
 }
 
-/// Bars from 0 on, each below its label, with its median and the range of its runs, above an axis.
+/// Draws a horizontal bar chart whose axis begins at 0. Each bar stands below its label, and shows its median and the
+/// range of its runs.
 pub(crate) fn bars(xml: &mut Xml, title: &str, digits: usize, bars: &[Bar]) {
     plot(xml, title, |xml, width| {
         let text = |bar: &Bar| match [bar.value, bar.spread.0, bar.spread.1].map(|it| number(it, digits)) {
@@ -248,7 +254,7 @@ fn error_bar(xml: &mut Xml, [from, to]: [(f64, f64); 2], colour: &str) {
     }
 }
 
-/// Plots lines, with a horizontal line at `bound`.
+/// Draws a line chart of `series` with a legend, and a dashed horizontal line at `bound` if there is one.
 pub(super) fn lines(
     xml: &mut Xml,
     [x_title, y_title]: [&str; 2],
@@ -348,7 +354,7 @@ fn draw_series(
         error_bar(xml, [(x(*low), y(*at)), (x(*high), y(*at))], colour);
     }
 
-    // More dots than this would hide the line.
+    // Dots are drawn only on a line with few points, because many would hide the line.
     if points.len() <= 40 {
         let radius = if points.len() == 1 { 5.0 } else { 2.5 };
         for (cx, cy) in &points {
@@ -412,7 +418,8 @@ fn plot(xml: &mut Xml, title: &str, draw: impl Fn(&mut Xml, f64) -> f64) {
                 );
                 file.append(&shapes);
             });
-            // Some converters to PDF do not read a colour with transparency.
+            // Some converters to PDF cannot read a colour with transparency, so the grid is opaque in the stand-alone
+            // file.
             xml.plots.push((
                 title.to_owned(),
                 file.finish().replace("stroke=\"#8885\"", "stroke=\"#ddd\""),

@@ -3,8 +3,8 @@
 use super::document::{Document, Figures};
 use super::labels::traits;
 
-/// The columns are the row's name, its settings, and `valid,run,at_s,figure,value`. `at_s` is empty for a figure of a
-/// whole run, and `run` for the latency quantiles of all runs together.
+/// Returns the report as CSV. The columns are the row's name, its settings, and `valid,run,at_s,figure,value`. `at_s`
+/// is empty for a figure of a whole run. `run` is empty for the latency quantiles, which cover all runs together.
 pub(super) fn table(document: &Document) -> String {
     let mut settings: Vec<String> = Vec::new();
     for one in document.rows.iter().flat_map(traits) {

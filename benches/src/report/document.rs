@@ -17,7 +17,7 @@ pub(crate) const SCHEMA: &str = "drover-bench/1";
 /// Figures by name. Each name ends in its unit.
 pub(crate) type Figures = BTreeMap<String, f64>;
 
-/// The display order of settings. Others follow these.
+/// The order in which a row's settings are shown. Settings that are not listed here come last.
 const SHOWN: [&str; 11] = [
     "driver",
     "transport",
@@ -36,7 +36,7 @@ const QUANTILES: [f64; 14] = [
     0.0, 0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.99, 0.995, 0.999, 0.9995, 0.9999, 0.99999, 1.0,
 ];
 
-/// A whole measurement.
+/// The complete report of one command, as `--json` saves it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Document {
     pub(crate) schema: String,
@@ -47,7 +47,7 @@ pub(crate) struct Document {
     pub(crate) command: String,
     /// When the measurement ended, in ms since 1970.
     pub(crate) measured_at_ms: u64,
-    /// The generator's machine, which is also the relay's if that was spawned.
+    /// The machine that the load generator ran on. A spawned relay ran there too.
     pub(crate) machine: Machine,
     /// Length of one run.
     pub(crate) seconds: f64,
@@ -60,7 +60,8 @@ pub(crate) struct Document {
     pub(crate) failures: Vec<String>,
     #[serde(default)]
     pub(crate) multiples: Vec<Multiple>,
-    /// Rows as multiples of the first variant.
+    /// The ratios between variants: each row divided by the first row that differs from it in one setting, such as the
+    /// driver.
     #[serde(default)]
     pub(crate) variants: Vec<Multiple>,
     /// The link's impairments and the relay's transport settings, by name.
@@ -70,7 +71,7 @@ pub(crate) struct Document {
     pub(crate) must_reach: Vec<Judged>,
 }
 
-/// One row: medians, and every run.
+/// One row of a report: the figures of each run of one measurement, and their medians.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RowDocument {
     pub(crate) name: String,
@@ -85,7 +86,8 @@ pub(crate) struct RowDocument {
     pub(crate) invalid_reason: Option<String>,
     pub(crate) median: Figures,
     pub(crate) runs: Vec<Figures>,
-    /// Ascending pairs of quantile and ms over all runs. They are round trips if the row's figures are.
+    /// The latency distribution over all runs, as ascending pairs of a quantile and its latency in ms. The latencies
+    /// are round trips if the row measured round trips.
     #[serde(default)]
     pub(crate) latency_curve_ms: Vec<(f64, f64)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -112,11 +114,13 @@ pub(crate) struct Skipped {
     pub(crate) why: String,
 }
 
-/// A row in multiples of a raw baseline of the same load.
+/// The rate, CPU time and p99 of one row, each divided by that of another row with the same load: a baseline, another
+/// server or another variant.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Multiple {
-    /// The row's label and the baseline's name.
+    /// The label of the row whose figures are divided.
     pub(crate) row: String,
+    /// The name of the baseline, or the label of the variant, whose figures are the divisors.
     pub(crate) baseline: String,
     pub(crate) rate: Option<f64>,
     pub(crate) cpu: Option<f64>,
@@ -130,11 +134,11 @@ pub(crate) struct Multiple {
 }
 
 impl Multiple {
-    /// Explains the mark of [`Multiple::cells`].
+    /// The legend for the `~` that [`Multiple::cells`] puts before some ratios.
     pub(crate) const LEGEND: &str =
         "~ marks a difference within the spread of the runs, or from a single run.";
 
-    /// `row` divided by `base`, which is shown as `baseline`.
+    /// Divides the figures of `row` by those of `base`. `baseline` is the name under which `base` is shown.
     pub(crate) fn of(row: &RowDocument, base: &RowDocument, baseline: String) -> Self {
         let mut within_spread = Vec::new();
         let mut ratio = |name: &str, figures: &[&str]| {
@@ -173,7 +177,7 @@ impl Multiple {
     }
 }
 
-/// A performance target for the default settings.
+/// The verdict on one performance target: the measured value, the bound, and whether it was met.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Judged {
     /// Label of the row.
@@ -198,7 +202,8 @@ impl Document {
         Self::parse(&text).map_err(|what| Error::Usage(format!("{}: {what}", path.display())))
     }
 
-    /// Parses a report. Another schema gets a different error from a file that is not a report at all.
+    /// Parses a report. The schema is read first, so that a report in another version of the format gets a different
+    /// error from a file that is not a report at all.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         #[derive(Deserialize)]
         struct Head {
@@ -313,7 +318,8 @@ impl RowDocument {
         Some(most - least)
     }
 
-    /// Whether the medians of a figure differ by more than the range of either row's runs. Never for a single run.
+    /// Whether the two rows' medians of a figure differ by more than the range of either row's runs. Always `false` if
+    /// a row has a single run, since its range is then unknown.
     pub(crate) fn differs(&self, other: &Self, figure: &str) -> bool {
         let gap = self
             .median(figure)
@@ -382,13 +388,14 @@ pub(crate) fn buckets(all: &Latencies) -> BTreeMap<u64, u64> {
         .collect()
 }
 
-/// Quantiles of latencies, with their ms.
+/// Returns the latency in ms at each of [`QUANTILES`] for which there are enough samples, as pairs of quantile and
+/// latency.
 pub(crate) fn curve(all: &Latencies) -> Vec<(f64, f64)> {
     if all.is_empty() {
         return Vec::new();
     }
 
-    // The samples are too few to tell any higher quantile from the maximum.
+    // With this many samples, any quantile above this one equals the maximum, so such quantiles are left out.
     let highest_distinct = 1.0 - 1.0 / all.len() as f64;
     QUANTILES
         .into_iter()

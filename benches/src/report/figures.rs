@@ -1,8 +1,9 @@
-//! The figures that answer each scenario's question, and those of the emulated link. The JSON report has many more.
+//! Chooses which figures the tables and the summary show for each kind of row and for the emulated link, and gives
+//! their titles and units. The JSON report has many more figures.
 
 use super::document::RowDocument;
 
-/// A figure with the words that show it.
+/// How a figure, which is a named value of a run such as `p99_ms`, is shown in tables, plots and sentences.
 pub(super) struct Figure {
     pub(super) name: &'static str,
     /// The title of a column or an axis, with the unit.
@@ -14,7 +15,8 @@ pub(super) struct Figure {
     pub(super) digits: usize,
 }
 
-/// A figure from its name, its words, its unit if it has one, and its decimals.
+/// Builds a [`Figure`] from its name in the JSON report, the words that readers see, its unit if it has one, and its
+/// number of decimals.
 macro_rules! key {
     ($name:expr, $words:literal, $digits:literal) => {
         Figure {
@@ -53,7 +55,7 @@ const LONGEST_TURN: Figure = key!("longest_turn_ms", "longest turn, at most", "m
 const LONG_TURNS: Figure = key!("turns_above_10_ms", "turns above 10 ms", 0);
 const CPU_TO_TENTH: Figure = key!("cpu_ratio", "CPU / that of a tenth", 2);
 
-/// The figures of the rows that measure a load: how much of it, how fast, and at what cost.
+/// The figures that are shown for a row unless [`question`] has others for it: throughput, latency, loss and CPU use.
 pub(super) static LOAD: [Figure; 13] = [
     RATE,
     P50,
@@ -70,7 +72,8 @@ pub(super) static LOAD: [Figure; 13] = [
     key!("generator_cores", "client", 2),
 ];
 
-/// The figures of the rows that do not measure a load, by the rows' names. The first figure is the answer.
+/// The figures that are shown in place of [`LOAD`] for the rows with these names. The first figure of each list is the
+/// row's main result.
 static QUESTIONS: &[(&[&str], &[Figure])] = &[
     (&["cluster-failover"], &[RECOVERY, AFTER_LEASE]),
     (
@@ -259,7 +262,8 @@ static QUESTIONS: &[(&[&str], &[Figure])] = &[
     ),
 ];
 
-/// The figures of the kinds of rows that are recognised by having the first figure, whatever their name.
+/// Further lists of figures that are shown in place of [`LOAD`]. A list applies to any row that has its first figure,
+/// whatever the row's name.
 static KINDS: &[&[Figure]] = &[
     &[key!("kib_per_connection", "memory per connection", "KiB", 2)],
     &[
@@ -284,7 +288,8 @@ pub(super) static MIXED: [Figure; 6] = [
     MEMORY,
 ];
 
-/// The figures that answer a row's question, unless they are those of [`LOAD`].
+/// Returns the figures that are specific to this kind of row, with its main result first. `None` means that the general
+/// figures of [`LOAD`] apply.
 pub(super) fn question(row: &RowDocument) -> Option<&'static [Figure]> {
     let named = QUESTIONS.iter().find(|(names, _)| names.contains(&&*row.name));
     let figures = named.map(|(_, figures)| figures).into_iter().chain(KINDS);
@@ -343,7 +348,9 @@ macro_rules! direction {
 pub(super) static DIRECTIONS: [Direction; 2] = [direction!("up", "Uplink"), direction!("down", "Downlink")];
 
 impl Direction {
-    /// The directions worth showing: not one that carries little but acknowledgements and has room to spare.
+    /// Returns the directions of the emulated link that are worth showing. One is left out if it carries at most a
+    /// fifth of the busier direction's throughput and uses at most half of its capacity, as when it carries little but
+    /// acknowledgements.
     pub(super) fn busy(rows: &[RowDocument]) -> impl Iterator<Item = &'static Self> {
         let most = |figure: &Figure| {
             rows.iter()
@@ -385,7 +392,7 @@ impl Direction {
         ]
     }
 
-    /// The figures that are worth a plot by row.
+    /// The figures that get a plot which compares the report's rows.
     pub(super) fn plotted(&self) -> [&Figure; 5] {
         [
             &self.used,

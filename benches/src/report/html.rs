@@ -1,4 +1,5 @@
-//! The page of a measurement: the answer, the plot that shows it, the table, and then everything else.
+//! The HTML page of a measurement: the summary sentence, the plot of its main figure, the table of results, and then
+//! everything else.
 
 use super::answer::{PLOTTED, lead};
 use super::chart::{self, Axis, Bar, Series, Tone};
@@ -23,9 +24,9 @@ const FIRST: [&str; 9] = [
     "cpu_ms_per_1000",
     "generator_cpu_ms_per_1000",
 ];
-/// More figures than this do not fit beside a label. They continue in another table.
+/// The most columns of figures that fit beside a row's label. Further columns continue in another table.
 const COLUMNS_MAX: usize = 11;
-/// A plot with more lines than this is unreadable, and has no colours left.
+/// The most lines in one plot. More would be unreadable and would run out of colours, so they go into another plot.
 const LINES_MAX: usize = 12;
 
 /// The rows of a document, with their short labels.
@@ -135,7 +136,7 @@ impl Shown<'_> {
         self.document.rows.iter().zip(&self.labels)
     }
 
-    /// The tone of a row, which is the same in every plot.
+    /// The colour of a row, which is the same in every plot. Baselines and other servers are grey.
     fn tone(&self, row: &RowDocument) -> Tone {
         let mut results = self
             .document
@@ -166,7 +167,7 @@ impl Shown<'_> {
         }
     }
 
-    /// Whether the rows differ in a figure by more than a hundredth.
+    /// Whether the largest median of `figure` among the rows exceeds the smallest by more than 1%.
     pub(super) fn differs(&self, figure: &Figure) -> bool {
         let values = || {
             self.document
@@ -177,7 +178,8 @@ impl Shown<'_> {
         values().fold(0.0, f64::max) > 1.01 * values().fold(f64::INFINITY, f64::min)
     }
 
-    /// Plots one figure: as lines over the swept setting, or as bars.
+    /// Plots one figure: as lines if the rows form a sweep over a numeric setting, and otherwise as one bar for each
+    /// row.
     pub(super) fn plot(&self, xml: &mut Xml, figure: &Figure, title: &str) {
         let swept = self
             .sweep
@@ -387,7 +389,8 @@ pub(super) fn axis(values: impl Iterator<Item = f64>) -> Axis {
     }
 }
 
-/// A heading and as many plots as the lines need, or nothing.
+/// Writes a heading and plots `series` below it, with at most [`LINES_MAX`] lines in each plot. Writes nothing if
+/// `series` is empty.
 pub(super) fn section(xml: &mut Xml, title: &str, titles: [&str; 2], axes: [Axis; 2], series: &[Series]) {
     if !series.is_empty() {
         xml.words("h2", &[], title);

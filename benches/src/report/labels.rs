@@ -46,12 +46,13 @@ pub(crate) fn short(rows: &[RowDocument]) -> Vec<String> {
     apart(&Vec::from_iter(rows), "")
 }
 
-/// A row's label, which says so if the row is invalid.
+/// Returns `label`, followed by "(invalid)" if the row is invalid.
 pub(super) fn marked(row: &RowDocument, label: &str) -> String {
     format!("{label}{}", if row.valid { "" } else { " (invalid)" })
 }
 
-/// Labels without what the rows agree on, and without the setting `except`.
+/// Returns a label for each row that names only the settings in which the rows differ, leaving out the setting
+/// `except`. A label begins with the row's name if the names differ, or if it would otherwise be empty.
 pub(super) fn apart(rows: &[&RowDocument], except: &str) -> Vec<String> {
     let all: Vec<Vec<Trait>> = rows.iter().map(|row| traits(row)).collect();
     let differs = |one: &&Trait| {
@@ -67,7 +68,8 @@ pub(super) fn apart(rows: &[&RowDocument], except: &str) -> Vec<String> {
     labels.collect()
 }
 
-/// Rows that differ in a numeric setting.
+/// Rows that differ in a numeric setting, such as the number of calls, and can therefore be plotted as lines with that
+/// setting on the x axis.
 pub(super) struct Sweep<'a> {
     /// The setting's name, with the unit of its values.
     pub(super) title: String,

@@ -46,7 +46,8 @@ impl Shown<'_> {
         section(xml, &title, titles, [Axis::Linear; 2], &Vec::from_iter(points));
     }
 
-    /// Plots the measured connections of all rows together, and each row's competing flows beside that row alone.
+    /// Plots throughput over time. One plot compares the measured connections of all rows, and each row with competing
+    /// flows gets a further plot that shows those flows beside its own connections.
     fn throughput_over_time(&self, xml: &mut Xml, way: &Direction) {
         let title = format!("{} over time: {}", way.title, way.throughput.title);
         if let [row] = &self.document.rows[..] {

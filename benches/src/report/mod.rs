@@ -40,12 +40,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// Options whose values are secret, and so are left out of reports.
 const SECRET_OPTIONS: [&str; 2] = ["--invite", "--code"];
 
-/// Rows in the order they were measured.
+/// Collects the results of a command while it runs: the rows in the order they were measured, and what was skipped or
+/// failed.
 pub(crate) struct Report {
     rows: Vec<RowDocument>,
     skipped: Vec<Skipped>,
     failures: Vec<String>,
-    /// Whether the settings are those the targets are stated for.
+    /// Whether the options are the defaults, for which the performance targets are stated. Only then are the targets
+    /// checked.
     reference: bool,
     /// Pairs of row names whose ratio is reported.
     compared: Vec<(&'static str, &'static str)>,
@@ -122,7 +124,8 @@ impl Report {
     }
 }
 
-/// For each direction with a trace, the stretches that the runs replayed.
+/// Describes which parts of a bandwidth trace the runs replayed, as a title and a text for each direction of the
+/// emulated link that has a trace.
 fn stretches(rows: &[RowDocument]) -> impl Iterator<Item = (String, String)> {
     figures::DIRECTIONS.iter().filter_map(|way| {
         let mut all: Vec<(f64, String)> = Vec::new();

@@ -101,7 +101,8 @@ impl Column {
         rows.iter().any(|row| row.median.contains_key(self.figure))
     }
 
-    /// The median of a row with its spread, or nothing.
+    /// This column's text for `row`: the median with its spread, such as `1.20 ±3%`. It is empty if the row lacks the
+    /// figure.
     pub(super) fn cell(&self, row: &RowDocument) -> String {
         let median = row.median(self.figure);
         let text = median.map_or_else(String::new, |value| number(value, self.digits));
@@ -142,7 +143,7 @@ pub(super) fn plain(document: &Document) -> String {
     let mut out = String::new();
     let rows = &document.rows[..];
 
-    // Each kind of row is described once, and the rows that answer the same question share a table.
+    // Each kind of row is described once, and the rows that show the same list of figures share a table.
     let mut questions: Vec<&[Figure]> = Vec::new();
     let question = |row: &RowDocument| figures::question(row).unwrap_or(&figures::LOAD);
     for (at, row) in rows.iter().enumerate() {

@@ -11,7 +11,7 @@ pub(crate) type Attribute<'a> = (&'static str, &'a dyn Display);
 #[derive(Default)]
 pub(crate) struct Xml {
     out: String,
-    /// The title of each plot, and the plot as a file of its own.
+    /// The plots that were drawn into this document, each as its title and the text of a stand-alone SVG file.
     pub(super) plots: Vec<(String, String)>,
 }
 
@@ -42,7 +42,7 @@ impl Xml {
         self.element(name, attributes, |xml| xml.text(text));
     }
 
-    /// An element that can have no content: void in HTML, or of SVG.
+    /// Appends a self-closing element. Use it only for HTML's void elements, such as `meta`, and for SVG elements.
     pub(super) fn leaf(&mut self, name: &'static str, attributes: &[Attribute<'_>]) {
         self.open(name, attributes);
         self.out.push_str("/>\n");
