@@ -62,7 +62,7 @@ impl Authority {
         signed(&draft, &self.key)
     }
 
-    /// The next set, in which this device is an authorizer too.
+    /// Returns the next access set, in which `device` is an authorizer too and so may sign later sets.
     pub(crate) fn joined_by(&self, device: &SigningKey) -> AccessSet {
         signed(
             self.workspace.draft().add_authorizer(&public_key(device)),
@@ -80,7 +80,7 @@ impl Authority {
         self.workspace = Workspace::new(*self.workspace.salt(), set);
     }
 
-    /// Creates an invite with this many seats to a group.
+    /// Creates an invite to `group` that can be redeemed `uses` times.
     pub(crate) fn invite(&self, peer: &mut Peer, group: GroupId, uses: u8) -> Result<Invite, Error> {
         let token = Token(random());
         let code = grouped_code(u64::from_le_bytes(random()));
@@ -131,7 +131,8 @@ pub(crate) fn exchange<T>(
 /// Adapts a [`Peer`] to the client library.
 pub(crate) struct Blocking<'a> {
     peer: &'a mut Peer,
-    /// The peer's own error, which has hints that the library's error type cannot carry.
+    /// The error that the connection failed with. [`exchange`] returns it in place of the client library's error, which
+    /// cannot carry its advice for the user.
     failure: Option<Error>,
 }
 

@@ -20,7 +20,8 @@ static CLEAN_UPS: Mutex<Vec<Action>> = Mutex::new(Vec::new());
 
 type Action = Arc<dyn Fn() + Send + Sync>;
 
-/// An action that runs when this value is dropped, or in [`remove_all`] once the processes are killed. It may run in both.
+/// A clean-up action. It runs when this value is dropped, and also in [`remove_all`] once the child processes are
+/// killed, so it may run twice.
 pub(crate) struct CleanUp(Action);
 
 impl CleanUp {
@@ -76,7 +77,8 @@ pub(crate) fn remove_all() {
     }
 
     let actions = CLEAN_UPS.lock().unwrap_or_else(PoisonError::into_inner);
-    // On threads of their own, because the caller may be inside an async runtime and an action may start one.
+    // The actions run on threads of their own, because the caller may be inside an async runtime and an action may
+    // start another runtime.
     thread::scope(|scope| {
         for action in actions.iter() {
             scope.spawn(move || action());

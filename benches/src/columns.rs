@@ -10,8 +10,8 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-/// Large enough for hours of packets, and small enough that a wrong file, such as a device, cannot exhaust
-/// memory.
+/// The largest file that is read. The limit is high enough for hours of packets, and low enough that a wrong file, such
+/// as a device, cannot exhaust memory.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// How much of a wrong field an error repeats.
 const SHOWN_CHARS_MAX: usize = 40;
@@ -79,7 +79,7 @@ pub(crate) struct Table<const N: usize> {
     path: PathBuf,
     /// Each column's title in lower case; empty without a header.
     pub(crate) titles: [String; N],
-    /// Line numbers, from 1, with their values. There is at least one.
+    /// Each line of numbers, as its line number (from 1) and its value in each column. There is at least one such line.
     pub(crate) lines: Vec<(usize, [f64; N])>,
 }
 
@@ -151,7 +151,8 @@ fn parse<const N: usize>(path: &Path, text: &str, columns: [Column; N]) -> Resul
     };
     let separator = separator_of(line);
 
-    // The line before that one may be a header. Unless it names every column, the columns are taken in order.
+    // The line before the first line with a number may be a header. Unless it names every column, the columns are taken
+    // in order.
     let header = lines.clone().take_while(|(number, _)| *number < first).last();
     let header = header.map_or_else(Vec::new, |(_, line)| fields(line, separator));
     let named = places(&header, &columns);
@@ -227,7 +228,7 @@ fn fields(line: &str, separator: Option<char>) -> Vec<&str> {
     fields
 }
 
-/// Whether a number has the form of 1,200.
+/// Whether `mark` could be a thousands separator in `field`, as the comma could in `1,200`.
 fn could_be_thousands(field: &str, mark: char) -> bool {
     field.split_once(mark).is_some_and(|(before, after)| {
         (1..=3).contains(&before.len()) && !before.starts_with('0') && after.len() == 3

@@ -1,9 +1,9 @@
 //! `drover bench compare`: finds regressions between two reports.
 //!
-//! A row is compared with the row of the same name and settings. Failing that, it is compared with the only row that
-//! differs in its driver, its transport or both. A figure has regressed if its median is worse by more than the tolerance
-//! *and* the gap between the two sets of runs exceeds the spread within either set. Anything less is noise. Raw baselines
-//! measure the machine, so they are shown but not judged.
+//! A row is compared with the row of the same name and settings. If there is none, it is compared with the only row
+//! that differs in its driver, its transport or both. A figure has regressed if its median is worse by more than the
+//! tolerance *and* the gap between the two sets of runs exceeds the spread within either set. Anything less is noise.
+//! Raw baselines measure the machine, so they are shown but not judged.
 
 use crate::error::{Doing as _, Error};
 use crate::options::tools::CompareOptions;
@@ -22,7 +22,8 @@ enum Better {
     More,
 }
 
-/// The figures that can regress. The others only describe a run.
+/// The figures that can regress, each with the direction in which it improves. Figures that are not listed only
+/// describe a run, and are not compared.
 const JUDGED: [(&str, Better); 25] = [
     ("rate_per_s", Better::More),
     ("mb_per_s", Better::More),
@@ -59,9 +60,10 @@ const BARS_MAX: usize = 8;
 /// The result of comparing one figure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
-    /// The runs overlap.
+    /// The change counts as noise, because the gap between the two reports' runs is no larger than the spread within
+    /// one of them. Baselines always get this verdict.
     Same,
-    /// The change exceeds the spread, but not the tolerance.
+    /// The figure is worse by more than the spread of the runs, but by no more than `--tolerance`.
     Within,
     Better,
     Worse,
@@ -106,7 +108,7 @@ pub(crate) fn run(CompareOptions { args, html }: &CompareOptions, out: &mut dyn 
 
 /// Two reports side by side.
 struct Comparison {
-    /// Where the reports come from.
+    /// Lines that name the machine and the command of each report, and a warning if the machines or builds differ.
     notes: Vec<String>,
     pairs: Vec<Pair>,
     /// A line for each row that only one of the reports has.
@@ -342,7 +344,8 @@ fn verdict(
     [(old_min, old_max), (new_min, new_max)]: [(f64, f64); 2],
     tolerance: f64,
 ) -> Verdict {
-    // With few runs, the ranges of two equal relays often do not overlap, but the gap seldom exceeds the wider range.
+    // With few runs, the ranges of two equally fast relays often do not overlap, but the gap between them seldom
+    // exceeds the wider range. So only a larger gap counts as a change.
     let gap = (new_min - old_max).max(old_min - new_max);
     let wider_range = (old_max - old_min).max(new_max - new_min);
     if gap <= wider_range {

@@ -22,7 +22,8 @@ const WINDOW_BYTES: u32 = 16 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const DOING: &str = "run the competing flow";
 
-/// Runs `work` beside the competing flows, if the link has any. Call it at the client's end of the link.
+/// Runs `work` while the competing flows send, if the emulated link has any. Call it in the network namespace of the
+/// link's client end.
 pub(crate) fn beside<T>(args: &Options, work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
     let shapes = Shapes::parse(&args.network.link)?;
     if !shapes.has_competitors() {
@@ -43,7 +44,8 @@ pub(crate) fn beside<T>(args: &Options, work: impl FnOnce() -> Result<T, Error>)
     }
 
     let result = work();
-    // A flow ends only by an error, and the measured connections then had the link to themselves.
+    // A competing flow ends only by an error. The measured connections then had the link to themselves, so the error is
+    // reported as a failure of the measurement.
     if let Some(ended) = flows.try_join_next() {
         let source = ended.map_or_else(io::Error::other, |ended| {
             ended.err().unwrap_or(io::ErrorKind::UnexpectedEof.into())
@@ -78,7 +80,8 @@ fn connect(
         ends.rotate_left(way);
         let (connected, handshake) = mpsc::channel();
         flows.spawn_on(quic(ends, competitor.controller, connected, start), runtime);
-        // A handshake that meets a full queue can outlast a short run. If it fails, the flow's task says why.
+        // Wait for the handshake before the measurement begins, because one that meets a full queue can outlast a short
+        // run. If the handshake fails, the flow's task reports why.
         let _ = handshake.recv_timeout(CONNECT_TIMEOUT);
         return Ok(());
     }

@@ -69,7 +69,8 @@ impl Error {
         }
     }
 
-    /// Adds the name of the scenario that failed, if [`Scenario`] has it.
+    /// Wraps this error with the name of the scenario that failed. The public enum [`Scenario`] lists only the
+    /// scenarios of release 0.1, so for any other name the error is returned unchanged.
     pub(crate) fn in_scenario(self, name: &str) -> Self {
         match clap::ValueEnum::from_str(name, false) {
             Ok(scenario) => Error::Scenario(scenario, Box::new(self)),
@@ -109,7 +110,7 @@ fn hint(code: Code) -> &'static str {
 
 /// Adds the name of the failed operation to a system error.
 pub(crate) trait Doing<T> {
-    /// Wraps the error.
+    /// Turns an I/O error into [`Error::System`]. `doing` names the operation that failed, such as `"connect"`.
     fn doing(self, doing: &'static str) -> Result<T, Error>;
 }
 

@@ -35,7 +35,7 @@ fn name(flag: &Arg) -> String {
         .map_or_else(|| flag.to_string(), |long| format!("--{long}"))
 }
 
-/// A line for each stated flag that has no effect.
+/// Returns a warning for each flag on the command line that has no effect on the selected scenario.
 pub(crate) fn warnings(args: &Options) -> Vec<String> {
     let scenario = args.scenario.name;
     let usage = Usage::of(scenario);
@@ -57,8 +57,9 @@ pub(crate) fn warnings(args: &Options) -> Vec<String> {
     warnings
 }
 
-/// The answer to `drover bench WORDS`, where the words ask for help. It is the help of the scenario that they name, or else the
-/// list of scenarios. `None` if they name a subcommand, whose help is the parser's.
+/// Returns the help text for `drover bench WORDS`, where `words` ask for help. The text is the help of the scenario
+/// that they name, or the list of scenarios if they name none. Returns `None` if they name a subcommand, whose help
+/// clap prints.
 pub fn help(words: &[OsString]) -> Option<String> {
     let others = words.iter().filter(|word| *word != "--help" && *word != "-h");
     let parser = command().no_binary_name(true).ignore_errors(true);
@@ -146,7 +147,8 @@ fn describe(out: &mut String, flag: &Arg, scenario: &Scenario) {
     };
     for value in values {
         let about = value.get_help().map(ToString::to_string).unwrap_or_default();
-        // A part's help begins with its scenario's name, which only the list of all parts needs.
+        // The help of a value of `--parts` may begin with its scenario's name. That prefix is removed here, since only
+        // the list of all scenarios' parts needs it.
         let about = about.trim_start_matches(&format!("{}: ", scenario.name));
         entry(out, &format!("    {}", value.get_name()), about);
     }

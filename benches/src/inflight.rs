@@ -1,4 +1,5 @@
-//! Send times of operations in flight. They finish in order, so a batch needs only one entry.
+//! Tracks the send times of operations in flight, to compute their latencies. Operations finish in the order in which
+//! they were sent, so all that were sent at the same time share one entry.
 
 use hdrhistogram::Histogram;
 use rustix::event::{PollFd, PollFlags};
@@ -77,7 +78,7 @@ pub(crate) fn record(into: &mut Latencies, latency_ns: u64, count: usize) {
     into.saturating_record_n(latency_ns, count as u64);
 }
 
-/// Sends at a fixed interval, for loops that have a poll of their own.
+/// A schedule of sends at a fixed interval, for the load loops that wait on a `mio::Poll` of their own.
 pub(crate) struct Pacer {
     period: Duration,
     next: Instant,
@@ -109,7 +110,8 @@ impl Pacer {
         Some(due.saturating_duration_since(epoch).as_nanos() as u64)
     }
 
-    /// Waits for events until the next send is due. epoll's own wait would end up to a millisecond later.
+    /// Waits for events until the next send is due. It waits with `poll` on the epoll descriptor, because epoll's own
+    /// timeout would end up to a millisecond late.
     pub(crate) fn poll(&self, poll: &mut mio::Poll, events: &mut mio::Events) -> io::Result<()> {
         let wait = self.next.saturating_duration_since(Instant::now());
         let wait = wait.try_into().map_err(io::Error::other)?;

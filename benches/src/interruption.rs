@@ -53,7 +53,8 @@ pub(crate) fn reporting<T>(work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Runs `work` on a thread of its own, and stops waiting for it if it does not end soon after an interruption.
+/// Runs `work` on a thread of its own and returns its result. If `work` has not ended [`GRACE`] after a signal, this
+/// abandons the thread and returns an error.
 pub(crate) fn unless_stuck<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {

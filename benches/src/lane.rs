@@ -1,7 +1,9 @@
 //! The envelopes of one connection, prepared ahead of time.
 //!
-//! Every envelope of a lane differs from its template in sixteen bytes of ciphertext and in its hash. Only the hash is
-//! expensive, so hashes are computed in advance; a SEND is then a copy of the (already masked) template and two patches.
+//! A *lane* produces the SENDs that one connection writes to one group. Every envelope of a lane differs from the
+//! lane's template only in its hash and in a counter, which is the first eight bytes of the ciphertext. Only the hash
+//! is expensive, so hashes are computed in advance. A SEND is then a copy of the already masked template, with the hash
+//! and the counter written over it.
 
 use crate::wsframe;
 use drover_wire::id::{GroupId, Hash};
@@ -12,7 +14,8 @@ use std::collections::VecDeque;
 /// The bytes of ciphertext that make an envelope unique within its lane. A ciphertext cannot be shorter.
 pub(crate) const CT_BYTES_MIN: usize = 8;
 
-/// A SEND template and precomputed hashes.
+/// The source of one connection's SENDs to one group: a template of the message, and precomputed hashes of the next
+/// envelopes.
 pub(crate) struct Lane {
     group: GroupId,
     ct: Vec<u8>,

@@ -1,9 +1,13 @@
 //! `drover bench`: a load generator for any Weald relay, and the raw baselines that its figures are compared
 //! with.
 //!
-//! The generator runs one epoll loop, or one per thread for calls. Expensive work, such as hashing envelopes,
-//! signing and founding a workspace, is done before the measurement starts. During it, sending a SEND only
-//! copies a template, and receiving a PUSH only reads its first bytes.
+//! The generator runs one epoll loop, or one per thread for calls. Expensive work, such as hashing envelopes, signing
+//! and founding a workspace, is done before the measurement starts. During the measurement, sending a SEND only copies
+//! a template, and receiving a PUSH only reads its first bytes.
+//!
+//! A *scenario* is a workload, and a *variant* is one combination of build, setting, driver and transport on which it
+//! is measured. A *run* is one measurement of a variant, and a *figure* is a named value that a run yields, such as
+//! `p99_ms`. A *row* of the report holds the repeated runs of one measurement.
 //!
 //! | Module | Purpose |
 //! | --- | --- |
@@ -55,7 +59,7 @@ macro_rules! tell {
 }
 pub(crate) use tell;
 
-/// The command line.
+/// The types into which the command line is parsed.
 pub mod args {
     pub use crate::command::BenchCommand;
     pub use crate::compat::*;

@@ -19,42 +19,44 @@ use std::time::{Duration, Instant};
 pub(crate) const IN_TURN_MAX: usize = 64;
 /// The logins have failed if none succeeds for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// An attempt is given up after this long. A relay that drops a QUIC handshake at its deadline cannot always say so.
+/// An attempt to log in is given up and repeated after this long. The client needs a timeout of its own, because a
+/// relay that drops a QUIC handshake at its deadline cannot always tell the client.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The range of the random pause before a device that was turned away tries again.
 const RETRY_AFTER_MS: Range<u64> = 500..1500;
-/// The longest wait of the loop, after which due retries begin.
+/// The longest time that one turn of the event loop waits, so that retries begin soon after they are due.
 const TICK_NS: u64 = 5_000_000;
 
 /// What one device does to log in.
 pub(crate) struct Device<'a> {
     pub(crate) target: &'a Target,
     pub(crate) key: &'a SigningKey,
-    /// The groups that it names in CONNECT.
+    /// The groups that the device names in CONNECT.
     pub(crate) named: [GroupId; 2],
-    /// A frame that it sends after AUTH_ACK, and whose answer it does not await.
+    /// A frame that the device sends after AUTH_ACK. The login does not wait for an answer to it.
     pub(crate) greeting: Option<Vec<u8>>,
-    /// A group to whose new envelopes it then subscribes.
+    /// A group to whose new envelopes the device subscribes after AUTH_ACK. The login then ends with the SUB_ACK.
     pub(crate) subscription: Option<GroupId>,
 }
 
 /// A login that has begun and not finished.
 struct Progress {
     began: Instant,
-    /// When its next attempt begins. Its other entries in [`Logins::retries`] are out of date.
+    /// When the device's next attempt begins. Entries for this device in [`Logins::retries`] that have another time are
+    /// out of date, and are ignored.
     retry_at: Option<Instant>,
 }
 
 /// The logins of a set of devices. Each device has the number of its connection in the [`Net`].
 pub(crate) struct Logins<'a> {
     describe: &'a dyn Fn(usize) -> Device<'a>,
-    /// The devices that have not begun.
+    /// The numbers of the devices that have not begun to log in.
     waiting: Range<usize>,
     under_way: HashMap<usize, Progress>,
     /// Whether a device that fails tries again. Otherwise a failure ends all logins.
     is_persistent: bool,
     retries: BinaryHeap<Reverse<(Instant, usize)>>,
-    /// The messages that answer the current read.
+    /// The WebSocket messages, such as AUTH, to send in reply to the frames that were just read from one connection.
     answers: Vec<u8>,
     last_success: Instant,
     last_failure: Option<Error>,
@@ -65,7 +67,8 @@ pub(crate) struct Logins<'a> {
 }
 
 impl<'a> Logins<'a> {
-    /// Adds connections with these numbers, [`IN_TURN_MAX`] at a time.
+    /// Prepares the logins of new connections with these numbers, of which at most [`IN_TURN_MAX`] are under way at a
+    /// time. `describe` returns the device for a number.
     pub(crate) fn in_turn(numbers: Range<usize>, describe: &'a dyn Fn(usize) -> Device<'a>) -> Self {
         Self {
             describe,
@@ -156,7 +159,7 @@ impl<'a> Logins<'a> {
         }
     }
 
-    /// Schedules the device's next attempt, in place of an earlier plan.
+    /// Schedules the device's next attempt after `pause`. It replaces any attempt that was scheduled before.
     fn retry_after(&mut self, number: usize, pause: Duration) {
         let at = Instant::now() + pause;
         if let Some(progress) = self.under_way.get_mut(&number) {
@@ -165,7 +168,8 @@ impl<'a> Logins<'a> {
         }
     }
 
-    /// A device whose next attempt is due.
+    /// Returns the number of the next device that should connect now: one whose retry is due, or else one that has not
+    /// begun, if fewer than [`IN_TURN_MAX`] logins are under way.
     fn next_due(&mut self) -> Option<usize> {
         while let Some(&Reverse((at, number))) = self.retries.peek()
             && at <= Instant::now()
@@ -209,7 +213,8 @@ impl<'a> Logins<'a> {
             self.succeeded(number);
             return;
         };
-        // The cursor lies beyond the head, so that nothing of earlier runs is replayed.
+        // Subscribe from a sequence number beyond the end of the group's log, so that the relay replays no envelopes of
+        // earlier runs.
         let from_seq = u32::MAX.into();
         wsframe::put_message(&encoded(&Frame::Sub { group, from_seq }), &mut self.answers);
     }
@@ -224,7 +229,8 @@ impl<'a> Logins<'a> {
     fn failed(&mut self, number: usize, error: Error) -> Result<(), Error> {
         self.answers.clear();
         let is_final = match &error {
-            // A login that misses the relay's deadline is told that it is rate limited.
+            // A login that misses the relay's deadline is told that it is rate limited, so that code is worth a retry
+            // too.
             Error::Refused { code, .. } => code.class() != Class::Retry && *code != Code::RateLimited,
             _ => false,
         };

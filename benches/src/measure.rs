@@ -9,10 +9,12 @@ use crate::series::{Sample, Series};
 use crate::settings::{Saturation, Settings};
 use std::time::{Duration, Instant};
 
-/// Limits on the generator's lateness, in ms: for the 99th percentile, and for any single frame.
+/// A run is invalid if the generator sent its frames later than scheduled by more than this many ms, at the 99th
+/// percentile.
 const LATE_P99_MS_MAX: f64 = 5.0;
+/// A run is invalid if the generator sent any one frame later than scheduled by more than this many ms.
 const LATE_MS_MAX: f64 = 100.0;
-/// The minimum share of the scheduled frames that the generator must send.
+/// The minimum fraction of the scheduled frames that the generator must send for a run to be valid.
 const SENT_SHARE_MIN: f64 = 0.95;
 
 /// The figures for how late a paced load's frames were sent. [`Run::invalid`] reads them.
@@ -28,7 +30,8 @@ struct ServerAtStart<'a> {
     switches: u64,
 }
 
-/// A measurement in progress.
+/// A measurement in progress: the stretch of time over which CPU time and operations are counted. Closing the window
+/// yields a [`Run`].
 pub(crate) struct Window<'a> {
     server: Option<ServerAtStart<'a>>,
     /// The generator's CPU time when the window opened.
@@ -48,17 +51,20 @@ impl<'a> Window<'a> {
         Self::open_for(server, Duration::MAX)
     }
 
-    /// As [`Self::open`], for a window that stays open after its load has ended. The link is recorded for `length`.
+    /// As [`Self::open`], for a window that stays open after its load has ended. The emulated link is recorded only for
+    /// the first `length` of the window.
     pub(crate) fn open_for(server: Option<&'a Process>, length: Duration) -> Result<Self, Error> {
         Self::begin(server, true, length, None)
     }
 
-    /// As [`Self::open`], after a ramp whose recording then precedes the link's time series.
+    /// As [`Self::open`], after a warm-up. `ramp` has recorded the emulated link during the warm-up, and its samples
+    /// are put before the window's own in the link's time series.
     pub(crate) fn open_after(server: Option<&'a Process>, ramp: Option<Recorder>) -> Result<Self, Error> {
         Self::begin(server, true, Duration::MAX, ramp.map(Recorder::finish))
     }
 
-    /// Starts one of the several windows of a run. After the first, the link's traces and outages continue.
+    /// Starts one of several windows that will be merged into one run. Only the first restarts the emulated link's
+    /// bandwidth traces and its cycle of outages. In later windows they continue.
     pub(crate) fn open_part(server: Option<&'a Process>, is_first: bool) -> Result<Self, Error> {
         Self::begin(server, is_first, Duration::MAX, None)
     }
@@ -102,8 +108,8 @@ impl<'a> Window<'a> {
         threads.iter().map(|used| used.ran_ns).max()
     }
 
-    /// Whether a run of this length should continue. Takes a sample each second: `ops` and `latencies` are
-    /// the totals so far.
+    /// Returns whether the window has been open for less than `length`, so that the load should continue. It also adds
+    /// a sample to the time series each second, for which `ops` and `latencies` are the totals so far.
     pub(crate) fn lasts(&mut self, length: Duration, ops: u64, latencies: &Latencies) -> bool {
         let at = self.elapsed();
         if at >= length || self.series.is_due(at) {
@@ -112,7 +118,8 @@ impl<'a> Window<'a> {
         at < length
     }
 
-    /// Adds a sample to the time series and shows it as progress. See [`Series::add`].
+    /// Adds a sample to the time series and shows it as progress. `at_of` is the time elapsed, followed by the length
+    /// of the run. See [`Series::add`].
     pub(crate) fn sample(&mut self, at_of: [Duration; 2], ops: u64, latencies: &Latencies) {
         let cores = self.cores_since_last_sample();
         self.series.add(at_of, ops, latencies, cores);
@@ -166,7 +173,8 @@ impl<'a> Window<'a> {
         Ok(run)
     }
 
-    /// As [`Self::close`], after a load that ended with `outcome`. After an error, the run is kept and marked.
+    /// As [`Self::close`], after a load that ended with `outcome`. If that is an error, the run is still returned,
+    /// marked as cut short.
     pub(crate) fn close_after(
         mut self,
         args: &Options,
@@ -178,7 +186,8 @@ impl<'a> Window<'a> {
             return self.close(ops, latencies);
         };
 
-        // A relay that has exited has lost its threads' CPU times.
+        // The CPU times of a relay's threads cannot be read once it has exited. If they are gone, or lower than at the
+        // last sample, the run reports no figures of the server.
         let sampled_ns = self.sampled_ran_ns.max(1);
         if let Some(ServerAtStart { process, mark, .. }) = &self.server
             && !process.since(mark).is_ok_and(|used| used.ran_ns >= sampled_ns)
@@ -192,8 +201,8 @@ impl<'a> Window<'a> {
     }
 }
 
-/// The reported quantiles, each with its figure's name for a one-way latency, a round trip and half a round
-/// trip.
+/// The latency quantiles that are reported. The three arrays below give the names of their figures, in the same order,
+/// for a one-way latency, a round trip and half a round trip.
 const QUANTILES: [f64; 3] = [0.5, 0.99, 0.999];
 const ONE_WAY_FIGURES: [&str; 3] = ["p50_ms", "p99_ms", "p999_ms"];
 const ROUND_TRIP_FIGURES: [&str; 3] = ["round_trip_p50_ms", "round_trip_p99_ms", "round_trip_p999_ms"];
@@ -203,7 +212,8 @@ const HALF_FIGURES: [&str; 3] = [
     "half_round_trip_p999_ms",
 ];
 
-/// The figures of the quantiles, if any latency was taken.
+/// Returns the p50, p99 and p99.9 of `latencies` in ms, each with its name in the report. Round trips are given both
+/// whole and halved. The result is empty if no latency was recorded.
 pub(crate) fn quantiles(latencies: &Latencies, is_round_trip: bool) -> Vec<(&'static str, f64)> {
     if latencies.is_empty() {
         return Vec::new();
@@ -226,7 +236,7 @@ pub(crate) fn quantiles(latencies: &Latencies, is_round_trip: bool) -> Vec<(&'st
 pub(crate) struct Run {
     pub(crate) ops: u64,
     pub(crate) elapsed_ns: u64,
-    /// `None` if no process was measured.
+    /// The CPU time that the server used during the run. `None` if no server process was measured.
     pub(crate) server: Option<CpuTime>,
     /// Context switches of the server.
     pub(crate) switches: Option<u64>,
@@ -238,10 +248,10 @@ pub(crate) struct Run {
     pub(crate) is_round_trip: bool,
     /// The figures that are specific to the scenario.
     pub(crate) extra: Vec<(&'static str, f64)>,
-    /// Empty unless the scenario takes samples.
+    /// The run's time series, with a sample for each second. It is empty unless the scenario takes samples.
     pub(crate) series: Vec<Sample>,
-    /// The p99 that a search allows, or 0 without a search. Lateness that is small compared with this bound does not
-    /// make the run invalid.
+    /// The bound of `--until-p99` if this run is a step of a search for the highest load, and otherwise 0. The
+    /// generator may send late by an amount that is small compared with this bound without making the run invalid.
     pub(crate) bound_ms: f64,
     /// The error that ended the run early.
     pub(crate) cut_short: Option<String>,
@@ -250,7 +260,7 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// One of the figures that only this scenario has.
+    /// Returns the scenario-specific figure with this name, if the run has it.
     pub(crate) fn extra(&self, name: &str) -> Option<f64> {
         let found = self.extra.iter().find(|(extra, _)| *extra == name);
         found.map(|(_, value)| *value)
@@ -258,7 +268,8 @@ impl Run {
 
     /// Marks the run as cut short by this error, which the command then reports.
     pub(crate) fn fail(&mut self, args: &Options, error: Error) {
-        // Ctrl-C stops a spawned relay too, and its clients may notice that first.
+        // Ctrl-C stops a spawned relay too, and its clients may notice that first. After a signal, the signal is
+        // therefore reported in place of their error.
         let error = crate::interruption::check().err().unwrap_or(error);
         self.cut_short = Some(error.to_string());
         args.shared.failures().push(error);
@@ -372,7 +383,7 @@ pub(crate) fn is_baseline(name: &str) -> bool {
     name.starts_with("raw-")
 }
 
-/// All runs of one row of the table.
+/// One line of the report: all runs of one measurement with the same settings.
 #[derive(Debug)]
 pub(crate) struct Row {
     /// The row's stable name, by which targets and baselines refer to it.
@@ -382,7 +393,7 @@ pub(crate) struct Row {
     /// A description of one operation and of the settings.
     pub(crate) what: String,
     pub(crate) runs: Vec<Run>,
-    /// The search that found this load, if there was one.
+    /// The search for the highest load within `--until-p99`, if this row is the result of one.
     pub(crate) saturation: Option<Saturation>,
 }
 
@@ -435,7 +446,8 @@ pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
 
 /// Adds the runs of each measured row to the row with the same name and settings, or appends it.
 pub(crate) fn merge(rows: &mut Vec<Row>, measured: Vec<Row>) {
-    // Rows of one call stay apart even if only their descriptions differ.
+    // Each existing row is matched at most once, and rows that are appended here are not matched at all. So two rows of
+    // `measured` stay apart even if only their descriptions differ.
     let mut unmatched: Vec<usize> = (0..rows.len()).collect();
     for row in measured {
         match unmatched

@@ -13,7 +13,7 @@ use crate::scenario::emodel;
 use crate::settings::Setting;
 use std::io::Write;
 
-/// Figures that add up.
+/// Figures that are merged by adding the generators' values.
 const SUMS: [&str; 11] = [
     "expected",
     "rate_per_s",
@@ -42,9 +42,10 @@ const LARGEST: [&str; 9] = [
 ];
 /// Figures that are merged by taking the minimum, which is their worst case.
 const SMALLEST: [&str; 2] = ["sent_share", "worst_mos"];
-/// The count that a ratio or a mean refers to.
+/// Returns a row's weight in a merged ratio or mean: the count that the row's value was divided by.
 type Weight = fn(&RowDocument) -> Option<f64>;
-/// Ratios and means. Each is weighted by its own denominator, which gives the value over all frames.
+/// Figures that are merged as a weighted mean. Each generator's value is weighted by its own denominator, which gives
+/// the value over all frames.
 const MEANS: [(&str, Weight); 6] = [
     ("lost_percent", expected),
     ("too_late_percent", expected),
@@ -53,7 +54,8 @@ const MEANS: [(&str, Weight); 6] = [
     ("mouth_to_ear_ms", expected),
     ("generator_cpu_ms_per_1000", |row| row.median("ops")),
 ];
-/// Generators that ended further apart than this share of their measuring time did not load the relay together.
+/// If the generators ended further apart than this fraction of their measuring time, the report warns that they did not
+/// load the relay together.
 const APART_MAX: f64 = 0.2;
 
 /// Prints the joined report to `out`, and writes its files.
@@ -151,13 +153,14 @@ fn is_alike(row: &RowDocument, other: &RowDocument) -> bool {
     row.name == other.name && rest(row) == rest(other)
 }
 
-/// The frames that should have arrived. Earlier releases do not report that number.
+/// The number of frames that should have arrived. Reports of earlier releases lack that figure, so for them it is the
+/// frames received plus the frames lost.
 fn expected(row: &RowDocument) -> Option<f64> {
     row.median("expected")
         .or(Some(row.median("ops")? + row.median("lost").unwrap_or(0.0)))
 }
 
-/// One row with one run, from the medians and histograms of several.
+/// Joins the corresponding rows of all generators into one row with a single run, from their medians and histograms.
 fn join(rows: &[&RowDocument]) -> RowDocument {
     let mut all = latencies();
     for (latency_ns, count) in rows.iter().flat_map(|row| &row.histogram_ns) {
@@ -183,7 +186,8 @@ fn join(rows: &[&RowDocument]) -> RowDocument {
         figures.extend(sums.map(|(sum, weight)| (name.to_owned(), sum / weight.max(f64::MIN_POSITIVE))));
     }
 
-    // The E-model is not linear, so it is applied to the joined figures.
+    // The E-model, which estimates voice quality from delay and loss, is not linear. So its scores are computed anew
+    // from the joined figures instead of being averaged.
     let inputs = [
         "mouth_to_ear_ms",
         "lost_percent",

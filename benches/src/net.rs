@@ -32,11 +32,11 @@ const EVENTS_MAX: usize = 1024;
 
 /// A workload that drives the connections of a [`Net`].
 pub(crate) trait Load {
-    /// A message arrived.
+    /// Handles one WebSocket message that has arrived on the connection with this number.
     fn message(&mut self, connection: usize, message: &[u8]) -> Result<(), Error>;
 
-    /// Called after all messages of a read were delivered, and by [`Net::nudge`]. Accounts for them and appends the bytes
-    /// to send.
+    /// Lets the load account for the messages that it has just received on `connection`, and append the bytes that it
+    /// wants to send there to `out`. It is called after all messages of a read were delivered, and by [`Net::nudge`].
     fn settle(&mut self, connection: usize, now_ns: u64, out: &mut Vec<u8>) -> Result<(), Error>;
 
     /// A connection has failed. If the load returns no error, the loop ignores that connection until it is
@@ -62,11 +62,12 @@ struct Conn {
     out: Vec<u8>,
     /// Bytes of `out` that were written.
     written: usize,
-    /// The connection's current entry in [`Net::deadlines`].
+    /// The time of the connection's current entry in [`Net::deadlines`]. Its entries with other times are out of date,
+    /// and are ignored.
     deadline: Option<Instant>,
-    /// Whether messages are left unread.
+    /// Whether the connection's messages are deliberately left unread, to imitate a stalled reader. See [`Net::stall`].
     is_stalled: bool,
-    /// While the upgrade is unanswered, the messages that wait for it.
+    /// The messages to send once the relay has accepted the WebSocket upgrade. `None` if no upgrade is pending.
     after_upgrade: Option<Vec<u8>>,
     has_failed: bool,
     /// The number of WebSocket pings that have arrived.
@@ -82,7 +83,7 @@ pub(crate) struct Net {
     shared: Vec<Arc<Udp>>,
     buffer: Vec<u8>,
     epoch: Instant,
-    /// Ends a wait with microsecond precision.
+    /// A timerfd, which ends the wait of [`Net::turn_until`] with microsecond precision.
     timer: OwnedFd,
     /// QUIC timers, earliest first.
     deadlines: BinaryHeap<Reverse<(Instant, usize)>>,
@@ -93,7 +94,7 @@ pub(crate) struct Net {
 
 /// The token of [`Net::timer`].
 const TIMER: Token = Token(usize::MAX);
-/// The token of the first of [`Net::shared`]. Lower ones are the numbers of connections.
+/// The epoll token of the first socket in [`Net::shared`]. Lower tokens are the numbers of connections.
 const FIRST_SHARED: usize = usize::MAX / 2;
 
 impl Net {
@@ -150,7 +151,8 @@ impl Net {
         Ok(Some(std::mem::replace(&mut self.conns[number], conn).link))
     }
 
-    /// The place of a connection on the shared sockets, which are bound as they are needed.
+    /// Returns the shared UDP socket that the QUIC connection with this number uses. The sockets are bound as they are
+    /// needed.
     fn seat(&mut self, number: usize, relay: SocketAddr) -> Result<Seat, Error> {
         let index = number / CLIENTS_PER_SOCKET;
         while self.shared.len() <= index {
@@ -250,7 +252,8 @@ impl Net {
             let conn = &mut self.conns[number];
             if conn.deadline == Some(at) {
                 conn.deadline = None;
-                // The link may have postponed its timer since.
+                // The link may have postponed its timer since this entry was queued. It is then only flushed, which
+                // queues the new time.
                 let is_readable = conn.link.deadline().is_some_and(|at| at <= Instant::now());
                 self.ready.push(Ready { number, is_readable });
             }
@@ -274,7 +277,8 @@ impl Net {
         Ok(())
     }
 
-    /// Stops reading a group's messages, or resumes with `None`. Without group streams that stops the whole connection.
+    /// Stops reading the messages of `group` on one connection, or resumes reading with `None`. Unless the connection
+    /// has a QUIC stream for each group, this stops all reading from it.
     pub(crate) fn stall(
         &mut self,
         number: usize,
@@ -312,7 +316,8 @@ impl Net {
         Ok(())
     }
 
-    /// Sends one frame, outside of a read.
+    /// Sends one frame on this connection, without going through a [`Load`]. While the WebSocket upgrade is unanswered,
+    /// the frame is held back.
     pub(crate) fn send(&mut self, number: usize, frame: &[u8]) -> Result<(), Error> {
         let conn = &mut self.conns[number];
         wsframe::put_message(frame, conn.after_upgrade.as_mut().unwrap_or(&mut conn.out));

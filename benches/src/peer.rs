@@ -33,7 +33,8 @@ impl From<Link> for Peer {
 }
 
 impl Peer {
-    /// A stream that carries messages without an upgrade.
+    /// Wraps a TCP stream that carries WebSocket messages without an HTTP upgrade first, as one to the raw forwarder
+    /// does.
     pub(crate) fn raw(stream: TcpStream) -> Result<Self, Error> {
         stream.set_nodelay(true).doing("set TCP_NODELAY")?;
         Ok(Link::Plain(stream).into())
@@ -59,7 +60,7 @@ impl Peer {
         }
     }
 
-    /// Opens a connection of this device that names these groups, up to AUTH_ACK.
+    /// Opens a connection and logs `device` in, naming `groups` in CONNECT. Returns once AUTH_ACK has arrived.
     pub(crate) fn authenticated(
         target: &Target,
         device: &SigningKey,
@@ -99,7 +100,8 @@ impl Peer {
         self.link.flush().doing("send")
     }
 
-    /// Waits for the next frame, which has to be one that `pick` takes.
+    /// Waits for the next frame and returns what `pick` extracts from it. Fails if the frame is an ERROR, or if `pick`
+    /// returns `None`.
     pub(crate) fn answer<T>(&mut self, pick: impl Fn(Frame<'_>) -> Option<T>) -> Result<T, Error> {
         self.message(|message| {
             let frame = decode(message)?;
@@ -152,7 +154,7 @@ impl Peer {
         (self.link, self.inbound)
     }
 
-    /// See [`Link::acknowledge`].
+    /// Acknowledges the QUIC packets that have arrived. See [`Link::acknowledge`].
     pub(crate) fn acknowledge(&mut self) -> Result<(), Error> {
         self.link.acknowledge()
     }
@@ -170,8 +172,8 @@ impl Peer {
     }
 }
 
-/// Opens `count` connections, several at a time, and returns them in order. Finished ones are kept responsive, so that
-/// the relay's round-trip estimates are right when the measurement starts.
+/// Opens `count` connections, several at a time, and returns them in order. Meanwhile, those that are already open keep
+/// acknowledging QUIC packets, so that the relay's round-trip estimates are right when the measurement starts.
 pub(crate) fn open_all(
     count: usize,
     open: impl Fn(usize) -> Result<Peer, Error> + Sync,
@@ -217,7 +219,8 @@ pub(crate) fn open_all(
     })
 }
 
-/// The upgrade request. Its WebSocket key is irrelevant here.
+/// The HTTP request for the WebSocket upgrade. Its `Sec-WebSocket-Key` is a constant, since the bench does not check
+/// the relay's answer to it.
 pub(crate) fn upgrade_request(target: &Target) -> String {
     format!(
         "GET {} HTTP/1.1\r\nHost: {}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
@@ -228,7 +231,8 @@ pub(crate) fn upgrade_request(target: &Target) -> String {
     )
 }
 
-/// The end of the response to the upgrade; `None` while it is incomplete.
+/// Returns the length of the relay's response to the WebSocket upgrade at the start of `bytes`, or `None` while it is
+/// incomplete. Fails if the relay has refused the upgrade.
 pub(crate) fn upgraded(bytes: &[u8]) -> Result<Option<usize>, Error> {
     let Some(end) = bytes.windows(4).position(|window| window == b"\r\n\r\n") else {
         return Ok(None);

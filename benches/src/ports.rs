@@ -11,7 +11,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::ops::Range;
 
-/// Most services that have a customary port have a lower one.
+/// The lowest port that is chosen. The customary ports of most services lie below it.
 const FIRST_PORT: u16 = 12_000;
 /// Where Linux begins the ephemeral range, as it also does in the new namespaces of the emulated link.
 const DEFAULT_EPHEMERAL_PORT: u16 = 32_768;
@@ -46,18 +46,20 @@ fn candidates() -> Range<u16> {
     FIRST_PORT..first.unwrap_or(u16::MAX).min(DEFAULT_EPHEMERAL_PORT)
 }
 
-/// Fails if the address is in use. Otherwise it leaves a connection in TIME_WAIT there, which for a minute makes further claims
-/// fail, in other processes too. A server can still bind the address, because servers set SO_REUSEADDR.
+/// Reserves `address` for a server that will start soon, or fails if it is in use. The reservation is a connection that
+/// is left in TIME_WAIT there, which for a minute makes further claims fail, in other processes too. A server can still
+/// bind the address, because servers set SO_REUSEADDR.
 fn claim(address: SocketAddr) -> io::Result<()> {
     let listener = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     listener.bind(&address.into())?;
     drop(UdpSocket::bind(address)?);
 
-    // The server's bind needs the option on the waiting connection too, which inherits it from here.
+    // The server can bind the address only if the connection in TIME_WAIT has SO_REUSEADDR too, and that connection
+    // inherits it from this listener.
     listener.set_reuse_address(true)?;
     listener.listen(1)?;
     let _client = TcpStream::connect(address)?;
-    // The end that closes first is the one that waits.
+    // The end that closes first is the one that enters TIME_WAIT, so close the end at `address` before the client.
     drop(listener.accept()?);
     Ok(())
 }

@@ -37,7 +37,7 @@ pub(crate) struct Process {
 enum Threads {
     /// All threads of this process.
     All,
-    /// The threads of this process, and those of the processes with these directories.
+    /// The threads of this process, and those of the further processes that have these directories in /proc.
     With(Vec<PathBuf>),
     /// One thread, whose directory is [`Process::proc_dir`].
     This,
@@ -105,7 +105,7 @@ impl Process {
             .collect())
     }
 
-    /// The directories of the measured threads.
+    /// The directories in /proc of the measured threads.
     fn thread_dirs(&self) -> Result<Vec<PathBuf>, Error> {
         if matches!(self.threads, Threads::This) {
             return Ok(vec![self.proc_dir.clone()]);
@@ -120,8 +120,9 @@ impl Process {
         Ok(dirs)
     }
 
-    /// Reads every thread's CPU time. schedstat counts ns; a thread that runs while it is read is behind by up to
-    /// a scheduler tick, and one that ended in between is not counted.
+    /// Reads every thread's CPU time from its `schedstat` file, which counts in ns. The value of a thread that is
+    /// running at that moment is behind by up to a scheduler tick. A thread that ends between two readings is left out
+    /// of their difference.
     pub(crate) fn mark(&self) -> Result<CpuMark, Error> {
         let mut threads = HashMap::new();
         for dir in self.thread_dirs()? {
@@ -207,7 +208,8 @@ fn parse_schedstat(text: &str) -> Option<CpuTime> {
     })
 }
 
-/// Bytes, from the line of that name in a file of /proc that counts in kB.
+/// Finds the line that begins with `name` in the text of a /proc file such as `meminfo`, and converts its value from kB
+/// to bytes.
 pub(crate) fn parse_kib(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;

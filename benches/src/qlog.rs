@@ -9,7 +9,8 @@ use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader};
 use std::path::Path;
 
-/// Keeps a name within the 255 bytes that file systems allow.
+/// The most characters of a variant's label that go into a file name. It keeps the name within the 255 bytes that file
+/// systems allow.
 const VARIANT_CHARS_MAX: usize = 180;
 
 /// The names of the traces in a folder. They begin with the time, so the oldest is first.
@@ -19,8 +20,9 @@ pub(crate) fn list(dir: &Path) -> BTreeSet<String> {
     names.filter(|name| name.ends_with(".sqlog")).collect()
 }
 
-/// Renames the clients' traces that are not among `earlier`, and with `has_relay` those of their other ends, to
-/// `drover-TIME-VARIANT-pairN-client.sqlog` and `…-relay.sqlog`.
+/// Renames the clients' new traces, which are those not listed in `earlier`, to
+/// `drover-TIME-VARIANT-pairN-client.sqlog`. With `has_relay`, the relay's trace of the same connection gets the same
+/// name, ending in `-relay.sqlog`.
 pub(crate) fn rename(
     dir: &Path,
     earlier: &BTreeSet<String>,
@@ -65,7 +67,8 @@ pub(crate) fn rename(
     Ok(())
 }
 
-/// The id in the header of a relay's trace. Earlier releases write none.
+/// Reads the original destination connection id from the header of a relay's trace. `None` if it has none, as in the
+/// traces of earlier releases.
 fn connection_id(path: &Path) -> Option<u64> {
     let line = BufReader::new(File::open(path).ok()?).lines().next()?.ok()?;
     let header: serde_json::Value = line.trim_start_matches('\x1e').parse().ok()?;

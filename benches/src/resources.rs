@@ -10,11 +10,12 @@ use std::{fs, io};
 
 /// Open files that the bench needs beside the sockets of its clients.
 const OWN_FILES: u64 = 32;
-/// Open files that a spawned relay reserves, and does not use for TCP clients. Of a low limit it reserves half.
+/// The number of open files that a spawned relay reserves, and so does not use for TCP clients. If its limit on open
+/// files is low, it reserves half of that limit instead.
 const RELAY_RESERVED_FILES: u64 = 512;
 const GIB: f64 = (1_u64 << 30) as f64;
 
-/// What a measurement has open at once.
+/// The number of clients that a measurement has connected at once, and of the sockets that they need.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Demand {
     clients: u64,
@@ -39,7 +40,9 @@ impl Demand {
         }
     }
 
-    /// The clients that the options state, with a socket each. A scenario that has thousands by default has a rule of its own.
+    /// The demand of the clients that `--connections`, or `--calls` and `--participants`, ask for, with a socket each.
+    /// Defaults of the scenario are not counted, so a scenario that opens thousands by default computes its demand
+    /// itself.
     pub(crate) fn stated(args: &Options) -> Self {
         let calls = args.calls.iter().max().unwrap_or(&0);
         let participants = args.participants.iter().max().unwrap_or(&5);
@@ -63,7 +66,8 @@ struct Footprint {
 }
 
 impl Footprint {
-    /// The figures for QUIC are rounded up from `drover bench hosted --parts scale`. The others are estimates.
+    /// The memory that one client takes over `transport`. The values for QUIC are rounded up from measurements with
+    /// `drover bench hosted --parts scale`. Those for WebSocket are estimates.
     fn of(transport: Transport) -> Self {
         let (bench_kib, relay_kib) = match transport {
             Transport::Ws => (4, 6),
@@ -168,7 +172,7 @@ fn ports_in(range: &str) -> Option<u64> {
     (last + 1).checked_sub(first)
 }
 
-/// The lowest memory limit of this process's control group and those above it, as a container has one.
+/// The lowest memory limit among this process's control group and its ancestors. This is how a container limits memory.
 fn cgroup_memory_bytes() -> Option<u64> {
     let groups = read("/proc/self/cgroup");
     let own = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;

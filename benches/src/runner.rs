@@ -57,12 +57,14 @@ fn measure(stated: &Options, out: &mut dyn Write) -> Result<(), Error> {
     let mut args = stated.without_ignored();
     args.env.extend(stated.network.settings());
     let is_linked = sweep::prepare(&args)?;
-    // The warnings come only now, because preparing a link may start the process again.
+    // The warnings are printed only now, because preparing an emulated link may start the process again, which would
+    // print them twice.
     for warning in crate::help::warnings(stated) {
         tell!("{warning}");
     }
 
-    // The baselines run on loopback, so ratios to them would mean nothing.
+    // The baselines run on loopback, so they are left out if the relay is behind an emulated link: ratios to them would
+    // mean nothing.
     args.no_baselines |= is_linked;
     let args = &args;
 
@@ -208,7 +210,8 @@ fn rounds(
 #[derive(Clone)]
 struct Variant {
     args: Options,
-    /// The variant's value on each axis that the command line uses.
+    /// The variant's build, `--vary` combination, driver and transport, for those of them that the command line or the
+    /// scenario chooses. They are added to the settings of the variant's rows.
     settings: Settings,
 }
 
@@ -218,7 +221,8 @@ impl Variant {
         Vec::from_iter(self.settings.values().map(ToString::to_string)).join(" ")
     }
 
-    /// Adds `runs` runs to this variant's rows. In one round, the links of all variants have the same seed.
+    /// Measures `runs` runs of this variant, and adds them to `rows`. The emulated link's seed depends on `round`, so
+    /// all variants of one round get the same seed.
     fn measure(&self, measure: Measure, round: Round, runs: usize, rows: &mut Vec<Row>) -> Result<(), Error> {
         interruption::check()?;
         let args = Options {
@@ -316,7 +320,8 @@ fn variants(args: &Options, scenario: Scenario, report: &mut Report) -> Result<V
     Ok(variants)
 }
 
-/// Why the spawned relay does not run on the driver it was given: the line of its log that names the setting.
+/// If `error` says that the spawned relay did not start because of its I/O driver, returns the line of its log that
+/// names the setting `DROVER_IO`.
 fn about_driver(error: &Error) -> Option<&str> {
     let Error::Spawn(said) = error else {
         return None;

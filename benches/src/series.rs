@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use std::io::{IsTerminal as _, Write as _};
 use std::time::Duration;
 
-/// Runs up to this length, which is the default, print no lines of progress. On a terminal they update one line.
+/// Runs up to this length, which is the default of `--seconds`, do not print a line of progress for each second. On a
+/// terminal they keep overwriting a single line instead.
 const SHORT: Duration = Duration::from_secs(5);
 /// Returns to the start of a terminal's line and clears it.
 const CLEAR_LINE: &str = "\r\x1b[K";
@@ -37,7 +38,8 @@ impl Series {
         at.as_secs() > self.at.as_secs()
     }
 
-    /// Adds and shows what happened since the last sample. `ops` and `taken` are totals, at `at` in a run of `length`.
+    /// Adds a sample of what happened since the last one, and prints it as progress. `at` is the time elapsed in a run
+    /// of `length`. `ops` and the latencies `taken` are totals since the run began.
     pub(crate) fn add(
         &mut self,
         [at, length]: [Duration; 2],

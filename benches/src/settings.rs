@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The row settings in which variants differ.
+/// The names of the settings in which the variants of a scenario can differ. The report gives ratios between rows that
+/// differ in just one of them.
 pub(crate) const AXES: [&str; 5] = ["build", "setting", "driver", "transport", "workspaces"];
 
 /// Settings by name, which distinguish rows of the same name.
@@ -48,7 +49,7 @@ impl From<&str> for Setting {
     }
 }
 
-/// How the highest load was found.
+/// The record of a search for the highest number of calls whose p99 latency stays within `--until-p99`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Saturation {
     pub(crate) until_p99_ms: f64,
@@ -62,10 +63,11 @@ impl Saturation {
     /// The value of `stopped_by` after an error or a signal.
     pub(crate) const CUT_SHORT: &str = "an error or a signal";
 
-    /// The share of a core from which a thread counts as saturated.
+    /// A thread counts as saturated if it uses at least this fraction of a core.
     pub(crate) const BUSY_CORES: f64 = 0.85;
 
-    /// The last failure of the lowest load above `calls` that failed.
+    /// Returns the failed step that kept the search from going beyond `calls`: the one with the fewest calls above that
+    /// number, and the latest if that load failed several times.
     pub(crate) fn limit(&self, calls: usize) -> Option<&Step> {
         let held_later = |at: usize, calls| {
             self.steps[at..]
@@ -74,20 +76,21 @@ impl Saturation {
         };
         let failed = self.steps.iter().enumerate().rev();
         let failed = failed.filter(|(_, step)| step.calls > calls && step.failed_by.is_some());
-        // A load that failed once, and was passed afterwards, did not end the search.
+        // A failed step did not end the search if a higher load passed later, so such steps rank last.
         let ending = failed.min_by_key(|(at, step)| (held_later(*at, step.calls), step.calls));
         ending.map(|(_, step)| step)
     }
 }
 
-/// One load of a search.
+/// One step of a search for the highest load: a number of calls that was tried, and its results.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Step {
     pub(crate) calls: usize,
-    /// Frames delivered per second: the offered rate and the measured one.
+    /// The frames per second that the relay would deliver if it kept up with the load.
     pub(crate) offered_per_s: f64,
+    /// The frames per second that were delivered.
     pub(crate) rate_per_s: f64,
-    /// The p99 latency. Where round trips are measured, it is half of theirs.
+    /// The p99 latency. If round trips are measured, it is half of their p99.
     pub(crate) p99_ms: Option<f64>,
     pub(crate) lost: f64,
     #[serde(default)]

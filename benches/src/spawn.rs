@@ -29,7 +29,8 @@ pub(crate) const DRIVER: &str = "DROVER_IO";
 /// The setting that lifts the caps on calls.
 const LAB: &str = "DROVER_LAB";
 
-/// The limits that are lifted.
+/// The settings that lift a spawned relay's limits on rates, backlog, connections and calls, so that they do not
+/// restrict a measurement.
 pub(crate) const SETTINGS: [(&str, &str); 7] = [
     ("WEALD_RELAY_SEND_FRAMES_PER_MINUTE", "1000000000"),
     ("WEALD_RELAY_SEND_BYTES_PER_MINUTE", "1000000000000"),
@@ -92,7 +93,8 @@ impl Relay {
     }
 
     fn into_ready(mut self) -> Result<Self, Error> {
-        // This call waits for nothing. It only has the relay's output discarded.
+        // The condition holds at once, so this call does not wait. It is made only so that the relay's standard output
+        // is read and discarded from now on.
         let _ = self.child.await_output(|_| true, Duration::ZERO, drop);
         self.await_ready()?;
         Ok(self)
@@ -138,7 +140,8 @@ impl Relay {
             let (name, value) = pair
                 .split_once('=')
                 .ok_or_else(|| Error::Usage(format!("--env {pair}: NAME=VALUE expected")))?;
-            // Gives each relay a keyspace of its own.
+            // The placeholder `{name}` in a value becomes a random name, which gives each relay a database keyspace of
+            // its own.
             command.env(
                 name,
                 value.replace("{name}", &format!("bench_{:x}", u64::from_le_bytes(random()))),
@@ -176,7 +179,7 @@ impl Relay {
             .ok_or_else(|| Error::Spawn(String::from_utf8_lossy(&minted.stderr).into_owned()))
     }
 
-    /// As [`Self::mint`], through the operator route, which saves starting a process.
+    /// As [`Self::mint`], but by `POST /workspaces` on the relay's private listener, which saves starting a process.
     pub(crate) fn mint_by_request(&self, name: &str) -> Result<(String, String), Error> {
         let body = serde_json::json!({ "name": name }).to_string();
         let page = private_request(
@@ -223,7 +226,8 @@ impl Relay {
     /// Replaces the process, which has exited.
     fn start_again(&mut self) -> Result<(), Error> {
         children::forget(self.child.id());
-        // The kernel tears down an io_uring after its process has exited, and the listener stays open until then.
+        // The kernel tears down an io_uring only after its process has exited, and the old listener stays open until
+        // then. So wait until the address refuses connections.
         wait::until(START_TIMEOUT, 1, || TcpStream::connect(&self.address).is_err());
 
         let log = File::create(self.dir.path().join("stderr")).doing("make the relay's log")?;
@@ -249,7 +253,7 @@ impl Relay {
         self.dir.path().join("data")
     }
 
-    /// Runs a pass of the relay's collector and returns the summary.
+    /// Has the relay run one pass of its garbage collector, and returns the summary that it answers with.
     pub(crate) fn sweep(&self) -> Option<String> {
         private_request(
             "POST",
@@ -261,7 +265,8 @@ impl Relay {
         )
     }
 
-    /// The answer of an operator route; `None` unless it succeeded.
+    /// Sends a request with the operator token to the relay's private listener. Returns the body of the answer, or
+    /// `None` if the request failed.
     pub(crate) fn request(&self, method: &str, path: &str, body: &str) -> Option<String> {
         private_request(
             method,
@@ -288,7 +293,8 @@ impl Relay {
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        // A relay writes the ends of its qlog traces as it stops.
+        // A relay finishes its qlog traces only when it stops in an orderly way. So a relay that writes traces gets
+        // SIGTERM, and time to exit, before it is killed.
         let is_traced = self
             .command
             .get_envs()
@@ -320,7 +326,8 @@ fn with_arguments(serve: &Command, arguments: &[&str]) -> Command {
     command
 }
 
-/// Imports a file into the store that `serve` will open. `folder` is the relay's.
+/// Runs `drover import` on `file`, into the store that the command `serve` will open. `folder` is the relay's temporary
+/// folder, which is removed if the bench is interrupted meanwhile.
 fn import(serve: &Command, file: &Path, folder: &Path) -> Result<(), Error> {
     let mut command = with_arguments(serve, &["import"]);
     command.arg(file).stdout(Stdio::null()).stderr(Stdio::piped());
@@ -348,7 +355,8 @@ fn takes_lab(program: &std::ffi::OsStr, settings: &[String]) -> bool {
     checked.is_ok_and(|done| done.status.success() || !String::from_utf8_lossy(&done.stderr).contains(LAB))
 }
 
-/// Adds the relay's QUIC settings, and on the emulated link its congestion state, to the report of a QUIC transport.
+/// If the transport is QUIC, adds the relay's QUIC settings to the report. It also tells the emulated link, if there is
+/// one, how to fetch the congestion state of the relay's connections.
 pub(crate) fn note_quic_profiles(args: &Options, private: &str, bearer: Option<&str>) {
     if args.transport().quic().is_none() {
         return;

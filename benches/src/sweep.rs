@@ -9,10 +9,11 @@ use crate::options::network::{CONGESTION, has_link};
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
-/// More combinations than this are a mistake: they would take hours.
+/// The most combinations that `--vary` may ask for. More are refused as a mistake, since they would take hours.
 const COMBINATIONS_MAX: usize = 1000;
-/// What a run takes besides `--seconds`, roughly: starting a relay, and each window's ramp and drain.
+/// Roughly how long it takes to start a relay, for the estimate of a sweep's duration.
 const START_S: f64 = 0.5;
+/// Roughly how long the warm-up before each measured window and the draining after it take together.
 const WINDOW_S: f64 = 1.0;
 
 /// Every combination, as `NAME=VALUE` pairs in the order of the options. The last option changes fastest.
@@ -40,7 +41,8 @@ pub(crate) fn combinations(args: &Options) -> Result<Vec<Vec<String>>, Error> {
     Ok(combinations)
 }
 
-/// Applies a combination. Names in lower case are the link's, and others the relay's.
+/// Applies one combination of `--vary` to `args`. A name that begins in lower case is a parameter of the emulated link,
+/// and any other is a setting of the relay. `congestion` sets the controller of both TCP and QUIC.
 pub(crate) fn apply(combination: &[String], args: &mut Options) {
     for pair in combination {
         if let Some(name) = pair.strip_prefix("congestion=") {
@@ -54,7 +56,8 @@ pub(crate) fn apply(combination: &[String], args: &mut Options) {
     }
 }
 
-/// Checks the link and the settings of every combination, and describes the link in the report. Returns whether there is one.
+/// Checks the emulated link and the relay's settings of every combination, and describes the link in the report.
+/// Returns whether the measurement runs over an emulated link.
 ///
 /// For a link, this may start the process again: see [`namespace::gain_privileges`].
 pub(crate) fn prepare(args: &Options) -> Result<bool, Error> {
@@ -156,7 +159,7 @@ pub(crate) fn forecast(args: &Options, variants: usize, windows: usize) -> Strin
         ..7200.0 => format!("{:.0} min", seconds / 60.0),
         _ => format!("{:.1} h", seconds / 3600.0),
     };
-    // A search takes as many steps as it needs.
+    // A search for the highest load takes an unknown number of steps, so the estimate is then only a lower bound.
     let bound = if args.until_p99.is_some() {
         "at least"
     } else {

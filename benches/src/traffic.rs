@@ -6,19 +6,22 @@ use std::path::Path;
 
 /// The most ciphertext in a MEDIA frame.
 pub(crate) const FRAME_BYTES_MAX: usize = 1500;
-/// Larger payloads are split into frames of this size, which fit a QUIC datagram on any path.
+/// Payloads above [`FRAME_BYTES_MAX`] are split into frames of this size, which fit a QUIC datagram on any path.
 const PIECE_BYTES: usize = 1100;
-/// The largest picture or recorded entry.
+/// The most bytes of one video picture, or of one entry in a recorded traffic file.
 pub(crate) const BURST_BYTES_MAX: usize = 1 << 20;
-/// No real medium has more frames per second. A recording that does must have its times in another unit.
+/// The highest frame rate that is accepted. No real audio or video has more, so a recording that does must have its
+/// times in another unit than assumed.
 pub(crate) const FRAMES_PER_S_MAX: f64 = 10_000.0;
 /// The longest recording, and the longest time between two frames: a day.
 pub(crate) const SPAN_S_MAX: f64 = 86_400.0;
-/// Mean lengths of a talk spurt and of a pause, both exponentially distributed, s.
+/// The mean length of a talk spurt, in seconds. The lengths are exponentially distributed.
 const TALK_S: f64 = 1.0;
+/// The mean length of a pause between talk spurts, in seconds. The lengths are exponentially distributed.
 const PAUSE_S: f64 = 1.6;
-/// The seconds between key frames, and a key frame's size as a multiple of the mean picture.
+/// The seconds between two key frames of video.
 const KEY_INTERVAL_S: f64 = 2.0;
+/// The size of a key frame, as a multiple of the mean size of the other pictures.
 const KEY_FACTOR: usize = 10;
 
 /// The kind of traffic.
@@ -31,7 +34,7 @@ pub(crate) enum Traffic {
     Voice,
     /// Pictures of varying size, and key frames.
     Video,
-    /// A file, repeated.
+    /// The times and sizes that a file lists, replayed in a loop.
     Recorded(&'static Recording),
 }
 
@@ -43,7 +46,8 @@ impl Traffic {
             "voice" => Self::Voice,
             "video" => Self::Video,
             path => match Recording::read(Path::new(path)) {
-                // The file is read once per command, and needed until the command ends.
+                // Leaking the recording is harmless: the file is read once per command, and is needed until the command
+                // ends.
                 Ok(recording) => Self::Recorded(Box::leak(Box::new(recording))),
                 Err(error @ Error::File { .. }) => {
                     return Err(format!("steady, voice, video or a file is expected: {error}"));
@@ -73,7 +77,7 @@ impl Traffic {
 #[derive(Debug, PartialEq)]
 pub(crate) struct Recording {
     name: String,
-    /// Seconds since the first entry, and bytes.
+    /// For each line of the file, its time in seconds since the first line, and the bytes to send then.
     entries: Vec<(f64, usize)>,
     /// The time after which the recording repeats: that of the last entry, plus one mean interval.
     period_s: f64,
@@ -140,7 +144,8 @@ impl Recording {
     }
 }
 
-/// The unit that the title of the time column names, s. tshark's `frame.time_relative` and `frame.time_epoch` are seconds.
+/// Returns the length in seconds of the unit that the title of the time column names, or a millisecond if it names
+/// none. tshark's `frame.time_relative` and `frame.time_epoch` count seconds.
 fn unit_s(title: &str) -> f64 {
     let named = title
         .split(|c: char| !c.is_alphabetic())
@@ -173,13 +178,14 @@ pub(crate) struct Schedule {
     size_bytes: usize,
     /// The offset that is added to every time of the schedule.
     offset_s: f64,
-    /// Periods or entries so far.
+    /// The position of the next send: a number of frame periods, or for a recording a number of its entries.
     step: u64,
     rng: fastrand::Rng,
 }
 
 impl Schedule {
-    /// `phase`, from 0 to 1, keeps senders apart in time. The same seed gives the same schedule.
+    /// Creates a sender's schedule. `phase`, from 0 to 1, delays it by that fraction of a frame period, so that senders
+    /// do not all send at once. The same seed gives the same schedule.
     pub(crate) fn new(traffic: Traffic, frames_per_s: f64, size_bytes: usize, phase: f64, seed: u64) -> Self {
         let mut this = Self {
             traffic,
@@ -240,7 +246,8 @@ impl Schedule {
         (self.offset_s + step as f64 * self.period_s, bytes)
     }
 
-    /// The MEDIA frames of the schedule's busiest second, and the bytes of its first minute.
+    /// Plays the first minute of the schedule. Returns the number of MEDIA frames in its busiest second, and the bytes
+    /// of the whole minute.
     pub(crate) fn demand(mut self) -> (usize, usize) {
         let mut frames = [0; 60];
         let mut bytes = 0;

@@ -21,15 +21,16 @@ use std::path::Path;
 /// Devices beside the founder and its recovery key that fit one access set.
 pub(crate) const DEVICES_MAX: usize = LIST_MAX - 2;
 
-/// Devices that are admitted, and a group of their workspace.
+/// A workspace as the bench uses it: the keys of its admitted devices, and the groups that are known to belong to it.
 #[derive(Debug)]
 pub(crate) struct Workspace {
     devices: Vec<SigningKey>,
-    /// At least one group. Every connection names it, so that the relay can find the workspace.
+    /// The workspace's known groups, of which there is at least one. Every connection names the first in CONNECT, so
+    /// that the relay can find the workspace.
     groups: Vec<GroupId>,
-    /// Whether the devices may create groups by naming them.
+    /// Whether the devices may create new groups, which they do by naming them in CONNECT.
     creates_groups: bool,
-    /// Present if this process founded the workspace.
+    /// The founder's key and the current access set. `None` unless this process founded the workspace.
     authority: Option<Authority>,
 }
 
@@ -40,7 +41,7 @@ impl Workspace {
             return Self::load(path);
         }
 
-        // An invite can be redeemed only once.
+        // An invite can be redeemed only once, so later runs reuse the devices that the first one admitted.
         if let Some(Members {
             devices,
             groups,
@@ -206,7 +207,7 @@ impl Workspace {
         Peer::authenticated(target, &self.authority()?.key, &named)
     }
 
-    /// A group that every connection names.
+    /// The group that every connection names in CONNECT, so that the relay can find the workspace.
     pub(crate) fn root(&self) -> GroupId {
         self.groups[0]
     }

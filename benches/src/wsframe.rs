@@ -26,7 +26,7 @@ pub(crate) fn put_pong(payload: &[u8], out: &mut Vec<u8>) {
     put_frame(PONG, payload, out);
 }
 
-/// One masked frame of any kind: `first` is FIN and opcode.
+/// Returns one masked WebSocket frame of any kind. `first` is its first byte, which holds the FIN bit and the opcode.
 pub(crate) fn masked(first: u8, payload: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     put_frame(first, payload, &mut out);
@@ -126,7 +126,7 @@ pub(crate) fn first(bytes: &[u8]) -> Result<Option<(Inbound<'_>, usize)>, Error>
     Ok(Some((inbound, head + len)))
 }
 
-/// The frame's encoding.
+/// Encodes a frame of the Weald protocol, without any WebSocket framing.
 pub(crate) fn encoded(frame: &Frame<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     frame.encode(&mut out);
