@@ -1,5 +1,6 @@
-//! Media transfers on the directory store: 1 GiB up beside `dd`, 1 GiB down beside nginx, and SENDs during transfers.
-//! An operation is one MiB.
+//! Measures blob transfers on a relay that keeps its blobs in a local folder: an upload of 1 GiB compared with `dd`, a
+//! download of 1 GiB compared with nginx, and the latency of SENDs during transfers. An operation of a transfer is one
+//! MiB.
 
 pub(super) mod upkeep;
 
@@ -31,7 +32,8 @@ const MIB: usize = 1 << 20;
 const PART_MIB: u64 = 64;
 const OBJECT_MIB: u64 = 1024;
 const TRANSFERS: usize = 8;
-/// Time for the disk to discard the files of the previous run, which would slow the idle measurement.
+/// Time for the disk to discard the files of the previous run. That work would slow the SENDs that are measured without
+/// transfers, for comparison.
 const SETTLE: Duration = Duration::from_secs(3);
 
 /// One device's connection.
@@ -48,7 +50,8 @@ impl<'a> Device<'a> {
         Ok(Self { bench, peer })
     }
 
-    /// Sends a request, and returns the URL or the session in its answer. The answer to a completion gives no bytes.
+    /// Sends a BLOB request, and returns the URL or the id of the multipart upload that the answer contains. The answer
+    /// to `MultipartComplete` has neither, so the result is then empty.
     fn ask(&mut self, request: &Request<'_>) -> Result<Vec<u8>, Error> {
         self.peer.send(&encoded(&Frame::Blob {
             payload: &request.encode(),
@@ -206,7 +209,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     Ok(rows)
 }
 
-/// SENDs beside eight transfers that go as fast as the relay lets them.
+/// Measures the latency of SENDs during eight concurrent blob transfers, which go as fast as the relay lets them.
 pub(super) fn sends(args: &Options) -> Result<Vec<Row>, Error> {
     let bench = Bench::enter(args, steady::WRITERS)?;
     let mut device = Device::connect(&bench, 0)?;
@@ -263,8 +266,8 @@ fn nginx(file: &Path, scratch: &Path) -> Result<Option<Run>, Error> {
     run.map(Some)
 }
 
-/// Steady SENDs, first alone and then while each job repeats its transfer. A job is a URL and the MiB to upload to it,
-/// or 0 for a download.
+/// Measures SENDs at a fixed rate, first alone and then while each of the `jobs` repeats its transfer. A job is a URL
+/// and the MiB to upload to it, or 0 for a download.
 fn sends_beside(args: &Options, bench: &Bench, jobs: &[(Vec<u8>, u64)]) -> Result<Run, Error> {
     let groups = bench.workspace.groups(steady::WRITERS);
     let mut net = Net::new()?;

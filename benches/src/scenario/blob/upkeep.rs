@@ -1,4 +1,4 @@
-//! The collector on many objects, and the memory of export and import.
+//! Measures the relay's garbage collector on many blobs, and the peak memory of the `export` and `import` commands.
 
 use super::{Device, object_path, timed};
 use crate::error::{Doing, Error};
@@ -23,8 +23,11 @@ const PUTS_PER_DEVICE: usize = 50;
 const PROBE_PAUSE: Duration = Duration::from_micros(200);
 const ENVELOPE_BYTES: usize = 4096;
 
-/// Loads and collects a workspace of `--envelopes` unclaimed objects, while another one on the same shard sends a request
-/// that does not use the store.
+/// Times a pass of the garbage collector that loads a workspace after a restart and deletes its `--envelopes` blobs,
+/// which were uploaded but never claimed.
+///
+/// Meanwhile a second workspace on the same shard repeats a request that does not use the store. The run's latencies
+/// are those of that request.
 pub(in crate::scenario) fn collect(args: &Options) -> Result<Vec<Row>, Error> {
     let mut args = args.clone();
     args.env
@@ -106,7 +109,7 @@ pub(in crate::scenario) fn archive(args: &Options) -> Result<Vec<Row>, Error> {
     Ok(rows)
 }
 
-/// Runs a command as `ops` operations, and adds the peak of its resident memory.
+/// Runs and times a command, which counts as `ops` operations. Reports its peak resident memory as `memory_mib`.
 fn peak_memory(command: &mut Command, ops: u64) -> Result<Run, Error> {
     let (mut run, bytes) = timed(ops, || {
         let mut child = command.stdout(Stdio::null()).spawn().doing("start the command")?;
