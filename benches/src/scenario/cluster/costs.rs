@@ -1,5 +1,5 @@
-//! The cost of being a node, and of forwarding. The two sides of each comparison alternate, and a ratio is taken within
-//! each round.
+//! Measures what it costs a relay to be a cluster node, and to forward connections to the node that owns their
+//! workspace. The two sides of each comparison are measured in alternation, and a ratio is taken within each round.
 
 use super::nodes::{Cluster, await_settled};
 use super::tenants;
@@ -38,7 +38,8 @@ fn ingest_once(args: &Options, owner: &Relay, entry: &Relay, server: &Process) -
     ingest::run_on(&once, &bench(owner, entry, server, ingest::connections(args))?)
 }
 
-/// Durable SENDs on one node, and on the binary of `--against`, which runs without cluster settings.
+/// Measures durable SENDs on a cluster of one node, and on the binary of `--against`, which runs without cluster
+/// settings.
 pub(super) fn send(args: &Options) -> Result<Vec<Row>, Error> {
     keeping(args, |rows| add_sends(args, rows))
 }
@@ -73,7 +74,9 @@ fn add_sends(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     Ok(())
 }
 
-/// SEND and MEDIA with clients on the owner, and on a node of weight 0. Both nodes' CPU time is charged either way.
+/// Measures SEND and MEDIA twice: with the clients connected to the node that owns their workspace, and with them
+/// connected to a node of weight 0, which owns nothing and only forwards. The CPU time of both nodes counts in both
+/// cases.
 pub(super) fn forward(args: &Options) -> Result<Vec<Row>, Error> {
     keeping(args, |rows| add_forwarded(args, rows))
 }
@@ -132,7 +135,8 @@ fn add_forwarded(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Runs `measure`, and adds the share of the nodes' CPU time that their link threads took.
+/// Runs `measure`, and reports as `link_share` the fraction of the nodes' CPU time that was used by the threads that
+/// serve the links between nodes.
 fn with_link_share(nodes: &Process, measure: impl FnOnce() -> Result<Row, Error>) -> Result<Row, Error> {
     let links = nodes.threads_named("drover-link")?;
     let marks: Vec<_> = links.iter().map(Process::mark).collect::<Result<_, _>>()?;

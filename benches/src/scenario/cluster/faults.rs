@@ -1,4 +1,5 @@
-//! A node with many workspaces, idle and killed; and a rolling restart.
+//! Measures the database requests of an idle node with many workspaces, the failover after a node is killed, and a
+//! rolling restart.
 
 use super::nodes::{Cluster, SLOTS, await_settled, metrics};
 use super::{Part, tenants};
@@ -20,9 +21,10 @@ use std::time::{Duration, Instant};
 pub(super) const WORKSPACES: usize = 1000;
 /// The default number of clients during a rolling restart, each in a workspace of its own.
 const CLIENTS: usize = 30;
-/// The pause of such a client between an acknowledgement and its next SEND.
+/// How long a client of the rolling restart pauses between an acknowledgement and its next SEND.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The time within which the relay saves activity, which includes an AUTH, in a workspace's totals.
+/// The time within which the relay saves a workspace's usage totals to the database after any activity, even a login.
+/// Measurements wait this long after their setup, so that they do not count those writes.
 pub(super) const TOTALS_SAVED: Duration = Duration::from_secs(35);
 /// With fewer workspaces than this, a run is only a trial and does not wait for [`TOTALS_SAVED`].
 pub(super) const TRIAL_WORKSPACES: usize = 100;
@@ -33,7 +35,8 @@ const REQUESTS: [&str; 3] = [
     "weald_relay_scylla_conditional_seconds_count",
 ];
 
-/// The parts `idle`, `failover` and `busy`, which share their workspaces because creating those is slow.
+/// Measures those of `idle`, `failover` and `busy` that `--parts` selects. They share their workspaces, because
+/// creating workspaces is slow.
 pub(super) fn with_workspaces(args: &Options) -> Result<Vec<Row>, Error> {
     crate::scenario::keeping(args, |rows| add_with_workspaces(args, rows))
 }
@@ -99,7 +102,8 @@ fn add_with_workspaces(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error>
     Ok(())
 }
 
-/// Counts database requests for one lease, while each workspace has a silent connection that keeps it loaded.
+/// Counts the node's database requests for the length of one lease (`DROVER_NODE_LEASE`), while each workspace has a
+/// silent connection that keeps it loaded.
 fn idle(cluster: &Cluster, node: &Relay, workspaces: &[Workspace], is_trial: bool) -> Result<Run, Error> {
     let _connections = tenants::serve_all(node, workspaces)?;
     thread::sleep(if is_trial { WARM_UP } else { TOTALS_SAVED });
@@ -111,10 +115,12 @@ fn idle(cluster: &Cluster, node: &Relay, workspaces: &[Workspace], is_trial: boo
     window.close((metrics(node, &REQUESTS)? - before) as u64, latencies())
 }
 
-/// Starts a second node, kills `owner` with a SEND in flight in each workspace, and replaces it by that node.
+/// Starts a second node, kills `owner` with a SEND in flight in each workspace, and leaves the second node in `owner`.
 ///
 /// `owner` must be the only node. The workspaces stay on it when the second joins, because they have connections.
-/// Returns the load before the kill, if `measures_load`, and the recovery, which lasts until all workspaces are served.
+///
+/// Returns two runs: the SENDs before the kill, which are measured only if `measures_load`, and the recovery, which
+/// lasts until the second node has acknowledged a SEND in every workspace.
 fn kill_owner(
     args: &Options,
     cluster: &Cluster,
@@ -221,7 +227,8 @@ pub(super) fn rolling_restart(args: &Options) -> Result<Vec<Row>, Error> {
 /// What the clients of a rolling restart share.
 struct Clients {
     targets: Vec<Target>,
-    /// The node that gets no new connections, as behind a load balancer that checks readiness.
+    /// The index in `targets` of the node that is restarting, or `usize::MAX` if none is. Clients open no new
+    /// connections to that node, as if they were behind a load balancer that checks readiness.
     restarting: AtomicUsize,
     are_stopped: AtomicBool,
 }

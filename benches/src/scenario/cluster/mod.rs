@@ -1,10 +1,11 @@
-//! What a cluster costs, and how fast it recovers. Each function that the table lists has a keyspace and nodes of its own.
+//! Measures what a cluster costs, and how fast it recovers. Each measurement that [`selected`] returns has a database
+//! keyspace and nodes of its own.
 //!
 //! | Module | Purpose |
 //! | --- | --- |
 //! | [`nodes`] | starting nodes, and waiting for them |
 //! | [`tenants`] | workspaces, and clients that retry through a failover |
-//! | [`costs`] | one node beside another build; forwarded connections beside local ones |
+//! | [`costs`] | one node compared with another build; forwarded connections compared with local ones |
 //! | [`unbatched`] | many workspaces with one SEND in flight each |
 //! | [`faults`] | an idle node, kill -9 of an owner, a rolling restart |
 
@@ -18,7 +19,8 @@ use super::table::Measure;
 use crate::options::Options;
 use crate::options::part::Part;
 
-/// The selected measurements. Those that saturate the database come last, so that its compaction disturbs no other.
+/// Returns the measurements that `--parts` selects. The ones that saturate the database come last, so that the
+/// compaction that they cause there does not disturb the rest.
 pub(super) fn selected(args: &Options) -> impl Iterator<Item = Measure> {
     let all: [(&[Part], Measure); 6] = [
         (&[Part::Idle, Part::Failover, Part::Busy], faults::with_workspaces),

@@ -1,4 +1,4 @@
-//! The nodes of a cluster on loopback, with what they share.
+//! Starts the nodes of a cluster on the loopback interface, waits until they are ready, and reads their metrics.
 
 use crate::children::CleanUp;
 use crate::error::{Doing as _, Error};
@@ -11,13 +11,15 @@ use crate::spawn::{self, Relay};
 use std::time::Duration;
 use std::{env, fs};
 
-/// The timeout of every wait. It exceeds the longest lease.
+/// How long to wait for the cluster to settle or to acknowledge a SEND. It exceeds the longest lease, which a failover
+/// has to wait out.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
 /// The default of `DROVER_NODE_LEASE`.
 const LEASE_S: u64 = 8;
 pub(crate) const SLOTS: f64 = 1024.0;
 
-/// A keyspace, a blob folder and a secret. It must outlive its nodes.
+/// What the nodes of one cluster share: a database keyspace, a blob folder and the node secret. This value must outlive
+/// the nodes, because dropping it removes their data.
 pub(crate) struct Cluster {
     pub(crate) lease: Duration,
     keyspace: Keyspace,
@@ -88,7 +90,8 @@ pub(crate) fn await_settled(nodes: &[&Relay], slots_min: f64) -> Result<(), Erro
     })
 }
 
-/// Runs `work`. Also returns the busiest thread's share of the CPU time that the node's threads of this name used.
+/// Runs `work`, and returns its result with a measure of how evenly the node's threads called `name` were loaded: the
+/// fraction of their combined CPU time that the busiest of them used.
 pub(crate) fn busiest_thread<T>(
     node: &Process,
     name: &str,

@@ -1,4 +1,5 @@
-//! Workspaces, and clients that retry until a SEND is acknowledged.
+//! Creates workspaces on a running relay, and provides clients that retry through a failover until a SEND is
+//! acknowledged.
 
 use super::nodes::TIMEOUT;
 use crate::error::Error;
@@ -15,20 +16,21 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Workspaces founded concurrently. A relay queues only a few invite codes for hashing.
+/// How many workspaces are set up concurrently. Each needs its invite code hashed, and a relay queues only a few codes
+/// for hashing.
 pub(crate) const FOUNDERS: usize = 4;
 /// Clients that connect at once.
 const CLIENTS: usize = 64;
 /// The pause before a client tries again.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// Creates and founds a workspace with this many devices.
+/// Creates a workspace by an operator's request, and redeems its first invite to set it up with this many devices.
 pub(super) fn found(node: &Relay, devices: usize) -> Result<Workspace, Error> {
     let (link, code) = node.mint_by_request(&hex(&random::<8>()))?;
     Workspace::join(&Target::parse(&node.url)?, &link, &code, devices)
 }
 
-/// Founds this many workspaces of one device.
+/// Sets up `count` workspaces with one device each.
 pub(super) fn found_all(node: &Relay, count: usize) -> Result<Vec<Workspace>, Error> {
     in_parallel(count, FOUNDERS, |_| found(node, 1))
 }
@@ -42,8 +44,10 @@ pub(super) fn serve_all(node: &Relay, workspaces: &[Workspace]) -> Result<Vec<(P
     })
 }
 
-/// Sends one envelope until it is acknowledged, and returns the connection on which it was. After a temporary failure
-/// it connects to `next_node()`. A permanent refusal is an error, since no failover may cause one.
+/// Sends one envelope, retrying until it is acknowledged, and returns the connection that got the acknowledgement.
+///
+/// The first attempt uses the connection `open`, if there is one. Any other attempt connects to `next_node()`. A
+/// permanent refusal is an error, since no failover may cause one.
 pub(super) fn send<'a>(
     workspace: &Workspace,
     mut open: Option<Peer>,

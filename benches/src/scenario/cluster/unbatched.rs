@@ -1,4 +1,5 @@
-//! Many workspaces with one SEND in flight each, so that nothing is batched, beside the binary of `--against`.
+//! Measures a node with many workspaces that have one SEND in flight each, so that no SENDs can be batched. Compares it
+//! with the binary of `--against`, if one is given.
 
 use super::faults::{TOTALS_SAVED, TRIAL_WORKSPACES, WORKSPACES};
 use super::nodes::{Cluster, busiest_thread, metrics};
@@ -18,10 +19,11 @@ use std::time::{Duration, Instant};
 const WRITES: &str = "weald_relay_scylla_write_seconds_count";
 const RECORDS: &str = "weald_relay_scylla_batch_rows_sum";
 const CONDITIONAL: &str = "weald_relay_scylla_conditional_seconds_count";
-/// How often a relay saves the totals.
+/// How often a relay saves each active workspace's usage totals to the database.
 const SAVE_EVERY: Duration = Duration::from_secs(25);
 
-/// One build's node, with a connection to each of its workspaces.
+/// One side of the comparison: a node of this build or of the `--against` binary, with a connection to each of its
+/// workspaces.
 struct Side {
     build: &'static str,
     net: Net,
@@ -91,7 +93,8 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     }
     sides.push(Side::start(args, "this", count)?);
 
-    // The first save of a workspace's totals creates their record.
+    // The first save of a workspace's usage totals also creates their record. Wait until it is over, so that it is not
+    // measured.
     let is_trial = count < TRIAL_WORKSPACES;
     thread::sleep(if is_trial { Duration::ZERO } else { TOTALS_SAVED });
 
@@ -101,7 +104,7 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
             let mut run = side.send(args)?;
             let rate = run.rate();
             let cpu_ms = run.cpu_ms().unwrap_or(f64::NAN);
-            // The other build comes first, so it is the base of this one's ratios.
+            // The `--against` build is first in `sides`, so its figures are the base of the current build's ratios.
             if let Some((base_rate, base_cpu_ms)) = base.replace((rate, cpu_ms)) {
                 run.extra.extend([
                     ("rate_ratio", rate / base_rate),
@@ -113,7 +116,8 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
         }
     }
 
-    // Every workspace stays active for one period, in which each is saved once.
+    // Count the database's conditional writes during one `SAVE_EVERY` period. Every workspace is kept active, so that
+    // the usage totals of each are saved once in that time.
     let open = |side: &Side| Ok((metrics(&side.node, &[CONDITIONAL])?, Window::open(None)?));
     let began = Instant::now();
     let windows = sides.iter().map(open).collect::<Result<Vec<_>, Error>>()?;
