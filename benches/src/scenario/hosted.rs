@@ -1,8 +1,10 @@
-//! A hosted tier: many workspaces of skewed sizes, with chat, presence, calls, reconnects and catch-up at once.
+//! Measures a relay as a hosting provider would run it: many workspaces of skewed sizes, with chat, presence, calls,
+//! reconnects and catch-up at once. This load is called the mixed traffic.
 //!
 //! The total rate of each kind of traffic and the distribution of sizes do not depend on the number of workspaces, so
 //! the CPU time per operation shows what more workspaces and connections cost. An operation is one frame delivered.
-//! [`operating`] and [`scale`] have the measurements of `--parts`, and [`routed`] that on a cluster.
+//! [`operating`] and [`scale`] have the measurements that `--parts` selects, and [`routed`] runs the mixed traffic on a
+//! cluster.
 
 mod dump;
 mod operating;
@@ -35,7 +37,8 @@ use std::time::{Duration, Instant};
 const WORKSPACES: [usize; 2] = [100, 1000];
 /// SENDs per second in total, and as many LIVE frames.
 const RATE: f64 = 500.0;
-/// The first workspaces each have a call of up to five.
+/// The number of workspaces, counted from the first, that have a call. Each call has up to [`CALLERS_MAX`]
+/// participants.
 const CALLS: usize = 10;
 const CALLERS_MAX: usize = 5;
 const MEDIA_PER_S: u64 = 50;
@@ -50,9 +53,11 @@ fn size(workspace: usize) -> usize {
 
 struct Tenant {
     workspace: Workspace,
-    /// The group that holds the backlog. Chat is in the workspace's root group.
+    /// The group with the [`BACKLOG`] stored envelopes that a device fetches after it reconnects. Chat is sent to the
+    /// workspace's root group instead.
     backlog: GroupId,
-    /// The nodes that the workspace's clients take in turn. Without any, they use the bench's target.
+    /// The cluster nodes that the workspace's clients connect to, round-robin. If this is empty, they connect to
+    /// `Bench::target`.
     entries: Vec<Target>,
 }
 
@@ -77,7 +82,8 @@ struct Member<'a> {
 }
 
 impl<'a> Member<'a> {
-    /// Describes the member's login on the connection with this number. It subscribes to the chat, and joins `call`.
+    /// Describes how this device logs in on the connection with this number. It subscribes to its workspace's chat
+    /// group, and joins `call` if there is one.
     fn device(&self, bench: &'a Bench, connection: usize, call: Option<CallId>) -> Device<'a> {
         let tenant = self.tenant;
         let chat = tenant.workspace.root();
@@ -91,7 +97,8 @@ impl<'a> Member<'a> {
     }
 }
 
-/// The first `online(number)` devices of each workspace, in the order of their connections.
+/// Lists the devices to connect: the first `online(n)` devices of workspace `n`, for every workspace. A device's index
+/// in the list is the number of its connection.
 fn roster(tenants: &[Tenant], online: fn(usize) -> usize) -> Vec<Member<'_>> {
     let mut members = Vec::new();
     for (workspace, tenant) in tenants.iter().enumerate() {
@@ -104,7 +111,7 @@ fn roster(tenants: &[Tenant], online: fn(usize) -> usize) -> Vec<Member<'_>> {
     members
 }
 
-/// The answer of an operator's route.
+/// Sends an HTTP request to the spawned relay's operator API, and returns the answer.
 fn request(bench: &Bench, method: &str, path: &str, body: &str) -> Result<String, Error> {
     let answer = bench.spawned()?.request(method, path, body);
     answer.ok_or_else(|| Error::Unexpected(format!("{method} {path} failed")))
@@ -127,7 +134,7 @@ fn prepared(args: &Options) -> Result<Options, Error> {
     Ok(with_limits_lifted(args))
 }
 
-/// The numbers of workspaces that the mixed traffic alone is measured with.
+/// The numbers of workspaces to measure with when `--parts` is not given.
 fn counts(args: &Options) -> &[usize] {
     if args.workspaces.is_empty() {
         &WORKSPACES
@@ -136,7 +143,8 @@ fn counts(args: &Options) -> &[usize] {
     }
 }
 
-/// The number of workspaces of one of the `--parts`.
+/// The number of workspaces for a measurement that `--parts` selects. Fails if `--workspaces` lists more than one
+/// number.
 fn one_count(args: &Options, default: usize) -> Result<usize, Error> {
     match args.workspaces[..] {
         [] => Ok(default),
@@ -145,7 +153,8 @@ fn one_count(args: &Options, default: usize) -> Result<usize, Error> {
     }
 }
 
-/// The devices that are connected in this many workspaces. `online` must repeat every 500.
+/// Counts the connected devices of the first `workspaces` workspaces, where workspace `n` has `online(n)` of them.
+/// `online` must be periodic, repeating every 500 workspaces.
 fn devices_in(workspaces: usize, online: fn(usize) -> usize) -> usize {
     const PERIOD: usize = 500;
     let of_first = |count: usize| (0..count).map(online).sum::<usize>();
@@ -197,7 +206,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     })
 }
 
-/// A relay with this many workspaces.
+/// Starts a relay, and sets up `count` workspaces on it.
 fn tier(args: &Options, count: usize) -> Result<(Bench, Vec<Tenant>), Error> {
     tell!("founding {count} workspaces; each hashes its invite code twice");
     let bench = Bench::enter(args, 1)?;
@@ -211,7 +220,8 @@ fn name(workspace: usize) -> String {
     format!("tenant-{workspace}")
 }
 
-/// Founds a workspace with this many devices, and stores its backlog.
+/// Sets up a workspace with this many devices, and stores the [`BACKLOG`] envelopes that its devices fetch when they
+/// reconnect.
 fn found(bench: &Bench, name: &str, devices: usize) -> Result<Tenant, Error> {
     let (link, code) = bench.spawned()?.mint_by_request(name)?;
     let workspace = Workspace::join(&bench.target, &link, &code, devices)?;
@@ -249,7 +259,8 @@ fn measure(args: &Options, bench: &Bench, tenants: &[Tenant], traffic: &mut Traf
         let (stop_reconnects, reconnects_stopped) = mpsc::channel();
         let (stop_memory, memory_stopped) = mpsc::channel();
         let reconnects = scope.spawn(move || reconnect(args, bench, tenants, length, &reconnects_stopped));
-        // Reading the memory takes milliseconds, which must not count as latency.
+        // Reading the relay's memory usage takes milliseconds. It gets a thread of its own, so that this time does not
+        // count as latency.
         let memory = scope.spawn(move || sample_memory(bench, length, &memory_stopped));
 
         let outcome = traffic.run_for(length, &mut arrivals, |[chat, presence, call]| {
@@ -313,7 +324,8 @@ fn measure(args: &Options, bench: &Bench, tenants: &[Tenant], traffic: &mut Traf
     Ok(run)
 }
 
-/// The relay's memory about every five seconds: an even number of samples, each from the middle of its interval.
+/// Samples the relay's memory, in MiB, about every five seconds for `length`. Each sample is taken in the middle of its
+/// interval, and their number is even, so that the two halves of the run can be compared.
 fn sample_memory(bench: &Bench, length: Duration, stop: &Receiver<()>) -> Result<Vec<f64>, Error> {
     let began = Instant::now();
     let count = 2 * (length.as_secs() as u32 / 10).max(1);
@@ -329,12 +341,13 @@ fn sample_memory(bench: &Bench, length: Duration, stop: &Receiver<()>) -> Result
     Ok(samples)
 }
 
-/// Sleeps for `wait`, unless the sender of `stop` is dropped first. Returns whether it was.
+/// Sleeps for `wait`, or until the sender of `stop` is dropped. Returns whether the sleep ended early.
 fn is_stopped_within(stop: &Receiver<()>, wait: Duration) -> bool {
     stop.recv_timeout(wait) != Err(RecvTimeoutError::Timeout)
 }
 
-/// Connects random devices, which fetch their backlog and leave. Returns the times to AUTH_ACK and to the last PUSH.
+/// Connects random devices one after another. Each fetches its workspace's stored envelopes and disconnects. Returns
+/// the latencies from connecting to AUTH_ACK, and from there to the last PUSH.
 fn reconnect(
     args: &Options,
     bench: &Bench,
@@ -404,7 +417,7 @@ impl Pace {
 }
 
 impl Traffic {
-    /// Connects `online(number)` devices of each workspace.
+    /// Connects `online(n)` devices of workspace `n`, for every workspace.
     fn connect(
         args: &Options,
         bench: &Bench,
@@ -472,7 +485,8 @@ impl Traffic {
         Ok(())
     }
 
-    /// Sends the next message and the next frame of a call, if they are due. A message is left out unless its sender `is_online`.
+    /// Sends the next chat or presence message and the next MEDIA frame, if they are due. The message is skipped if
+    /// `is_online` returns false for the connection that was drawn to send it.
     fn send_due(
         &mut self,
         pace: &mut Pace,
@@ -523,8 +537,9 @@ impl Traffic {
         self.net.send(number, &frame)
     }
 
-    /// Waits until every SEND is acknowledged. If the relay has stalled, the slowest frames are still to come, and its
-    /// acknowledgements show that it runs again.
+    /// Waits until every SEND is acknowledged. If the relay has stalled, the frames with the highest latencies have yet
+    /// to arrive. The acknowledgements show that it is running again, so waiting for them keeps those frames in the
+    /// measurement.
     fn await_acknowledgements(&mut self, arrivals: &mut Arrivals) -> Result<(), Error> {
         super::turn_until(
             &mut self.net,
@@ -536,7 +551,7 @@ impl Traffic {
     }
 }
 
-/// The places of the kinds of traffic in [`Arrivals::latencies`].
+/// The indexes of the three kinds of traffic in [`Arrivals::latencies`].
 const CHAT: usize = 0;
 const PRESENCE: usize = 1;
 const CALL: usize = 2;
@@ -547,9 +562,11 @@ struct Arrivals {
     latencies: [Latencies; 3],
     /// How late each frame was sent.
     late: Latencies,
-    /// Kind and send time of the frames of the current read.
+    /// The frames from the current socket read, each as its index in `latencies` and its send time. `settle` records
+    /// their latencies.
     unsettled: Vec<(usize, u64)>,
-    /// Rate limit errors, which a generator provokes when it catches up after a stall.
+    /// The number of rate limit errors from the relay. The bench provokes them when it has stalled and then sends its
+    /// overdue frames in a burst.
     refused: u64,
     /// SENDs in flight.
     unacknowledged: u64,

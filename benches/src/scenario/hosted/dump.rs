@@ -1,4 +1,5 @@
-//! Makes many workspaces at once, as a dump of `wealdrelay`'s database that a relay imports before it starts.
+//! Makes many workspaces at once, by writing an SQL dump in the format of `wealdrelay`, the upstream Weald relay. The
+//! relay under test imports the dump before it starts.
 //!
 //! Founding a workspace over the protocol hashes its invite code twice, which for 10 000 takes many minutes.
 
@@ -21,7 +22,7 @@ const EMPTY_DUMP: &str = include_str!("empty.sql");
 /// The time of every row, as text and in Unix milliseconds.
 const CREATED: &str = "2024-01-01 00:00:00+00";
 const CREATED_MS: u64 = 1_704_067_200_000;
-/// The size of the ciphertext of each envelope of a backlog.
+/// The ciphertext size, in bytes, of the stored envelopes that a device fetches when it reconnects.
 const CT_BYTES: usize = 256;
 
 /// Writes `count` workspaces with this many devices each, and returns them.
@@ -59,7 +60,8 @@ fn write_tables(out: &mut impl Write, tenants: &[Tenant], devices: usize) -> io:
 /// The rows that the workspace with this number has in a table.
 fn rows(table: &str, number: usize, tenant: &Tenant, devices: usize) -> Vec<String> {
     let id = format!("ws:{}", name(number));
-    // Any random value serves as the salt, and this one is at hand for every table.
+    // Any random value serves as the workspace's salt. The id of the backlog group is used, because it is the same in
+    // the calls for all tables.
     let salt = Salt(tenant.backlog.0);
     let group_row = |group: GroupId, envelopes: usize| {
         format!("{}\t{id}\t{}\t{CREATED}\t\\N", bytea(&group.0), envelopes + 1)

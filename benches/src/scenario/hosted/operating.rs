@@ -1,5 +1,7 @@
-//! What operating a hosted tier costs its tenants: an open console, pages of workspaces and connections, a neighbour that
-//! floods, and one that is deleted. Each is measured under the mixed traffic, in alternation with its comparison.
+//! Measures what operating a relay with many workspaces costs those workspaces: an open operator's console, requests
+//! for pages of the workspace and connection lists, a workspace that floods the relay, and the deletion of a workspace.
+//! Each is measured under the mixed traffic of the parent module, in alternation with the case that it is compared
+//! with.
 
 use super::{Arrivals, Tenant, Traffic, devices_in, found, measure, name, one_count, request, size, tier};
 use crate::error::Error;
@@ -26,10 +28,11 @@ const CONSOLE: [(&str, u32); 3] = [
     ("/workspaces?limit=12", 4),
     ("/connections?sort=in&limit=10", 4),
 ];
-/// Rows of a measured page, and the pause after each.
+/// The rows in a requested page of workspaces or connections, and below, the pause after each request.
 const PAGE: usize = 50;
 const PAGE_PAUSE: Duration = Duration::from_millis(50);
-/// The flooding workspace's limit, its connections, and the SENDs that each has in flight.
+/// The request body that gives the flooding workspace a low ingress limit. Below are the number of its connections, and
+/// the SENDs that each has in flight.
 const FLOOD_LIMIT: &str = r#"{"limits":{"ingress_bytes_per_minute":100000}}"#;
 const FLOODERS: usize = 4;
 const FLOOD_WINDOW: usize = 64;
@@ -39,9 +42,11 @@ const DELETION_MIN: Duration = Duration::from_secs(1);
 /// The store has finished with a deletion once its background thread has not run for this long.
 const STORE_IDLE: Duration = Duration::from_millis(200);
 
-/// In the first 100 of every 500 workspaces all devices are connected, and in the others one device is. The
-/// generator then needs fewer than 20 000 descriptors for two relays of 5000, and 500 workspaces have a tenth
-/// of the connections.
+/// Returns how many devices of this workspace are connected: all of them in the first 100 of every 500 workspaces, and
+/// one in the others.
+///
+/// The bench then needs fewer than 20 000 file descriptors for two relays of 5000 workspaces. Since the pattern
+/// repeats, a relay of 500 workspaces has exactly a tenth of the connections of one of 5000.
 fn online(workspace: usize) -> usize {
     if workspace % 500 < 100 { size(workspace) } else { 1 }
 }
@@ -53,8 +58,9 @@ struct Tier {
     traffic: Traffic,
 }
 
-/// One relay is always connected. At the same time, the part `console` connects the other build's relay, and after
-/// that the part `pages` connects a relay with a tenth of the workspaces.
+/// Returns the most connections that are open at once. The main relay's devices stay connected throughout. In addition,
+/// `--parts console` connects the devices of the `--against` relay, and later `--parts pages` connects those of a relay
+/// with a tenth of the workspaces.
 pub(super) fn demand(args: &Options) -> Demand {
     let count = args.workspaces.first().copied().unwrap_or(WORKSPACES);
     let beside = if args.against.is_some() && Part::Console.is_selected(args) {
@@ -152,8 +158,9 @@ impl Tier {
         measure(args, &self.bench, &self.tenants, &mut self.traffic)
     }
 
-    /// Measures the mixed traffic with the console closed and then open, and first on the `older` build if there is one.
-    /// Counting usage cannot be turned off, so only an earlier build shows the cost without it.
+    /// Measures the mixed traffic with the operator's console closed and then open, and first on the `older` build if
+    /// there is one. The relay's usage accounting cannot be turned off, so only an earlier build shows the CPU time
+    /// without it.
     fn console(&mut self, args: &Options, older: Option<&mut Self>) -> Result<Run, Error> {
         let older = older.map(|older| older.mixed(args)).transpose()?;
         let closed = self.mixed(args)?;
@@ -221,7 +228,8 @@ impl Tier {
         Ok((run, result))
     }
 
-    /// The times of requests for pages. `path` is given the number of a random workspace.
+    /// Requests pages of an operator's list for `--seconds` during the traffic, and returns their latencies. `path`
+    /// builds each request's path from the number of a random workspace.
     fn pages(&mut self, args: &Options, path: fn(usize) -> String) -> Result<Latencies, Error> {
         let count = self.tenants.len();
         let (_, times) = self.during(|bench| {
@@ -307,11 +315,13 @@ impl Tier {
     fn delete(&mut self, args: &Options, name: &str, envelopes: usize) -> Result<Run, Error> {
         self.bench.workspace = found(&self.bench, name, LOADERS)?.workspace;
         self.during(|bench| Ingest::fill(bench, bench.workspace.root(), SIZE_BYTES, envelopes).map(drop))?;
-        // Background work left over from filling the workspace must not disturb the baseline.
+        // Wait for the store's background work after the filling, so that it does not disturb the quiet period that the
+        // deletion is compared with.
         self.during(await_idle_store)?;
 
         let path = format!("/workspaces/{name}");
-        // No other name sorts between this name and its prefix.
+        // Ask for the one workspace after this name without its last character. No other name sorts in between, so the
+        // page shows this workspace for as long as it exists.
         let page = format!("/workspaces?limit=1&after={}", &name[..name.len() - 1]);
 
         let (mut run, figures) = self.disturbed(args, |bench| {
@@ -355,7 +365,7 @@ fn run_only_when_idle() {
     }
 }
 
-/// The size of the embedded store's segments; 0 on a database.
+/// The total size of the embedded store's segment files, in MiB. It is 0 if the relay uses a database instead.
 fn log_mib(bench: &Bench) -> f64 {
     let segments = bench.spawned().and_then(|relay| relay.segments());
     let sizes = segments.iter().flatten().filter_map(|path| path.metadata().ok());
@@ -379,7 +389,8 @@ fn await_idle_store(bench: &Bench) -> Result<(), Error> {
     Ok(())
 }
 
-/// Sends the requests of an open console, during the window that [`measure`] opens after its warm-up.
+/// Sends the requests of an open operator's console for `length`. It first waits out the warm-up of [`measure`], so
+/// that the requests fall into the measured time.
 fn poll(bench: &Bench, length: Duration) -> Result<(), Error> {
     let first = Instant::now() + WARM_UP + Duration::from_millis(100);
     for second in 0..length.as_secs_f64().ceil() as u32 {

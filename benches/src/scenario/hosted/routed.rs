@@ -1,5 +1,6 @@
-//! The hosted mix on three nodes, over wss. Clients take the nodes in turn, or go where `/hostnames` says, as they do behind a
-//! balancer that follows it.
+//! Measures the `hosted` scenario's mixed traffic on a cluster of three nodes, over wss. Clients either connect to the
+//! nodes round-robin, or to the node that owns their workspace. They find the owner in the nodes' `/hostnames` lists,
+//! as a load balancer that follows those lists would.
 
 use super::{Bench, FOUNDERS, Tenant, Traffic, WORKSPACES, found, in_parallel, measure, name, size};
 use crate::error::{Doing as _, Error};
@@ -35,7 +36,8 @@ pub(in crate::scenario) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     keeping(&args, |rows| add(&args, rows))
 }
 
-/// Starts three nodes and founds the workspaces. Each round measures clients on any node, and then on their owner.
+/// Starts three nodes, sets up the workspaces, and appends the results to `rows`. Each round measures with the clients
+/// spread over all nodes, and then with each client on the node that owns its workspace.
 fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     let cluster = Cluster::new(args)?;
     let [first, second, third] = [

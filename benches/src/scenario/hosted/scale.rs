@@ -26,7 +26,7 @@ const IDLE_LENGTHS: f64 = 3.0;
 /// The traffic phase lasts this many times `--seconds`. By default that is 25 s, in which the relay saves each
 /// workspace's totals once.
 const TRAFFIC_LENGTHS: f64 = 5.0;
-/// The operator's requests that concern every workspace or connection.
+/// The paths of the operator's HTTP requests whose answers cover all workspaces or all connections.
 const LISTINGS: [&str; 5] = [
     "/metrics",
     "/readyz",
@@ -166,7 +166,8 @@ impl Tier {
         })
     }
 
-    /// The mixed traffic. Devices that get none of it are pinged, and each such keep-alive is deducted at its cost in `idle`.
+    /// Measures the mixed traffic. The relay sends keep-alive pings to devices that receive none of it. So that these
+    /// do not inflate the CPU time per frame, each is deducted at the cost that was measured in the `idle` run.
     fn mixed(&self, args: &Options, bench: &Bench, traffic: &mut Traffic, idle: &Run) -> Result<Run, Error> {
         let args = Options {
             seconds: TRAFFIC_LENGTHS * args.seconds,
@@ -175,7 +176,7 @@ impl Tier {
         let keep_alives = KeepAlives::from_now(traffic);
         let mut run = measure(&args, bench, &self.tenants, traffic)?;
         if run.cut_short.is_some() {
-            // The relay cannot go through the later phases. `measure` has noted why.
+            // The relay cannot go through the later phases, so fail with the error that `measure` has recorded.
             let cause = args.shared.failures().pop();
             return Err(cause.unwrap_or_else(|| Error::Unexpected("the traffic was cut short".into())));
         }
@@ -213,7 +214,8 @@ impl Tier {
     }
 }
 
-/// Runs a phase, and adds the figures of the shards' turns during it.
+/// Runs a phase, and adds to its figures the longest event loop iteration of the relay's shards, and how many
+/// iterations took over 10 ms.
 fn noting_turns(bench: &Bench, phase: impl FnOnce() -> Result<Run, Error>) -> Result<Run, Error> {
     let earlier = Turns::read(bench);
     let mut run = phase()?;
@@ -255,12 +257,14 @@ fn rest_until(traffic: &mut Traffic, is_over: impl Fn() -> bool) -> Result<(), E
     Ok(())
 }
 
-/// Lets the relay finish what the logins have left it to do: saving their usage, probing paths and returning memory.
+/// Lets the relay finish the work that follows the logins: saving the workspaces' usage totals, QUIC's path probing,
+/// and returning freed memory to the system.
 fn settle(bench: &Bench, traffic: &mut Traffic) -> Result<(), Error> {
     let relay = bench.spawned()?;
     thread::scope(|scope| {
         let saving = scope.spawn(|| {
-            // A build that lacks this request is measured all the same.
+            // Ask the relay to save its usage totals now. A failure is ignored, so that a build without this request
+            // can still be measured.
             let _ = relay.request("POST", "/export", r#"{"save_totals":true}"#);
             thread::sleep(WARM_UP);
         });

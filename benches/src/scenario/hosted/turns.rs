@@ -1,14 +1,16 @@
-//! How long the turns of a relay's shards were, in CPU time, from the histogram on its `/metrics`.
+//! Reads from a histogram on the relay's `/metrics` how much CPU time its shards' turns took. A turn is one iteration
+//! of a shard's event loop.
 
 use crate::scenario::Bench;
 
 const HISTOGRAM: &str = "drover_shard_long_turn_cpu_seconds";
-/// The relay does not record shorter turns.
+/// The relay's histogram leaves out turns that take less CPU time than this.
 const RECORDED_FROM_MS: f64 = 1.0;
 /// Turns longer than this are counted in `turns_above_10_ms`.
 const TOO_LONG_MS: f64 = 10.0;
 
-/// The histogram at one moment. It is empty for a relay that has none.
+/// A snapshot of the relay's histogram of CPU time per event loop iteration. It is empty if the relay does not report
+/// that histogram.
 pub(super) struct Turns {
     /// The upper bound of each bucket in ms, and the number of turns up to it.
     buckets: Vec<(f64, u64)>,
@@ -45,7 +47,8 @@ impl Turns {
 
         let holding_all = added.iter().find(|(_, count)| *count == all);
         let bound_ms = holding_all.map_or(f64::INFINITY, |(bound_ms, _)| *bound_ms);
-        // The last bucket has no bound, but no turn is longer than all of them together.
+        // The last bucket's bound is infinite, so cap the estimate at the summed time of all the new turns, which no
+        // single turn can exceed.
         let longest_ms = bound_ms.min(self.sum_ms - earlier.sum_ms).max(RECORDED_FROM_MS);
 
         let short_enough = added.iter().rfind(|(bound_ms, _)| *bound_ms <= TOO_LONG_MS);
