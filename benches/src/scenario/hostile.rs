@@ -1,18 +1,20 @@
 //! A well-behaved client beside hostile ones. Measures the p99 of its SENDs, divided by the p99 without the
 //! attack, and the CPU time that the attack costs the relay.
 //!
-//! The client sends [`RATE`] envelopes a second on one connection, and a latency counts from the moment its SEND was due.
-//! Attackers run on a thread of the lowest priority: on a real network they bring their own cores, and here they must not
-//! take the relay's. The relay has its default limits, except for the client's own budgets.
+//! The client sends [`RATE`] envelopes a second on one connection, and a latency counts from the moment its SEND was
+//! due. Attackers run on a thread of the lowest priority: on a real network they bring their own cores, and here they
+//! must not take the relay's. The relay has its default limits, except for the rate limits that would hold back the
+//! well-behaved client.
 //!
 //! | Module | Purpose |
 //! | --- | --- |
 //! | [`attack`] | what each attack does |
-//! | [`crowd`] | its sockets |
+//! | [`crowd`] | the attackers' sockets |
 //! | [`sink`] | a bare server that is attacked instead of the relay, for comparison |
 //!
-//! Attacks before the upgrade mostly cost the kernel and the attackers, who share the machine. So they are repeated
-//! against a raw sink: `sink_times_idle` is the machine's share of the slowdown, and `times_sink` the relay's.
+//! Attacks that stop short of the WebSocket upgrade mostly load the kernel and the attackers themselves, who share the
+//! machine with the relay. So they are repeated against the [`sink`]. The figure `sink_times_idle` is the part of the
+//! slowdown that the shared machine causes, and `times_sink` is the part that the relay adds.
 
 mod attack;
 mod crowd;
@@ -52,7 +54,7 @@ const CALM: Duration = Duration::from_millis(500);
 /// Envelopes in the log that the attackers subscribe to or reconcile.
 const LOG: usize = 20_000;
 
-/// Measures the attacks named, or all.
+/// Measures the attacks that the options select, or all of them if none is selected.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     if !args.is_spawned() {
         return Err(Error::Usage(
@@ -70,8 +72,9 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     all.into_iter().map(|attack| measure(&args, attack)).collect()
 }
 
-/// Measures one attack on a relay of its own. Each run has a window without the attack and one with it, and for an
-/// attack before the upgrade a third one, in which the sink is attacked.
+/// Measures one attack on a relay of its own. Each run measures the well-behaved client without the attack and then
+/// with it. If the attack stops short of the WebSocket upgrade, the client is measured a third time, while a bare
+/// server (`Sink`) is attacked instead of the relay.
 fn measure(args: &Options, attack: Attack) -> Result<Row, Error> {
     let bench = Bench::enter(args, 2)?;
     let group = bench.workspace.groups(1)[0];
@@ -153,7 +156,7 @@ fn wait_for_ports(client: &mut Client) -> Result<(), Error> {
     Ok(())
 }
 
-/// The results of a window under attack.
+/// The well-behaved client's results during an attack, and the intensity of that attack.
 struct Beside {
     run: Run,
     /// The attackers' write throughput and connection rate.
@@ -161,7 +164,7 @@ struct Beside {
     opens_per_s: f64,
 }
 
-/// The client's window while `target` is attacked.
+/// Measures the well-behaved client for `length`, while the attack `scene` runs against `target`.
 fn beside(
     bench: &Bench,
     client: &mut Client,

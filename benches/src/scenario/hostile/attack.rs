@@ -42,7 +42,7 @@ pub(super) struct Scene {
     pub(super) pace: usize,
     /// Whether answers are read.
     pub(super) reads: bool,
-    /// The bytes after which a socket is closed and another one opened.
+    /// How many bytes a socket writes before it is closed and replaced by a new one.
     pub(super) life: usize,
     /// The key and the groups with which a socket authenticates for [`Opening::Member`].
     pub(super) member: Arc<(SigningKey, [GroupId; 2])>,
@@ -80,7 +80,8 @@ impl Scene {
                     | Attack::JoinGuesses
             ),
             life: match attack {
-                // The relay allows a connection 20 JOINs per minute.
+                // These attacks reconnect after writing their bytes once. For `JoinGuesses` those are 20 JOINs, all
+                // that the relay allows a connection per minute.
                 Attack::JoinGuesses | Attack::DeclaredLengths => first.len() + then.len(),
                 _ => usize::MAX,
             },

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 /// Bytes that one socket writes before the next one's turn.
 const TURN_BYTES: usize = 64 << 10;
-/// Pause after a pass in which no socket made progress.
+/// The pause after a pass over all sockets in which none made progress.
 const REST: Duration = Duration::from_millis(1);
-/// The most sockets opened in one pass.
+/// The most sockets that are opened in one pass over all sockets.
 const OPENED_MAX: usize = 64;
 /// Pause in opening sockets after a failure, which means that the relay is full. Without it, the attack would measure
 /// only the kernel's cost of connecting and closing.
@@ -47,7 +47,8 @@ impl Crowd {
         }
     }
 
-    /// Gives each socket one turn, reopening closed ones.
+    /// Makes one pass over all sockets: reopens closed ones, and lets each write up to [`TURN_BYTES`]. Returns early
+    /// once `over` is set.
     pub(super) fn pass(&mut self, over: &AtomicBool) {
         let mut progress = false;
         let mut opened = 0;

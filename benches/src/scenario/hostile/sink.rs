@@ -118,7 +118,7 @@ impl Drain {
                 Err(error) => return Err(error).doing("accept"),
             };
 
-            // With no free place, the socket is dropped and so closed.
+            // If `HELD_MAX` sockets are open already, the new one is dropped, which closes it.
             if let Some(at) = self.free.pop() {
                 self.poll
                     .registry()
@@ -147,7 +147,7 @@ impl Drain {
                         held.tail[3] = byte;
                     }
                     if held.read >= HEAD_BYTES_MAX || held.tail == *b"\r\n\r\n" {
-                        // Best effort: it does not matter whether the attacker receives it.
+                        // Best effort: it does not matter whether the attacker receives the refusal.
                         let _ = held.stream.write(REFUSAL);
                         break true;
                     }
