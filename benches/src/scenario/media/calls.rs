@@ -15,10 +15,11 @@ use drover_wire::weald::error::Code;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// Frames are due on multiples of this interval, because waking for each one costs more than sending it. It is half of
-/// the time for which a busy relay batches anyway.
+/// The due times of frames are rounded up to multiples of this interval, because waking the thread for each frame costs
+/// more than sending it. The interval is half of the time for which a busy relay batches frames anyway.
 const TICK_NS: u64 = 250_000;
-/// A sender whose connection is this far behind drops its frames, which then count as lost.
+/// A sender drops its frames while this many bytes are waiting to be written to its connection. The dropped frames
+/// count as lost.
 const BACKLOG_BYTES_MAX: usize = 4 << 20;
 
 /// One participant.
@@ -26,7 +27,8 @@ struct Seat {
     call: usize,
     call_id: CallId,
     place: usize,
-    /// The schedule of a participant who sends in this run, and the bytes that are due next.
+    /// The participant's sending schedule, and the size in bytes of the entry that is due next. It is `None` if the
+    /// participant does not send by a schedule in this run.
     schedule: Option<(Schedule, usize)>,
     /// Frames sent over all runs. It selects the stream of the next frame.
     sent: u64,
@@ -47,14 +49,15 @@ pub(super) struct Counts {
     pub(super) expected: u64,
     /// Expected frames that have not arrived.
     pub(super) missing: u64,
-    /// Probes without an answer.
+    /// In round-trip mode, the frames of a call's first participant ([`Kind::Probe`]) whose echo has not come back.
     pub(super) unanswered: u64,
     /// Rate limit errors from the relay, which sends at most one per second and connection. Each refused
     /// frame also counts as missing.
     pub(super) refused: u64,
 }
 
-/// The participants of whole calls.
+/// The participants of the calls that one thread runs, with their schedules and measurements. A call is never split
+/// between threads.
 pub(super) struct Calls {
     pub(super) plan: Plan,
     masking: Masking,
@@ -68,20 +71,23 @@ pub(super) struct Calls {
     opens_ns: u64,
     /// The end of the measured window. Frames that are due then or later are not sent.
     pub(super) ends_ns: u64,
-    /// When the loop's timer fires.
+    /// The time for which the event loop's timer was last set.
     timer_ns: u64,
-    /// The connection that is to send at the next [`Load::settle`], and when that was due.
+    /// The sender that the next [`Load::settle`] writes frames for: the time at which they were due, and its
+    /// connection.
     due: Option<(u64, usize)>,
-    /// The frames of the current read.
+    /// The labels of the MEDIA frames from the current socket read, which [`Load::settle`] has yet to count.
     arrived: Vec<Label>,
-    /// For each connection, one stream per sender of its call. Empty unless latencies are one-way.
+    /// What each listener has received from each sender of its call, at the index `connection * plan.senders + sender`.
+    /// It is empty unless latencies are one-way.
     streams: Vec<Stream>,
-    /// The shortest latency of the run, from which the playout buffer counts.
+    /// The shortest latency of the run so far. A frame is too late to play if its latency exceeds this by more than
+    /// `plan.playout_ms`.
     pub(super) fastest_ns: u64,
     pub(super) counts: Counts,
     /// The one-way or round-trip latencies, as the plan says.
     pub(super) latencies: Latencies,
-    /// The latencies at the participant that replays.
+    /// The latencies at the participant that also reads a stored log during its call, if `replay` is set.
     pub(super) replayer: Latencies,
     /// How late each frame was sent.
     pub(super) late: Latencies,
@@ -113,7 +119,8 @@ impl Calls {
         }
     }
 
-    /// Adds the next connection. The participants of a call are consecutive.
+    /// Adds the participant on the next connection. `place` is its index within its call. The participants of a call
+    /// must be added consecutively.
     pub(super) fn add(&mut self, call: usize, call_id: CallId, place: usize) {
         self.seats.push(Seat {
             call,
@@ -171,7 +178,7 @@ impl Calls {
         self.next_due().is_none()
     }
 
-    /// The frames and echoes of the window that have not arrived.
+    /// Counts the measured frames and echoes that have not arrived yet.
     pub(super) fn outstanding(&self) -> u64 {
         self.counts.missing + self.counts.unanswered
     }
@@ -237,7 +244,8 @@ impl Calls {
         let wake_ns = self
             .next_due()
             .map_or(until_ns, |(due_ns, _)| due_ns.min(until_ns));
-        // Setting the timer costs as much as receiving a frame, so one that is still running is left alone.
+        // Setting the timer costs as much as receiving a frame, so it is not set again if it is already running for the
+        // right time.
         let previous_wake_ns = std::mem::replace(&mut self.timer_ns, wake_ns);
         if previous_wake_ns == wake_ns && wake_ns > net.now_ns() {
             return net.turn(None, self);
@@ -288,7 +296,8 @@ impl Calls {
 
     /// Counts a frame that has arrived on `connection`, and records its latency.
     fn arrive(&mut self, connection: usize, label: Label, now_ns: u64) {
-        // The far side cannot tell runs apart, because the times come from another clock.
+        // The echoing process (`--side far`) only counts frames. Their times come from the other process's clock, so it
+        // cannot tell which run they belong to.
         if self.plan.side == Side::Far {
             self.counts.delivered += 1;
             return;
@@ -304,7 +313,7 @@ impl Calls {
         let counts = &mut self.counts;
         let is_answer = label.kind == Kind::Answer;
         counts.delivered += 1;
-        // Answers were expected only if this process sent them.
+        // An echo was counted in `missing` only if this process sent it, so only then is it subtracted.
         if !is_answer || self.plan.side == Side::Both {
             counts.missing = counts.missing.saturating_sub(1);
         }
@@ -356,7 +365,8 @@ impl Load for Calls {
                               need a relay with DROVER_LAB=on";
                     return Err(Error::Usage(advice.into()));
                 }
-                // A generator that catches up after a stall can hit the cap too, so the run goes on.
+                // The planned load is within the relay's limits, but the bench can exceed them when it catches up after
+                // a stall. So the run goes on.
                 Ok(())
             }
             other => Err(peer::unexpected(&other?)),
@@ -379,7 +389,8 @@ impl Load for Calls {
             self.send(connection, due_ns, now_ns, out);
         }
 
-        // A replay that began during the ramp could be over before anything is measured.
+        // Start reading the log only once the measurement has begun. A replay that began during the ramp-up could be
+        // over before anything is measured.
         let is_measuring = (self.opens_ns..self.ends_ns).contains(&now_ns);
         if connection == 0
             && is_measuring

@@ -1,7 +1,8 @@
-//! The threads of the generator, and one measured run over all of them.
+//! The threads that generate the calls' load, and one measured run over all of them.
 //!
-//! A call belongs to one thread, so threads share nothing while they work. The calling thread opens the window, reads the
-//! server's CPU time and shows the progress, none of which may delay a frame.
+//! A call belongs to one worker thread, so the workers share nothing while they run. The thread that calls
+//! `Crew::measure` starts the measurement, reads the server's CPU time and shows the progress, so that none of this
+//! delays a frame.
 
 use super::calls::{Calls, Counts};
 use super::frames::Masking;
@@ -23,7 +24,7 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::Duration;
 
-/// How long a generator that is behind its schedule may go on sending after the window ends.
+/// How long a worker that is behind its schedule may go on sending after the measured time has ended.
 const CATCH_UP_NS: u64 = 500_000_000;
 const TICK_NS: u64 = TICK.as_nanos() as u64;
 const SECOND_NS: u64 = 1_000_000_000;
@@ -41,7 +42,7 @@ struct Signals {
     is_abandoned: AtomicBool,
 }
 
-/// A worker's report of one second. The last one includes the frames that arrived after the window.
+/// A worker's report of one second of a run. The last report includes the frames that arrived after the measured time.
 struct Second {
     at_ns: u64,
     /// The frames delivered since the window opened.
@@ -59,7 +60,7 @@ struct Outcome {
     error: Option<Error>,
 }
 
-/// All workers.
+/// All the worker threads that run the calls of one [`Plan`].
 pub(super) struct Crew {
     pub(super) plan: Plan,
     pub(super) workers: Vec<Worker>,
@@ -77,7 +78,8 @@ impl Crew {
             .threads
             .unwrap_or(if args.is_spawned() { cores / 2 } else { cores });
         let most = match args.until_p99 {
-            // These runs end on the signal of a single worker.
+            // Use one worker, because these runs end when a single worker says so: when its replay is over, or when the
+            // other process has stopped sending.
             _ if plan.side == Side::Far || args.replay_mb.is_some() => 1,
             Some(_) => usize::MAX,
             None => plan.calls,
@@ -96,7 +98,8 @@ impl Crew {
         })
     }
 
-    /// Adds the plan's next connections. `id_of` gives the id of the call with a number.
+    /// Adds the plan's next connections, assigning whole calls to the workers round-robin. `id_of` maps a call's number
+    /// to its id.
     pub(super) fn add(&mut self, peers: Vec<Peer>, id_of: impl Fn(usize) -> CallId) -> Result<(), Error> {
         for peer in peers {
             let (call, place) = self.plan.seat(self.connections);
@@ -206,7 +209,8 @@ impl Crew {
         }
 
         if run.cut_short.is_some() {
-            // Frames that were still on their way cannot be told from lost ones.
+            // The run ended early, so frames that were still on their way cannot be told from lost ones. Report no
+            // figures for loss or call quality.
             run.extra
                 .retain(|(name, _)| !["lost", "lost_percent"].contains(name));
             return run;
@@ -221,7 +225,8 @@ impl Crew {
             .map(|load| load.fastest_ns)
             .min()
             .filter(|ns| *ns < u64::MAX);
-        // A frame is recorded, travels, and waits in the buffer.
+        // The delay from mouth to ear: the time to record one frame, the shortest latency, and the wait in the playout
+        // buffer.
         let delay_ms =
             1e3 / plan.frames_per_s + fastest_ns.unwrap_or(0) as f64 / 1e6 + plan.playout_ms as f64;
         run.extra.extend(listener::figures(
@@ -240,7 +245,8 @@ struct Watched<'a> {
     at_ns: u64,
 }
 
-/// Opens the window after the ramp, and joins the workers' reports until all have ended.
+/// Starts the measurement once the load has run for [`RAMP`], and sums the workers' reports of each second until all
+/// workers have ended.
 fn watch<'a>(
     server: Option<&'a Process>,
     length: Duration,
@@ -280,8 +286,8 @@ fn watch<'a>(
 }
 
 impl Worker {
-    /// Sends through the ramp and the window, with a report each second, and then waits for the frames in transit.
-    /// An error in one worker makes all of them stop.
+    /// Sends frames during the ramp-up and the measured time, with a report each second, and then waits for the frames
+    /// in transit. An error in one worker makes all of them stop.
     fn run(
         &mut self,
         calls: usize,
@@ -294,7 +300,7 @@ impl Worker {
         let goes_on = || !signals.is_abandoned.load(Ordering::Relaxed);
         let abandon = || signals.is_abandoned.store(true, Ordering::Relaxed);
         let report = |load: &mut Calls, at_ns| {
-            // The receiver is gone if the window could not be opened.
+            // Ignore a failure to send: the receiver no longer listens if `watch` could not start the measurement.
             let _ = reports.send(Second {
                 at_ns,
                 delivered: load.counts.delivered,

@@ -15,9 +15,11 @@ const ROBUSTNESS: f64 = 25.1;
 /// The highest burst ratio that is used. Beyond it, the formula gives impairments far above those of losing everything.
 const BURST_RATIO_MAX: f64 = 8.0;
 
-/// The rating R, at most 93.2, for a delay from mouth to ear and losses with this mean number of frames in a row.
+/// Returns the E-model's rating R, which is at most 93.2. `delay_ms` is the delay from mouth to ear, and `burst_mean`
+/// the mean number of consecutive frames that are lost together.
 pub(crate) fn rating(delay_ms: f64, loss_percent: f64, burst_mean: f64) -> f64 {
-    // Random losses have bursts of 1 / (1 - p).
+    // The burst ratio compares the mean length of a burst with that of random losses, which is 1 / (1 - p) for a loss
+    // probability p.
     let burst_ratio = (burst_mean * (1.0 - loss_percent / 100.0)).clamp(1.0, BURST_RATIO_MAX);
     let loss = 95.0 * loss_percent / (loss_percent / burst_ratio + ROBUSTNESS);
     SIGNAL_TO_NOISE - SIMULTANEOUS - delay_impairment(delay_ms) - loss

@@ -10,13 +10,14 @@ use crate::measure::{Run, Window};
 use crate::scenario::TICK;
 use std::time::{Duration, Instant};
 
-/// After this long without frames, the near side has ended. The time exceeds the pause between two of its runs.
+/// After this long without frames, the sending process (`--side near`) is taken to have ended. The time exceeds the
+/// pause between two of its runs.
 const QUIET: Duration = Duration::from_secs(5);
-/// The relay forgets a call after 120 s without frames, so this side rejoins at this interval until the near
-/// side arrives.
+/// The relay forgets a call after 120 s without frames, so the echoing process joins its calls again at this interval
+/// until the first frame arrives.
 const REJOIN: Duration = Duration::from_secs(60);
 
-/// Echoes frames until the near side has ended.
+/// Echoes frames until the sending process (`--side near`) has ended.
 pub(super) fn answer(room: &mut Room<'_>) -> Result<Run, Error> {
     let calls = room.crew.plan.calls;
     let group = room.bench.workspace.root();

@@ -1,11 +1,13 @@
-//! The MEDIA frames of the bench, written from masked templates and read without decoding.
+//! The MEDIA frames of the bench. They are written from templates that already have their WebSocket mask applied, and
+//! are read at fixed offsets without decoding.
 
 use crate::wsframe;
 use crate::wsframe::encoded;
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::frame::Frame;
 
-/// The start of every MEDIA frame sent here. The call id, `44`, the stream id, `1b` and the sequence number follow.
+/// The first bytes of the CBOR encoding of every MEDIA frame sent here. They are followed by the call id, the byte
+/// `0x44`, the stream id, the byte `0x1b` and the sequence number.
 const MEDIA_HEAD: [u8; 5] = [0x82, 0x18, 0x18, 0x84, 0x50];
 const CALL_AT: usize = 5;
 const STREAM_AT: usize = 22;
@@ -13,7 +15,8 @@ const SEQ_AT: usize = 27;
 const SEQ_END: usize = 35;
 /// A bit that is set in every sequence number, so that it encodes as eight bytes.
 const SEQ_BASE: u64 = 1 << 62;
-/// The low bits of a sequence number are the due time in µs, enough for 50 days. The frame's number is above them.
+/// How many low bits of a sequence number hold the frame's due time in µs, which is enough for 50 days. The bits above
+/// them hold [`Label::number`].
 const DUE_BITS: u32 = 42;
 const NUMBER_MASK: u64 = (1 << 20) - 1;
 
@@ -33,7 +36,8 @@ pub(super) enum Kind {
     Plain,
     /// Audio or video that the last participant echoes.
     Probe,
-    /// The echo of a probe, with the probe's time and number.
+    /// The last participant's echo of a [`Kind::Probe`] frame. It carries that frame's due time and number, so that the
+    /// first participant can time the round trip.
     Answer,
 }
 
@@ -41,7 +45,7 @@ pub(super) enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Label {
     pub(super) kind: Kind,
-    /// The sender's place in the call.
+    /// The sender's index among the participants of its call.
     pub(super) place: u16,
     /// The time at which the frame was due, by the sender's clock, rounded down to whole microseconds.
     pub(super) due_ns: u64,
@@ -67,13 +71,15 @@ impl Label {
         })
     }
 
-    /// The number of a frame that was read, given how many its sender has sent by now.
+    /// Restores the full frame number, of which only the low 20 bits are transmitted. `sent` is how many frames the
+    /// sender has sent by now.
     pub(super) fn whole_number(&self, sent: u64) -> u64 {
         sent.saturating_sub(sent.wrapping_sub(self.number) & NUMBER_MASK)
     }
 }
 
-/// The id of a call. `session` keeps the calls of different generators and measurements apart.
+/// Derives the id of the call with this number. `session` is an arbitrary value that keeps the calls of different bench
+/// processes and measurements apart.
 pub(super) fn call_id(group: GroupId, session: u64, number: usize) -> CallId {
     let mut id = [0; 16];
     id[..4].copy_from_slice(&group.0[..4]);
@@ -82,7 +88,7 @@ pub(super) fn call_id(group: GroupId, session: u64, number: usize) -> CallId {
     CallId(id)
 }
 
-/// A masked frame of one size.
+/// A ready-made MEDIA frame of one size, as a masked WebSocket message. Sending it only takes a copy and new ids.
 pub(super) struct Template {
     pub(super) message: Vec<u8>,
     pub(super) payload_at: usize,

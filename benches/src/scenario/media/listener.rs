@@ -7,9 +7,9 @@ use std::ops::Range;
 /// One sender's frames at one listener.
 #[derive(Clone, Default)]
 pub(super) struct Stream {
-    /// One more than the highest number that was played.
+    /// One more than the highest frame number that arrived in time to be played.
     next: u64,
-    /// The numbers below `next` that were not played, in order.
+    /// The ranges of frame numbers below `next` that are missing or came too late to be played, in ascending order.
     gaps: Vec<Range<u64>>,
     last_transit_ns: Option<u64>,
     /// The interarrival jitter of RFC 3550, section 6.4.1.
@@ -21,7 +21,8 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    /// Takes a frame, in the order of arrival. Frames are numbered from 0.
+    /// Records a received frame, and must be called in the order of arrival. Frames are numbered from 0. `is_in_time`
+    /// says whether the frame came early enough to be played.
     pub(super) fn arrive(&mut self, number: u64, transit_ns: u64, is_in_time: bool) {
         if let Some(last_ns) = self.last_transit_ns.replace(transit_ns) {
             self.jitter_ns += (transit_ns.abs_diff(last_ns) as f64 - self.jitter_ns) / 16.0;
@@ -45,7 +46,7 @@ impl Stream {
         }
     }
 
-    /// The result, once `sent` frames were sent and no more can arrive.
+    /// Returns this stream's totals, given that `sent` frames were sent and no more can arrive.
     pub(super) fn close(&self, sent: u64) -> Heard {
         let tail = (sent > self.next).then_some(self.next..sent);
         let bursts = self.gaps.iter().chain(&tail).map(|gap| gap.end - gap.start);
@@ -107,8 +108,8 @@ impl Heard {
     }
 }
 
-/// The figures of all listeners together, and the worst that one of them had. `delay_ms`, from mouth to ear, is given
-/// for audio.
+/// Returns the call quality figures of all listeners together, and the worst values that any one listener had.
+/// `delay_ms` is the delay from mouth to ear. It is given only for audio, and adds the E-model's scores.
 pub(super) fn figures(listeners: &[Heard], delay_ms: Option<f64>) -> Vec<(&'static str, f64)> {
     let all: Heard = listeners.iter().copied().sum();
     if all.sent == 0 {

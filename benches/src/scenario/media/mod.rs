@@ -13,7 +13,7 @@
 //! | [`calls`] | the participants of one thread |
 //! | [`listener`] | the call quality at each listener, with [`emodel`] |
 //! | [`crew`] | the threads, and one measured run |
-//! | [`room`] | their connections |
+//! | [`room`] | the participants' connections to a relay or a forwarder |
 //! | [`spread`] | the workspaces that share the calls |
 //! | [`saturate`] | the search for the most calls within a bound |
 //! | [`others`] | the same calls through forwarders and coturn |
@@ -51,13 +51,14 @@ use spread::Spread;
 /// The p99 that `capacity` allows: the length of one frame of voice.
 const CAPACITY_P99_MS: f64 = 20.0;
 
-/// The options with the defaults of `capacity`, if that is the scenario.
+/// Returns a copy of the options. If the scenario is `capacity`, its defaults are filled in.
 pub(crate) fn with_presets(args: &Options) -> Options {
     let mut args = args.clone();
     if args.scenario.name == "capacity" {
         args.call.traffic.get_or_insert(Traffic::Voice);
         args.until_p99.get_or_insert(CAPACITY_P99_MS);
-        // Further shards would only pass connections on to the workspace's.
+        // A workspace lives on one shard. With a single workspace, further shards would only pass their connections on
+        // to that one, so start no others.
         if args.workspaces == [1] {
             args.env.insert(0, "DROVER_SHARDS=1".into());
         }
@@ -65,7 +66,7 @@ pub(crate) fn with_presets(args: &Options) -> Options {
     args
 }
 
-/// Devices that the largest of the plans needs.
+/// Returns how many devices a workspace needs for the largest of the plans.
 pub(super) fn devices(plans: &[Plan]) -> usize {
     plans
         .iter()
@@ -74,7 +75,7 @@ pub(super) fn devices(plans: &[Plan]) -> usize {
         .unwrap_or(1)
 }
 
-/// One run of a plan on new connections.
+/// Measures one run of a plan, on new connections.
 pub(super) fn once(args: &Options, bench: &Bench, plan: Plan) -> Result<Row, Error> {
     let run = Room::open(args, bench, &[], plan)?.measure(args, plan.calls)?;
     Ok(with_settings(
@@ -113,7 +114,8 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 /// The numbers of workspaces to measure with. `None` stands for one on each shard.
 fn workspace_counts(args: &Options) -> Vec<Option<usize>> {
     if !args.is_spawned() {
-        // An invite or a key file opens one workspace.
+        // On a relay that the bench did not start, it has only an invite or a key file, which gives access to one
+        // workspace.
         vec![Some(1)]
     } else if !args.workspaces.is_empty() {
         args.workspaces.iter().copied().map(Some).collect()
@@ -134,8 +136,8 @@ fn add_rows(args: &Options, plans: &[Plan], spread: &Spread, rows: &mut Vec<Row>
         over += &format!(", {driver}");
         variant.insert("driver".into(), driver.as_str().into());
     }
-    // A row of one workspace omits the setting `workspaces`, so that it pairs with older reports, unless rows of other
-    // numbers stand beside it.
+    // A row that was measured with one workspace omits the setting `workspaces`, so that it still matches the rows of
+    // older reports in a comparison. The setting is included if other numbers of workspaces are measured as well.
     if spread.workspaces() > 1 || workspace_counts(args).len() > 1 {
         let shards = bench.shards()?.len();
         let used = shards.min(spread.workspaces());

@@ -18,7 +18,7 @@ use crate::peers::coturn;
 use crate::peers::server::Server;
 use std::time::Duration;
 
-/// The TCP forwarders, with the shortest time between two turns in µs.
+/// The row name of each raw TCP forwarder, and the shortest time between two iterations of its event loop, in µs.
 const TCP: [(&str, u64); 2] = [("raw-forward", 0), ("raw-forward-turns", 500)];
 const QUIC: [(&str, &str, Stack); 2] = [
     ("raw-quinn-proto", "bare quinn-proto", Stack::Proto),
@@ -67,7 +67,7 @@ pub(crate) fn coturn(args: &Options) -> Result<Vec<Row>, Error> {
         let Some(server) = coturn::start(args)? else { break };
         let what = format!("coturn {} over UDP", server.version);
         if let Some(bound_ms) = args.until_p99 {
-            // Each step starts a server of its own. This one has only told its version.
+            // Each step of the search starts a coturn of its own. This one was needed only to read the version.
             drop(server);
             let mut venue = Coturn {
                 args,
@@ -116,7 +116,7 @@ fn join_coturn(server: &Server, plan: Plan) -> Result<Vec<Peer>, Error> {
     Ok(peers)
 }
 
-/// coturn as the venue of a search for the most calls.
+/// The coturn server that [`saturate`] loads in its search for the most calls.
 struct Coturn<'a> {
     args: &'a Options,
     plan: Plan,
@@ -124,7 +124,8 @@ struct Coturn<'a> {
 }
 
 impl Venue for Coturn<'_> {
-    /// Starts afresh, because TURN's permissions expire after five minutes and our client does not renew them.
+    /// Starts a new coturn and new clients for each load, because TURN's permissions expire after five minutes and the
+    /// bench's client does not renew them.
     fn prepare(&mut self, calls: usize) -> Result<(), Error> {
         self.running = None;
         let plan = Plan { calls, ..self.plan };
@@ -141,7 +142,8 @@ impl Venue for Coturn<'_> {
     }
 }
 
-/// The forwarders parse nothing, so they need frames of one size.
+/// Whether all frames of the selected traffic have the same size. The raw forwarders parse nothing, so they can only be
+/// measured with such traffic.
 fn has_equal_frames(args: &Options) -> bool {
     args.call.traffic.unwrap_or_default().is_audio()
 }

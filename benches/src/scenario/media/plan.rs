@@ -15,7 +15,7 @@ struct Defaults {
     size_bytes: usize,
 }
 
-/// The reference setting for audio.
+/// The default load for audio traffic.
 const AUDIO: Defaults = Defaults {
     calls: 80,
     frames_per_s: 50.0,
@@ -32,12 +32,13 @@ const VIDEO: Defaults = Defaults {
 const PARTICIPANTS_CAP: usize = 5;
 const BYTES_PER_MINUTE_CAP: usize = 1 << 20;
 const STREAMS_CAP: usize = 32;
-/// Frames per second and stream. It is below the cap of 60 because echoes are sent on arrival of a probe, and so not
-/// evenly.
+/// The most frames per second that a sender puts on one stream. It is below the protocol's cap of 60, because in
+/// round-trip mode an echo is sent whenever a frame arrives, and so not evenly.
 const STREAM_FRAMES_PER_S: usize = 50;
-/// A frame names its sender's place in 16 bits.
+/// The most participants in a call. The bench's frames carry their sender's index within the call in 16 bits.
 const PARTICIPANTS_MAX: usize = 1 << 16;
-/// The most pairs of a sender and a listener, each of which takes about 80 bytes.
+/// The most pairs of a sender and a listener, over all calls. The bench keeps about 80 bytes of statistics for each
+/// pair.
 const PAIRS_MAX: usize = 4_000_000;
 
 /// One combination of call options.
@@ -45,7 +46,7 @@ const PAIRS_MAX: usize = 4_000_000;
 pub(crate) struct Plan {
     pub(super) calls: usize,
     pub(super) participants: usize,
-    /// The number of participants who send. They have the first places.
+    /// The number of participants in each call who send. They are those with the lowest indexes in the call.
     pub(super) senders: usize,
     pub(super) traffic: Traffic,
     /// The size of a frame. For video it is that of a picture, and for a recording the mean.
@@ -63,7 +64,8 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Every combination of the lists, in their order.
+    /// Returns a plan for every combination of the values of `--calls`, `--participants`, `--frames` and `--size`, in
+    /// the order given.
     ///
     /// # Errors
     /// [`Error::Usage`] for a combination that no relay can carry.
@@ -162,8 +164,8 @@ impl Plan {
         Ok(())
     }
 
-    /// Computes the streams and limits that a sender needs, assuming that a voice sender may talk for a whole
-    /// minute.
+    /// Fills in `streams` and `exceeds_rate_caps` from what one sender sends. Voice is treated as steady audio, because
+    /// a speaker may talk for a whole minute.
     fn with_demand(self) -> Self {
         let traffic = if self.traffic.is_audio() {
             Traffic::Steady
@@ -195,7 +197,7 @@ impl Plan {
         self.latency == Latency::OneWay && self.side == Side::Both
     }
 
-    /// The participants of each call that this process runs.
+    /// The indexes, within each call, of the participants that this process runs.
     pub(super) fn places(&self) -> Range<usize> {
         let last = self.participants - 1;
         match self.side {
@@ -210,7 +212,7 @@ impl Plan {
         self.calls * self.places().len()
     }
 
-    /// The number of a connection's call, and its place in that call.
+    /// Returns the number of a connection's call, and the index of its participant within that call.
     pub(super) fn seat(&self, connection: usize) -> (usize, usize) {
         let places = self.places();
         (
@@ -219,7 +221,8 @@ impl Plan {
         )
     }
 
-    /// The kind of frame that the participant at `place` sends. [`Kind::Answer`] frames are not paced.
+    /// The kind of frame that the participant with index `place` in its call sends. [`Kind::Answer`] frames follow no
+    /// schedule: each is sent when the frame that it echoes arrives.
     pub(super) fn kind(&self, place: usize) -> Kind {
         let is_last = place + 1 == self.participants;
         match place {
@@ -230,7 +233,8 @@ impl Plan {
         }
     }
 
-    /// The schedule of a participant who sends by the clock.
+    /// Returns the sending schedule of the participant with index `place` in this call. Returns `None` if the
+    /// participant only listens or echoes, or if the call is not part of the run.
     pub(super) fn schedule(&self, call: usize, place: usize) -> Option<Schedule> {
         let sends_by_clock = call < self.calls && place < self.senders && self.kind(place) != Kind::Answer;
         if !sends_by_clock {
@@ -241,7 +245,8 @@ impl Plan {
         let phase = (place * self.calls + call) as f64 / (self.senders * self.calls) as f64;
 
         let seed = self.seed.rotate_left(40) ^ (call * self.participants + place) as u64;
-        // Generators with neighbouring seeds give related numbers, so use the first of them as the seed.
+        // Random number generators with neighbouring seeds give related numbers, so scramble the seed by taking a
+        // generator's first output.
         let seed = fastrand::Rng::with_seed(seed).u64(..);
         Some(Schedule::new(
             self.traffic,

@@ -9,7 +9,8 @@ use crate::wsframe::encoded;
 use drover_wire::id::GroupId;
 use drover_wire::weald::frame::Frame;
 
-/// The log that is read repeatedly. Its envelopes are large, so the reader stays within the limit on SUBs per minute.
+/// The size of each envelope in the log that is read repeatedly, and below, the most envelopes in that log. They are
+/// large, so that the reader stays within the relay's limit on SUBs per minute.
 pub(super) const SIZE_BYTES: usize = 28_000;
 pub(super) const ENVELOPES: usize = 1_785;
 
@@ -25,7 +26,7 @@ pub(super) struct Replay {
 }
 
 impl Replay {
-    /// Reads this many bytes of the group's log.
+    /// Creates a reader that fetches `bytes_max` bytes of the group's log, starting over whenever it reaches the end.
     pub(super) fn new(group: GroupId, bytes_max: u64) -> Self {
         Self {
             group,
@@ -53,7 +54,8 @@ impl Replay {
 
         self.last_seq = push_seq(message)?;
         self.bytes += message.len() as u64;
-        // A backfill has at most 255 envelopes. Subscribing again a little early only causes some duplicates.
+        // The relay sends at most 255 envelopes for one SUB, so subscribe again after every 200 and at the end of the
+        // log. Subscribing a little early only causes some duplicates.
         self.is_due |= self.last_seq == self.head_seq || self.last_seq.is_multiple_of(200);
         Ok(())
     }

@@ -22,10 +22,10 @@ use std::time::Duration;
 /// Participants who are connected to a relay.
 pub(super) struct Room<'a> {
     pub(super) bench: &'a Bench,
-    /// The workspaces that the calls take in turn, beginning with the bench's.
+    /// The workspaces to which the calls are assigned round-robin. The first is `bench.workspace`.
     workspaces: Vec<&'a Workspace>,
-    /// A number that distinguishes the room's calls from those of other generators, and from earlier ones that the
-    /// relay may still hold.
+    /// A number that goes into every call id. It distinguishes these calls from those of other bench processes, and
+    /// from earlier calls that the relay may still hold.
     session: u64,
     pub(super) crew: Crew,
 }
@@ -50,7 +50,8 @@ impl<'a> Room<'a> {
         };
 
         room.prepare(plan.calls).map_err(|error| match error {
-            // The caps on calls have the same code, so a relay that refuses the second call also gets here.
+            // The relay's limits on the number of calls refuse with the same error code as its limit on participants.
+            // So this advice is also given if the relay refused a further call.
             Error::Refused {
                 code: Code::RateLimited,
                 ..
@@ -82,7 +83,8 @@ impl Venue for Room<'_> {
 
             let mut peer = Peer::authenticated(&bench.target, device, &[group])?;
             peer.send(&join(group, id_of(call)))?;
-            // A join is not acknowledged, so send a query after it: frames are handled in order.
+            // The relay does not acknowledge joining a call. It handles frames in order, so the answer to this query
+            // shows that the join is done.
             peer.send(&encoded(&Frame::Wake(Wake::Query)))?;
             peer.answer(|frame| matches!(frame, Frame::Wake(Wake::Capability { .. })).then_some(()))?;
             Ok(peer)
@@ -101,7 +103,7 @@ impl Venue for Room<'_> {
     }
 }
 
-/// A participant's CALL.
+/// Builds the CALL frame with which a participant joins this call.
 pub(crate) fn join(group: GroupId, call_id: CallId) -> Vec<u8> {
     encoded(&Frame::Call {
         call_id,
@@ -112,7 +114,8 @@ pub(crate) fn join(group: GroupId, call_id: CallId) -> Vec<u8> {
     })
 }
 
-/// The same load on the raw forwarder.
+/// Measures the plan on the raw TCP forwarder instead of a relay. `turn` is the shortest time between two iterations of
+/// the forwarder's event loop.
 pub(super) fn forwarded(args: &Options, plan: Plan, turn: Duration) -> Result<Vec<Run>, Error> {
     let forwarder = Forwarder::start(&forwarding(plan, turn))?;
     let peers = forward::connect(forwarder.address, plan.connections())?;
@@ -147,7 +150,7 @@ pub(super) fn load_forwarder(
     crate::scenario::repeat(args, |args| crew.measure(args, plan.calls, Some(process)))
 }
 
-/// The participants at a server that is not a relay.
+/// Distributes `peers`, which are connected to a server that is not a relay, over new worker threads.
 pub(super) fn forwarded_crew(
     args: &Options,
     plan: Plan,

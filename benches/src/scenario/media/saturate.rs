@@ -9,7 +9,8 @@ use crate::settings::{Saturation, Step};
 
 /// The most connections of a search. More would run short of local ports.
 pub(super) const CONNECTIONS_MAX: usize = 16_000;
-/// The reasons for a failed load when the limit was the generator or the machine, and not the server alone.
+/// This constant and the next two are the reasons reported for a failed load when the limit was the bench's load
+/// generator or the machine, and not the server alone.
 const GENERATOR: &str = "the generator, which could not send as evenly or as much";
 const BUSY_GENERATOR: &str = "the generator, which had no time to spare for reading";
 const BUSY_MACHINE: &str = "the generator's share of the cores, all of which were busy";
@@ -31,9 +32,9 @@ pub(super) trait Venue {
 struct Search {
     first: usize,
     most: usize,
-    /// The most calls that have held.
+    /// The highest number of calls that has passed so far.
     good: Option<usize>,
-    /// The fewest calls that have failed.
+    /// The lowest number of calls that has failed so far.
     bad: Option<usize>,
     /// The factor from `good` to the next load, while none has failed.
     growth: f64,
@@ -63,10 +64,12 @@ impl Search {
         }
     }
 
-    /// Notes a load that held, while the busiest thread used this share of a core, if that is known.
+    /// Records that this number of calls passed. `busy` is the fraction of a core that the busiest thread used, if it
+    /// is known, and sets how much the next load grows.
     fn held(&mut self, calls: usize, busy: Option<f64>) {
         self.good = self.good.max(Some(calls));
-        // A frame gets cheaper as the load rises, so the load at which that thread would be full is seldom too much.
+        // Grow to the load at which the busiest thread would use a whole core. That seldom overshoots, because the CPU
+        // time per frame falls as the load rises.
         self.growth = busy.map_or(GROWTH_MIN, |busy| busy.recip().clamp(GROWTH_MIN, GROWTH_MAX));
     }
 
@@ -75,7 +78,8 @@ impl Search {
     }
 }
 
-/// The loads to confirm, from `calls` down. The steps double from a twentieth to a half, so that a noisy machine gets a result too.
+/// Yields the numbers of calls to try when confirming a result, from `calls` downwards. The step starts at 5 % and
+/// doubles up to 50 %, so that a noisy machine gets a result too.
 fn descent(calls: usize) -> impl Iterator<Item = usize> {
     let mut percent = 5;
     std::iter::successors(Some(calls), move |calls| {
@@ -97,8 +101,11 @@ struct Progress<'a> {
     best: Option<(usize, Run)>,
 }
 
-/// Finds the highest load that passes, from `plan.calls` on, and measures it `--runs` times. `of` says what carries the calls.
-/// The row includes the steps of the search. After an error, the result is the highest load that had passed.
+/// Finds the highest number of calls that passes, starting at `plan.calls`, and measures it `--runs` times. A load
+/// passes if the bench keeps to its schedule, no frame is lost and the p99 is within `bound_ms`.
+///
+/// `of` describes the server or transport, for the report. The row includes the steps of the search. After an error,
+/// the result is the highest load that had passed.
 pub(super) fn saturate(
     args: &Options,
     bound_ms: f64,
@@ -164,7 +171,7 @@ pub(super) fn saturate(
 }
 
 impl Progress<'_> {
-    /// The highest load that holds in most of its runs, and those runs.
+    /// Runs the search, and returns the highest number of calls that passes in most of its runs, with those runs.
     fn find(&mut self, mut search: Search) -> Result<(usize, Vec<Run>), Error> {
         while let Some(calls) = search.next() {
             match self.try_load(calls)? {
@@ -201,7 +208,8 @@ impl Progress<'_> {
             if holds {
                 return Ok(Some(run));
             }
-            // The second attempt is for a hiccup of the machine. A load that saturates something would fail it too.
+            // The second attempt is there in case the machine had a hiccup. Skip it if a thread or the whole machine
+            // was saturated, because it would fail too.
             let is_thread_full = busiest(&run).is_some_and(|cores| cores >= Saturation::BUSY_CORES);
             if is_thread_full || fills_machine(&run, self.cores) {
                 break;
@@ -270,7 +278,8 @@ impl Progress<'_> {
     }
 }
 
-/// The failed step for a load that exceeds a limit on calls or connections.
+/// Turns an error from setting up `calls` calls into a failed step of the search, if it means that a limit on calls,
+/// connections or open files was reached. Any other error is returned.
 fn refused(calls: usize, error: Error) -> Result<Step, Error> {
     let out_of_files = Some(rustix::io::Errno::MFILE.raw_os_error());
     let failed_by = match &error {
@@ -309,7 +318,8 @@ fn failed_by(run: &Run, bound_ms: f64, cores: usize) -> Option<&'static str> {
         return None;
     };
 
-    // A generator that sends on time can still read too late, or take the core that the server needs.
+    // Blame the load generator if it or the machine was saturated. Even if it sent on time, it can have read too late,
+    // or taken the core that the server needed.
     if generator_thread_cores(run) >= Saturation::BUSY_CORES {
         Some(BUSY_GENERATOR)
     } else if fills_machine(run, cores) {

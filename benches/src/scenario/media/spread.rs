@@ -6,15 +6,15 @@ use crate::scenario::Bench;
 use crate::scenario::cluster::tenants::{FOUNDERS, in_parallel};
 use crate::workspace::Workspace;
 
-/// A relay whose calls take turns between `bench.workspace` and the `others`.
+/// A relay whose calls are assigned round-robin to `bench.workspace` and the workspaces in `others`.
 pub(super) struct Spread {
     pub(super) bench: Bench,
     pub(super) others: Vec<Workspace>,
 }
 
 impl Spread {
-    /// Enters a relay with `workspaces` workspaces, or with one for each shard if that is `None`. `devices` gives the devices
-    /// of each from their number. More than one workspace needs a spawned relay.
+    /// Sets up a relay with `workspaces` workspaces, or with one for each shard if that is `None`. `devices` maps the
+    /// number of workspaces to the number of devices that each needs. More than one workspace needs a spawned relay.
     pub(super) fn enter(
         args: &Options,
         workspaces: Option<usize>,
@@ -27,7 +27,8 @@ impl Spread {
             });
         }
 
-        // The relay names its first workspace itself, so that one may be on any shard, and stays unused.
+        // A workspace's name decides its shard. The relay names its first workspace itself, so that one may be on any
+        // shard, and is not used for calls.
         let mut bench = Bench::enter(args, 1)?;
         let shards = bench.shards()?.len().max(1);
         let count = workspaces.unwrap_or(shards);
@@ -49,8 +50,8 @@ impl Spread {
     }
 }
 
-/// A name that puts the workspace with this number on the next shard in turn. The relay places workspaces by a hash of their
-/// name, which would leave a few of them unevenly spread.
+/// Returns a name that puts the workspace with this number on shard `number % shards`. The relay places workspaces by a
+/// hash of their name, so a few workspaces with arbitrary names would be unevenly spread.
 fn name(number: usize, shards: usize) -> String {
     let mut names = (0_u64..).map(|attempt| format!("calls-{number}-{attempt}"));
     let found = names.find(|name| shard_of(name, shards) == number % shards);
