@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 
 /// The default number of connected devices that one publication removes.
 const DROPPED: usize = 100;
-/// Publications per connection, because the relay limits ACCESS per connection and minute.
+/// The most access sets published on one connection, which ends a run. The relay limits ACCESS frames per connection
+/// and minute.
 const PER_CONNECTION: usize = 25;
 /// Idle time before reading the relay's CPU time, because the counter of a running thread lags.
 const SETTLE: Duration = Duration::from_millis(5);
@@ -69,9 +70,10 @@ fn measure(args: &Options, bench: &mut Bench, dropped: usize) -> Result<Run, Err
 
 struct Publication {
     run: Run,
-    /// The connections that the relay had not ended when its answer was read.
+    /// How many of the removed devices were still connected when the relay's answer to the publication was read.
     open_at_answer: usize,
-    /// Time from the response until the last connection was seen closed, polling them in turn.
+    /// The time from the relay's answer until the last removed device was seen disconnected. The connections are polled
+    /// in turn.
     late: Duration,
 }
 

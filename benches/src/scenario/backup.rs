@@ -1,4 +1,5 @@
-//! An increment beside a full export, and SENDs of another tenant while a workspace is added.
+//! Measures backups: an incremental export compared with a full one, and the latency of one workspace's SENDs while
+//! another workspace is imported into the same relay.
 
 use super::ingest::Ingest;
 use super::steady::{self, Steady};
@@ -21,8 +22,8 @@ const TENANT: &str = "tenant.example";
 /// The time for a new relay to finish its own first writes.
 const SETTLE: Duration = Duration::from_secs(1);
 
-/// Fills a workspace with `--envelopes`. Each run exports the relay, adds 1 % to every group, exports an increment, and adds
-/// the workspace to another relay.
+/// Fills a workspace with `--envelopes` envelopes. Each run then exports the whole relay, adds 1 % more envelopes to
+/// every group, makes an incremental export, and imports an archive of the workspace into another relay.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let mut source = Bench::enter(args, 1)?;
     let (invite, code) = source.spawned()?.mint(TENANT)?;
@@ -90,7 +91,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     ])
 }
 
-/// Runs one of the relay's commands, as `ops` operations.
+/// Runs and times a command of the relay's executable, such as `export`. The result counts as `ops` operations.
 fn command(relay: &Relay, arguments: &[&str], ops: u64) -> Result<Run, Error> {
     let window = Window::open(None)?;
     let done = relay.command(arguments).output().doing("run the command")?;
@@ -102,7 +103,9 @@ fn command(relay: &Relay, arguments: &[&str], ops: u64) -> Result<Run, Error> {
     window.close(ops, latencies())
 }
 
-/// Adds the archive to a new relay. Its own workspace sends steadily: first alone for `--seconds`, then during the import.
+/// Imports `archive` into a new relay with `import --add`. Meanwhile a workspace that is already on that relay sends at
+/// a fixed rate, and the run's latencies are those of its SENDs. For comparison, they are first measured for
+/// `--seconds` without the import.
 fn add_beside_sends(args: &Options, archive: &str, envelopes: u64) -> Result<Run, Error> {
     let bench = Bench::enter(args, steady::WRITERS)?;
     let relay = bench.spawned()?;

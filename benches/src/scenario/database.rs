@@ -1,4 +1,5 @@
-//! The relay on a CQL database, beside the bare driver on the same tables and beside the embedded store.
+//! Measures the relay on a CQL database (ScyllaDB or Cassandra). For comparison, it also measures the database driver
+//! alone on the same tables, and the relay on its embedded store.
 
 use super::{Bench, LOADERS, ingest, replay, row};
 use crate::error::Error;
@@ -19,7 +20,8 @@ type Failed = Box<dyn std::error::Error + Send + Sync>;
 
 /// The approximate overhead of an envelope, in bytes.
 const ENVELOPE_BYTES: usize = 90;
-/// The rows in one bucket of a stream, as in the relay's store.
+/// How many rows of a log go into one bucket, which is a partition of the `records` table. The relay's store uses the
+/// same number.
 const BUCKET_ROWS: usize = 16_384;
 
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
@@ -148,7 +150,8 @@ async fn write(args: &Options, session: &Arc<Session>, streams: usize, rows: usi
     Ok(window.close(written, latencies())?)
 }
 
-/// Measures reads through the bare driver: every bucket in pages of one backfill, over and over.
+/// Measures reads through the bare driver, which reads every bucket of the `records` table over and over. A page has as
+/// many rows as the relay sends at most in answer to one SUB.
 async fn read(args: &Options, session: &Session) -> Result<Run, Failed> {
     let buckets = session
         .query_unpaged("SELECT DISTINCT stream, bucket FROM records", ())
@@ -165,7 +168,7 @@ async fn read(args: &Options, session: &Session) -> Result<Run, Failed> {
     while window.elapsed().as_secs_f64() < args.seconds {
         for bucket in buckets.rows::<(&[u8], i64)>()? {
             let (stream, bucket) = bucket?;
-            // An empty page leaves this `None`, which ends the bucket.
+            // The position after which the next page starts. An empty page leaves it `None`, which ends the bucket.
             let mut after = Some(-1);
             while let Some(position) = after.take() {
                 let page = session

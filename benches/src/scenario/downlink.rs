@@ -1,6 +1,8 @@
-//! A call of two whose speaker is on the relay's side of the link. An operation is one frame at the listener.
+//! Measures a call between a speaker and a listener, in which only the way from the relay to the listener crosses the
+//! emulated network link. An operation is one frame at the listener.
 //!
-//! In `media`, an outage also makes frames wait at their senders. Here all waiting is the relay's or the path's.
+//! In the `media` scenario the senders cross the link too, so an outage also makes frames wait at their senders. Here a
+//! frame can only wait in the relay or on its way to the listener.
 
 use super::{Bench, media, row, stamped};
 use crate::error::Error;
@@ -39,7 +41,8 @@ fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
     let join = |target: &Target, number| {
         let mut peer = Peer::authenticated(target, bench.workspace.device(number), &[root])?;
         peer.send(&media::join(root, call_id))?;
-        // A join is not acknowledged, but frames are handled in order.
+        // The relay does not acknowledge joining a call. It handles frames in order, so the answer to this query shows
+        // that the join is done.
         peer.send(&encoded(&Frame::Wake(Wake::Query)))?;
         peer.answer(|frame| matches!(frame, Frame::Wake(_)).then_some(()))?;
         Ok(peer)
@@ -83,7 +86,7 @@ fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
 }
 
 struct Listener {
-    /// When the frames of the current read were due to be sent.
+    /// The scheduled send times of the frames from the current socket read. `settle` turns them into latencies.
     unsettled: Vec<u64>,
     latencies: Latencies,
     /// The frames that were older than [`OLD_NS`] when they arrived.

@@ -2,8 +2,8 @@
 //!
 //! Silence does not show that a frame is gone: the relay may be stopped, or TCP may be waiting to retransmit. So every
 //! connection sends a probe, which the relay answers after the frames that came before it. After one round of probes
-//! the relay has read all frames, and after a second one the listeners have read what it forwarded. Only a QUIC stream
-//! of its own can still be behind then, and it gets a further round trip.
+//! the relay has read all frames, and after a second one the listeners have read what it forwarded. Only a frame that
+//! travels on a separate QUIC stream can arrive later than that, so the wait lasts one more round trip.
 
 use super::TICK;
 use crate::error::Error;
@@ -13,12 +13,14 @@ use crate::wsframe::encoded;
 use drover_wire::weald::frame::{Frame, Wake};
 use std::time::{Duration, Instant};
 
-/// The silence, besides a round trip, before the probes and after them.
+/// How long no missing frame must have arrived, in addition to one round trip, before the probes are sent. The same
+/// silence after the probes ends the wait.
 const QUIET: Duration = Duration::from_millis(250);
 /// How long probes may stay unanswered while nothing else arrives. It allows for several doublings of TCP's timeout.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A request that changes nothing, and that the relay answers in order.
+/// Returns a probe: a request that changes nothing, and that the relay answers after handling the connection's earlier
+/// frames.
 pub(super) fn probe() -> Vec<u8> {
     encoded(&Frame::Wake(Wake::Query))
 }
@@ -28,8 +30,8 @@ pub(super) fn is_answer(message: &[u8]) -> bool {
     matches!(Frame::decode(message), Ok(Frame::Wake(Wake::Capability { .. })))
 }
 
-/// Runs the loop until no frame is `missing`, or until the missing ones can no longer arrive. A server that is not a
-/// relay answers no probes.
+/// Runs the event loop until `missing` counts no more outstanding frames, or until those frames can no longer arrive.
+/// Only a relay answers probes, so unless `is_relay` is set, this just waits for silence.
 pub(super) fn drain<L: Load>(
     net: &mut Net,
     load: &mut L,
@@ -41,7 +43,8 @@ pub(super) fn drain<L: Load>(
     let mut round_trip = Duration::ZERO;
     for _ in 0..2 {
         if is_relay && missing(load) > 0 {
-            // Every frame has met the link's loss by now. More of it would only delay the probes.
+            // By now every frame has been exposed to the emulated link's packet loss. Turn the loss off, since it would
+            // only delay the probes.
             network::end_loss();
             round_trip = probe_all(net, load)?;
         }
@@ -64,7 +67,8 @@ fn await_silence<L: Load>(
         let began = Instant::now();
         net.turn(Some(TICK), load)?;
         if missing(load) == before {
-            // Time in which this thread did not run must not turn frames into lost ones.
+            // Count at most two ticks for one iteration. Otherwise a pause in which this thread was not scheduled would
+            // pass for silence, and frames would be counted as lost.
             silent += began.elapsed().min(2 * TICK);
         } else {
             silent = Duration::ZERO;

@@ -1,5 +1,6 @@
-//! DROP of a long log; an operation is one envelope deleted. Measured alone for CPU time, and beside SENDs to other
-//! groups for their latency. The compaction that follows is measured likewise.
+//! Measures a DROP, the request that deletes a group's old envelopes, on a long log. An operation is one envelope
+//! deleted. The DROP is measured alone for its CPU time, and during SENDs to other groups for their latency. The
+//! latency of SENDs is also measured during the compaction that follows a DROP.
 
 use super::ingest::Ingest;
 use super::steady::{self, Carries, Steady};
@@ -61,7 +62,8 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     ])
 }
 
-/// Envelopes per batch, and batches per group. Two groups alternate, so a DROP leaves several segments half dead.
+/// How the log is filled for `compact`: the envelopes in a batch, and below, the batches for each group. The batches of
+/// two groups alternate, so a DROP of one group leaves several segment files in which half of the records are deleted.
 const COMPACT_PIECE: usize = 25_000;
 const COMPACT_PIECES: usize = 16;
 /// How long to wait for a compaction to start and finish.
@@ -104,7 +106,8 @@ pub(super) fn compact(args: &Options) -> Result<Row, Error> {
 fn enter(args: &Options) -> Result<(Bench, SigningKey), Error> {
     let mut bench = Bench::enter(args, super::LOADERS.max(steady::WRITERS))?;
 
-    // A policy that is due at once takes two authorizers.
+    // A retention policy that takes effect at once must be signed by two authorizers, so add a second one to the access
+    // set.
     let mut founder = bench.workspace.connect_founder(&bench.target, &[])?;
     let second = bench.workspace.device(0).clone();
     let set = bench.workspace.authority()?.joined_by(&second);
@@ -121,8 +124,11 @@ struct Log {
 }
 
 impl Log {
-    /// Fills a new group with envelopes and a final checkpoint, and stores the retention records that authorize its DROP.
-    /// With `kept`, several batches for the new group alternate with batches for that one.
+    /// Fills a new group with envelopes and a final checkpoint, and stores the retention records that authorize its
+    /// DROP.
+    ///
+    /// If `kept` names a group, several further batches of `envelopes` are written to the new group and to `kept` in
+    /// alternation, so that the two share segment files.
     fn fill(
         bench: &mut Bench,
         second: &SigningKey,
@@ -206,7 +212,8 @@ impl Log {
         Ok(run)
     }
 
-    /// Measures SEND latency before the DROP, and from its end until compaction has removed a segment.
+    /// Returns the latencies of SENDs before the DROP, and a run of SENDs that lasts from the end of the DROP until
+    /// compaction has removed a segment file.
     fn compact_beside_sends(self, args: &Options, bench: &Bench) -> Result<(Latencies, Run), Error> {
         let (mut net, mut load, dropper, instruction) = self.beside(bench)?;
         steady::turn_for(&mut net, &mut load, RAMP)?;
@@ -308,7 +315,7 @@ impl Log {
     }
 }
 
-/// Stores a record of the retention chain.
+/// Sends one of a group's retention records, such as a policy, and waits until the relay has acknowledged it.
 fn settle(peer: &mut Peer, request: blob::Request<'_>) -> Result<(), Error> {
     let payload = request.encode();
     peer.send(&encoded(&Frame::Blob { payload: &payload }))?;
@@ -332,7 +339,7 @@ fn deleted(payload: &[u8]) -> Result<u64, Error> {
 /// Steady SENDs, and one further connection that sends a DROP.
 struct Beside {
     steady: Steady,
-    /// The DROP, until it is sent.
+    /// The DROP frame that is waiting to be sent, if any. `settle` takes it and sends it.
     due: Option<Vec<u8>>,
     deleted: Option<u64>,
 }

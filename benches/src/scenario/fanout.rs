@@ -93,7 +93,7 @@ fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> R
     let mut run = window.close_after(args, outcome, load.delivered, taken)?;
 
     if pace.period_ns.is_some() {
-        // The next SEND may be overdue already.
+        // The next SEND may be overdue already. Record its lateness too, although it is never sent.
         record(
             &mut pace.late,
             net.now_ns().saturating_sub(pace.next_ns as u64),
@@ -113,12 +113,12 @@ fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> R
         )
         .unwrap_or_else(|error| run.fail(args, error));
     }
-    // The PUSHes that were outstanding at the end may be the slowest.
+    // Include the PUSHes that arrived after the measurement ended, because they may be the slowest.
     run.latencies += &load.latencies;
     Ok(run)
 }
 
-/// When SENDs of an open loop are due.
+/// The schedule of SENDs at a fixed `--rate`. Without that option, `period_ns` is `None` and the schedule is not used.
 struct Schedule {
     period_ns: Option<f64>,
     next_ns: f64,
@@ -138,7 +138,8 @@ impl Schedule {
     }
 }
 
-/// Sends what the window allows in a closed loop, or what is due in an open one, and then waits for socket events.
+/// Sends the SENDs that are due at `--rate`, or without that option as many as `--window` allows in flight. Then waits
+/// for socket events.
 fn turn(net: &mut Net, load: &mut Fanout, pace: &mut Schedule) -> Result<(), Error> {
     let Some(period_ns) = pace.period_ns else {
         for group in 0..load.groups.len() {
@@ -180,7 +181,7 @@ struct Group {
     lane: Lane,
     sent: u64,
     acknowledged: u64,
-    /// In an open loop, the due time of the SEND that has not been sent yet.
+    /// With `--rate`, the scheduled time of the SEND that this group's writer is to send next, once it is due.
     due_ns: Option<u64>,
     batches: Vec<Batch>,
 }
@@ -210,9 +211,9 @@ struct Subscriber {
     group: usize,
     received: u64,
     last_seq: u64,
-    /// PUSHes in the current read.
+    /// The PUSHes from the current socket read, whose latencies `settle` has yet to record.
     arrived: u64,
-    /// The batch the next PUSH belongs to.
+    /// The index in the group's `batches` of the batch that the next PUSH belongs to.
     batch: usize,
 }
 
@@ -317,7 +318,8 @@ impl Load for Fanout {
     }
 }
 
-/// The seq of a PUSH. Any other frame is decoded in full for the error message.
+/// Reads the envelope's sequence number from a PUSH without decoding the frame. Any other frame is an error, and is
+/// decoded in full for the error message.
 pub(super) fn push_seq(message: &[u8]) -> Result<u64, Error> {
     /// An envelope begins with `88 01 01 5820` and the 32 bytes of its group. The epoch and the seq follow.
     const EPOCH_AT: usize = 37;
@@ -340,7 +342,7 @@ pub(super) fn push_seq(message: &[u8]) -> Result<u64, Error> {
     }
 }
 
-/// Bytes of the argument after this initial byte of a CBOR item.
+/// Returns how many bytes follow this initial byte of a CBOR item to encode its integer value or its length.
 fn uint_bytes(initial: u8) -> usize {
     match initial & 31 {
         24 => 1,

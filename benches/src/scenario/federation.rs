@@ -1,5 +1,6 @@
-//! The federation hub: edges in a ring keep their submit windows full. An operation is one envelope that is verified, made
-//! durable, delivered and acknowledged. Short bursts alternate with bare verification of the same signatures.
+//! Measures the federation hub. Each edge (a client of the hub) sends envelopes to the next one in a ring, and keeps as
+//! many unacknowledged as its window allows. An operation is one envelope that is verified, made durable, delivered and
+//! acknowledged. For comparison, the bench verifies the same signatures itself before each short burst.
 
 use crate::error::{Doing, Error};
 use crate::inflight::{InFlight, Latencies, latencies};
@@ -79,7 +80,8 @@ async fn measure(args: &Options) -> Result<Vec<Row>, Error> {
             let mut results = tokio::time::timeout(BURST_TIMEOUT, tasks.join_all())
                 .await
                 .map_err(unexpected)?;
-            // The next burst finds each edge's link by its place.
+            // Restore the order of the edges, because the next burst expects `links[i]` to be the connection of
+            // `edges[i]`.
             results.sort_by_key(|(edge, _)| *edge);
             for (_, result) in results {
                 let (link, latencies) = result?;
@@ -165,7 +167,7 @@ async fn connect(
     Ok(link)
 }
 
-/// Envelopes of exactly `size` bytes.
+/// Returns `count` envelopes from `origin` to `target_edge`, signed and padded to exactly `size` bytes.
 fn sign(origin: &Identity, target_edge: &str, size: usize, count: usize) -> Vec<String> {
     let envelope = |content: &str| {
         let id = Uuid::new(0, fastrand::u128(..).to_le_bytes());
@@ -188,7 +190,8 @@ fn sign(origin: &Identity, target_edge: &str, size: usize, count: usize) -> Vec<
     (0..count).map(|_| envelope(&content)).collect()
 }
 
-/// The CPU time of ed25519-dalek's `verify_strict` alone, with the key and the signed bytes ready.
+/// Verifies the envelopes' signatures, and returns the CPU time in ns of ed25519-dalek's `verify_strict` alone. Parsing
+/// the key and the envelopes is not counted.
 fn verify(origin: &Identity, envelopes: &[String]) -> Result<u64, Error> {
     let prepared = envelopes
         .iter()

@@ -18,7 +18,7 @@ const ENVELOPES: [usize; 2] = [300_000, 3_000_000];
 const SIZE_BYTES: usize = 256;
 const SETTLE: Duration = Duration::from_millis(1500);
 
-/// Measures each length on a relay of its own.
+/// Measures each length of history on a relay of its own.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     if !args.is_spawned() {
         return Err(Error::Usage(
@@ -39,7 +39,8 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
             })
         };
 
-        // The first RECON is measured twice: beside other SENDs for their waits, and alone for the CPU time.
+        // The first RECON after a restart is measured twice: during SENDs to other groups, to see how long those wait,
+        // and alone, for its CPU time.
         bench.restart()?;
         let waits = beside_sends(args, &bench, |bench| reconcile(&mut client, bench))?.extra;
 
@@ -47,7 +48,8 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         thread::sleep(RAMP);
         let mut first = reconcile(&mut client.clone(), &bench)?;
 
-        // The same envelopes are missing again, and then others, which shifts the bounds of every range.
+        // `first` used a clone of the client, so `repeat` lacks the same envelopes again. `other` lacks different ones,
+        // which shifts the bounds of every range that is compared.
         let repeat = reconcile(&mut client, &bench)?;
         let other = reconcile(&mut client, &bench)?;
 
@@ -89,8 +91,8 @@ fn first_send(bench: &Bench, group: GroupId) -> Result<Run, Error> {
     window.close(1, std::mem::replace(&mut load.latencies, latencies()))
 }
 
-/// Runs `work` beside steady SENDs to other groups. Adds their longest wait, with and without it, and the memory that
-/// the relay gained.
+/// Runs `work` while other groups get SENDs at a fixed rate. The run's extra figures become the longest latency of
+/// those SENDs, with and without `work`, and the memory that the relay gained.
 fn beside_sends(
     args: &Options,
     bench: &Bench,
@@ -104,7 +106,8 @@ fn beside_sends(
     }
 
     let length = Duration::from_secs_f64(args.seconds);
-    // The relay returns the memory of its recovery to the system after a delay.
+    // After a restart, the relay returns the memory that its recovery used to the system with a delay. Wait until its
+    // memory has stopped falling, so that this does not hide what `work` adds.
     let mut settled_mib = f64::INFINITY;
     while let mib = bench.memory_mib()?
         && mib < settled_mib - 1.0

@@ -21,7 +21,8 @@ const CONNECTIONS: usize = 9000;
 /// The allocator, the kernel and QUIC's path probing get this long to settle.
 const SETTLE: Duration = Duration::from_secs(1);
 
-/// Two batches of connections are open at once.
+/// Returns the most connections that are open at once: a batch that warms the relay up, and a second one whose memory
+/// is measured.
 pub(super) fn demand(args: &Options) -> Demand {
     Demand::with_shared_sockets(connections(args).saturating_mul(2))
 }
@@ -86,8 +87,8 @@ impl Load for Silence {
     }
 }
 
-/// Measures like [`measure`], with the devices of the bench's workspace. They are on the event loop, which answers the
-/// relay's pings however long the logins take.
+/// Measures the memory per idle connection like [`measure`], with the devices of the bench's workspace. Their
+/// connections are served by the bench's event loop, which answers the relay's pings however long the logins take.
 fn measure_devices(args: &Options, bench: &Bench, server: &Process) -> Result<Run, Error> {
     let named = bench.workspace.named(bench.workspace.groups(1)[0]);
     let describe = |number| Device {
@@ -132,7 +133,7 @@ fn close(args: &Options, window: Window<'_>, added_bytes: u64) -> Result<Run, Er
     Ok(run)
 }
 
-/// The memory that each of the connections from `open` adds to `server`.
+/// Measures how much memory each idle connection adds to `server`. `open` opens the connection with a given number.
 pub(super) fn measure(
     args: &Options,
     server: &Process,

@@ -1,4 +1,4 @@
-//! Durable SENDs: every connection keeps a window of them in flight. An operation is a SEND with its
+//! Measures durable SENDs: every connection keeps `--window` of them in flight. An operation is a SEND with its
 //! SEND_ACK.
 
 use super::writer::Writer;
@@ -14,7 +14,8 @@ use crate::process::Process;
 use drover_wire::id::GroupId;
 use std::time::{Duration, Instant};
 
-/// The factor by which more envelopes are prepared than the warm-up's rate needs, in case a run is faster.
+/// Envelopes are prepared ahead of a run, at the rate seen in the warm-up. Their number is multiplied by this factor,
+/// in case the run is faster.
 const SPARE: f64 = 1.5;
 
 /// The default number of connections.
@@ -45,7 +46,8 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
         load.add_writer(group(net.add(peer)?), size_bytes);
     }
 
-    // On the emulated link, a warm-up would take the connections through slow start before the link is recorded.
+    // Skip the warm-up on the emulated network link. It would take the connections through slow start before the
+    // recording of the link's traffic begins.
     let warm_rate = if network::is_emulated() {
         0.0
     } else {
@@ -76,7 +78,7 @@ fn warm_up(net: &mut Net, load: &mut Ingest) -> Result<f64, Error> {
     Ok(rate)
 }
 
-/// One run of these writers, which measures the CPU time of `server`.
+/// Measures one run of the writers in `load`, including the CPU time of `server` if it is given.
 pub(super) fn measure(
     args: &Options,
     server: Option<&Process>,
@@ -105,12 +107,12 @@ pub(super) fn measure(
     if run.cut_short.is_none() {
         load.stop(net).unwrap_or_else(|error| run.fail(args, error));
     }
-    // The SENDs that were outstanding at the end may be the slowest.
+    // Include the SENDs that were acknowledged after the measurement ended, because they may be the slowest.
     run.latencies += &load.latencies;
     Ok(run)
 }
 
-/// Writers in a closed loop.
+/// Writers that each keep `window` SENDs in flight, sending a new one for each SEND_ACK.
 pub(super) struct Ingest {
     writers: Vec<Writer>,
     window: usize,
@@ -120,7 +122,7 @@ pub(super) struct Ingest {
     pub(super) left: usize,
     pub(super) acknowledged: u64,
     pub(super) latencies: Latencies,
-    /// The seq and the hash of every SEND_ACK, if they are kept.
+    /// If the caller sets this to `Some`, it collects the sequence number and the envelope hash of every SEND_ACK.
     pub(super) kept: Option<Vec<(u64, [u8; 32])>>,
 }
 
@@ -137,12 +139,13 @@ impl Ingest {
         }
     }
 
-    /// Adds a writer of this group for the loop's next connection.
+    /// Adds a writer that sends to `group`. Writer `n` uses connection `n` of the [`Net`], so both must be added in the
+    /// same order.
     pub(super) fn add_writer(&mut self, group: GroupId, size_bytes: usize) {
         self.writers.push(Writer::new(group, size_bytes));
     }
 
-    /// Prepares this many envelopes in total.
+    /// Computes the hashes of about `count` envelopes in advance, divided evenly among the writers.
     fn prepare(&mut self, count: usize) {
         let each = count / self.writers.len() + 1;
         for writer in &mut self.writers {

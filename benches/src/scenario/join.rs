@@ -1,6 +1,6 @@
-//! Two measurements of JOIN. In the first, many devices race for an invite's only seat, and an operation is
-//! one answered JOIN. In the second, one-time codes are hashed beside SENDs on the same shard, and an
-//! operation is one acknowledged SEND.
+//! Two measurements of JOIN, the request that redeems an invite. In the first, many devices race for an invite that can
+//! be used only once (it has one seat), and an operation is one answered JOIN. In the second, the relay hashes invite
+//! codes while the same shard serves SENDs, and an operation is one acknowledged SEND.
 //!
 //! The relay limits attempts per token and source, so every connection claims its own address in a proxy
 //! header. A relay that is not spawned needs `WEALD_RELAY_TRUSTED_PROXY_HOPS=1` for that. JOINs are also
@@ -29,9 +29,10 @@ use std::time::{Duration, Instant};
 const RACERS: usize = 64;
 /// Races per run: as many as the limits on JOIN and INVITE per connection and minute allow.
 const RACES: usize = 18;
-/// Devices whose codes are being hashed beside SENDs.
+/// The number of devices that keep the relay hashing invite codes while SENDs are measured.
 const JOINERS: usize = 8;
-/// The JOINs that a joiner sends on one connection, which is below the relay's budget for it.
+/// How many JOINs a [`Joiner`] sends before it moves on to its next connection. This is below the relay's limit on
+/// JOINs per connection and minute.
 const PER_CONNECTION: usize = 18;
 /// Connections of one joiner, used one after the other.
 const SPARES: usize = 24;
@@ -77,12 +78,12 @@ fn source(bench: &Bench, number: usize) -> Target {
     bench.target.forwarded_for(format!("10.0.{high}.{low}"))
 }
 
-/// The outcome of a reservation.
+/// The relay's answer to a JOIN that asks to reserve one use of an invite.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Reserved,
     Refused,
-    /// Too many codes were being hashed.
+    /// The relay was busy hashing too many invite codes, and asked the client to retry.
     ComeAgain,
 }
 
@@ -103,7 +104,7 @@ fn outcome(message: &[u8]) -> Result<Outcome, Error> {
     }
 }
 
-/// A reservation with a unique device and nonce.
+/// Builds a JOIN that reserves one use of `invite`, with a random device key and nonce.
 fn reservation(invite: &Invite) -> Vec<u8> {
     let Invite {
         token: Token(token),
@@ -121,7 +122,8 @@ fn reservation(invite: &Invite) -> Vec<u8> {
     encoded(&Frame::Join { body: &body })
 }
 
-/// One run of races.
+/// Measures one run: up to [`RACES`] races, in each of which `racers` connections try to reserve the same single-use
+/// invite.
 fn race(args: &Options, bench: &mut Bench, racers: usize) -> Result<Run, Error> {
     let root = bench.workspace.root();
     let mut founder = bench.workspace.connect_founder(&bench.target, &[])?;
@@ -207,7 +209,8 @@ impl Load for Race {
     }
 }
 
-/// SENDs without and then with codes being hashed beside them, for half the time each.
+/// Measures SENDs at a fixed rate: alone for half of `--seconds`, and for the other half while JOINs keep the relay
+/// hashing invite codes.
 fn beside_hashes(args: &Options, bench: &mut Bench) -> Result<Run, Error> {
     let root = bench.workspace.root();
     let mut founder = bench.workspace.connect_founder(&bench.target, &[])?;
@@ -291,7 +294,8 @@ struct Beside {
     again: u64,
 }
 
-/// A device that repeats the same reservation. It gets the same seat, but the relay hashes its code each time.
+/// A device that repeats the same JOIN to reserve an invite. The repetitions do not use the invite up, but the relay
+/// hashes the invite code each time.
 struct Joiner {
     request: Vec<u8>,
     /// JOINs sent so far, which selects the connection for the next one.
@@ -302,9 +306,9 @@ struct Joiner {
 enum State {
     /// The joiner waits until this time on the loop's clock before its next JOIN.
     Idle(u64),
-    /// The relay has told the joiner to come again. `settle`, which knows the time, schedules the retry.
+    /// The relay was busy and has asked the joiner to retry. `Load::settle`, which knows the time, schedules the retry.
     ToldToComeAgain,
-    /// The JOIN is written when its connection next settles.
+    /// The JOIN is due, and the next call of `Load::settle` for the joiner's connection writes it.
     Asking,
     /// The JOIN awaits its answer.
     Asked,
@@ -315,7 +319,8 @@ impl Beside {
         (!self.steady.has(connection)).then(|| (connection - steady::WRITERS) / SPARES)
     }
 
-    /// Keeps SENDs and joiners busy.
+    /// Runs the event loop until `deadline`, sending the steady SENDs and a new JOIN for each joiner that is ready for
+    /// one.
     fn hash_until(&mut self, net: &mut Net, deadline: Instant) -> Result<(), Error> {
         while Instant::now() < deadline {
             let now_ns = net.now_ns();

@@ -1,7 +1,8 @@
-//! The emulated link itself: evenly spaced UDP packets in each direction, and the same over loopback. No relay takes part.
+//! Measures the bench's emulated network link itself: evenly spaced UDP packets in each direction, and the same packets
+//! over loopback for comparison. No relay takes part.
 //!
-//! `added_p99_ms` is the p99 less the stated delay and the p99 over loopback. Without a bottleneck or reordering, that is
-//! the link's own error.
+//! `added_p99_ms` is the p99 latency over the link, minus its configured delay and minus the p99 over loopback. Without
+//! a bottleneck or reordering, that is the error of the emulation.
 
 use super::{joined, row};
 use crate::error::{Doing, Error};
@@ -23,7 +24,7 @@ const HEADER_BYTES: usize = 28;
 /// How often an idle receiver checks whether more packets can arrive.
 const SILENCE: Duration = Duration::from_millis(50);
 
-/// Measures the three rows in alternation.
+/// Measures loopback, the link towards the relay and the link towards the client, in alternation.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let size = args.size_or(SIZE_BYTES);
     let rate = args.rate.unwrap_or(RATE);
@@ -124,7 +125,8 @@ fn send(args: &Options, from: &UdpSocket, to: &UdpSocket, delay_ms: f64) -> Resu
 
     let received = taken.len();
     let mut run = window.close(received, taken)?;
-    // The rows are about these packets, which cross the link in one direction or not at all.
+    // Leave out the emulator's own statistics of the link. This row is about the packets above, which cross the link in
+    // one direction or not at all.
     run.link = None;
     // The run lasts until the last arrival, less the link's delay.
     run.elapsed_ns = last_ns

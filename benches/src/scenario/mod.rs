@@ -45,7 +45,7 @@ use std::thread::ScopedJoinHandle;
 
 use std::time::{Duration, Instant};
 
-/// How long the load runs before a measured window opens, so that it is in its steady state.
+/// How long the load runs before each measurement begins, so that it is in its steady state.
 const RAMP: Duration = Duration::from_millis(300);
 /// How long the load runs before the first run, to warm the relay and to learn how many envelopes a run needs.
 const WARM_UP: Duration = Duration::from_secs(1);
@@ -56,7 +56,7 @@ const LOADERS: usize = 8;
 const LOADER_WINDOW: usize = 256;
 /// How long the relay may be silent while a log is being filled.
 const FILL_TIMEOUT: Duration = Duration::from_secs(300);
-/// The longest wait of the loop while it has a deadline.
+/// The longest that the event loop waits for socket events when its caller also has a deadline to check.
 const TICK: Duration = Duration::from_millis(5);
 
 /// The tags of the frames that the loads recognise without decoding them. A frame begins with `0x82`, the head of a
@@ -65,7 +65,7 @@ const TAG_SUB_ACK: u8 = 8;
 const TAG_PUSH: u8 = 10;
 const TAG_SEND_ACK: u8 = 12;
 
-/// The relay under load, and the workspace in it.
+/// The relay under load, and the workspace on it that the bench's clients use.
 struct Bench {
     /// The relay, if the bench has spawned it. Dropping it kills the process.
     relay: Option<Relay>,
@@ -73,7 +73,7 @@ struct Bench {
     workspace: Workspace,
     /// The process whose CPU time is measured.
     server: Option<Process>,
-    /// The relay's private listener, if it is known.
+    /// The address of the relay's private listener, which serves `/metrics` and the operator's API, if it is known.
     private: Option<String>,
 }
 
@@ -133,7 +133,8 @@ impl Bench {
         spawn::private_page(self.private.as_ref()?, "/metrics", None)
     }
 
-    /// Runs `work`, and adds how many turns the relay's shards made meanwhile and how many of them were long.
+    /// Runs `work`, and adds to its figures how many event loop iterations (turns) the relay's shards made meanwhile,
+    /// and how many of those took over 2 ms and over 5 ms.
     fn counting_turns(&self, work: impl FnOnce() -> Result<Run, Error>) -> Result<Run, Error> {
         let read = || {
             let page = self.metrics()?;
@@ -196,13 +197,14 @@ impl Bench {
     }
 }
 
-/// The ramp of a closed loop. Over the emulated link, slow start needs several round trips more.
+/// How long a load that keeps a fixed number of requests in flight runs before it is measured. Over the emulated
+/// network link this is several round trips longer than [`RAMP`], to get through slow start.
 fn ramp() -> Duration {
     RAMP + 8 * crate::network::round_trip()
 }
 
-/// Returns the items that `work` collects. If it fails after the first item, those so far are returned, and the error
-/// is left in the shared failures for the runner.
+/// Returns the items that `work` collects, keeping partial results. If `work` fails after the first item, the items so
+/// far are returned, and the error is added to `args.shared.failures()` for the runner to report.
 fn keeping<T>(args: &Options, work: impl FnOnce(&mut Vec<T>) -> Result<(), Error>) -> Result<Vec<T>, Error> {
     let mut kept = Vec::new();
     match work(&mut kept) {

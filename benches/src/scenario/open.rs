@@ -1,5 +1,5 @@
-//! Opening and authenticating: `--connections` are being opened at any time; an operation is TCP (and TLS), upgrade,
-//! CONNECT, AUTH up to AUTH_ACK, and the close after it.
+//! Measures opening and authenticating connections, `--connections` of them at a time. An operation is the TCP (and
+//! TLS) handshake, the WebSocket upgrade, CONNECT, AUTH up to AUTH_ACK, and the close after it.
 
 use super::{Bench, DRAIN_TIMEOUT, TICK, ramp, row};
 use crate::error::{Doing, Error};
@@ -39,7 +39,8 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
         let window = Window::open(bench.server.as_ref())?;
         let outcome = opener.work(Duration::from_secs_f64(args.seconds));
         let mut run = window.close_after(args, outcome, opener.opened, latencies())?;
-        // The attempts that are open at the end may be the slowest.
+        // Wait for the connections that are still being opened, and include their latencies, because they may be the
+        // slowest.
         if run.cut_short.is_none() {
             opener.finish().unwrap_or_else(|error| run.fail(args, error));
         }
@@ -109,7 +110,7 @@ impl<'a> Opener<'a> {
         Ok(attempt)
     }
 
-    /// Works until the attempts that are open now have ended.
+    /// Runs the event loop until every connection that is being opened now has received its AUTH_ACK.
     fn finish(&mut self) -> Result<(), Error> {
         let now = Instant::now();
         while self.attempts.iter().any(|attempt| attempt.started < now) {

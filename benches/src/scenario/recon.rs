@@ -1,4 +1,5 @@
-//! A client that lacks a few envelopes of a stored log reconciles; an operation is one whole reconciliation.
+//! Measures RECON, the exchange by which a client finds and fetches the few envelopes that it lacks from a stored log.
+//! An operation is one whole reconciliation.
 //!
 //! Each reconciliation lacks different envelopes, so that the relay's cache from the previous one does not
 //! help.
@@ -31,6 +32,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
     let group = bench.workspace.groups(1)[0];
     let items = stored(&bench, group, size_bytes, args.stored())?;
     let mut client = Client::new(group, items, args.missing);
+    // Warm up with one reconciliation, whose result is discarded. `connection` makes one even with a limit of 0.
     client.connection(&bench, Duration::ZERO, 0)?;
 
     let runs = super::repeat(args, |args| {
@@ -63,7 +65,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
     Ok(row("recon", what, runs))
 }
 
-/// The groups of `recon-cold`, each of which is reconciled once after a restart.
+/// The default number of groups in the `recon-cold` scenario. Each is reconciled once after a restart.
 const COLD_GROUPS: usize = 8;
 /// The ciphertext size of the envelopes of `recon-cold`, in bytes. Together they exceed what the log keeps in memory.
 const COLD_SIZE_BYTES: usize = 1024;
@@ -85,7 +87,8 @@ pub(super) fn cold(args: &Options) -> Result<Row, Error> {
         clients.push(Client::new(*group, items, args.missing));
     }
 
-    // Fill two more segments, because the newest envelopes may stay in a segment whose index is in memory.
+    // The newest envelopes may stay in a segment file whose index is in memory. Fill two more segments with another
+    // group's envelopes, so that this applies to none of the measured groups.
     let filling = 2 * SEGMENT_BYTES / size_bytes.max(1);
     stored(&bench, *last, size_bytes, filling)?;
 
@@ -121,7 +124,8 @@ pub(super) fn cold(args: &Options) -> Result<Row, Error> {
 /// The capacity of a segment of the relay's log, in bytes.
 const SEGMENT_BYTES: usize = 64 << 20;
 
-/// Stores envelopes, and returns their items in ascending order.
+/// Stores `count` envelopes in `group`, and returns the items that identify them in a reconciliation, in ascending
+/// order.
 pub(super) fn stored(
     bench: &Bench,
     group: GroupId,
@@ -141,7 +145,8 @@ pub(super) struct Client {
     items: Vec<Item>,
     missing: usize,
     random: u64,
-    /// Whether the next connection is not the first of its run.
+    /// Set when the next connection is not the first of its measured run. The emulated network link then continues its
+    /// traces and outages instead of starting them again.
     continues_run: bool,
 }
 
@@ -177,7 +182,8 @@ impl Client {
         Ok((window.close(done, latencies)?, rounds_max))
     }
 
-    /// One reconciliation; returns the RECONs sent.
+    /// Forgets `missing` random envelopes, and reconciles until they are back. Returns the number of RECON frames that
+    /// this took.
     fn reconcile(&mut self, peer: &mut Peer, latencies: &mut Latencies) -> Result<usize, Error> {
         let mut held = self.items.clone();
         for _ in 0..self.missing {

@@ -1,8 +1,8 @@
 //! One reader fetches a stored log by repeating SUB from the seq after the last one received. An operation is one
 //! envelope delivered.
 //!
-//! The relay limits SUBs per connection. So every pass has its own connection, opened outside the measured
-//! windows, and a long pass continues on a further one.
+//! The relay limits SUBs per connection. So every pass over the log has its own connection, which is opened before the
+//! timing starts, and a long pass continues on a further connection.
 
 use super::drain::{is_answer, probe};
 use super::fanout::push_seq;
@@ -23,16 +23,18 @@ use std::time::{Duration, Instant};
 
 /// The default size of a ciphertext, in bytes.
 const SIZE_BYTES: usize = 1024;
-/// After this much silence, probes find out whether a backfill has ended early or is still in transit.
+/// After this much silence, the reader sends a [`probe`] to find out whether the backfill (the envelopes that answer
+/// one SUB) has ended early or is still in transit.
 const STALL: Duration = Duration::from_millis(50);
 /// A backfill has ended once this many probes in a row were answered without a PUSH between them. One probe would do on
 /// a WebSocket, but on QUIC an answer can overtake the group's stream.
 const SILENT_PROBES: usize = 3;
-/// A pass that receives nothing for this long has failed.
+/// A pass over the log fails if it receives nothing for this long.
 const PASS_TIMEOUT: Duration = Duration::from_secs(20);
 /// SUBs on one connection, within the relay's budget for a minute.
 const SUBS_MAX: usize = 250;
-/// The bounds of one backfill: envelopes, and bytes with 256 of overhead each.
+/// The most envelopes that the relay sends in answer to one SUB, which is called a backfill. A backfill also holds at
+/// most `BACKFILL_BYTES`, where each envelope counts `BACKFILL_OVERHEAD_BYTES` more than its size.
 pub(super) const BACKFILL_ENVELOPES: usize = 255;
 const BACKFILL_BYTES: usize = 7_335_936;
 const BACKFILL_OVERHEAD_BYTES: usize = 256;
@@ -159,7 +161,8 @@ fn pass(
             }
 
             stalls += 1;
-            // Two stalls at the same length reveal the relay's backfill limit.
+            // If two backfills have ended early at the same length, that is the relay's limit. From now on, send the
+            // next SUB at that length without waiting.
             if load.in_batch == stalled_at_max {
                 load.batch_max = load.in_batch;
             }
@@ -186,14 +189,16 @@ fn pass(
     })
 }
 
-/// The approximate size that the relay counts for an envelope with this ciphertext.
+/// The approximate size that counts against [`BACKFILL_BYTES`] for an envelope with a ciphertext of `ct_bytes`, not
+/// including [`BACKFILL_OVERHEAD_BYTES`].
 fn frame_bytes(ct_bytes: usize) -> usize {
     ct_bytes + 100
 }
 
 struct Replay {
     group: GroupId,
-    /// The most envelopes in one backfill.
+    /// The most envelopes that the relay is expected to send for one SUB. After this many, the reader sends the next
+    /// SUB.
     batch_max: usize,
     last_seq: u64,
     head_seq: u64,

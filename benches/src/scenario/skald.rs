@@ -1,4 +1,5 @@
-//! Skald: live and store-and-forward messages from agents to their phones, presence, and idle connections.
+//! Measures the Skald protocol: live and store-and-forward messages from agents to their phones, presence, and idle
+//! connections.
 
 use super::{DRAIN_TIMEOUT, RAMP, TICK, fanout, row, turn_until};
 use crate::error::Error;
@@ -81,7 +82,8 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     Ok(rows)
 }
 
-/// The same pairs on Weald: one writer and one subscriber per group.
+/// Measures a comparable load on the Weald protocol: a group with one writer and one subscriber stands for each pair of
+/// an agent and a phone.
 pub(super) fn weald(args: &Options) -> Result<Vec<Row>, Error> {
     if !args.is_spawned() {
         return Ok(Vec::new());
@@ -105,7 +107,8 @@ pub(super) fn idle_demand(args: &Options) -> Demand {
     Demand::with_own_sockets(measured.saturating_add(measured / 2))
 }
 
-/// Resident memory per idle connection, including its half of a namespace.
+/// Measures the resident memory per idle connection. An agent and its phone share a namespace, so the figure includes
+/// half of a namespace's memory.
 pub(super) fn idle(args: &Options) -> Result<Vec<Row>, Error> {
     let count = args.connections.unwrap_or(IDLE_CONNECTIONS).div_ceil(2).max(1);
     let measure = |_| {
@@ -113,7 +116,8 @@ pub(super) fn idle(args: &Options) -> Result<Vec<Row>, Error> {
         let warm = site.pair(count.div_ceil(2))?;
         let pairs = site.pair(count)?;
 
-        // After a restart no namespace is in memory, and the store's cost of the pairing is in the baseline.
+        // Restart the relay, so that no namespace is in memory. The memory that the store needs for the pairings is
+        // then already part of the first reading, and is not charged to the connections.
         let relay = site
             .relay
             .as_mut()
@@ -308,7 +312,8 @@ fn wait_for(peer: &mut Peer, is_awaited: fn(&Frame) -> bool) -> Result<Frame, Er
     }
 }
 
-/// One agent's closed loop. An operation ends when its message or presence list arrives.
+/// The requests of one agent, which keeps a fixed number in flight. An operation ends when the message reaches the
+/// phone, or when the presence list reaches the agent.
 #[derive(Default)]
 struct Flow {
     request: Vec<u8>,

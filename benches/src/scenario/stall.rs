@@ -1,6 +1,7 @@
 //! A call whose listeners stop reading a busy group for half of each second. An operation is one frame at one listener.
 //!
-//! The speaker also writes to that group. It is on the relay's side of the link, so a frame crosses the link once.
+//! The speaker also writes to that group. The speaker is on the relay's side of the emulated network link, so a frame
+//! crosses the link only once, on its way to a listener.
 
 use super::drain::drain;
 use super::{Bench, media, row, stamped};
@@ -18,7 +19,7 @@ use drover_wire::id::CallId;
 use drover_wire::weald::frame::{Frame, Wake};
 
 const LISTENERS: usize = 4;
-/// The time between two frames, and between two envelopes.
+/// The time between two MEDIA frames of the speaker, who sends one envelope to the busy group with each frame.
 const FRAME_NS: u64 = 20_000_000;
 /// Frames in half a second.
 const STALL_FRAMES: u64 = 25;
@@ -40,7 +41,8 @@ fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
     let join = |target: &Target, number| {
         let mut peer = Peer::authenticated(target, bench.workspace.device(number), &[root, group])?;
         peer.send(&media::join(root, call_id))?;
-        // A join is not acknowledged, but frames are handled in order.
+        // The relay does not acknowledge joining a call. It handles frames in order, so the answer to this query shows
+        // that the join is done.
         peer.send(&encoded(&Frame::Wake(Wake::Query)))?;
         peer.answer(|frame| matches!(frame, Frame::Wake(_)).then_some(()))?;
         Ok(peer)
@@ -110,7 +112,7 @@ fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
 }
 
 struct Listeners {
-    /// When the frames of the current read were due to be sent.
+    /// The scheduled send times of the frames from the current socket read. `settle` turns them into latencies.
     unsettled: Vec<u64>,
     latencies: Latencies,
 }

@@ -14,7 +14,8 @@ pub(super) fn ciphertext(size_bytes: usize, now_ns: u64) -> Vec<u8> {
     ct
 }
 
-/// The time at the end of a ciphertext, or of the PUSH, LIVE or MEDIA frame that carries it.
+/// Reads the send time that [`ciphertext`] put into the last eight bytes. `bytes` may be the ciphertext, or a whole
+/// PUSH, LIVE or MEDIA frame, since those end with it.
 pub(super) fn sent_ns(bytes: &[u8]) -> u64 {
     bytes.last_chunk().copied().map_or(0, u64::from_le_bytes)
 }

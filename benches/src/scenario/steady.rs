@@ -1,5 +1,5 @@
-//! SENDs at a fixed rate, to measure how other work affects their latency. The writers are the loop's first
-//! connections.
+//! SENDs at a fixed rate, to measure how other work affects their latency. Writer `n` uses connection `n` of the
+//! [`Net`], so the writers' connections must be added before any others.
 
 use super::writer::Writer;
 use crate::error::Error;
@@ -30,14 +30,14 @@ struct PacedWriter {
     due: usize,
 }
 
-/// A load that carries steady SENDs.
+/// A load that contains a [`Steady`], so that [`turn`] can send its SENDs on time.
 pub(super) trait Carries: Load {
     /// The steady SENDs within this load.
     fn steady(&mut self) -> &mut Steady;
 }
 
 impl Steady {
-    /// Writers of these groups.
+    /// Creates one writer for each of these groups.
     pub(super) fn new(groups: impl Iterator<Item = GroupId>) -> Self {
         Self {
             writers: groups

@@ -13,7 +13,7 @@ use crate::{baseline, peers};
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
 
-/// Measures `args.runs` runs of each of its rows.
+/// A function that performs a measurement. It returns rows for the report, each with `args.runs` runs.
 pub(crate) type Measure = fn(&Options) -> Result<Vec<Row>, Error>;
 
 /// The pairs of row names, of all scenarios, whose ratio is reported.
@@ -35,17 +35,19 @@ pub(crate) struct Scenario {
     pub(crate) run: Measure,
     /// Measures the same work without the relay, once per round.
     pub(crate) baselines: Measure,
-    /// The clients that one variant has open at once.
+    /// Returns how many client connections `run` has open at once, so that the bench can check the machine's limits.
     pub(crate) demand: fn(&Options) -> Demand,
     /// Pairs of row names whose ratio is reported.
     pub(crate) compared: &'static [(&'static str, &'static str)],
     /// The transports that the scenario supports. Others are reported as skipped.
     pub(crate) transports: &'static [Transport],
-    /// The transports of a spawned relay without `--transports`, if not just ws.
+    /// The transports to measure on a spawned relay if `--transports` is not given. If this is empty, only ws is
+    /// measured.
     pub(crate) default_transports: &'static [Transport],
     /// Whether `run` is called once with all transports and runs, and interleaves them itself.
     pub(crate) interleaves: bool,
-    /// Whether `run` alternates between its rows itself, so that a single variant is set up only once.
+    /// Whether `run` alternates between its rows itself. If there is only one relay configuration to measure, the
+    /// runner then calls `run` once for all runs, instead of once for each, so that the setup is not repeated.
     pub(crate) alternates: bool,
     /// Whether `run` starts the binary of `--against` itself, for the rows that it applies to.
     pub(crate) compares_builds: bool,
@@ -104,7 +106,8 @@ impl Scenario {
         Self::from_str(name, false).expect("a listed scenario")
     }
 
-    /// The scenarios that this one stands for, in order.
+    /// Expands this scenario into those that are actually run, in order. For example, `all` stands for a list of
+    /// scenarios, and `cluster` for the measurements that `--parts` selects. Most scenarios stand only for themselves.
     pub(crate) fn parts(self, args: &Options) -> Vec<Self> {
         let named = Self::named;
         match self.name {
@@ -165,7 +168,7 @@ impl ValueEnum for Scenario {
     }
 }
 
-/// The parts of `all`.
+/// The names of the scenarios that `drover bench all` runs.
 const ALL: [&str; 11] = [
     "ingest",
     "fanout",

@@ -1,4 +1,5 @@
-//! One seeded workload over each transport of one running relay, usually through the emulated link.
+//! Compares the transports by running the same seeded workload over each of them on one running relay, usually through
+//! the emulated network link.
 //!
 //! | Row | Workload |
 //! | --- | --- |
@@ -33,7 +34,7 @@ const SUBSCRIBERS: usize = 16;
 /// SENDs per second to each of the two groups.
 const RATE: f64 = 40.0;
 const SIZE_BYTES: usize = 256;
-/// Envelopes of 1 KiB in a burst.
+/// The number of envelopes, of 1 KiB each, that the unmeasured group receives at once in `chat-beside-burst`.
 const BURST: usize = 48;
 const HALF_SECOND_NS: u64 = 500_000_000;
 
@@ -44,14 +45,15 @@ enum Other {
     Bursts,
 }
 
-/// The measured windows of one run with `calls` kinds of call.
+/// Returns how many measurements of `--seconds` each one run makes, for the forecast of the bench's duration. `calls`
+/// is the number of combinations of call options.
 pub(crate) fn windows(args: &Options, calls: usize) -> usize {
     let transports = if args.transports.is_empty() {
         TRANSPORTS.len()
     } else {
         args.transports.len()
     };
-    // Each transport also has the two rows of chat.
+    // Besides the calls, each transport is measured in `chat-beside-stall` and `chat-beside-burst`.
     transports * (calls + 2)
 }
 
@@ -210,7 +212,7 @@ fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other) -> Resu
 
 struct Pushes {
     measured: GroupId,
-    /// Send times of the measured PUSHes of the current read.
+    /// The send times of the measured group's PUSHes from the current socket read. `settle` turns them into latencies.
     unsettled: Vec<u64>,
     latencies: Latencies,
 }

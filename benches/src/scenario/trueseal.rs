@@ -26,7 +26,8 @@ const RAISED_LIMITS: &str = "PUSH_RATE_PER_SECOND=1000000000 PUSH_RATE_BURST=100
     MAX_BYTES_PER_INBOX=1000000000000 MIN_FREE_BYTES=0 MAX_CONNECTIONS=0 MAX_RECEIVE_SESSIONS_PER_DEVICE=1000 \
     PUSH_SESSION_DEADLINE=24h RECEIVE_IDLE_DEADLINE=24h";
 
-/// The idle sessions are the most that are open at once. Half as many again warm the relay up.
+/// Returns the most connections that are open at once. The peak is in the idle measurement, which opens the measured
+/// sessions and half as many again to warm the relay up.
 pub(super) fn demand(args: &Options) -> Demand {
     let measured = args.connections.unwrap_or(IDLE_SESSIONS);
     Demand::with_own_sockets(measured.saturating_add(measured / 2))
@@ -242,7 +243,8 @@ async fn idle(args: &Options) -> Result<Row, Error> {
 
     let mut sessions = Vec::new();
     let mut resident = Vec::new();
-    // The first sessions take up the memory that the relay needs once, or has freed since it started.
+    // The first batch of sessions absorbs the relay's one-time allocations and the memory that it has freed since it
+    // started. Only what the second batch adds is reported.
     for more in [count / 2, count] {
         for _ in 0..more {
             sessions.push(

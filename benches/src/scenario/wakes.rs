@@ -1,7 +1,9 @@
-//! Wakes of absent devices, through a push gateway that takes 100 ms to answer, with the relay's default push settings.
+//! Measures wakes, the push notifications that the relay sends for devices that are offline. The push gateway takes 100
+//! ms to answer, and the relay has its default push settings.
 //!
-//! Each workspace gets a message whenever its last wakes have left the coalescing window, so that every message wakes all
-//! its devices. An operation is one wake, and its latency runs from the SEND to the gateway, including that window.
+//! The relay merges the wakes for one device within a coalescing window (`WEALD_RELAY_PUSH_COALESCE_MS`). Each
+//! workspace gets its next message only after that window has passed, so that every message wakes all its devices. An
+//! operation is one wake, and its latency runs from the SEND to the gateway, including that window.
 
 use super::cluster::tenants::{FOUNDERS, in_parallel};
 use super::{Bench, row, stamped};
@@ -24,19 +26,20 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::{Builder, Runtime};
 
-/// The default number of devices. It asks for 6000 wakes a second.
+/// The default number of devices. With one message per [`ROUND`] in each workspace, they need 6000 wakes a second.
 const DEVICES: usize = 15_000;
 const WORKSPACES: usize = 25;
 /// The time between a workspace's messages: the relay's coalescing window, and a margin for late wakes.
 const ROUND: Duration = Duration::from_millis(2_500);
-/// The fewest rounds of a run, so that the window at its start weighs little.
+/// The fewest messages per workspace in a run. The gateway gets nothing during the relay's first coalescing window, and
+/// this keeps that time a small part of the run.
 const ROUNDS_MIN: usize = 8;
 const GATEWAY_DELAY: Duration = Duration::from_millis(100);
-/// How long the last wakes may take.
+/// How long to wait for outstanding wakes after the last message of a run.
 const LAST_WAKES: Duration = Duration::from_secs(20);
 const REGISTRATION_MS: u64 = 86_400_000;
 
-/// A workspace whose devices are registered and away, and the connection that writes to it.
+/// A workspace whose devices are registered for wakes and offline, and the connection that writes to it.
 struct Tenant {
     writer: Peer,
     group: GroupId,
@@ -226,11 +229,13 @@ fn measure(
     let received = lock(received);
     let wakes = received.latencies.len();
     let mut run = window.close(wakes, received.latencies.clone())?;
-    // The rate is that at the gateway, which gets nothing during the first window.
+    // Compute the rate from the first wake to the last, because the gateway gets nothing during the relay's first
+    // coalescing window.
     if let Some((first, last)) = received.first.zip(received.last) {
         run.elapsed_ns = ((last - first).as_nanos() as u64).max(1);
     }
-    // A wake that is a whole round late also stands for the next message, which then counts as lost.
+    // If a wake is a whole `ROUND` late, the relay merges it with the device's wake for the next message. That second
+    // wake then counts as lost.
     let lost = expected.saturating_sub(wakes);
     run.extra
         .push(("lost_percent", 100.0 * lost as f64 / expected as f64));

@@ -11,7 +11,7 @@ use drover_wire::id::GroupId;
 pub(super) struct Writer {
     lane: Lane,
     in_flight: InFlight,
-    /// SEND_ACKs in the current read.
+    /// The SEND_ACKs from the current socket read, whose latencies [`Writer::finish`] has yet to record.
     arrived: usize,
 }
 
@@ -25,7 +25,7 @@ impl Writer {
         }
     }
 
-    /// See [`Lane::prepare`].
+    /// Computes the hashes of the next `count` envelopes in advance: see [`Lane::prepare`].
     pub(super) fn prepare(&mut self, count: usize) {
         self.lane.prepare(count);
     }
@@ -65,7 +65,8 @@ impl Writer {
 
 /// The hash and encoded seq of a SEND_ACK. Any other frame is decoded in full for the error message.
 pub(super) fn send_ack(message: &[u8]) -> Result<(&[u8; 32], &[u8]), Error> {
-    // The frame's body is an array of two, whose first item is a byte string of 32.
+    // Match the CBOR encoding directly. After the tag comes an array of two items: the hash as a string of 32 bytes,
+    // and the sequence number.
     if let [0x82, TAG_SEND_ACK, 0x82, 0x58, 32, rest @ ..] = message
         && let Some((hash, seq)) = rest.split_first_chunk()
     {
