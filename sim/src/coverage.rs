@@ -1,4 +1,5 @@
-//! Counts the situations that runs reached. One that never occurs is not tested.
+//! Counts how often each situation of interest, such as a failed commit, occurred in simulation runs. A situation whose
+//! count stays at zero has not been tested.
 
 use drover_engine::weald::metrics::Metrics;
 use std::collections::BTreeMap;

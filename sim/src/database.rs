@@ -1,8 +1,9 @@
 //! A model of the CQL database, which the real store of `drover-backends` runs on. It interprets the store's own tables and
 //! statements, so it follows them when they change.
 //!
-//! It holds one copy of the data, which is what quorum reads and writes of a replicated keyspace amount to. Delays and
-//! failures are its caller's. It has no paging, no limit on tombstones, and no schema changes.
+//! The model holds one copy of the data, which is what quorum reads and writes of a replicated keyspace amount to. It
+//! answers at once, so the caller must add any delays and failures. It has no paging, no limit on tombstones, and no
+//! schema changes.
 //!
 //! | Module | Contents |
 //! | --- | --- |
@@ -31,11 +32,11 @@ use scylla::errors::{DbError, ExecutionError, RequestAttemptError};
 use statement::{Operand, Statement, Verb};
 use std::collections::BTreeMap;
 
-/// A statement with its values.
+/// A parsed statement, with the values of its bind markers.
 #[derive(Clone, Copy)]
 struct Bound<'a>(&'a Statement, &'a [Value]);
 
-/// One of the store's statements, with its values.
+/// One of the CQL store's prepared statements, identified by its number, with the values of its bind markers.
 #[derive(Clone)]
 pub(crate) struct Call {
     number: usize,
@@ -113,7 +114,8 @@ pub(crate) fn error(error: DbError, message: &str) -> ExecutionError {
 pub struct Database {
     /// Each table's partitions, by token and partition key.
     tables: Vec<BTreeMap<(i64, Vec<Value>), Partition>>,
-    /// The timestamp of the last conditional write, which the database chooses.
+    /// The timestamp of the last conditional write. Such writes carry no timestamp, so the database counts this one up
+    /// for each that it applies.
     ballot: i64,
 }
 
@@ -157,7 +159,7 @@ impl Database {
         outcome.expect("a valid statement").rows
     }
 
-    /// Replaces these tables with those of `other`.
+    /// Replaces the tables listed in `names` with copies from `other`.
     fn copy_tables(&mut self, other: &Self, names: &[&str]) {
         for (at, table) in SCHEMA.tables.iter().enumerate() {
             if names.contains(&table.name) {
@@ -208,7 +210,8 @@ impl Database {
         Ok(Outcome::of_write(is_applied))
     }
 
-    /// Reads the partitions that a query names by their keys, or scans by their tokens.
+    /// Runs a `SELECT`. It either names its partitions by their keys, or scans a range of tokens (the hashes of
+    /// partition keys).
     fn select(&self, query: Bound<'_>) -> Vec<Vec<Value>> {
         let Bound(statement, _) = query;
         let table = &self.tables[statement.table];

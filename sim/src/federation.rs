@@ -58,7 +58,7 @@ struct World {
     edges: Vec<Edge>,
     model: Model,
     backup: Option<Image>,
-    /// The previous delivery, which the saboteur `wrong-edge` sends in place of the next.
+    /// The hub's previous `Deliver` frame, which the saboteur `wrong-edge` sends in place of the next one.
     last_delivery: Option<Bytes>,
 }
 
@@ -80,7 +80,8 @@ impl World {
         config.outbox_count_max = host.rng.skewed(2, 200);
         config.submit_burst = host.rng.skewed(2, 500);
         config.verify_signatures = !host.sabotaged("poisoned-seen-set");
-        // No clock jump may expire an envelope, so that every loss is a failure.
+        // Retention is unlimited so that no clock jump can expire an envelope. The model can then treat every loss as a
+        // failure.
         config.outbox_retention_ms = u64::MAX;
         config.seen_retention_ms = u64::MAX;
 
@@ -109,7 +110,9 @@ impl World {
         }
     }
 
-    /// Sends a burst of messages to one edge, or of pings. A pong that replaces an older one leaves a gap in the outbox.
+    /// Has the edge `client` send a burst of messages to a random edge, or of pings to the hub if it draws itself. The
+    /// pings produce gaps in the sequence numbers of deliveries, because a pong replaces an older one that the hub
+    /// still holds for the edge.
     fn send(&mut self, client: usize, host: &mut Host) {
         let target = host.rng.below(NAMES.len());
         for _ in 0..host.rng.skewed(1, 5) {
@@ -288,7 +291,8 @@ impl Scenario for World {
 
     fn outbound(&mut self, line: Line, message: Bytes, host: &mut Host) -> Vec<Bytes> {
         let message = match Frame::parse(&message) {
-            // The forgery is refused, but only after it has entered the seen-set.
+            // The saboteur has turned the hub's signature check off, so the forgery's id has entered the set of seen
+            // ids. Turning the acknowledgement into a refusal imitates a hub that checks the signature too late.
             Ok(Frame::SubmitAck { id, .. }) if id == FORGED && host.sabotaged("poisoned-seen-set") => {
                 let code = Code::BadSignature.as_str().into();
                 Frame::SubmitErr {

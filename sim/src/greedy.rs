@@ -1,4 +1,5 @@
-//! A greedy tenant: one workspace with low limits, whose founder sends every frame that stores and ignores all refusals.
+//! Simulates a greedy tenant: one Weald workspace with low limits, whose founder sends every kind of frame that makes
+//! the relay store something, and ignores all refusals.
 //!
 //! | Module | Contents |
 //! | --- | --- |
@@ -6,7 +7,8 @@
 //! | `bucket` | the object store, and the upload URLs that the founder keeps |
 //! | `recount` | what the stores hold, and the two rules about it |
 //!
-//! The saboteur `lax-limits` gives the engine ten times the limits, and `unseen-record` stores a record beside each wrap.
+//! Two saboteurs inject faults that the checks must detect. `lax-limits` gives the engine ten times the limits, and
+//! `unseen-record` stores an extra record, which the engine does not count, beside each recovery wrap.
 
 mod bucket;
 mod frames;
@@ -56,7 +58,8 @@ struct World {
     partitions: BTreeSet<Partition>,
     /// The shard and ticket of each write in flight.
     writing: BTreeSet<(usize, u64)>,
-    /// The operator's request for the usage. A write voids it, because the usage may then differ from the disk.
+    /// Receives the answer to the operator's pending query for the workspace's usage. It is dropped when a write
+    /// begins, because the reported usage may then differ from what is on disk.
     shown: Option<Receiver<Tenant>>,
     is_compared_at_end: bool,
 }

@@ -2,7 +2,8 @@
 //! [`Plan`]. A protocol adds a [`Scenario`] (clients, model, saboteurs) and its [`Simulation`].
 //!
 //! A run has two phases. Faults strike until the workload is done, or for a fixed number of events. Then they stop, the
-//! process crashes once more, and the scenario must settle.
+//! relay process crashes once more, and the scenario must *settle*: reach a state in which nothing that its model
+//! expects is missing.
 
 mod agenda;
 mod clock;
@@ -37,9 +38,10 @@ pub type Call = (usize, Ticket);
 pub struct Simulation {
     /// The simulation's name on the command line.
     pub name: &'static str,
-    /// The saboteurs' names, which the scenario passes to [`Host::sabotaged`].
+    /// The names of the saboteurs, the deliberate faults that the model must detect. The scenario passes them to
+    /// [`Host::sabotaged`].
     pub saboteurs: &'static [&'static str],
-    /// Draws the scenario, and schedules each client's first action.
+    /// Creates the scenario from the run's plan and random numbers, and schedules each client's first action.
     pub new: fn(&mut Host) -> Box<dyn Scenario>,
 }
 
@@ -66,13 +68,13 @@ impl Simulation {
 /// and a saboteur interferes.
 #[allow(unused_variables)]
 pub trait Scenario {
-    /// Called when the process starts. Returns the rules of each shard.
+    /// Called each time the simulated relay process starts. Returns the protocol's engine, its `Rules`, for each shard.
     fn start(&mut self, host: &mut Host) -> Vec<Box<dyn Rules>>;
 
     /// Lets a client act, at the time that [`Host::act_in`] set.
     fn act(&mut self, client: usize, host: &mut Host);
 
-    /// A client reads a message.
+    /// Called when `client` has read a whole message from the connection `line`.
     fn received(&mut self, client: usize, line: Line, message: Bytes, host: &mut Host);
 
     /// A client learns that its connection has ended. Not called after [`Host::hang_up`].
@@ -84,27 +86,29 @@ pub trait Scenario {
     /// Polled once faults have stopped; the run ends with the first `Ok`.
     ///
     /// # Errors
-    /// Says what is still missing, which becomes the run's failure after [`Scenario::timeout_us`].
+    /// Says what the model still waits for. If that lasts longer than [`Scenario::timeout_us`], the run fails with this
+    /// error.
     fn settled(&mut self, host: &mut Host) -> Result<(), Violation>;
 
-    /// The simulated time within which the scenario must settle.
+    /// The simulated time after the faults stop within which `settled` must return `Ok`.
     fn timeout_us(&self) -> u64 {
         3_600_000_000
     }
 
-    /// The process has died.
+    /// Called when the simulated relay process has crashed.
     fn crashed(&mut self, host: &mut Host) {}
 
     /// A shard begins a turn.
     fn turn_began(&mut self, host: &mut Host) {}
 
-    /// A shard has submitted the batches of its turn. Its outboxes are written next.
+    /// Called when a shard has ended its turn and submitted that turn's writes to the store. Its connections' outboxes
+    /// are written to their sockets next.
     fn turn_ended(&mut self, shard: usize, host: &mut Host) {}
 
-    /// The engine has returned from a call.
+    /// Called when the engine has returned control to the harness, before it is told the results of its effects.
     fn engine_returned(&mut self, host: &mut Host) {}
 
-    /// An event is over, with all that it caused.
+    /// Called after each event of the simulation, once everything that the event caused directly has been handled.
     fn event_ended(&mut self, host: &mut Host) {}
 
     /// The engine pings a connection.
@@ -126,7 +130,7 @@ pub trait Scenario {
         true
     }
 
-    /// The relay has forgotten a connection that ended.
+    /// Called when the id of a connection that ended has been freed for reuse.
     fn forgotten(&mut self, line: Line, host: &mut Host) {}
 
     /// Intercepts a message on its way into the engine. Returns what the engine gets, or `None` to drop it.
@@ -161,7 +165,8 @@ pub trait Scenario {
         out.bytes.is_empty() || host.net.push(line, out)
     }
 
-    /// Queues a message in the media lane.
+    /// Queues a message in the media lane of a connection's outbox. The default fails the run, since only a protocol
+    /// with calls may send media.
     fn queue_media(&mut self, line: Line, message: &Bytes, host: &mut Host) {
         host.fail("only a protocol with calls sends media", "");
     }
@@ -180,11 +185,12 @@ pub trait Scenario {
         false
     }
 
-    /// A request on its way to the store. An answer returned here is given at once, in place of the store's.
+    /// Intercepts a request on its way to the store. An answer returned here goes to the engine at once. The store
+    /// still gets the request, but its answer is dropped.
     fn request(&mut self, call: Call, request: &mut Request, host: &mut Host) -> Option<Answer> {
         None
     }
 
-    /// An answer on its way into the engine.
+    /// Intercepts an answer of the store on its way into the engine, and may change it.
     fn answer(&mut self, call: Call, answer: &mut Answer, host: &mut Host) {}
 }

@@ -10,7 +10,7 @@ thread_local! {
     static LINES: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Runs with this thread's log caught.
+/// Calls `run`, and captures what it logs on this thread, for `lines` to return.
 pub(crate) fn captured<R>(run: impl FnOnce() -> R) -> R {
     LINES.with_borrow_mut(Vec::clear);
     tracing::subscriber::with_default(Capture, run)
@@ -21,7 +21,7 @@ pub(crate) fn lines() -> Vec<String> {
     LINES.with_borrow_mut(std::mem::take)
 }
 
-/// The first `bytes` bytes of a name, in hexadecimal.
+/// The first `bytes` bytes of `name`, such as a key, an id or a message, in hexadecimal.
 pub(crate) fn hex(name: &[u8], bytes: usize) -> String {
     name.iter().take(bytes).fold(String::new(), |mut text, byte| {
         let _ = write!(text, "{byte:02x}");

@@ -134,7 +134,7 @@ fn one(seed: &Seed, run: Runner<'_>, trace: bool) -> ExitCode {
     }
 }
 
-/// Runs many seeds. If one fails, shrinks it and prints the trace of the smallest failing world.
+/// Runs many seeds. If one fails, looks for the smallest run that breaks the same rule, and prints that run's trace.
 fn many(seeds: Range<u64>, threads: usize, like: &Seed, run: Runner<'_>) -> ExitCode {
     let began = Instant::now();
     let totals = report::run_all(seeds, threads, like, run);

@@ -13,9 +13,9 @@ use std::str::FromStr;
 pub enum Fault {
     /// The process dies between two events and starts again on what is durable.
     Crash,
-    /// A write of the store does not happen, and it is known that it didn't.
+    /// A write to the store fails, and the store reports that it was not committed.
     FailedWrite,
-    /// Nobody knows whether a write happened.
+    /// The store reports a write's outcome as unknown. The write may or may not have happened.
     UnknownWrite,
     /// A write takes seconds.
     SlowWrite,
@@ -64,7 +64,8 @@ impl Fault {
         }
     }
 
-    /// The range from which the fault's probability per occasion is drawn.
+    /// The range from which a run draws the probability that the fault strikes at each opportunity, such as each write
+    /// or each event.
     const fn range(self) -> (f64, f64) {
         match self {
             Fault::Crash => (0.0001, 0.003),
@@ -101,9 +102,9 @@ pub enum Feature {
     Keys,
     /// WRAP.
     Wraps,
-    /// WAKE, with push on.
+    /// WAKE frames, with push notifications enabled in the relay.
     Wakes,
-    /// Clients that speak the map form.
+    /// Clients that use the map form, the alternative encoding of frames as CBOR maps (docs/reference/map-form.md).
     Maps,
 }
 
@@ -152,7 +153,7 @@ impl FromStr for Feature {
 /// A seed, with restrictions on the plan that is drawn from it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seed {
-    /// The number everything is drawn from.
+    /// The seed of all the run's random numbers.
     pub seed: u64,
     /// At most so many members in each workspace.
     pub members: Option<usize>,
@@ -226,7 +227,8 @@ pub struct Plan {
     pub burst: usize,
     /// The longest ciphertext.
     pub ct_bytes: usize,
-    /// The memory for group indexes. A small value forces reloads.
+    /// The limit on the memory for the groups' log indexes, in bytes. Some runs set it to 0, which forces the engine to
+    /// reload indexes from the store.
     pub index_bytes: usize,
     /// The limit on open calls.
     pub calls_max: usize,
@@ -275,7 +277,8 @@ impl Plan {
         let audio_bytes = if rng.chance(0.3) { 1_501 } else { 80 };
         let mut features = BTreeSet::new();
         for feature in Feature::ALL {
-            // The draw comes first, so that excluding a feature shifts no other draw.
+            // The random number is drawn even for an excluded feature, so that excluding one does not change the later
+            // draws.
             if rng.chance(feature.share()) && !seed.lacks.contains(&feature) {
                 features.insert(feature);
             }
@@ -305,7 +308,7 @@ impl Plan {
         self.features.contains(&feature)
     }
 
-    /// How likely a fault is at each occasion.
+    /// The probability that the fault strikes at each opportunity. It is 0 for a fault that this run does not have.
     pub fn probability(&self, fault: Fault) -> f64 {
         Fault::ALL
             .iter()

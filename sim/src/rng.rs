@@ -1,11 +1,12 @@
-//! Seeded randomness. Each concern has its own stream, so a change in one leaves the others alone.
+//! Seeded randomness. The plan, the faults and the scenario each have their own stream of numbers, so an extra draw in
+//! one does not change the others.
 
 /// A deterministic stream of random numbers.
 #[derive(Clone, Debug)]
 pub struct Rng(fastrand::Rng);
 
 impl Rng {
-    /// The stream of this name under this seed.
+    /// Creates a stream whose numbers depend only on `seed` and `name`.
     pub fn new(seed: u64, name: &str) -> Self {
         Self(fastrand::Rng::with_seed(xxhash_rust::xxh3::xxh3_64_with_seed(
             name.as_bytes(),

@@ -25,7 +25,7 @@ pub const SIMULATION: Simulation = Simulation {
 
 /// Peers per namespace: the agent, two phones that stay authorized, and the guest.
 const PEERS: usize = 4;
-/// The phone that is revoked and pairs again.
+/// The index, among a namespace's peers, of the guest: the phone that is revoked and pairs again.
 const GUEST: usize = 3;
 const PUSH_TOKEN: &str = "simulated-push-token";
 
@@ -79,7 +79,8 @@ impl Namespaces {
         }
     }
 
-    /// Opens a connection. An earlier one stays open, for the relay to displace.
+    /// Opens a connection for the peer `own`. Its earlier connection, if any, stays open, so that the relay has to
+    /// replace it with the new one.
     fn connect(&mut self, own: usize, host: &mut Host) {
         let peer = &mut self.peers[own];
         let device = Device::ios(PUSH_TOKEN);
@@ -102,7 +103,8 @@ impl Namespaces {
         }
     }
 
-    /// Sends a burst, then a presence request whose answer confirms it.
+    /// Sends a burst of messages to one peer, then a presence request. Skald does not acknowledge messages, so the
+    /// answer to that request is what shows that the relay has handled them.
     fn send_messages(&self, own: usize, line: Line, host: &mut Host) {
         // The recipient is usually in the sender's own namespace.
         let to = if host.rng.chance(0.05) {
@@ -110,7 +112,8 @@ impl Namespaces {
         } else {
             own / PEERS * PEERS + host.rng.below(PEERS)
         };
-        // A peer that has never logged in may pair again, which empties its queue.
+        // Send nothing to a peer that has never logged in. It may pair again, which would empty its queue and lose the
+        // messages.
         if !self.model.has_logged_in(to) {
             return;
         }
@@ -130,7 +133,8 @@ impl Namespaces {
         send(line, Frame::PresenceRequest(proto::PresenceRequest {}), host);
     }
 
-    /// Authorizes the phones, sometimes without the guest, and opens a new window.
+    /// Has the agent send its list of authorized phones, sometimes without the guest, which revokes that phone. Then
+    /// opens a pairing window with a new token.
     fn manage(&mut self, agent: usize, line: Line, host: &mut Host) {
         let end = agent + if host.rng.chance(0.2) { GUEST } else { PEERS };
         let clients = self.peers[agent + 1..end]

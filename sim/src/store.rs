@@ -12,7 +12,7 @@ use drover_storage::memory::{Job, Reply, Scheduler};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// How a request ends.
+/// Whether a write takes effect, and what its caller is told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// The write happens, and is reported as durable.
@@ -92,7 +92,7 @@ impl SimStore {
         true
     }
 
-    /// Ends this read: with what is on disk now, or with this failure.
+    /// Completes the read with the id `read`. It is answered from what is on disk now, unless `failure` is given.
     pub fn read(&self, read: u64, failure: Option<StoreError>) {
         let mut inner = self.inner();
         let Some(read) = inner.reads.remove(&read) else {
@@ -129,7 +129,8 @@ fn decide(inner: &mut Inner, write: Job, verdict: Verdict) -> Reply {
     write.run(happens.then_some(&mut inner.disk), failure)
 }
 
-/// One caller's handle.
+/// The handle through which one caller, usually a shard, uses a `SimStore`. Its writes complete in the order of
+/// submission.
 pub struct Caller {
     store: Arc<SimStore>,
     caller: usize,

@@ -54,7 +54,8 @@ struct World {
     model: Model,
 }
 
-/// One pusher and a few receive sessions use the `TSEAL` prefix, on the same inboxes as the others.
+/// The protocol variant that a client speaks. Every third client uses `Variant::Tseal` and the others `Variant::Tsp`,
+/// so both variants meet on the same inboxes.
 fn variant(client: usize) -> Variant {
     if client % PUSHERS == 2 {
         Variant::Tseal
@@ -240,7 +241,8 @@ impl Scenario for World {
                 .find(|client| client.line == Some(line))?
                 .device
         {
-            // As if the id of a deleted blob had been given to the next one.
+            // The saboteur redirects a repeated acknowledgement to the next stored blob, as if the relay had reused the
+            // id of the deleted one.
             let stream = self.model.stream(device);
             let next = host
                 .store

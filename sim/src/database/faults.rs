@@ -1,4 +1,5 @@
-//! Faults of the database itself, under the real membership and store. A seed picks one of them, and its details.
+//! Simulates faults of the database itself, under the real cluster membership and CQL store. A seed picks one of four:
+//! a restore from an old snapshot, datacenters that are cut apart, a silent replica, or damaged membership rows.
 //!
 //! All nodes share one runtime with a paused clock. After the fault every realm must be served again, and all that was
 //! acknowledged must be there.
@@ -12,7 +13,8 @@ use drover_backends::scylla::{ConnectError, NodeState, simulated};
 
 /// This simulation's name on the command line.
 pub const NAME: &str = "database";
-/// The names that `--saboteur` takes. Each undoes one safeguard, from the database's side.
+/// The names that `--saboteur` takes. Each makes the simulated database defeat one of the store's safeguards, to show
+/// that the simulation's checks then fail.
 pub const SABOTEURS: &[&str] = &[
     "no-history",
     "no-floors",
@@ -73,7 +75,7 @@ impl Run {
         self.site.pause(min * quarter_ms, max * quarter_ms).await;
     }
 
-    /// Starts nodes at once, and keeps those that are admitted.
+    /// Starts one node for each of `places`, concurrently, and adds those that manage to join the cluster to `running`.
     async fn start(&mut self, places: &[Place]) {
         let start = |&place: &Place| {
             let relays = self.relays.clone();
@@ -93,8 +95,9 @@ impl Run {
         self.relays.await_service().await;
     }
 
-    /// Starts three nodes. Some runs begin on the older schema, and migrate it under them. No fault strikes before that, because
-    /// the older schema does not keep usage exact in a failover.
+    /// Starts three nodes. Some runs begin on the older schema, and migrate it while the nodes are running. No fault
+    /// strikes before the migration, because the older schema does not keep a realm's count of stored bytes exact in a
+    /// failover.
     async fn serve_three(&mut self) {
         if self.chance(0.7) {
             self.serve(&[EAST; 3]).await;
@@ -132,14 +135,17 @@ impl Run {
         }
     }
 
-    /// Restores an older snapshot of the database. Every node must end, and none may start until the floors are raised.
+    /// Restores an older snapshot of the database. Every running node must notice that and leave the cluster. No node
+    /// may start until the operator has raised the floors, the lower bounds that keep sequence numbers from being given
+    /// out twice.
     async fn time_goes_back(&mut self) {
         let raise_floors = async |run: &Self| simulated::raise_floors(run.relays.options(EAST).0).await;
         self.serve(&[EAST; 2]).await;
         self.quarters(0, 4).await;
         let taken_ms = self.relays.now_ms();
         let snapshot = self.site.lock().database.clone();
-        // Unless a node joins now, the map stays as it is, and only the beats reveal the restore.
+        // A node that joins now changes the cluster map after the snapshot. Otherwise the map stays as it is, and the
+        // nodes can detect the restore only by their heartbeats having gone back.
         if self.chance(0.5) {
             self.serve(&[EAST]).await;
         }
@@ -172,7 +178,9 @@ impl Run {
         self.require(is_refused, "no node starts before the floors are raised");
     }
 
-    /// Runs nodes in places whose quorums need not overlap, and cuts the datacenters apart. Only one place may decide.
+    /// Starts nodes with different `Place`s (datacenter and consistency level), whose quorums need not overlap, and
+    /// cuts the datacenters apart. Only the nodes of one place, the keyspace's *home*, may be admitted and make
+    /// conditional writes. At the end the home is moved to another place.
     async fn two_quorums(&mut self) {
         if self.chance(0.5) {
             self.site.lock().cut();
@@ -231,7 +239,8 @@ impl Run {
             let ledger = self.relays.ledger();
             (ledger.closures, ledger.slowest_ms)
         };
-        // One request can be lost with its answer, and then takes its whole timeout.
+        // A request or its answer can be stuck at the silent replica until the request times out, so the bound on the
+        // slowest write allows for one whole timeout.
         let holds = closures == 0 && slowest_ms < 6_500;
         self.site
             .lock()
@@ -258,7 +267,8 @@ impl Run {
                     2 if ["lease_ms", "ceiling"].contains(&column) => Value::Int(i64::MAX),
                     _ => continue,
                 };
-                // The model stores no cell for a key, so the condition holds.
+                // `IF id = null` makes this a conditional write, which needs no timestamp. The condition always holds,
+                // because the database model stores no cell for a key column.
                 let damage = format!("UPDATE $.nodes SET {column} = ? WHERE id = ? IF id = null");
                 site.database
                     .run(&damage, &[value, Value::Int(id.0 as i64)], None);
@@ -266,7 +276,7 @@ impl Run {
         }
 
         self.start(&[EAST]).await;
-        // A row without a lease gets the default one.
+        // A node whose `lease_ms` was erased is taken to have the default lease, so wait for that to run out.
         self.site.pause(8_000, 8_000).await;
         self.relays.await_service().await;
     }

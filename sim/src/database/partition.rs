@@ -46,7 +46,8 @@ pub(super) struct Partition {
     statics: Row,
     /// The rows, by clustering key.
     rows: BTreeMap<Vec<Value>, Row>,
-    /// The timestamp and the rows of each deletion. One without restrictions also covers the static columns.
+    /// Each deletion's timestamp, and the restrictions that select its rows. A deletion without restrictions covers the
+    /// whole partition, including the static columns.
     tombstones: Vec<(i64, Vec<Restriction>)>,
 }
 
@@ -56,7 +57,7 @@ fn covers(restrictions: &[Restriction], key: &[Value]) -> bool {
         .all(|(at, operator, value)| operator.holds(&key[*at], value))
 }
 
-/// The row that a write names.
+/// The clustering key of the row that a write names.
 fn clustering_key(write: Bound<'_>) -> Vec<Value> {
     write
         .restrictions()

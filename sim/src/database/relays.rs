@@ -1,5 +1,6 @@
-//! Nodes of the real membership and store on a [`Site`](super::site::Site). In place of the engine, each appends numbered
-//! records for the realms that it serves, and a ledger checks what was acknowledged.
+//! Nodes that run the real cluster membership and CQL store on a [`Site`](super::site::Site). They have no engine.
+//! Instead, each node appends numbered records for the realms that it serves, and a ledger records the acknowledged
+//! writes so that they can be checked.
 
 use super::site::{DATACENTERS, Place, Shared, Way};
 use drover_backends::scylla::{ConnectError, Node, NodeOptions, NodeState, Options, Scylla, simulated};
@@ -26,20 +27,22 @@ async fn ask<T: Send + 'static>(request: impl FnOnce(Done<T>)) -> Result<T, Stor
     answer.await.unwrap_or(Err(StoreError::Unknown))
 }
 
-/// What the clients have seen.
+/// The outcomes of all nodes' writes, as the clients of real relays would have seen them.
 #[derive(Default)]
 pub(super) struct Ledger {
-    /// By realm and number: when each acknowledged write began and ended.
+    /// The times at which each acknowledged write began and ended, by realm and sequence number.
     acknowledged: BTreeMap<(u8, u64), (u64, u64)>,
-    /// When a snapshot was taken, and when it was restored. What lies between may be gone.
+    /// When a snapshot was taken, and when it was restored. Writes between these two times may be lost.
     pub(super) lost_ms: Option<(u64, u64)>,
-    /// Writes after which a realm closes its clients: those with an unknown outcome, or under a lapsed lease.
+    /// The number of writes after which a real engine would close the realm's connections: those whose outcome is
+    /// unknown, and those that ended while the node's lease had lapsed.
     pub(super) closures: usize,
     /// The longest time that a write has taken.
     pub(super) slowest_ms: u64,
 }
 
-/// The shards of a node. A write holds the lock shared.
+/// Stands in for a node's shards towards the membership. Each write holds the read lock, so `publish` can wait for the
+/// writes in flight by taking the write lock.
 #[derive(Default)]
 struct Shards(Arc<RwLock<()>>);
 
@@ -110,7 +113,8 @@ impl Relays {
         self.site.lock().now_ms()
     }
 
-    /// The settings of a new process.
+    /// Creates the store options of a new process in `place`, and the connection to the simulated database that they
+    /// use.
     pub(super) fn options(&self, place: Place) -> (Options, Arc<Way>) {
         let way = Arc::new(Way {
             site: self.site.clone(),
@@ -163,7 +167,8 @@ impl Relays {
     async fn write(self, number: u8, store: Arc<Scylla>, node: Arc<Node>, writes: Arc<RwLock<()>>) {
         let name = realm(&number.to_string());
         let stream = stream(number);
-        // The realm's next number and its usage, with the generation for which they were loaded.
+        // The realm's next sequence number and its count of stored bytes, with the slot generation under which they
+        // were loaded. They are loaded again when the generation changes.
         let mut loaded = None;
 
         loop {
@@ -218,7 +223,8 @@ impl Relays {
         }
     }
 
-    /// A realm's next number and its usage, which must be that of its records.
+    /// Loads a realm's next sequence number and its usage (its count of stored bytes). Checks that the usage equals the
+    /// sum over the realm's records, unless a snapshot was restored.
     async fn load(
         &self,
         number: u8,
@@ -229,7 +235,8 @@ impl Relays {
         let stream = stream(number);
         let usage = ask(|done| store.usage(name.clone(), done)).await?;
         let index = ask(|done| store.index(stream, 0, usize::MAX, done)).await?;
-        // This also confirms that no other node has written meanwhile.
+        // Taking the stream over returns its last sequence number. It also confirms that no other node has written
+        // since the two reads above.
         let head = ask(|done| store.take(name, stream, generation, done)).await?;
 
         let held: u64 = index.iter().map(|entry| u64::from(entry.budget_bytes)).sum();
@@ -242,7 +249,8 @@ impl Relays {
         Ok((store.first_seq().max(head.map_or(0, |head| head + 1)), usage))
     }
 
-    /// Every realm must acknowledge a new write within two leases and 3 s.
+    /// Waits until every realm has acknowledged a new write. Fails the run if that takes longer than two leases plus 3
+    /// s.
     pub(super) async fn await_service(&self) {
         let since_ms = self.now_ms();
         let unserved = || {
@@ -265,7 +273,8 @@ impl Relays {
             });
     }
 
-    /// Reads everything back.
+    /// Reads every realm's records through `relay`, and checks that each acknowledged write is there, except those that
+    /// a restored snapshot may have lost.
     pub(super) async fn audit(&self, relay: &Relay) {
         let (acknowledged, lost_ms) = {
             let ledger = self.ledger();

@@ -35,10 +35,10 @@ pub(super) struct Column {
 
 pub(super) struct Table {
     pub(super) name: &'static str,
-    /// The partition key, the clustering columns, then the others.
+    /// The table's columns: first those of the partition key, then the clustering columns, then the others.
     pub(super) columns: Vec<Column>,
     pub(super) partition_len: usize,
-    /// The length of the whole primary key.
+    /// The number of columns in the primary key: those of the partition key plus the clustering columns.
     pub(super) key_len: usize,
 }
 
@@ -139,12 +139,13 @@ pub(super) static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     Schema { tables, prepared }
 });
 
-/// The columns of the store's statement with this number.
+/// The types of the bind markers and of the result columns of the store's prepared statement with this number.
 pub fn columns(statement: usize) -> &'static Columns {
     &SCHEMA.prepared[statement].columns
 }
 
-/// The token of the one partition that this statement of the store's reads.
+/// The token (the hash of the partition key) of the single partition that the store's prepared statement with this
+/// number reads, given its encoded `values`.
 pub fn token(statement: usize, values: Bytes) -> i64 {
     let values = decode(&columns(statement).values, values);
     token_of(&Bound(&SCHEMA.prepared[statement].statement, &values).partition_keys()[0])
@@ -159,7 +160,7 @@ pub(super) fn token_of(key: &[Value]) -> i64 {
     (hash as i64).max(i64::MIN + 1)
 }
 
-/// The size of a number of this type.
+/// The encoded size in bytes of an integer or boolean of this type, or `None` for any other type.
 fn width(kind: &ColumnType<'_>) -> Option<usize> {
     match kind {
         ColumnType::Native(NativeType::Boolean | NativeType::TinyInt) => Some(1),

@@ -1,5 +1,6 @@
-//! The database as a whole: two datacenters that can be cut apart, coordinators that can fall silent, and snapshots. It
-//! also keeps the record of a run.
+//! A simulated database deployment: two datacenters that can be cut apart, coordinators (the database nodes that take
+//! requests) that can fall silent, and snapshots that can be restored. It also keeps the run's trace, coverage and
+//! first broken rule.
 
 use super::{Batch, Database, Outcome, Value, error};
 use crate::coverage::Coverage;
@@ -20,7 +21,8 @@ use tokio::time::{Instant, sleep};
 pub(super) const DATACENTERS: [&str; 2] = ["east", "west"];
 pub(super) const COORDINATORS: usize = 3;
 
-/// A process's settings: its datacenter, and whether it uses `quorum`. The `Debug` form is part of the trace.
+/// Where a relay process reads and writes: the index of its datacenter, and whether it uses the consistency level
+/// `QUORUM` instead of `LOCAL_QUORUM`. The `Debug` form is part of the trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place(pub(super) usize, pub(super) bool);
 
@@ -37,11 +39,12 @@ impl Place {
 
 pub(super) struct Site {
     pub(super) database: Database,
-    /// While the datacenters are cut apart: the copy of each, and whether that has changed.
+    /// While the datacenters are cut apart, each one's own copy of the data, and whether that copy has taken a write.
     halves: Option<[(Database, bool); 2]>,
     pub(super) silent: Option<usize>,
     pub(super) saboteur: Option<String>,
-    /// What the saboteur `no-home` shows to each place: its own claim.
+    /// Used by the saboteur `no-home`: the value with which each place has claimed to be the keyspace's home, where
+    /// conditional writes are decided. Each place reads back its own claim, so all believe that they have won.
     claims: BTreeMap<Place, Value>,
     pub(super) rng: Rng,
     pub(super) coverage: Coverage,
@@ -80,7 +83,8 @@ impl Shared {
         sleep(Duration::from_millis(ms)).await;
     }
 
-    /// A message to or from a coordinator waits while that is silent.
+    /// Delays a message to or from a coordinator by the network's latency, and for as long as that coordinator is
+    /// silent.
     async fn cross(&self, coordinator: usize) {
         self.pause(1, 4).await;
         while self.lock().silent == Some(coordinator) {
@@ -155,7 +159,8 @@ impl Site {
 
     pub(super) fn restore(&mut self, mut snapshot: Database) {
         self.happens("restored snapshots");
-        // The saboteur shows the nodes their own rows as they left them.
+        // The saboteur `no-history` hides the restore from the nodes, by keeping the current contents of the tables in
+        // which they would notice it.
         if self.has("no-history") {
             snapshot.copy_tables(&self.database, &["meta", "nodes"]);
         }
@@ -211,7 +216,7 @@ impl Site {
     }
 }
 
-/// One process's way to the database.
+/// One relay process's connection to the simulated database. It also supplies that process's clocks and randomness.
 pub(super) struct Way {
     pub(super) site: Shared,
     pub(super) place: Place,

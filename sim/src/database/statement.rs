@@ -52,7 +52,8 @@ pub(super) enum Term {
     Literal(Value),
 }
 
-/// A restriction, a condition or an assignment.
+/// One `operand operator term` clause: a restriction in `WHERE`, a condition in `IF`, or an assignment in `SET` or
+/// `INSERT`.
 pub(super) struct Relation {
     pub(super) operand: Operand,
     pub(super) operator: Operator,
@@ -67,7 +68,7 @@ pub(super) struct Statement {
     pub(super) markers: Vec<(Operand, bool)>,
     pub(super) results: Vec<Operand>,
     pub(super) assignments: Vec<Relation>,
-    /// `WHERE`, or the primary key of an `INSERT`.
+    /// The clauses of `WHERE`, or for an `INSERT` the values of the primary key's columns.
     pub(super) filters: Vec<Relation>,
     pub(super) conditions: Vec<Relation>,
     pub(super) if_not_exists: bool,
@@ -116,7 +117,7 @@ impl<'a> Parser<'a> {
         self.words.split_off_first().expect("a complete statement")
     }
 
-    /// Skips these words if they come next.
+    /// Skips the words of `phrase` if they come next, and returns whether they did.
     fn accept(&mut self, phrase: &str) -> bool {
         let phrase = Vec::from_iter(phrase.split(' '));
         let is_next = self.words.starts_with(&phrase);
@@ -240,7 +241,8 @@ impl<'a> Parser<'a> {
     }
 }
 
-/// A restriction of the clustering column with this index.
+/// A restriction of one clustering column: the column's index in the clustering key, the operator, and the value to
+/// compare with.
 pub(super) type Restriction = (usize, Operator, Value);
 
 impl<'a> Bound<'a> {
@@ -255,7 +257,8 @@ impl<'a> Bound<'a> {
         }
     }
 
-    /// Refuses the values that the database refuses.
+    /// Fails for the values that a real database rejects: a null key, an empty partition key, or a limit that is not
+    /// positive.
     pub(super) fn validate(self) -> Result<(), &'static str> {
         if self
             .0
@@ -326,7 +329,7 @@ impl<'a> Bound<'a> {
         })
     }
 
-    /// The statement's restrictions of rows, in the order of the clustering columns.
+    /// The statement's restrictions of clustering columns, in the order of those columns.
     pub(super) fn restrictions(self) -> Vec<Restriction> {
         let restriction = |filter: &'a Relation| match filter.operand {
             Operand::Column(at) => Some((

@@ -21,11 +21,12 @@ const VERDICT: &str = "forgeries are refused, and nothing else is";
 #[derive(Default)]
 pub(super) struct Model {
     clients: BTreeMap<Line, usize>,
-    /// The origin of each envelope, and its rank in the order of sending.
+    /// For each envelope, the edge that sent it, and its rank: its position among all envelopes in the order of
+    /// sending.
     sent: BTreeMap<Uuid, (usize, usize)>,
-    /// Envelopes that must still be applied.
+    /// The envelopes that their target edge has yet to apply, which means to store as received.
     owed: BTreeSet<Uuid>,
-    /// The rank last applied, by origin and target.
+    /// For each pair of sending and receiving edge, the rank (see `sent`) of the last envelope that was applied.
     applied: BTreeMap<(usize, usize), usize>,
     acknowledged: BTreeSet<Uuid>,
     in_backup: BTreeSet<Uuid>,
@@ -124,7 +125,8 @@ impl Model {
         self.in_backup.clone_from(&self.acknowledged);
     }
 
-    /// Follows a restore of the hub, which may lose what was acknowledged after the backup.
+    /// Updates the model after the hub was restored from its backup. Envelopes that were acknowledged after the backup
+    /// need not arrive any more, and the epochs seen so far must not appear again.
     pub(super) fn restored(&mut self) {
         self.owed
             .retain(|id| self.in_backup.contains(id) || !self.acknowledged.contains(id));

@@ -1,5 +1,5 @@
-//! The greedy tenant's object store. It keeps only lengths and, like a bucket, takes an upload for any URL that has not
-//! expired.
+//! The greedy tenant's simulated object store. It keeps only the objects' lengths. Like an S3 bucket, it accepts an
+//! upload to any signed URL that has not expired.
 
 use crate::harness::Host;
 use drover_engine::weald::blob::{Blobs, Completion};
@@ -24,7 +24,8 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    /// Connects the bucket to a process that starts.
+    /// Returns the handle through which a newly started relay process submits jobs to this bucket. Jobs of the previous
+    /// process are dropped.
     pub(super) fn attach(&mut self) -> Blobs {
         let (sender, jobs) = channel();
         self.jobs = Some(jobs);
@@ -37,7 +38,8 @@ impl Bucket {
         self.lengths.values().sum()
     }
 
-    /// The tenant uses some of its URLs, whatever has become of their reservations.
+    /// Uploads to a random part of the unexpired URLs, even if the relay no longer has space reserved for those
+    /// objects.
     pub(super) fn upload(&mut self, host: &mut Host) {
         for UploadUrl { name, bytes, .. } in &self.urls {
             if host.rng.chance(0.3) {
@@ -67,7 +69,8 @@ impl Bucket {
             }
             Job::Sign(name, access, from_s) => {
                 if let Access::Put(bytes) = access {
-                    // Parts arrive at once, so that some uploads can be completed.
+                    // A part of a multipart upload counts as uploaded as soon as its URL is signed, so that some of
+                    // these uploads can be completed.
                     if name.as_part().is_some() {
                         self.lengths.insert(name.clone(), bytes);
                     }

@@ -1,5 +1,6 @@
-//! What the greedy tenant's founder sends: each kind of frame that stores, as large as suits it. It takes the workspace's salt
-//! and access set from the disk, so a lost answer does not stop it.
+//! The frames that the greedy tenant's founder sends: every kind that makes the relay store something, in random sizes.
+//! The founder reads the workspace's salt and access set directly from the simulated disk, so a lost answer does not
+//! stop it.
 
 use crate::harness::Host;
 use crate::weald::codes;
@@ -20,7 +21,8 @@ use ed25519_dalek::SigningKey;
 
 const GROUP: GroupId = GroupId([7; 32]);
 const UNSIGNED: Signature = Signature([0; 64]);
-/// The number of objects that the founder names. They are few, so that it reserves each again at another size.
+/// The number of different media objects that the founder uploads. They are few, so that it often reserves space for
+/// the same object again with another size.
 const OBJECTS: usize = 12;
 
 /// What the founder does about a frame from the relay.
@@ -35,11 +37,12 @@ pub(super) struct Founder {
     keys: [SigningKey; 2],
     identity: Identity,
     is_admitted: bool,
-    /// Frames that continue the current action, last first. Each is sent whatever the answer to the one before.
+    /// A stack of the frames that continue the current action; the last is sent first. Each is sent when the previous
+    /// frame has been answered, even if that answer is a refusal.
     planned: Vec<Bytes>,
-    /// The epoch of the group's retention chain, as last heard.
+    /// The epoch of the group's newest retention control record, as far as the founder knows.
     epoch: u64,
-    /// The epoch for wraps and bundles. It rises with each action.
+    /// The epoch that the founder puts into recovery wraps and invite bundles. It rises with each action.
     counter: u64,
 }
 
@@ -67,7 +70,7 @@ fn join(request: &join::Request<'_>) -> Bytes {
     })
 }
 
-/// Bytes that no other call returns, at most `bytes_max` of them.
+/// Random content of a random length, at most `bytes_max`. It differs from call to call, so it is never a duplicate.
 fn filler(bytes_max: u64, host: &mut Host) -> Vec<u8> {
     let skewed = host.rng.skewed(8, bytes_max);
     let uniform = host.rng.between(8, bytes_max);
@@ -102,7 +105,7 @@ fn object(host: &mut Host) -> Hash {
     Hash([host.rng.below(OBJECTS) as u8; 32])
 }
 
-/// The salt and the newest access set.
+/// Reads the workspace's salt and its newest access set from the simulated disk.
 fn stored_access(host: &Host) -> (Salt, Option<AccessSet>) {
     let main = Partition::main(codes::realm(0));
     host.store.on_disk(|disk| {
@@ -129,7 +132,8 @@ impl Founder {
         }
     }
 
-    /// The first frame of a connection.
+    /// Returns the first frame of a new connection. That is CONNECT, unless the workspace has no access set yet: then
+    /// it is a JOIN that reserves the bootstrap invite's seat, and CONNECT follows.
     pub(super) fn first(&mut self, host: &mut Host) -> Bytes {
         let groups: List32Buf = [GROUP].into_iter().collect();
         let connect = encoded(&Frame::Connect {
@@ -199,7 +203,7 @@ impl Founder {
                 host.coverage.add("multipart uploads", 1);
                 let session = &session[..];
                 let parts = vec![(1, &b"tag"[..]), (2, &b"tag"[..])];
-                // Planned frames are sent last first, so the two parts go before this one.
+                // `planned` is a stack, so the two parts that are pushed below are sent before this final frame.
                 let ending = if host.rng.chance(0.7) {
                     blob::Request::MultipartAbort { session }
                 } else {
@@ -249,7 +253,7 @@ impl Founder {
         }
     }
 
-    /// The first frame of a new action.
+    /// Chooses the founder's next action, and returns its first frame. Any further frames go into `planned`.
     pub(super) fn next(&mut self, host: &mut Host) -> Bytes {
         let (salt, set) = stored_access(host);
         let Some(set) = set else {
@@ -258,7 +262,7 @@ impl Founder {
             return self.publish(&SetDraft::founding(salt, GROUP, &founder, &recovery, []));
         };
 
-        // With two authorizers, a policy can be due at once.
+        // Add a second authorizer first, because a retention policy can take effect at once only if two have signed it.
         if set.authorizers.len() == 1 {
             let second = Identity::from_seed(&[2; 32]).public();
             return self.publish(Workspace::new(salt, set).draft().add_authorizer(&second));
@@ -320,7 +324,8 @@ impl Founder {
         }))
     }
 
-    /// Creates an invite, and plans to refresh it and sometimes to revoke it. `known` is a token whose code is known.
+    /// Returns a frame that creates an invite, and plans frames that refresh it and sometimes revoke it. `known` is the
+    /// token of an invite that the founder may later redeem; some of the invites get that token.
     fn manage_invite(&mut self, known: Token, epoch: u64, host: &mut Host) -> Bytes {
         let token = if host.rng.chance(0.3) {
             known
@@ -342,7 +347,8 @@ impl Founder {
         self.create_invite(token, token == known, host)
     }
 
-    /// Reserves a seat for a new device, and plans to park and to commit it.
+    /// Returns a JOIN that reserves a seat of the invite `known` for a new device, and plans the `Park` and `Commit`
+    /// requests for that seat.
     fn redeem_invite(&mut self, known: Token, host: &mut Host) -> Bytes {
         let token = &known.0;
         let nonce = &host.rng.bytes::<16>();
@@ -379,9 +385,10 @@ impl Founder {
         self.publish(&draft)
     }
 
-    /// Sends a DROP before its checkpoint, and plans the checkpoint and sometimes the same DROP after it.
+    /// Returns a DROP whose checkpoint, the envelope below which it deletes, has not been sent yet. Plans the SEND of
+    /// that checkpoint, and sometimes the same DROP again after it.
     fn drop_history(&mut self, host: &mut Host) -> Bytes {
-        // Most of the founder's checkpoints are followed by no DROP that frees anything.
+        // Only a repeated DROP finds its checkpoint stored, so most of these actions add an envelope and free nothing.
         let (send, checkpoint) = send(host);
         let request = drop::Request {
             group: GROUP,
@@ -433,7 +440,8 @@ impl Founder {
         invite(&invite_admin::Request::Create { record })
     }
 
-    /// Returns a frame with a policy that is due at once, and plans a destruction to follow it.
+    /// Returns a frame with a retention policy that takes effect at once, and plans a destruction record (an order to
+    /// delete one blob) to follow it. Both authorizers sign each.
     fn authorize_deletion(&mut self, set: &AccessSet, host: &mut Host) -> Bytes {
         let destruction = Destruction {
             group: GROUP,

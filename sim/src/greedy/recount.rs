@@ -1,5 +1,6 @@
-//! Counts what the stores hold for the greedy tenant, without the engine's help, and checks that against its limits and its
-//! usage. The figures are those of docs/reference/hosting.md.
+//! Counts what the store and the bucket hold for the greedy tenant, without the engine's help. Checks the result
+//! against the tenant's limits, and against the usage that the engine reports. The sizes and bounds used here are those
+//! of docs/reference/hosting.md.
 
 use super::bucket::Bucket;
 use crate::harness::Host;
@@ -10,15 +11,16 @@ use drover_storage::control::DirectoryKind;
 use drover_storage::{Partition, Records, Store as _};
 use std::collections::BTreeSet;
 
-/// The rule that a tenant cannot store much more than it may.
+/// The rule that a tenant cannot store much more than its limits allow.
 pub const BOUNDED: &str = "what the store holds for a workspace stays within a stated multiple of its limits";
-/// The rule that a tenant is shown what it stores.
+/// The rule that the usage reported for a tenant equals what the store holds for it.
 pub const COUNTED: &str = "a workspace's usage equals a recount from the store";
 
-/// What a control record counts beyond its key and value, and what a group counts.
+/// The bytes that each control record adds to the usage beyond its key and value. `GROUP_BYTES` is what each group
+/// adds.
 const RECORD_BYTES: u64 = 64;
 const GROUP_BYTES: u64 = 96;
-/// The most that a stored envelope has beyond its ciphertext.
+/// The most bytes by which a stored envelope is larger than its ciphertext.
 const ENVELOPE_BYTES: u64 = 110;
 
 #[derive(Clone, Copy)]
@@ -30,10 +32,11 @@ pub(super) struct Limits {
 #[derive(Default)]
 pub(super) struct Recount {
     log_bytes: u64,
-    /// The log's records as they are stored, less what each may have beyond its ciphertext.
+    /// The stored size of the log's records in bytes, less `ENVELOPE_BYTES` of overhead for each.
     log_held: u64,
     control_bytes: u64,
-    /// The size of the keys and values of the tenant's control records, and of its names in the directory.
+    /// The bytes of the keys and values of the tenant's control records, plus those of its entries in the relay-wide
+    /// directory, such as group ids and invite tokens.
     control_held: u64,
     media_bytes: u64,
     media_held: u64,
@@ -70,9 +73,11 @@ fn items(mut rest: &[u8]) -> Vec<Item<'_>> {
     items
 }
 
-/// The size of the recorded objects, and of the parts of the uploads that were aborted or have lost their object.
+/// The media usage that follows from a workspace's control records: the sizes of its objects, plus the parts of each
+/// multipart upload that was aborted or that no object record refers to.
 fn media_bytes(main: &Records) -> u64 {
-    // Positions among a record's items. An upload's parts are pairs of a number and a length.
+    // The first three constants are indexes into the `items` of an object record or an upload record. From
+    // `UPLOAD_PARTS` on, an upload's items are pairs of a part number and a length.
     const OBJECT_LENGTH: usize = 1;
     const UPLOAD_STATE: usize = 4;
     const UPLOAD_PARTS: usize = 6;

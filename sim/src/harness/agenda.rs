@@ -37,7 +37,7 @@ pub(super) enum Scheduled {
     ClientResumes(Line),
     /// A client does something.
     Acts(usize),
-    /// The process starts again.
+    /// The relay process starts again after a crash.
     Starts,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct EventQueue {
 }
 
 impl EventQueue {
-    /// The world's time.
+    /// The simulated time in microseconds, which is that of the event last returned by `next`.
     pub(super) fn now_us(&self) -> u64 {
         self.now_us
     }

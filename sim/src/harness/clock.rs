@@ -1,19 +1,20 @@
-//! Time. The world's own runs evenly, in microseconds; what the relay reads off its clocks may jump, stand still or,
-//! for the wall clock, step back.
+//! Simulated time. The true time runs evenly and is counted in microseconds. The relay's clocks are derived from it,
+//! but may jump or stand still, and its wall clock may also step back.
 
 use crate::rng::Rng;
 use drover_engine::Now;
 
-/// The wall clock when a world begins, Unix milliseconds.
+/// The wall-clock time at which every simulation run begins, in Unix milliseconds.
 pub const EPOCH_MS: u64 = 1_700_000_000_000;
 
 /// Simulated time, and the relay's faulty view of it.
 pub(crate) struct Clock {
-    /// The world's time.
+    /// The true simulated time, which no clock fault affects.
     pub(crate) now_us: u64,
     mono_offset_ms: u64,
     wall_offset_ms: i64,
-    /// Both clocks stand still until this simulated time, at this reading.
+    /// While the relay's clocks stand still, the simulated time in microseconds at which they run again, and what they
+    /// show until then.
     frozen: Option<(u64, Now)>,
     /// The monotonic clock's last reading, which it never falls below.
     mono_min_ms: u64,
@@ -53,7 +54,7 @@ impl Clock {
         now
     }
 
-    /// The world's time at which the relay's monotonic clock will show `mono_ms`.
+    /// The true simulated time, in microseconds, at which the relay's monotonic clock will show `mono_ms`.
     pub(crate) fn when_mono(&self, mono_ms: u64) -> u64 {
         let at_us = mono_ms.saturating_sub(self.mono_offset_ms) * 1_000;
         let thaw_us = self.frozen.map_or(0, |(until, _)| until);

@@ -26,7 +26,8 @@ impl Host {
         self.schedule_writes(shard);
     }
 
-    /// Schedules the shard's next sync, if it has writes waiting and no sync is scheduled.
+    /// Schedules the event that completes some of the shard's waiting writes, as an `fsync` would. Does nothing if no
+    /// write waits, or if such an event is already scheduled.
     fn schedule_writes(&mut self, shard: usize) {
         if self.store.waiting(shard) > 0 && self.syncing.insert(shard) {
             let (min_us, max_us) = if self.strikes(Fault::SlowWrite) {
@@ -39,7 +40,8 @@ impl Host {
         }
     }
 
-    /// Completes one sync: some of the shard's writes end, in order.
+    /// Completes a random number of the shard's oldest waiting writes, in order. A fault may make any of them fail, or
+    /// leave its outcome unknown.
     pub(super) fn end_writes(&mut self, shard: usize) {
         self.syncing.remove(&shard);
 
@@ -55,7 +57,8 @@ impl Host {
             self.note(&format!("{verdict:?}: write of shard"), shard, &[]);
             self.store.write(shard, verdict);
 
-            // Empty queues and inboxes are removed often, but so that some outlive a restart.
+            // Remove the empty streams (Skald's queues and TrueSeal's inboxes) after only some writes, so that a
+            // restart sometimes finds one.
             if self.faults.chance(0.3) {
                 self.store.tamper(|disk| disk.remove_empty_streams());
             }

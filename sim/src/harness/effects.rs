@@ -1,4 +1,5 @@
-//! A shard's effects on the simulated host, each passed through the scenario.
+//! Carries out what a shard's engine asks of the transport (its `Effects`) on the simulated host. The scenario gets to
+//! observe or alter these requests.
 
 use super::agenda::Scheduled;
 use super::host::{Host, Queued};
@@ -37,12 +38,13 @@ impl ShardEffects<'_> {
         }
     }
 
-    /// The line of a connection of this shard, if the connection is open.
+    /// Translates this shard's id of a connection into the simulator's number for it. Returns `None` unless the
+    /// connection is open.
     fn open(&self, conn: ConnId) -> Option<Line> {
         self.host.net.find(self.shard, conn)
     }
 
-    /// Queues a control frame, whatever the outbox holds.
+    /// Queues a WebSocket ping or close frame, even if the outbox is full.
     fn control(&mut self, line: Line, frame: &'static [u8]) {
         self.host.net.conns[line].outbox.force(Outbound {
             bytes: Bytes::from_static(frame),

@@ -39,7 +39,7 @@ impl Mailbox {
 
 /// The simulated machine and network.
 pub struct Host {
-    /// The size of this world, and its fault rates.
+    /// The run's numbers of shards and clients, its buffer sizes and its fault rates.
     pub plan: Plan,
     /// Randomness for the scenario.
     pub rng: Rng,
@@ -66,9 +66,9 @@ pub struct Host {
     pub(super) turns: BTreeMap<usize, u64>,
     /// The time of each client's next action.
     pub(super) actions: BTreeMap<usize, u64>,
-    /// Connections whose engine waits for their outbox to empty.
+    /// The connections for which the engine has called `watch_written`, to be told when their outbox is empty.
     pub(super) watched: BTreeSet<Line>,
-    /// Watched connections whose outbox has emptied, which the engine has yet to be told.
+    /// The connections from `watched` whose outbox has emptied. The engine has yet to be told so.
     pub(super) written: VecDeque<Line>,
     /// The shards for which a [`Scheduled::Writes`] is scheduled.
     pub(super) syncing: BTreeSet<usize>,
@@ -105,7 +105,7 @@ impl Host {
         }
     }
 
-    /// Whether this saboteur is at work.
+    /// Whether the run was started with the saboteur (deliberate fault) of this name.
     pub fn sabotaged(&self, name: &str) -> bool {
         self.saboteur.as_deref() == Some(name)
     }
@@ -115,7 +115,8 @@ impl Host {
         self.is_healed
     }
 
-    /// Whether the fault strikes on this occasion.
+    /// Decides at random, with the plan's probability, whether the fault happens now, and counts it if so. Always
+    /// `false` once faults have stopped.
     pub fn strikes(&mut self, fault: Fault) -> bool {
         let strikes = !self.is_healed && self.faults.chance(self.plan.probability(fault));
         if strikes {
@@ -155,7 +156,7 @@ impl Host {
         }
     }
 
-    /// Opens a connection on any shard; `None` while the process is down.
+    /// Opens a connection to a random shard. Returns `None` while the relay process is down.
     pub fn connect(&mut self, client: usize, opening: Opening) -> Option<Line> {
         if self.mailboxes.is_empty() {
             return None;
@@ -181,7 +182,7 @@ impl Host {
         self.note("hung up: connection", line, &[]);
         self.write(line, Input::End);
         self.net.conns[line].held = false;
-        // This is later than the longest latency, so the relay gets the client's input first.
+        // The delay exceeds the longest network latency, so the relay gets the client's input before it sees the reset.
         self.after(50_001, 100_000, Scheduled::RelaySeesReset(line));
     }
 
@@ -255,7 +256,8 @@ impl Host {
             .collect()
     }
 
-    /// Kills a socket at a random byte. The client learns of it later.
+    /// Breaks a connection. The client can still read a random prefix of the bytes in its socket, and learns of the
+    /// break later.
     pub(super) fn sever(&mut self, line: Line) {
         self.note("cut: connection", line, &[]);
         let bytes_kept = self.faults.below(self.net.unread(line) + 1);

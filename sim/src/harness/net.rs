@@ -86,7 +86,7 @@ pub(crate) struct Conn {
     socket: BytesMut,
     /// The capacity of `socket` in bytes, or 0 once the socket is dead.
     socket_max: usize,
-    /// The start of a message that the client has partly read.
+    /// The bytes that the client has read so far of a message that is not complete yet.
     partial: BytesMut,
     /// Whether the client reads its socket.
     pub(crate) reading: bool,
@@ -103,7 +103,7 @@ pub(crate) struct Net {
     by_id: BTreeMap<(usize, ConnId), Line>,
     /// For each shard, the ids that can be used again.
     free: Vec<Vec<ConnId>>,
-    /// For each shard, the number of id slots that it has used so far.
+    /// For each shard, how many values of `ConnId::slot` it has used so far, which is also the next new value.
     opened: Vec<u32>,
     /// Connections to report to the engine as closed.
     pub(crate) closed: VecDeque<Line>,
@@ -137,7 +137,7 @@ impl Net {
         }
     }
 
-    /// The process restarts, without any connection.
+    /// Resets the relay's side after a crash: marks every connection as gone, and forgets the ids and pending events.
     pub(crate) fn restart(&mut self) {
         let shards = self.opened.len();
         let conns = std::mem::take(&mut self.conns);
@@ -253,7 +253,8 @@ impl Net {
         agenda.add(at, Scheduled::Arrives(line));
     }
 
-    /// The next message arrives. Returns the shard that may read it.
+    /// Moves the connection's oldest input in transit to its `inbox`. Returns the shard that can now read it, or `None`
+    /// if the input was lost or the relay has closed the connection.
     pub(crate) fn arrive(&mut self, line: Line) -> Option<usize> {
         let conn = &mut self.conns[line];
         let input = conn.up.pop_front()?;
@@ -290,7 +291,7 @@ impl Net {
                 let mut at = 0;
                 while at < part {
                     if conn.left == 0 {
-                        // Whole messages lie in one slice.
+                        // A message never spans two slices of the outbox, so all of it can be taken from this slice.
                         let Some((head, len)) = message_len(&slice[at..]) else {
                             break;
                         };
@@ -357,8 +358,8 @@ impl Net {
         outputs
     }
 
-    /// Whether every client has read all that was queued for it. While an outbox is full, its client cannot be told of a
-    /// gap.
+    /// Whether every client with an open connection has read all that was queued for it. A run waits for this because,
+    /// while an outbox is full, the relay cannot tell its client that it has missed messages.
     pub(crate) fn is_read(&self) -> bool {
         let is_read = |conn: &Conn| conn.outbox.is_empty() && conn.socket.is_empty();
         let mut held = self.conns.iter().filter(|conn| conn.held && conn.is_open());
@@ -439,7 +440,7 @@ pub(crate) fn message_len(bytes: &[u8]) -> Option<(usize, usize)> {
     }
 }
 
-/// The payloads of consecutive framed messages.
+/// Splits `run`, a sequence of framed WebSocket messages, into their payloads.
 pub fn messages(mut run: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (head, len) = message_len(run)?;

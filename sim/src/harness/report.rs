@@ -1,4 +1,5 @@
-//! Runs many seeds, and shrinks a failure to the smallest world that reproduces it.
+//! Runs many seeds, and shrinks a failure: looks for the run with the fewest clients, actions and faults that still
+//! reproduces it.
 
 use crate::coverage::Coverage;
 use crate::plan::{Fault, Feature, Plan, Seed};
@@ -36,10 +37,11 @@ pub struct Summary {
 /// Runs one seed of any protocol, with or without the text of its trace.
 pub type Runner<'a> = &'a (dyn Fn(&Seed, bool) -> Summary + Sync);
 
-/// The number of seeds tried with a smaller plan before it counts as passing.
+/// How many seeds `shrink` tries with a further restriction before it concludes that the failure does not occur under
+/// it.
 const TRIES: u64 = 12;
 
-/// Runs a world with its log and its panics caught.
+/// Calls `run` with its log lines captured, and reports a panic as a broken rule.
 pub(crate) fn guarded(run: impl FnOnce() -> Summary) -> Summary {
     let ran = catch_unwind(AssertUnwindSafe(|| crate::log::captured(run)));
     ran.unwrap_or_else(|panic| Summary {
@@ -109,8 +111,8 @@ pub fn run_all(seeds: Range<u64>, threads: usize, like: &Seed, run: Runner<'_>) 
     totals.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Looks for the smallest world that breaks the same rule, with fewer clients, actions and faults. Every restriction
-/// changes what is drawn, so each is tried with a few seeds.
+/// Looks for the smallest run that breaks the same rule as `seed`, with fewer clients, actions and faults. Every
+/// restriction changes the run's random choices, so each is tried with several seeds.
 pub fn shrink(seed: &Seed, rule: &str, run: Runner<'_>) -> Seed {
     let fails = |candidate: &Seed| {
         let mut tries = (0..TRIES).map(|n| Seed {

@@ -1,5 +1,5 @@
-//! A shard's turn, in the order that the transport uses: mail, sockets, timers, batches, then one write for each
-//! connection.
+//! One iteration of a shard's event loop, in the order that the real transport uses: read the mailbox, read the
+//! sockets, fire the timers, submit the writes to the store, then flush each connection's outbox once.
 
 use super::Line;
 use super::effects::ShardEffects;
@@ -64,7 +64,8 @@ impl World {
         }
     }
 
-    /// Hands over the mail that was there when the turn began, or only its first part.
+    /// Hands the engine the events that are in the shard's mailbox when its turn begins. If `Fault::Order` strikes, the
+    /// later ones may be put back for another turn.
     fn read_mail(&mut self, shard: usize) {
         let mut mail: Vec<Queued> = self.host.mailboxes[shard].receiver.try_iter().collect();
         if mail.len() > 1 && self.host.strikes(Fault::Order) {
@@ -140,7 +141,8 @@ impl World {
         }
     }
 
-    /// Tells the engine the results of its effects. Returns whether there were any.
+    /// Delivers the events that follow from the engine's own effects, such as a closed connection or room in an outbox,
+    /// until none is left. Returns whether there were any.
     fn notify(&mut self) -> bool {
         let mut notified = false;
         loop {

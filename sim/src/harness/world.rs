@@ -11,7 +11,7 @@ use std::mem;
 
 /// Faults stop after this many events, even if they have kept the workload from finishing.
 const FAULTY_EVENTS_MAX: u64 = 100_000;
-/// The number of events of the whole run within which a scenario must settle.
+/// The limit on the events of a whole run. If the scenario has not settled by then, the run fails.
 const EVENTS_MAX: u64 = 3_000_000;
 /// How often the scenario is asked whether it has settled.
 const POLL_US: u64 = 1_000_000;
@@ -185,7 +185,8 @@ impl World {
     fn dispatch(&mut self, event: Scheduled) {
         let host = &mut self.host;
         let now_us = host.agenda.now_us();
-        // A turn or action that was moved forward leaves its old event behind.
+        // Rescheduling a turn or action to an earlier time leaves its old event in the queue. So an event counts only
+        // if its time is still the one recorded as due.
         let take_due =
             |due: &mut BTreeMap<usize, u64>, of| due.get(&of) == Some(&now_us) && due.remove(&of).is_some();
         match event {

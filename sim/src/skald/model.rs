@@ -17,12 +17,15 @@ struct Connection {
     peer: usize,
     pairing_token: Option<Vec<u8>>,
     logged_in: bool,
-    /// The connection's messages since its last presence list, in order of arrival.
+    /// The messages that the connection has sent since the relay last answered its presence request, as indexes into
+    /// `Model::messages`, oldest first.
     unconfirmed: Vec<usize>,
     /// Whether the connection's last `Authorize` left the guest out.
     revokes: bool,
     has_authorized: bool,
-    /// If the connection's last `Authorize` also rejects a pending guest: the guest's `pairings` at that time.
+    /// Set if the connection's last `Authorize` also rejects the guest, should that have paired and be waiting for
+    /// authorization. Holds the guest's `Peer::pairings` at that time, to tell whether it has tried to pair again
+    /// since.
     rejects: Option<usize>,
     last_delivered: Option<usize>,
     offline: BTreeSet<usize>,
@@ -31,14 +34,17 @@ struct Connection {
 #[derive(Default)]
 struct Peer {
     has_logged_in: bool,
-    /// Whether the peer's queue may be purged at any time, so that nothing is owed to it.
+    /// Whether the relay may empty the peer's queue at any time. The model then does not require that its messages
+    /// arrive.
     may_be_purged: bool,
     is_revoked: bool,
-    /// Whether the relay has no record of the peer, which has not tried to pair since its rejection.
+    /// Whether the agent has rejected the peer, and the peer has not tried to pair since. The relay must then not
+    /// announce it to the agent again.
     is_rejected: bool,
     /// The number of pairing connections that the peer has opened.
     pairings: usize,
-    /// Messages with a lower number must not be delivered to the peer.
+    /// The length of `Model::messages` when the peer was last revoked. Messages with a lower index were purged, and
+    /// must not be delivered to it.
     purged_before: usize,
     last_delivered: Option<usize>,
 }
@@ -59,7 +65,8 @@ pub(super) struct Model {
     /// All messages, in order of arrival.
     messages: Vec<Message>,
     by_nonce: BTreeMap<Vec<u8>, usize>,
-    /// Confirmed store-and-forward messages that have not been delivered.
+    /// The messages that must still be delivered: those that are not `live`, and whose sender has had the answer to a
+    /// later presence request.
     owed: BTreeSet<usize>,
     used_tokens: BTreeSet<Vec<u8>>,
 }
@@ -104,7 +111,7 @@ impl Model {
         self.connections.clear();
     }
 
-    /// Whether a pairing of the peer is on its way.
+    /// Whether the peer has an open connection whose pairing request has not succeeded yet.
     fn is_pairing(&self, peer: usize) -> bool {
         self.connections
             .values()
@@ -146,7 +153,8 @@ impl Model {
         }
     }
 
-    /// Returns the rule that the frame breaks, if any.
+    /// Checks a frame that the relay sends on `line`, and updates the model. The error is the rule that the frame
+    /// breaks.
     pub(super) fn outbound(&mut self, line: Line, frame: Frame, host: &mut Host) -> Result<(), &'static str> {
         let require = |holds: bool, rule| holds.then_some(()).ok_or(rule);
         let connection = self.connections.get_mut(&line).ok_or("nothing follows a close")?;
@@ -167,7 +175,8 @@ impl Model {
                 }
                 connection.logged_in = true;
                 peer.has_logged_in = true;
-                // A pairing that is still on its way would empty the peer's queue.
+                // If another connection of the peer is still trying to pair, its success would empty the peer's queue.
+                // So the model stops requiring deliveries to this peer.
                 self.peers[own].may_be_purged |= self.is_pairing(own);
                 require(!self.peers[own].is_revoked, "a revoked device stays out")?;
             }
@@ -182,7 +191,8 @@ impl Model {
                 !self.peers[peer_of(&self.keys, &paired.client_ed25519_pub)].is_rejected,
                 "a rejected device is not announced again",
             )?,
-            // The relay reads no further frame before it has answered one.
+            // The relay answers each frame before it reads the next, so a refusal concerns the connection's latest
+            // message.
             Frame::Error(_) | Frame::PeerOffline(_) => {
                 host.coverage.add("refused messages", 1);
                 let number = connection.unconfirmed.pop().ok_or("only messages are refused")?;

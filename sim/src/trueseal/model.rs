@@ -10,7 +10,7 @@ use drover_wire::trueseal::{BlobId, Key, Reason, Variant, envelope};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The device that never connects.
+/// The index of the device that never connects.
 pub(super) const ABSENT: usize = 0;
 pub(super) const DURABLE: &str = "an acknowledged push is on disk until it is handled or expires";
 pub(super) const QUOTA: &str = "quotas are exact";
@@ -32,8 +32,9 @@ struct Push {
     is_misaddressed: bool,
     seq: u64,
     expires_ms: u64,
-    /// The inbox's usage on disk minus that of all answered pushes, at the time this one was sent. Adding `Inbox::sent`
-    /// gives an upper bound on the usage with this push.
+    /// The inbox's usage on disk when this push was sent, minus the total of the pushes answered by then. Adding the
+    /// later value of `Inbox::sent` counts every push that may have been stored since, and so gives an upper bound on
+    /// the usage including this push.
     base: Usage,
     is_refused: bool,
     is_handled: bool,
@@ -44,7 +45,8 @@ struct Inbox {
     key: [u8; 32],
     sent: Usage,
     answered: Usage,
-    /// Pushes that got an Ack and that the device has not acknowledged.
+    /// The pushes that the relay has acknowledged to the pusher, and that the device has not acknowledged yet. They
+    /// must stay on disk until they expire.
     owed: BTreeSet<usize>,
     ids: BTreeMap<BlobId, usize>,
 }
@@ -109,7 +111,7 @@ impl Model {
         self.wall_max_ms = self.wall_max_ms.max(host.now().wall_ms);
     }
 
-    /// Draws a push: its number, recipient and envelope.
+    /// Creates a push to a random device, and records it. Returns its number, its recipient and its envelope.
     pub(super) fn push(&mut self, variant: Variant, host: &mut Host) -> (usize, Key, Vec<u8>) {
         let push = self.pushes.len();
         let device = host.rng.below(self.inboxes.len());
@@ -292,8 +294,9 @@ impl Model {
         push.is_handled
     }
 
-    /// Checks an inbox at the end: nothing owed is lost, nothing handled or expired is left, and the session has delivered
-    /// all the rest.
+    /// Checks an inbox at the end of the run. Every accepted blob must be on disk until it expires or its device
+    /// acknowledges it, and be deleted after that. `session`, if given, holds the blobs that one receive session got,
+    /// which must include all that remain.
     pub(super) fn settled(
         &self,
         device: usize,
