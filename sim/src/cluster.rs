@@ -1,4 +1,5 @@
-//! Several nodes of the real membership, CQL store and engine, over the [model of the database](crate::database).
+//! Simulates a cluster: several nodes that run the real membership, CQL store and engine, over the [model of the
+//! database](crate::database).
 //!
 //! One event loop owns the time, in milliseconds. Each process has a tokio runtime with a paused clock, which runs only
 //! when that loop runs it, on the same thread. To kill a process is to drop its runtime, and to pause it is to skip it.
@@ -43,7 +44,8 @@ pub const NAME: &str = "cluster";
 
 /// How long faults strike.
 const FAULTY_MS: u64 = 30_000;
-/// How long any phase but the faulty one may take. The last faults outlast their phase by up to four leases.
+/// The limit on each wait for the cluster to reach an expected state. It must allow for the last faults, which can
+/// outlast the phase `Faulty` by up to four leases.
 const PHASE_MS_MAX: u64 = 90_000;
 const POLL_MS: u64 = 200;
 
@@ -97,7 +99,8 @@ impl World {
         self.complete("a restarted cluster serves everything that was acknowledged");
     }
 
-    /// Runs until no workload misses anything.
+    /// Runs until every workload has seen all that it needs in the current phase. If that takes too long, the run fails
+    /// with `rule`.
     fn complete(&mut self, rule: &'static str) {
         self.wait(rule, |world| {
             world.workloads.iter().find_map(|it| it.missing(world.io.phase))

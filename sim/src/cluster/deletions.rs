@@ -1,5 +1,5 @@
-//! Once a store has confirmed a deletion, no node reads those records again. Clients cannot check that, since nothing tells
-//! them when a deletion is durable.
+//! Checks that once a store has confirmed a deletion, no node reads those records again. The check watches the store's
+//! requests and answers, because nothing tells clients when a deletion is durable.
 
 use super::io::{At, Io};
 use drover_engine::core::{Answer, Request, Ticket};

@@ -1,4 +1,4 @@
-//! Everything around the shards: the events, the trace, and what clients can do.
+//! The part of the cluster simulation outside the engines: the event queue, the trace, and the clients' connections.
 
 use super::deletions::Deletions;
 use super::links::Links;
@@ -20,7 +20,8 @@ use scylla::errors::ExecutionError;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
-/// A process, and one of its shards. A restart makes a new process.
+/// The address of a shard: the index of its process in `Io::processes`, and its index within that process. A restarted
+/// node is a new process with a new index.
 pub(super) type At = (usize, usize);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,7 +41,7 @@ pub(super) enum Phase {
     reason = "the large one, a database answer, is also the most frequent"
 )]
 pub(super) enum Event {
-    /// A process starts on this machine.
+    /// A new process starts on the machine with this index.
     Start(usize),
     Run(usize),
     /// A request reaches the database.
@@ -50,9 +51,9 @@ pub(super) enum Event {
     Delivered(Line, Delivery),
     Acts(usize),
     CallExpires(u64),
-    /// A process has been silent for half a lease, which ends its links.
+    /// The process with this index has been paused or dead for half a lease, so its links to the other nodes end.
     Silence(usize),
-    /// The check of progress is due.
+    /// It is time for the periodic check that every realm is served in time (`Io::check_progress`).
     Check,
     Strike,
 }
@@ -60,7 +61,8 @@ pub(super) enum Event {
 /// What reaches a client's socket, in order.
 pub(super) enum Delivery {
     Message(Bytes),
-    /// The mark of `watch_written`.
+    /// A marker that `watch_written` queues behind the connection's messages. When it arrives, the engine is told that
+    /// they have been written.
     Written,
     End,
 }
@@ -89,9 +91,10 @@ impl Client {
 pub(super) struct Conn {
     client: usize,
     pub(super) protocol: Protocol,
-    /// The shard that has its socket.
+    /// The shard that holds the client's socket, on the node that accepted the connection.
     pub(super) accepted: At,
-    /// The shard whose engine has its session; `None` while it moves and after its end.
+    /// The shard whose engine holds the connection's session. It is `None` while the session moves to another shard or
+    /// node, and after the connection has ended.
     pub(super) holder: Option<At>,
     pub(super) is_forwarded: bool,
     /// The process that the connection was forwarded to.
@@ -109,14 +112,15 @@ pub(super) struct Io {
     pub(super) lease_ms: u64,
     pub(super) now_ms: u64,
     pub(super) phase: Phase,
-    /// The source of the clients' random choices.
+    /// The source of the clients' random choices. Faults draw from `faults` instead.
     pub(super) rng: Rng,
     pub(super) faults: Rng,
     pub(super) coverage: Coverage,
     pub(super) violation: Option<Violation>,
     /// How wrong each machine's wall clock is.
     pub(super) wall_offsets_ms: Vec<i64>,
-    /// When a node whose clocks stood still may serve from memory, although it has lost its slots.
+    /// The periods, in milliseconds, in which a node may give outdated answers from memory. Each begins when a frozen
+    /// node resumes: its clocks stood still, so it believes for up to one more lease that it owns its slots.
     pub(super) stale: Vec<Range<u64>>,
     pub(super) processes: Vec<Process>,
     pub(super) server: Server,
@@ -128,7 +132,8 @@ pub(super) struct Io {
     /// The connections that no relay has ended.
     pub(super) open: BTreeSet<Line>,
     pub(super) clients: Vec<Client>,
-    /// The client that acts or receives.
+    /// The index of the current client: the one that is now acting or receiving, and to which `connect`, `send` and
+    /// `hang_up` apply.
     client: usize,
     /// The scheduled events, by time and then in the order in which they were added.
     events: BTreeMap<(u64, u64), Event>,
@@ -181,7 +186,8 @@ impl Io {
         self.events.insert((self.now_ms + ms, self.added), event);
     }
 
-    /// Advances to the next event, or to `end_ms` if there is none before. A broken rule ends the run.
+    /// Advances the time to the next event, and returns that event. If none is due by `end_ms`, or a rule has been
+    /// broken, advances to `end_ms` and returns `None`.
     pub(super) fn next_event(&mut self, end_ms: u64) -> Option<Event> {
         let next = self
             .events
@@ -218,7 +224,8 @@ impl Io {
         }
     }
 
-    /// Whether an answer from memory may be out of date. No clock can prevent that on a machine whose clocks stood still.
+    /// Whether a node may now be giving outdated answers, because it has just resumed after a freeze of its clocks.
+    /// Such a node cannot tell that its lease has run out, so the checks excuse these answers.
     pub(super) fn may_be_stale(&self) -> bool {
         self.stale.iter().any(|window| window.contains(&self.now_ms))
     }
@@ -245,7 +252,8 @@ impl Io {
         self.clients[self.client].line.is_some()
     }
 
-    /// Connects the current client to any node, mostly to one that is ready. Returns whether there was one.
+    /// Connects the current client to a random node, usually one that is ready. Returns `false` if there is no such
+    /// node.
     pub(super) fn connect(&mut self, protocol: Protocol, opening: Opening) -> bool {
         let mut nodes = self.running();
         let must_be_ready = self.rng.chance(0.9);
@@ -344,7 +352,8 @@ impl Io {
         self.after(at_ms - self.now_ms, Event::Delivered(line, delivery));
     }
 
-    /// Makes the message's recipient the current client, unless it has given up that connection.
+    /// Traces a message that arrives on `line`, makes its recipient the current client, and returns that client.
+    /// Returns `None` if the client has given up the connection.
     pub(super) fn receive(&mut self, line: Line, message: &[u8]) -> Option<Client> {
         if !self.is_held(line) {
             return None;

@@ -1,5 +1,6 @@
-//! The shards' effects, and what stands in for the links: forwarded connections and calls find their owner by the sender's
-//! view, and end with their link.
+//! Carries out the shards' effects, and simulates the links between nodes. A forwarded connection or a call (a request
+//! to another node) goes to the node that owns its slot in the sender's view of the cluster. It ends when the link
+//! between the two nodes does.
 
 use super::io::{At, Delivery, Event, Io};
 use super::process::{Input, Output};
@@ -18,12 +19,12 @@ use std::mem;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// How long an owner is looked for.
+/// How long a shard keeps trying to reach the owner of a forwarded connection's or a call's slot before it gives up.
 const RETRY_MS: u64 = 1_000;
-/// How long a call may take.
+/// How long a request to another node may go without a reply before its outcome is reported as unknown.
 const CALL_MS: u64 = 20_000;
 
-/// A connection has the same id on every shard.
+/// The engine's id for a connection. In this simulation it is the same on every shard.
 pub(super) fn conn_id(line: Line) -> ConnId {
     ConnId {
         slot: line as u32,
@@ -36,7 +37,7 @@ enum Cargo {
     Call(Ticket),
 }
 
-/// A session or a call that has no owner yet.
+/// A forwarded session, or a request to another node, that waits until its destination can be reached.
 pub(super) struct Route {
     cargo: Cargo,
     to: Destination,
@@ -44,7 +45,7 @@ pub(super) struct Route {
     until_ms: u64,
 }
 
-/// A call without a reply.
+/// A request from one node to another that has been sent and awaits its reply.
 struct Call {
     from: At,
     ticket: Ticket,
@@ -58,7 +59,8 @@ pub(super) struct Links {
     cuts: Vec<Cut>,
 }
 
-/// A time in which one process cannot dial another. `None` stands for every process, later ones too.
+/// A period in which the link that the process `from` dials to the process `to` does not work. `None` stands for every
+/// process, including those that start later.
 struct Cut {
     from: Option<usize>,
     to: Option<usize>,
@@ -103,7 +105,8 @@ impl Io {
         self.links.cuts.push(cut);
     }
 
-    /// The nodes that the process's host reports as reachable. A link counts until it has been silent for half a lease.
+    /// The nodes that this process's membership is told it can reach. A cut link still counts until it has been silent
+    /// for half a lease.
     pub(super) fn reachable(&self, process: usize) -> Vec<NodeId> {
         let is_claimed = self.server.saboteur.is("claimed-links");
         let peers = (0..self.processes.len())
@@ -117,14 +120,15 @@ impl Io {
             .find(|peer| self.processes[*peer].view.me == node && self.is_linked(from, *peer))
     }
 
-    /// Has a process read the map soon.
+    /// Asks a process's membership to reread the cluster map from the database soon.
     pub(super) fn refresh(&self, process: usize) {
         if let Some((_, node)) = &self.processes[process].store {
             node.refresh();
         }
     }
 
-    /// A process has published a view. It closes its links to those who are no members any more.
+    /// Records the new view of the cluster that a process has published, and closes that process's links to the nodes
+    /// that are no longer members.
     pub(super) fn follow(&mut self, process: usize, view: Arc<View>) {
         self.note(process, || {
             let members = view.map.members.len();
@@ -175,7 +179,8 @@ impl Io {
         Some((process, (shard_key % self.plan.shards as u64) as usize))
     }
 
-    /// Sends the shard's sessions and calls whose owner can be reached.
+    /// Sends those of the shard's waiting sessions and calls whose destination can be reached. The others keep waiting,
+    /// and fail once `RETRY_MS` has passed.
     pub(super) fn route(&mut self, from: At) {
         for route in mem::take(&mut self.shard(from).routes) {
             match (self.resolve(from.0, route.to), &route.cargo) {
@@ -222,14 +227,15 @@ impl Io {
         self.end_call(call, Err(CallError::Unknown));
     }
 
-    /// Fails a call whose callee does not serve the slot, and has the caller read the map.
+    /// Fails a call that reached a node which does not serve its slot, and has the calling node reread the cluster map.
     pub(super) fn refuse_call(&mut self, call: u64) {
         if let Some(caller) = self.end_call(call, Err(CallError::NotDelivered)) {
             self.refresh(caller);
         }
     }
 
-    /// Takes a forwarded connection from its owner, and gives it back to the shard that accepted it.
+    /// Ends the forwarding of a connection. The node that held its session is told that it has closed, and the shard
+    /// that accepted it is told to send the client away to try again.
     pub(super) fn strand(&mut self, line: Line) {
         let conn = &mut self.conns[line];
         let holder = conn.holder.take();
@@ -298,7 +304,8 @@ impl ShardEffects<'_> {
         });
     }
 
-    /// Takes the session of a connection that moves. Only the accepting node may move one.
+    /// Detaches a connection from this shard before it migrates or is forwarded. Fails the run if the connection has
+    /// been forwarded already, because only the node that accepted it may move it.
     fn release(&mut self, conn: ConnId) -> Option<Line> {
         let line = self.line(conn)?;
         self.io.conns[line].holder = None;

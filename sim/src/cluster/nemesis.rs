@@ -1,10 +1,12 @@
-//! Faults of processes, clocks, links and the database as a whole. Each belongs to one of the plan's [`Fault`]s.
+//! Injects faults into processes, clocks, links and the database as a whole. Each is assigned to one of the plan's
+//! [`Fault`]s, and occurs only in runs that have that one enabled.
 
 use super::io::{Event, Io, Phase};
 use crate::plan::Fault;
 use drover_backends::scylla::simulated;
 
-/// Strikes a process, for a time in milliseconds.
+/// A function that injects one kind of fault. Its arguments are the index of the target process and the fault's
+/// duration in milliseconds.
 type Nemesis = fn(&mut Io, usize, u64);
 
 const NEMESES: [(Fault, &str, Nemesis); 12] = [
@@ -83,7 +85,8 @@ impl Io {
             if self.faults.chance(0.5) { ms } else { -ms };
     }
 
-    /// One shard in a run may hang for good. Its node must then lose its slots, also after the faults have stopped.
+    /// Stops a random shard of the process from running for `ms`. Once in a run the shard may hang for good instead.
+    /// Its node must then lose its slots, even after the faults have stopped.
     fn hang(&mut self, process: usize, ms: u64) {
         let mut shards = self.processes.iter().flat_map(|process| &process.shards);
         let is_for_good = shards.all(|shard| shard.hung_until_ms < u64::MAX) && self.faults.chance(0.5);

@@ -24,10 +24,12 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
-/// The callback that reports a view as settled. The last shard that holds it calls it.
+/// The callback that tells the membership that every shard has stopped using the slots that a new view takes away. The
+/// shards share it, and the last one to finish calls it.
 pub(super) type Settled = Rc<Box<dyn FnOnce() + Send>>;
 
-/// A survey to which each shard adds its part. The last shard that holds it calls `done`.
+/// The membership's query for the node's load, while the shards answer it. Each shard adds its busy slots to `so_far`,
+/// and the last one calls `done`.
 pub(super) struct PendingSurvey {
     pub(super) so_far: Cell<Survey>,
     pub(super) done: Box<dyn FnOnce(Survey) + Send>,
@@ -49,7 +51,7 @@ pub(super) enum Input {
     Event(drover_engine::Event),
 }
 
-/// What the store and the membership ask of the world.
+/// A request or report from a process's store and membership tasks to the simulation's event loop.
 pub(super) enum Output {
     Request(Request, Reply),
     Opened(Arc<Scylla>, Arc<Node>),
@@ -61,17 +63,20 @@ pub(super) enum Output {
     Exited(String),
 }
 
-/// What a process can observe. The world updates it before each run.
+/// A process's clocks, its reachable peers and its randomness. The event loop updates the first two each time before it
+/// runs the process.
 struct Surroundings {
     now: Now,
     reachable: Vec<NodeId>,
     rng: Rng,
 }
 
-/// The store's [`Environment`] and the membership's [`Host`].
+/// Connects a process's real code to the simulation. It implements the store's [`Environment`] and the membership's
+/// [`Host`].
 struct Boundary {
     surroundings: Mutex<Surroundings>,
-    /// The number of coordinators: one or three. With one, no late request is overtaken by a copy.
+    /// How many coordinators (database nodes that take requests) the process can use: one or three. With one, the store
+    /// cannot send a copy of a slow request to another, so no late request is overtaken by its copy.
     coordinators: usize,
     outputs: mpsc::Sender<Output>,
 }
@@ -148,7 +153,7 @@ impl Host for Boundary {
     }
 }
 
-/// What the transport keeps for a shard.
+/// The state that the real transport would keep for a shard, outside its engine.
 pub(super) struct ShardState {
     pub(super) mailbox: VecDeque<Input>,
     pub(super) routes: Vec<Route>,
@@ -173,7 +178,8 @@ pub(super) struct Process {
     /// The view that the process published last.
     pub(super) view: Arc<View>,
     pub(super) shards: Vec<ShardState>,
-    /// When the process's monotonic clock showed 0, as if that clock had never stood still.
+    /// The simulated time minus the process's monotonic clock. It begins as the process's start time, and grows by the
+    /// length of each freeze of its clocks.
     pub(super) origin_ms: u64,
     /// When the process runs next.
     pub(super) due_ms: u64,
@@ -186,7 +192,8 @@ thread_local! {
     static HAS_PANICKED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// tokio catches the panics of its tasks. This makes them visible.
+/// Installs a panic hook that sets `HAS_PANICKED`, and clears that flag. tokio catches the panics of its tasks, so they
+/// would otherwise go unnoticed.
 fn watch_panics() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -219,8 +226,8 @@ impl Process {
         surroundings.reachable = reachable;
     }
 
-    /// Moves the runtime's clock to `mono_ms`, and runs its tasks until all wait: only then does a paused clock advance
-    /// by itself, and so end the sleep.
+    /// Moves the runtime's clock to `mono_ms`, and runs its tasks until all of them are waiting. The last millisecond
+    /// is a sleep for that purpose: tokio advances a paused clock by itself only when no task can run.
     pub(super) fn run_tasks(&mut self, mono_ms: u64) {
         let jump_ms = mono_ms.saturating_sub(self.runtime_ms + 1);
         self.runtime_ms += jump_ms + 1;
@@ -236,7 +243,8 @@ impl Process {
     }
 }
 
-/// What the program does from its start to its exit. Returns why it exits.
+/// The main task of a simulated process. It opens the store, joins the cluster, waits for `terminated`, and then drains
+/// and leaves. Returns the reason for the exit.
 async fn life(
     boundary: Arc<Boundary>,
     options: Options,
@@ -302,7 +310,8 @@ impl Io {
         let mut options = simulated::options(boundary.clone());
         options.timeout = Duration::from_millis(self.faults.between(1_000, 5_000));
         options.bucket_records = self.faults.skewed(4, 1_000) as usize;
-        // A node that has its predecessor's data folder need not wait for the predecessor's lease.
+        // Half of the processes get their machine's identity, as if they had kept the previous process's data folder.
+        // Such a node can fence its predecessor at once, without waiting for that one's lease to run out.
         options.identity = self.faults.chance(0.5).then_some(machine as i64);
         let mut node = NodeOptions::default();
         node.address = Some(([192, 0, 2, machine as u8], 7800).into());
@@ -374,7 +383,8 @@ impl Io {
         self.after(pause_ms, Event::Start(machine));
     }
 
-    /// Ends the process's links if its silence lasts for half a lease.
+    /// Notes that the process sends nothing until `until_ms`. If that is more than half a lease away, schedules the end
+    /// of its links for when half a lease has passed.
     pub(super) fn fall_silent(&mut self, process: usize, until_ms: u64) {
         let unlinked = self.now_ms + self.lease_ms / 2..until_ms;
         if !unlinked.is_empty() {
@@ -396,7 +406,8 @@ impl Io {
         }
     }
 
-    /// Has the process run within this time.
+    /// Schedules the process to run in `ms` milliseconds, or when its pause ends if that is later. Does nothing if it
+    /// is dead or due to run earlier.
     pub(super) fn wake(&mut self, process: usize, ms: u64) {
         let state = &mut self.processes[process];
         let at_ms = (self.now_ms + ms.max(1)).max(state.paused_until_ms);
@@ -410,7 +421,7 @@ impl Io {
         &mut self.processes[at.0].shards[at.1]
     }
 
-    /// Whether the shard's loop turns.
+    /// Whether the shard's event loop is running: the shard does not hang, and its process is neither paused nor dead.
     pub(super) fn is_turning(&self, at: At) -> bool {
         let process = &self.processes[at.0];
         let shard = process.shards.get(at.1);

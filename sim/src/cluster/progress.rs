@@ -1,8 +1,9 @@
-//! The check of progress: after any fault, every realm is served through every ready node within two leases plus 3 s, and
-//! some node is ready. It looks at the views, the shards and the true links, so it covers the slots without clients too.
+//! The check of progress: within two leases plus 3 s after any fault, some node must be ready, and every realm must be
+//! served through every ready node. The check reads the nodes' views of the cluster, their shards' state and the actual
+//! state of the links, so it also covers slots that no simulated client uses.
 //!
-//! The time runs from the start of a fault, also of one that lasts. It does not run while the database has no quorum, or
-//! while no majority of the working nodes have links to each other.
+//! That time is counted from the start of a fault, even if the fault persists. It is not counted while the database has
+//! no quorum, or while no majority of the working nodes have links to each other.
 
 use super::io::{Io, Phase};
 use drover_backends::scylla::NodeState;
@@ -19,7 +20,8 @@ pub(super) struct Progress {
     cuts: Vec<(usize, usize)>,
     /// When a node was last ready.
     ready_ms: u64,
-    /// For each ready process, when each slot was last served through it.
+    /// For each ready process and each slot, the last time at which a client of that process could have reached a node
+    /// that serves the slot.
     served_ms: BTreeMap<usize, Vec<u64>>,
 }
 
@@ -28,7 +30,8 @@ impl Io {
         2 * self.lease_ms + 3_000
     }
 
-    /// Whether no fault holds the process back, apart from those of links.
+    /// Whether the process has opened its store, is not shutting down, has all its shards running, and can reach the
+    /// database. Broken links to other nodes do not count.
     pub(super) fn is_working(&self, process: usize) -> bool {
         let state = &self.processes[process];
         state.store.is_some()
@@ -48,7 +51,7 @@ impl Io {
         let now_ms = self.now_ms;
         let last = &self.progress;
         let is_new_fault = cuts != last.cuts || last.working.iter().any(|it| !working.contains(it));
-        // While faults strike, any single request can fail.
+        // While faults strike, any single database request can fail, so no deadline is enforced in that phase.
         let is_excused = self.phase == Phase::Faulty
             || now_ms < self.server.no_quorum_until_ms
             || !has_connected_majority(&working, &cuts);
@@ -84,7 +87,8 @@ impl Io {
         };
     }
 
-    /// The slots whose owner the process knows and reaches, and which that owner serves.
+    /// The slots that a client of `process` can use: the process's map names an owner that it has a link to, and that
+    /// owner has a valid lease and also considers the slot its own.
     fn served_through(&self, process: usize, working: &[usize]) -> Vec<Slot> {
         let owners = working.iter().filter(|owner| self.is_linked(process, **owner));
         let owners = owners.map(|owner| &self.processes[*owner]);

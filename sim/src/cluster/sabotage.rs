@@ -1,5 +1,6 @@
-//! Each saboteur removes one safeguard, from outside: the database drops or rewrites the statements that carry it, or the
-//! host answers for a shard. The nodes' code is unchanged.
+//! Saboteurs are deliberate faults that the cluster's checks must detect. Each disables one safeguard without changing
+//! the nodes' code: either the simulated database drops or rewrites the statements that implement it, or the simulation
+//! gives the membership false answers about a node's shards and links.
 
 use crate::database::{Batch, Database, Outcome, Value};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,9 +22,12 @@ pub const SABOTEURS: &[&str] = &[
 #[derive(Default)]
 pub(super) struct Saboteur {
     name: Option<String>,
-    /// For each version that a dropped stamp would have set, the version that is stored instead.
+    /// Used by `no-stamp`, which drops *stamps*: writes that replace a stored version so that earlier conditional
+    /// writes can no longer apply. Maps the version that each dropped stamp would have set to the version that is
+    /// really stored.
     versions: BTreeMap<Value, Value>,
-    /// The processes that believe they have fenced a node, with its id.
+    /// Used by `no-fence`: each process whose request to fence a node was dropped, with that node's id. Only that
+    /// process is shown the node as fenced.
     fences: BTreeSet<(usize, Value)>,
 }
 
@@ -86,8 +90,9 @@ impl Saboteur {
         database.execute(&batch)
     }
 
-    /// Whether the batch stamps an existing partition or seals a stream. Later conditions are rewritten, so that its sender
-    /// does not notice that it was dropped.
+    /// Returns whether the saboteur `no-stamp` drops this batch. It drops a batch that replaces the version of an
+    /// existing partition in order to shut out earlier writers, or that seals a stream. It also rewrites the version in
+    /// the conditions of later batches, so that their sender does not notice.
     fn drops_stamp(&mut self, batch: &mut Batch) -> bool {
         let is_stamp = match &batch.calls[..] {
             [only] => only.name() == "Fence",
@@ -113,7 +118,8 @@ impl Saboteur {
     }
 }
 
-/// Removes the rules that a node enforces from its report.
+/// Removes `RULE`, the made-up rule of the policy trials, from the settings that a node writes to its row, so that
+/// other nodes cannot see that it enforces that rule.
 fn hide_rules(value: &mut Value) {
     if let Value::Bytes(text) = value {
         *text = String::from_utf8_lossy(text)
@@ -123,7 +129,8 @@ fn hide_rules(value: &mut Value) {
     }
 }
 
-/// Ends every open bucket at its last record.
+/// Seals every open bucket (a database partition with some of a stream's records) at its last record. The saboteur
+/// `listing-seals` does this whenever a node lists the streams.
 fn seal_all(database: &mut Database) {
     let buckets = "SELECT stream, bucket, first_seq, last_seq FROM $.streams WHERE token(stream) >= ?";
     let positions = "SELECT position FROM $.records WHERE stream = ? AND bucket = ? AND position >= 0";

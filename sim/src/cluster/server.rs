@@ -1,5 +1,5 @@
-//! The way to the database. A request can arrive long after its sender gave up or died, get lost, lose its answer, or
-//! find too few replicas.
+//! Simulates the network between the nodes and the database. A request can arrive long after its sender gave up or
+//! died, get lost, lose its answer, or find too few replicas.
 
 use super::io::{Event, Io, Phase};
 use super::sabotage::Saboteur;
@@ -25,9 +25,10 @@ pub(super) struct Server {
     database: Database,
     pub(super) saboteur: Saboteur,
     pub(super) no_quorum_until_ms: u64,
-    /// Until when each process is cut off.
+    /// For each process, the time until which it cannot reach the database.
     pub(super) cut_until_ms: BTreeMap<usize, u64>,
-    /// The coordinator that is silent until `silent_until_ms`. It is never the first, which some processes depend on.
+    /// The index of the coordinator (a database node that takes requests) that is silent until `silent_until_ms`. It is
+    /// never 0, because some processes have no other coordinator.
     pub(super) silent_coordinator: usize,
     pub(super) silent_until_ms: u64,
 }
@@ -82,7 +83,8 @@ fn describe(batch: &Batch) -> String {
 }
 
 impl Io {
-    /// Whether the fault strikes this request. The plan's rates are those of a store's request, which takes several.
+    /// Decides whether the fault strikes this database request. The plan's probability is divided by three, because it
+    /// is meant for a whole store operation, which takes several database requests.
     fn strikes(&mut self, fault: Fault) -> bool {
         self.phase == Phase::Faulty && self.faults.chance(self.plan.probability(fault) / 3.0)
     }
@@ -97,7 +99,7 @@ impl Io {
 
         let soon_ms = self.faults.skewed(1, 6);
         let late_ms = self.faults.skewed(20, 3 * self.lease_ms);
-        // When a request that has failed takes effect, if ever.
+        // If the request is cut off or fails, this decides whether it still takes effect: never, soon or late.
         let perhaps_ms = [None, Some(soon_ms), Some(late_ms)][self.faults.below(3)];
 
         let cut_ms = self
@@ -120,7 +122,8 @@ impl Io {
                 None,
             )
         } else if has_no_quorum {
-            // Replicas can go missing between the rounds of a conditional write.
+            // A conditional write may take effect despite this error, because replicas can go missing between its
+            // rounds.
             (
                 Some("requests without a quorum"),
                 if is_conditional { perhaps_ms } else { None },
@@ -193,7 +196,7 @@ impl Io {
             _ => {}
         }
 
-        // Beats and polls would crowd out the rest.
+        // Heartbeats and polls of the membership are left out of the trace, where they would crowd out everything else.
         if !["Beat", "MapVersion", "Nodes"].contains(&batch.calls[0].name()) {
             self.note(process, || {
                 let result = if is_write {

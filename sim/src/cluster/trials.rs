@@ -1,5 +1,6 @@
-//! What happens to a calm cluster after the random faults: one fault that lasts, nodes with another policy, and a node that
-//! joins while every slot is busy. The check of [progress](super::progress) runs throughout.
+//! Scripted trials that run once the cluster has recovered from the random faults: a single long fault, nodes whose
+//! settings differ from the others', and a node that joins while every slot is busy. The check of
+//! [progress](super::progress) runs throughout.
 
 use super::World;
 use super::io::Io;
@@ -7,7 +8,8 @@ use crate::plan::Fault;
 use drover_backends::internal::Policy;
 use drover_storage::cluster::{SLOTS, Slot, SlotSet};
 
-/// How the next processes of the first machine differ from the others.
+/// How the settings of the processes that start on machine 0 from now on differ from those of the other nodes. `Lax`
+/// does not enforce a rule that the others do, and `ReadOnly` runs in read-only mode.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Oddity {
     #[default]
@@ -19,7 +21,8 @@ enum Oddity {
 #[derive(Default)]
 pub(super) struct Trial {
     oddity: Oddity,
-    /// Every slot counts as busy, and some as having a call.
+    /// Whether the nodes report every slot as busy, and every eighth as having a Weald call in progress, although no
+    /// simulated client uses them.
     is_crowded: bool,
 }
 
@@ -41,7 +44,8 @@ impl Io {
         slots
     }
 
-    /// What a host says when it is asked for the slots with a call.
+    /// The slots that a node reports to its membership as having a Weald call in progress. The saboteur `hidden-calls`
+    /// reports none, and `endless-calls` every busy slot.
     pub(super) fn reported_calls(&self) -> SlotSet {
         let saboteur = &self.server.saboteur;
         let mut slots = SlotSet::default();
@@ -51,7 +55,7 @@ impl Io {
         slots
     }
 
-    /// The latest process of the first machine.
+    /// The index of the newest process on machine 0, the machine whose settings the trials vary.
     fn odd(&self) -> usize {
         self.processes
             .iter()
@@ -109,7 +113,8 @@ impl World {
     }
 
     fn lasting_fault(&mut self) {
-        // The delayed requests of the random faults can cost a node its membership.
+        // Wait for the database requests that the random faults delayed. They can still cost a node its membership,
+        // which would be blamed on the fault that is tried here.
         self.pass(3 * self.io.lease_ms);
         self.await_calm();
 
@@ -134,7 +139,8 @@ impl World {
         self.await_calm();
     }
 
-    /// Sends SIGTERM to the first machine's process, and gives its successors this oddity.
+    /// Shuts down the process on machine 0 as SIGTERM does. The processes that start there afterwards get the settings
+    /// that `oddity` selects.
     fn replace(&mut self, oddity: Oddity) {
         let odd = self.io.odd();
         self.io.processes[odd].terminate = None;
@@ -172,7 +178,8 @@ impl World {
         self.require_no_slots(read_only);
     }
 
-    /// Checks that the read-only node owns no slot in the views of the other ready nodes, whose clients it would refuse.
+    /// Checks that the read-only node owns no slot in the view of any other ready node. If it did, those nodes would
+    /// forward clients to it, and it would refuse their writes.
     fn require_no_slots(&mut self, read_only: usize) {
         let io = &mut self.io;
         let id = Some(io.processes[read_only].view.me);

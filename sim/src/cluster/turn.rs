@@ -1,4 +1,5 @@
-//! A process's run: a turn of each shard in the transport's order, then the tasks of its store and membership.
+//! Runs a simulated process for one step: a turn of each shard, in the order that the real transport uses, and then the
+//! async tasks of its store and membership.
 
 use super::World;
 use super::io::{At, Delivery, Io};
@@ -21,7 +22,8 @@ impl World {
         let io = &mut self.io;
         let now = io.now(process);
         let state = &mut io.processes[process];
-        // A run that was moved forward leaves its old event behind.
+        // Rescheduling a process to an earlier time leaves its old `Event::Run` in the queue. Ignore such an event, and
+        // those of a dead process.
         if state.runtime.is_none() || state.due_ms != io.now_ms {
             return;
         }
@@ -193,7 +195,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Tells the engine the shard's view, and whether its lease has lapsed.
+    /// Tells the engine the shard's current view of the cluster, and whether the node's lease has lapsed.
     fn place(&mut self) {
         let state = self.fx.io.shard(self.fx.at);
         let placement = Placement::new(state.view.clone(), state.is_lapsed);
@@ -263,7 +265,7 @@ impl Turn<'_> {
                     fx,
                 );
             }
-            // The connection's link has ended since it was forwarded.
+            // Ignore a forwarded session if the link that carried it has ended in the meantime.
             Input::Joined(line, ..) if fx.io.conns[line].owner != Some(at.0) => {}
             Input::Joined(line, to, _) if !fx.io.serves(at, to) => {
                 fx.io.refresh(fx.io.conns[line].accepted.0);
@@ -309,7 +311,8 @@ impl Turn<'_> {
                 break;
             };
             let flow = self.shard.message(self.now, conn_id(line), message, &mut self.fx);
-            // The transport ignores the flow of a message that makes its connection migrate.
+            // Like the real transport, ignore `Flow::Pause` if this message has made the connection migrate to another
+            // shard.
             let conn = &mut self.fx.io.conns[line];
             conn.is_paused |= flow == Flow::Pause && conn.accepted == accepted;
         }

@@ -16,7 +16,8 @@ const ORDER: &str = "a write follows those acknowledged before it began";
 const REFUSAL: &str = "no valid request gets a permanent refusal";
 const REMOVAL: &str = "an acknowledged removal is in force on every node";
 
-/// One protocol's clients. While one of them acts or receives, [`Io`] acts on its connection.
+/// One protocol's simulated clients. During `act` and `received`, the methods of [`Io`] such as `send` and `hang_up`
+/// apply to that client's connection.
 pub(super) trait Workload {
     /// Creates this protocol's rules for each shard of a process that starts.
     fn rules(&self, io: &mut Io) -> Vec<Box<dyn Rules>>;
@@ -27,7 +28,7 @@ pub(super) trait Workload {
 
     fn received(&mut self, client: usize, message: Bytes, io: &mut Io);
 
-    /// What must still happen before this phase can end.
+    /// Describes something that must still happen before `phase` can end, or returns `None` if there is nothing.
     fn missing(&self, phase: Phase) -> Option<String>;
 }
 

@@ -1,4 +1,5 @@
-//! The hub, with two real edges that send messages to each other.
+//! The cluster's federation workload: two real edges send messages to each other through the hub, which runs on the
+//! cluster.
 
 use super::{NUMBERS, REFUSAL, Workload, opening};
 use crate::cluster::io::{Io, Phase};
@@ -117,7 +118,8 @@ impl Workload for Edges {
             }
         }
 
-        // Once the faults have stopped, one message in each phase shows that the hub works.
+        // An edge sends many messages while faults strike. In each later phase it sends just one, which shows that the
+        // hub works.
         if edge.sent_in < io.phase || io.phase == Phase::Faulty && io.rng.chance(0.3) {
             edge.sent_in = io.phase;
             let key = u128::from_le_bytes(io.rng.bytes()).to_string();

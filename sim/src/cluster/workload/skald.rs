@@ -1,4 +1,4 @@
-//! Skald. An agent pairs two phones, exchanges messages with one, and revokes the other.
+//! The cluster's Skald workload. An agent pairs two phones, exchanges messages with one, and revokes the other.
 
 use super::{GENUINE, ORDER, REFUSAL, REMOVAL, Workload, opening};
 use crate::cluster::io::{Io, Phase};
@@ -18,14 +18,16 @@ const GUEST: usize = 2;
 struct Session {
     connected_ms: u64,
     is_logged_in: bool,
-    /// The session's unconfirmed messages. Each is followed by a request whose answer confirms it.
+    /// The numbers of the messages sent on this connection that are not confirmed yet. Skald does not acknowledge
+    /// messages, so each is followed by a presence request, whose answer confirms it.
     unconfirmed: VecDeque<usize>,
     received: BTreeSet<usize>,
 }
 
 struct SentMessage {
     phase: Phase,
-    /// The last message that was confirmed before this one was sent.
+    /// The number of the last message to the same peer that the relay had confirmed when this one was sent. This
+    /// message must not be delivered before that one.
     after: Option<usize>,
 }
 

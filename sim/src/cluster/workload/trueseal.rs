@@ -1,4 +1,5 @@
-//! TrueSeal. Pushers write to every inbox, and one device reads its own only at the end.
+//! The cluster's TrueSeal workload. Pushers write to every device's inbox. One device stays offline, and reads its
+//! inbox only in the final phase.
 
 use super::{GENUINE, NUMBERS, REFUSAL, Workload, opening};
 use crate::cluster::io::{Io, Phase};
@@ -11,7 +12,7 @@ use drover_wire::trueseal::{
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// The first clients are the devices, and the others push.
+/// The number of receiving devices. They are the clients with the lowest numbers, and the pushers follow them.
 const DEVICES: usize = 3;
 const PUSHERS: usize = 2;
 const ABSENT: usize = 0;
@@ -88,7 +89,8 @@ impl Workload for Inboxes {
             shards: io.plan.shards,
             first_seq: 1,
             ttl_ms: TTL_MS_MAX,
-            // Each sweep lists the inboxes of all nodes.
+            // The interval is short because each sweep for expired blobs lists the inboxes of all nodes, which the
+            // simulation should exercise.
             reap_interval_ms: io.rng.between(2_000, 10_000),
             envelope_bytes_max: 1 << 16,
             inbox_blobs_max: 10_000,

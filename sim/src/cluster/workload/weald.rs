@@ -1,5 +1,5 @@
-//! Weald. Each workspace has one group, an admin, a reader, and writers of envelopes and handshakes, of which the guests are
-//! removed sooner or later.
+//! The cluster's Weald workload. Each workspace has one group, an admin, a reader, and four writers of envelopes and
+//! handshakes. Two of the writers are *guests*, which the admin may remove from the access set.
 
 mod admin;
 mod log;
@@ -41,7 +41,8 @@ struct Device {
     connected_in: Phase,
     is_admitted: bool,
     is_waiting: bool,
-    /// The last phase in which a request of that phase succeeded.
+    /// The latest phase in which the device both began a request and got the expected answer. The device is done with
+    /// that phase.
     served_in: Phase,
     /// When the device's removal was acknowledged.
     removed_ms: Option<u64>,
@@ -154,7 +155,8 @@ impl Space {
                 send(&Frame::Wake(Wake::Query), io);
             }
             _ => {
-                // A writer gives some writes up, so that a record which lands late is not always followed by its copy.
+                // A writer resends only some of its unacknowledged writes. That way, a write that reaches the database
+                // late is not always followed by a second copy.
                 device
                     .unacknowledged
                     .retain(|_, _| io.phase < Phase::Audit && io.rng.chance(0.6));
@@ -225,7 +227,8 @@ impl Space {
         let device = &mut self.devices[own];
         let proposal = self.proposal.as_ref();
         let is_justified = match own {
-            // An earlier copy of the admin's set may have come first.
+            // The admin may be refused when it repeats an access set, because an earlier copy may already have been
+            // accepted.
             ADMIN => device.is_admitted && proposal.is_some_and(|it| it.attempts > 1) || io.may_be_stale(),
             _ => device.removed_ms.is_some() || proposal.is_some_and(|it| it.removes == Some(own)),
         };
@@ -236,8 +239,8 @@ impl Space {
             }
         } else {
             io.coverage.add("temporary refusals", 1);
-            // A login that a pause has delayed beyond its deadline is told to come back. So is an admin that has used
-            // up its connection's ACCESS frames.
+            // `RateLimited` counts as temporary in two cases: for a login that a paused node has delayed beyond its
+            // deadline, and for an admin that has sent as many ACCESS frames as one connection may.
             let is_temporary = code.class() == Class::Retry
                 || code == Code::RateLimited && (!device.is_admitted || own == ADMIN);
             io.require(is_temporary, REFUSAL, || {
@@ -250,7 +253,8 @@ impl Space {
         }
     }
 
-    /// Checks a replay that has ended. In the audit, the reader reconnects for each page until it has the whole log.
+    /// Checks the reader's subscription once the relay has replayed the stored records. In the phase `Audit`, each
+    /// replay is one page of the log, and the reader reconnects for the next page until it has the whole log.
     fn replayed(&mut self, io: &mut Io) {
         let reader = &mut self.devices[READER];
         self.handshakes.replayed(io);
@@ -354,7 +358,8 @@ impl Workload for Workspaces {
                 let envelope = Envelope::decode(envelope).expect("the relay pushes valid envelopes");
                 space.envelopes.pushed(envelope.seq, envelope.content_hash(), io);
             }
-            // A second SUB_ACK says that the subscription has a gap.
+            // A second SUB_ACK says that the subscription has skipped records, so the reader hangs up and later
+            // subscribes again.
             Frame::SubAck { .. } if space.envelopes.has_head() => io.hang_up(),
             Frame::SubAck { head_seq, .. } => space.envelopes.head_is(head_seq, io),
             Frame::Wake(_) => space.replayed(io),

@@ -16,7 +16,7 @@ use drover_wire::weald::join;
 use ed25519_dalek::SigningKey;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// A set that is not known to be in force.
+/// An access set that the admin wants to publish, and that the relay has not yet confirmed as current.
 pub(super) struct Proposal {
     salt: Salt,
     set: AccessSet,
@@ -26,7 +26,8 @@ pub(super) struct Proposal {
 }
 
 impl Space {
-    /// Has the workspace minted, and takes the seat of its first invite.
+    /// Takes the next step towards founding the workspace. First it asks the running nodes, as an operator would, to
+    /// create the workspace. Once that is done, the admin reserves the seat of the bootstrap invite.
     pub(super) fn found(&mut self, io: &mut Io) {
         let minted = codes::minted(self.number).expect("a workspace");
         if !self.is_minted.load(Relaxed) {
@@ -57,8 +58,8 @@ impl Space {
         }
     }
 
-    /// Sometimes proposes a new set, and sends the open proposal. The admin must be connected, know the state, and wait for
-    /// nothing.
+    /// Sometimes drafts a new access set, and sends the unconfirmed one if there is any. Call this only when the admin
+    /// is admitted and has had the answers to its ACCESS frames, including the initial query of the state.
     pub(super) fn administer(&mut self, io: &mut Io) {
         if let Some(workspace) = &self.workspace
             && self.proposal.is_none()

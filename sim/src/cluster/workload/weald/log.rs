@@ -1,4 +1,5 @@
-//! What all clients together have seen of one stream.
+//! Records what the clients of a workspace have seen of one stream, its envelopes or its handshakes, and checks that
+//! this is consistent with a single log.
 
 use crate::cluster::io::{Io, Phase};
 use crate::cluster::workload::{DURABLE, GENUINE, NUMBERS, ORDER};
@@ -15,7 +16,7 @@ pub(super) enum Numbering {
     Dense,
 }
 
-/// The numbers that one subscription has delivered.
+/// The sequence numbers that one subscription has delivered. They must be a contiguous part of the final log.
 struct Stretch {
     from: u64,
     seqs: Vec<u64>,
@@ -26,14 +27,15 @@ struct Stretch {
 
 #[derive(Default)]
 pub(super) struct Log {
-    /// Each record that was sent, with the highest number that was acknowledged before.
+    /// The hash of each record that was sent, with the highest sequence number acknowledged before it was first sent.
+    /// The record must get a higher number.
     sent: BTreeMap<Hash, Option<u64>>,
     ids: BTreeMap<u64, Hash>,
     seqs: BTreeMap<Hash, u64>,
     acknowledged: Option<u64>,
     /// What each subscription has delivered. The last entry is the current subscription.
     stretches: Vec<Stretch>,
-    /// The final log, as far as it has been read.
+    /// The sequence numbers of the final log, as far as the reader has read it in the phase `Audit`.
     audited: Vec<u64>,
 }
 
@@ -83,8 +85,9 @@ impl Log {
         });
     }
 
-    /// Where the reader begins. A replay is limited to one outbox, so it reads the final log in pages, and before that
-    /// only the end of the log.
+    /// The sequence number from which the reader subscribes next. The relay replays no more than fits into one outbox.
+    /// So in the phase `Audit` the reader continues after its last page, and in earlier phases it starts shortly before
+    /// the end of the log.
     pub(super) fn cursor(&self, io: &mut Io) -> u64 {
         match io.phase {
             Phase::Audit => self.audited.last().map_or(0, |seq| seq + 1),
@@ -109,7 +112,8 @@ impl Log {
         });
     }
 
-    /// Adds the current subscription to the final log. Returns whether that reaches the head.
+    /// Appends what the current subscription has delivered to `audited`. Returns whether the log is now complete: the
+    /// subscription delivered nothing, or reached the last number that its SUB_ACK reported.
     pub(super) fn add_page(&mut self) -> bool {
         let stretch = self.stretches.last().expect("a subscription");
         self.audited.extend(&stretch.seqs);
