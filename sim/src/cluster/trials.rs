@@ -80,6 +80,7 @@ fn has_call(slot: Slot) -> bool {
 
 impl World {
     pub(super) fn run_trials(&mut self) {
+        // A process with a shard that hangs for good never becomes ready, so replace it before waiting for all nodes.
         for process in self.io.running() {
             if self.io.processes[process]
                 .shards
@@ -179,7 +180,7 @@ impl World {
     }
 
     /// Checks that the read-only node owns no slot in the view of any other ready node. If it did, those nodes would
-    /// forward clients to it, and it would refuse their writes.
+    /// forward clients to it, and it would refuse them.
     fn require_no_slots(&mut self, read_only: usize) {
         let io = &mut self.io;
         let id = Some(io.processes[read_only].view.me);

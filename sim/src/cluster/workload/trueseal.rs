@@ -89,8 +89,8 @@ impl Workload for Inboxes {
             shards: io.plan.shards,
             first_seq: 1,
             ttl_ms: TTL_MS_MAX,
-            // The interval is short because each sweep for expired blobs lists the inboxes of all nodes, which the
-            // simulation should exercise.
+            // Each sweep for expired blobs lists the inboxes of all nodes, not only its own. With this interval,
+            // several sweeps run while faults strike.
             reap_interval_ms: io.rng.between(2_000, 10_000),
             envelope_bytes_max: 1 << 16,
             inbox_blobs_max: 10_000,
