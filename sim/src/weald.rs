@@ -156,7 +156,8 @@ impl Scenario for Weald {
     fn act(&mut self, actor: usize, host: &mut Host) {
         let (clients, mut out) = self.split(host);
         let Some(client) = clients.get_mut(actor) else {
-            // The actor is an operator, who asks until its workspace exists.
+            // This actor is an operator, not a client. It repeats its request to create the workspace until the
+            // workspace exists.
             if !out.mint(actor - clients.len()) {
                 host.act_in(actor, 2_000_000);
             }
@@ -206,7 +207,8 @@ impl Scenario for Weald {
         self.advance(host)
     }
 
-    /// Clients wait out refusals whose retry time can be an hour, in several stages.
+    /// Allows six hours. A refusal can make a client wait an hour before it retries, and that can happen in several of
+    /// the run's final stages.
     fn timeout_us(&self) -> u64 {
         6 * 3_600_000_000
     }

@@ -41,10 +41,12 @@ use bytes::Bytes;
 use drover_wire::id::{GroupId, Hash, PublicKey, Token};
 use drover_wire::weald::error::Code;
 
-/// Labels a behaviour's request, so that it recognises the answer.
+/// Labels a request that a behaviour (a `Kind`) sends through its session. The label comes back in a `Notice`, so that
+/// the behaviour recognises the answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ask {
-    /// The ACCESS state query.
+    /// An empty ACCESS frame, which asks for the workspace's salt and for the version and digest of its current access
+    /// set.
     State,
     /// Publishing the access set with this digest.
     Publish(Hash),
@@ -54,9 +56,9 @@ pub enum Ask {
     Revoke(Token),
     /// Reserving a seat of an invite.
     Reserve(Token),
-    /// Committing one group of a reserved seat.
+    /// Committing a reserved seat of this invite for one of the invite's groups.
     Scope(Token, GroupId),
-    /// The first control of a retention chain.
+    /// Publishing the group's first retention control record, which names the key that signs DROPs.
     Begin(GroupId),
     /// A retention policy.
     Policy(GroupId),
@@ -83,7 +85,8 @@ pub enum Notice {
     Lost(Ask),
 }
 
-/// One kind of behaviour.
+/// One behaviour of a simulated client, such as sending or subscribing. A client has one or more, which share its
+/// session.
 pub trait Kind {
     /// Performs one action. The session is authenticated and may send, unless [`Kind::acts_before_admission`] is true.
     fn act(&mut self, me: &mut Session, out: &mut Environment);
@@ -151,7 +154,8 @@ impl Client {
         self.session.identity.public()
     }
 
-    /// Does what is pending, then one new action. Returns whether the client is idle.
+    /// Lets the session reconnect, resend and catch up as needed, and then lets one behaviour act. Returns whether the
+    /// client is idle.
     pub(crate) fn act(&mut self, out: &mut Environment) -> bool {
         let first = self.kinds.iter().position(|kind| kind.acts_before_admission());
         if let Some(at) = first {
@@ -180,6 +184,7 @@ impl Client {
                 self.session.repeat_one(out);
             }
 
+            // A behaviour with an unfinished operation goes first, and may act even when no new actions are left.
             let busy = self.kinds.iter().position(|kind| kind.is_busy());
             let at = busy.unwrap_or_else(|| out.host.rng.below(self.kinds.len()));
             if self.actions > 0 || busy.is_some() {

@@ -39,12 +39,13 @@ pub fn hash(token: &Token) -> Option<[u8; 32]> {
     hash_of(canonical_code(CODE)?, token.0)
 }
 
-/// The result of the engine's offloaded code check.
+/// Whether the invite code in `check` hashes to the expected value. The engine asks its host to compute this, because
+/// hashing is slow.
 pub fn matches(check: &CodeCheck) -> bool {
     hash_of(check.code, check.token) == Some(check.code_hash)
 }
 
-/// The name of a workspace.
+/// The realm id of the simulated workspace with this number.
 pub fn realm(workspace: usize) -> RealmId {
     workspace_id(&workspace.to_string())
 }
@@ -55,7 +56,8 @@ pub fn workspace_of(realm: &RealmId) -> Option<usize> {
     workspace_name(name)?.parse().ok()
 }
 
-/// A newly minted workspace. It is cached, so it is the same in every run.
+/// The initial records and the bootstrap invite with which an operator creates the workspace with this number. The
+/// result is cached, and is the same in every run.
 pub fn minted(workspace: usize) -> Option<Minted> {
     static MINTED: Mutex<BTreeMap<usize, Option<Minted>>> = Mutex::new(BTreeMap::new());
     let mut known = MINTED.lock().unwrap_or_else(PoisonError::into_inner);

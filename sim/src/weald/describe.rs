@@ -7,9 +7,10 @@ use drover_wire::weald::envelope::Envelope;
 use drover_wire::weald::frame::Frame;
 use drover_wire::weald::map::{self, MapFrame};
 
-/// The tag of a frame in the array form.
+/// The tag (the frame type's number) of a frame in the array form, Weald's usual encoding.
 ///
-/// For CONNECT, AUTH, SUB, RECON, PUSH or ERROR in the map form, the tag of its counterpart; for any other map, 0.
+/// For a CONNECT, AUTH, SUB, RECON, PUSH or ERROR in the map form, the alternative encoding, returns the tag of the
+/// corresponding frame in the array form. For any other map it returns 0.
 pub fn tag_of(message: &[u8]) -> u8 {
     if map::is_map(message) {
         return match message.get(2) {
@@ -31,7 +32,7 @@ pub fn tag_of(message: &[u8]) -> u8 {
     }
 }
 
-/// Whether this message, its head included, is MEDIA.
+/// Whether this WebSocket message, given with its frame header, carries a MEDIA frame.
 pub(crate) fn is_media(message: &[u8]) -> bool {
     messages(message)
         .next()

@@ -1,4 +1,5 @@
-//! What Weald's simulated clients and observers work with: the host, the model, and what they share.
+//! The context that is passed to Weald's simulated clients, and to the code that reports the engine's input and output
+//! to the model (the *observers*): the simulated host, the model, and their shared state.
 
 use super::codes;
 use super::model::Model;
@@ -23,13 +24,14 @@ pub struct Environment<'a> {
     pub host: &'a mut Host,
     /// The expected state of the relay.
     pub model: &'a mut Model,
-    /// What clients and observers share.
+    /// The state shared by the clients and by the code that reports the engine's input and output to the model.
     pub state: &'a mut State,
 }
 
-/// What clients know of each other, and what observers remember between events.
+/// What the simulated clients know of each other, such as keys and invites, and what the code that reports to the model
+/// must remember between events.
 pub struct State {
-    /// Each workspace's first invite, once the workspace has been minted.
+    /// The token and code of each workspace's bootstrap invite, or `None` until the operator has created the workspace.
     pub banners: Vec<Option<Banner>>,
     /// Each workspace's open invites.
     pub invites: Vec<Vec<Token>>,
@@ -37,7 +39,7 @@ pub struct State {
     pub groups: BTreeMap<GroupId, usize>,
     /// Each client's workspace and device.
     pub(super) who: Vec<(usize, PublicKey)>,
-    /// Each client's signing key. Authorizers sign together when one of them asks.
+    /// Each client's signing key. A client that needs the signatures of several authorizers takes their keys from here.
     pub(super) keys: Vec<SigningKey>,
     pub(super) saboteur: Option<Box<dyn Saboteur>>,
     /// The saboteur's randomness.
@@ -46,11 +48,14 @@ pub struct State {
     pub(super) woken: Vec<usize>,
     /// The counters of each shard of the running process.
     pub(super) metrics: Vec<Arc<Metrics>>,
-    /// The directory of the running process.
+    /// The running relay process's `Directory`, from which the number of open calls is read. It is `None` while the
+    /// process is down.
     pub(super) directory: Option<Arc<Directory>>,
-    /// By shard and ticket: the workspaces that an append writes to, each with the category of wake that it causes.
+    /// For each pending append, by shard and ticket, the workspaces that it writes to, each with the category of push
+    /// notification that the write causes.
     pub(super) appends: BTreeMap<(usize, u64), BTreeSet<(usize, Category)>>,
-    /// By shard and ticket: the workspaces that a request changes, or reads as a whole.
+    /// For each pending store request, by shard and ticket, the workspaces that it writes to, or whose control records
+    /// or usage it reads. The model of wakes is told if the request fails.
     pub(super) concerned: BTreeMap<(usize, u64), Vec<usize>>,
 }
 
@@ -74,7 +79,8 @@ impl State {
 }
 
 impl Environment<'_> {
-    /// Fails the run if a log line shows the first `bytes` of this name in hex.
+    /// Registers a secret: from now on, the run fails if a log line contains the first `bytes` bytes of `name` in
+    /// hexadecimal.
     pub fn hide(&mut self, name: &[u8], bytes: usize) {
         self.host.secret(hex(name, bytes));
     }
@@ -97,7 +103,8 @@ impl Environment<'_> {
         }
     }
 
-    /// The operator asks for a workspace. Returns whether it exists; if not, the operator asks again later.
+    /// Returns `true` if the workspace exists on disk, and makes its bootstrap invite available to the founder.
+    /// Otherwise sends the operator's request to create it, and the caller must try again later.
     pub(super) fn mint(&mut self, workspace: usize) -> bool {
         let Some(minted) = codes::minted(workspace) else {
             return false;

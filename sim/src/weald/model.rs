@@ -40,7 +40,7 @@ use drover_wire::weald::join;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A group's envelopes.
+/// The stream that stores a group's envelopes.
 pub const fn envelopes(group: GroupId) -> Stream {
     Stream {
         kind: Kind::ENVELOPES,
@@ -48,7 +48,7 @@ pub const fn envelopes(group: GroupId) -> Stream {
     }
 }
 
-/// A group's handshakes.
+/// The stream that stores a group's handshake messages.
 pub const fn handshakes(group: GroupId) -> Stream {
     Stream {
         kind: Kind::HANDSHAKES,
@@ -56,7 +56,7 @@ pub const fn handshakes(group: GroupId) -> Stream {
     }
 }
 
-/// The streams that hold a record.
+/// The streams on `disk` that are not empty.
 pub fn streams(disk: &Image) -> impl Iterator<Item = Stream> {
     disk.listing()
         .filter(|listed| !listed.is_empty)
@@ -73,9 +73,10 @@ struct StreamState {
     authorized: BTreeSet<Hash>,
     /// Records that a DROP may have deleted.
     droppable: BTreeSet<Hash>,
-    /// Records that a completed DROP named as kept. No later DROP may delete them.
+    /// The checkpoints and snapshots of completed DROPs. No later DROP may delete these records.
     anchors: BTreeSet<Hash>,
-    /// Records that any DROP named as kept, completed or not. They may remain.
+    /// The checkpoints and snapshots of all DROPs that the engine has received, completed or not. These records may
+    /// survive a later DROP that covers them.
     named: BTreeSet<Hash>,
 }
 
@@ -91,7 +92,7 @@ pub struct Model {
     pub access: Vec<Access>,
     /// The payloads of the LIVE frames that clients have sent. No other may be delivered.
     pub beats: BTreeSet<(GroupId, Vec<u8>)>,
-    /// Acknowledgements of envelopes and handshakes, duplicates included.
+    /// The number of acknowledgements of envelopes and handshakes that clients have received, duplicates included.
     pub acks: u64,
     /// The expected calls and their recipients.
     pub calls: Calls,
@@ -194,7 +195,8 @@ impl Model {
         self.streams.entry(stream).or_default().acknowledged.insert(id);
     }
 
-    /// The engine receives a record from this device.
+    /// Called when the engine receives the record `id` from this device. Marks the record as one that may be stored,
+    /// unless the device has been removed from the workspace.
     pub fn taken(&mut self, workspace: usize, device: &PublicKey, stream: Stream, id: Hash) {
         if !self.access[workspace].is_cut(device) {
             self.streams.entry(stream).or_default().authorized.insert(id);
@@ -225,8 +227,8 @@ impl Model {
         }
     }
 
-    /// A reconciliation has ended. Checks that the client, which holds `held`, has all that the group held when it began
-    /// (`owed`).
+    /// Checks a reconciliation that has ended. `held`, the client's envelopes, must include all of `owed`, the
+    /// envelopes that were on disk when it began, except those that a DROP may have deleted.
     pub fn reconciled(&mut self, group: GroupId, owed: &BTreeSet<Hash>, held: &BTreeMap<Hash, u64>) {
         let droppable = self.streams.get(&envelopes(group)).map(|k| &k.droppable);
         let gone = |id: &Hash| droppable.is_some_and(|droppable| droppable.contains(id));
@@ -237,7 +239,8 @@ impl Model {
         }
     }
 
-    /// The relay reports these envelopes as missing. An acknowledged one may be missing only after a DROP.
+    /// Checks envelopes that a client holds and that a reconciliation shows the relay to lack. Fails the run unless a
+    /// DROP may have deleted each of them.
     pub fn missing(&mut self, group: GroupId, ids: &[Hash]) {
         let droppable = self.streams.get(&envelopes(group)).map(|k| &k.droppable);
         let lost = ids
@@ -260,8 +263,9 @@ impl Model {
         self.mark_droppable();
     }
 
-    /// Marks what pending DROPs cover. Called after each append too, because a DROP's checkpoint may be stored again
-    /// under a higher number, and the DROP then covers everything below that.
+    /// Marks the envelopes that the unanswered DROPs may delete: those numbered below each DROP's checkpoint envelope,
+    /// except the ones to be kept. Called after each append too, because a checkpoint may be stored again under a
+    /// higher number, and the DROP then covers everything below that.
     pub fn mark_droppable(&mut self) {
         for request in self.dropping.values() {
             let stream = envelopes(request.group);
@@ -277,7 +281,8 @@ impl Model {
         }
     }
 
-    /// The connection's DROP was answered, or the connection has ended, so it cannot start any more.
+    /// Forgets the connection's pending DROP, because it was answered or the connection has ended. The DROP cannot
+    /// start after that, so it covers no further envelopes.
     pub fn drop_ends(&mut self, line: Line) {
         self.dropping.remove(&line);
     }
@@ -289,7 +294,8 @@ impl Model {
         self.wakes.restarts();
     }
 
-    /// A DROP was acknowledged. Checks that what it covers is gone, and notes what it names as kept.
+    /// Called when a client learns that its DROP has run. Checks that the envelopes below the checkpoint are gone, and
+    /// records that no later DROP may delete the checkpoint or the snapshots.
     pub fn dropped(&mut self, request: &DropRequest, who: &str) {
         let stream = envelopes(request.group);
         let known = self.streams.entry(stream).or_default();
@@ -383,7 +389,8 @@ impl Model {
         let lacks: Vec<_> = stored.iter().filter(|(id, _)| !held.contains_key(*id)).collect();
         let more: Vec<_> = held.iter().filter(|(id, _)| !stored.contains_key(*id)).collect();
 
-        // An envelope that was dropped and sent again has a new number. RECON does not tell a client that still holds it.
+        // An envelope that a DROP deleted and that was sent again has a new number. RECON does not tell that to a
+        // client which still holds the envelope, so a different number is tolerated for it.
         let droppable = self.streams.get(&envelopes(group)).map(|known| &known.droppable);
         let renumbered = |id: &Hash| droppable.is_some_and(|droppable| droppable.contains(id));
         let other = stored.iter().find(|(id, seq)| {

@@ -23,7 +23,7 @@ use drover_wire::weald::map::{self, MapFrame};
 use drover_wire::weald::wrap::Wrap;
 
 impl Environment<'_> {
-    /// The engine is about to be handed this message.
+    /// Reports a client's message to the saboteur and the model, just before the engine handles it.
     pub(super) fn taken(&mut self, line: Line, message: &[u8]) {
         if let Some(saboteur) = &mut self.state.saboteur {
             saboteur.reads(line, message);
@@ -153,7 +153,8 @@ impl Environment<'_> {
         self.state.concerned.insert((shard, ticket.0), concerned);
     }
 
-    /// A shard is about to be handed an answer of the store.
+    /// Reports an answer of the store to the model, just before the shard gets it. The answer decides which wakes are
+    /// required and which envelopes a pending DROP covers.
     pub(super) fn answered(&mut self, (shard, ticket): Call, answer: &Answer) {
         let appended = self.state.appends.remove(&(shard, ticket.0)).unwrap_or_default();
         let concerned = self
@@ -168,7 +169,8 @@ impl Environment<'_> {
             Answer::Claim(result) => result
                 .as_ref()
                 .is_err_and(|error| *error != StoreError::NotCommitted),
-            // A refused check means that memory and store differ.
+            // A commit whose precondition failed counts as uncertain too: the engine's memory then differs from the
+            // store, so it has to reload the workspace.
             Answer::Commit(result) => !matches!(result, Ok(Outcome::Applied) | Err(StoreError::NotCommitted)),
             _ => false,
         };
@@ -269,7 +271,7 @@ impl Environment<'_> {
         directory.map_or(0, |directory| directory.calls().open())
     }
 
-    /// Checks the head that an outgoing ACCESS frame names.
+    /// If an outgoing ACCESS frame names the workspace's current access set, has the model check and record that set.
     pub(super) fn check_access_sent(&mut self, workspace: usize, line: Line, message: &[u8]) {
         let Ok(Frame::Access { body }) = Frame::decode(message) else {
             return;

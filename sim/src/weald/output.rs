@@ -101,7 +101,7 @@ impl Environment<'_> {
         self.model.calls.reaches(line, payload);
         self.model.leaves(workspace, &device, tag::MEDIA);
 
-        // The engine may not know yet that the connection has ended.
+        // The engine may send media to a connection whose end it has not been told of yet. Such media is discarded.
         if self.host.net.conns[line].is_open() {
             let (mono_ms, lane_ms) = self.lane_clock();
             let shed = self.host.net.conns[line]
@@ -123,7 +123,8 @@ impl Environment<'_> {
         }
     }
 
-    /// The monotonic time, and what the saboteur lets the media lane see of it.
+    /// Returns the relay's monotonic time, and the time to give to the outbox's media lane. The two differ only if a
+    /// saboteur changes the second.
     fn lane_clock(&mut self) -> (u64, u64) {
         let mono_ms = self.host.now().mono_ms;
         let saboteur = self.state.saboteur.as_mut();

@@ -1,5 +1,5 @@
-//! Saboteurs: deliberate faults at the engine's boundaries, which the simulator must detect. A new one is a file and a
-//! line in [`ALL`].
+//! Saboteurs: deliberate faults at the engine's boundaries, which the simulator must detect. To add one, implement
+//! `Saboteur` in a file of its own and list it in [`ALL`].
 
 mod store;
 
@@ -32,17 +32,19 @@ use drover_engine::core::{Answer, CloseHow, Request};
 use drover_engine::weald::wake::{Category, Wake};
 use drover_wire::ws;
 
-/// One way to break the rules.
+/// A deliberate fault that imitates a bug in the engine or the store. Each method intercepts one kind of input or
+/// output, and by default changes nothing.
 pub trait Saboteur {
-    /// The engine asks the store. An answer returned here is given at once, in place of the store's.
+    /// Intercepts a request on its way to the store. An answer returned here goes to the engine at once, in place of
+    /// the store's.
     fn requests(&mut self, _request: &mut Request) -> Option<Answer> {
         None
     }
 
-    /// The process starts again on this disk.
+    /// Called each time the relay process starts. The saboteur may alter the stored data first.
     fn restarts(&mut self, _disk: &mut Image, _rng: &mut Rng) {}
 
-    /// The engine is handed a message.
+    /// Observes a client's message just before the engine gets it.
     fn reads(&mut self, _line: Line, _message: &[u8]) {}
 
     /// Returns the message that the engine gets in place of this one.
@@ -101,7 +103,7 @@ pub const ALL: &[(&str, NewSaboteur)] = &[
     ("early-commit", || Box::<store::EarlyCommit>::default()),
     // A store that lacks one record when it is opened again.
     ("forgotten-record", || Box::<store::Forgotten>::default()),
-    // A store that does the first half of a batch.
+    // A store that keeps only the first half of each batch of appends.
     ("half-batch", || Box::<store::HalfBatch>::default()),
     // An engine that lets one PUSH overtake another.
     ("overtaking", || Box::<overtaking::Overtaking>::default()),
@@ -198,7 +200,7 @@ fn without(run: &Outbound, at: usize) -> Option<Outbound> {
     (rest.messages > 0).then_some(rest)
 }
 
-/// Whether a run consists of PUSHes.
+/// Whether every message in this batch of outgoing messages is a PUSH.
 fn is_pushes(run: &Outbound) -> bool {
     messages(&run.bytes).all(|message| tag_of(message) == tag::PUSH)
 }

@@ -18,7 +18,8 @@ pub(super) enum Stage {
     Faulty,
     /// Clients finish what they began.
     Healed,
-    /// Each member sends one more envelope in each group. A subscriber that is owed a notice gets it before that frame.
+    /// Each member sends one more envelope in each group. If a subscriber has missed envelopes, the relay must tell it
+    /// so before it delivers this one, so no such notice remains outstanding.
     FinalSend,
     /// Each client reconciles.
     Reconciling,
@@ -107,7 +108,9 @@ impl Weald {
             }
             Stage::FinalSend => {
                 for &at in &readers {
-                    // Only another member's envelope can have brought the notices that this client was owed.
+                    // The relay may hold back the notice of a gap until it has the next envelope for the subscriber,
+                    // and a client's own are not pushed to it. So the subscriptions are checked only if the workspace
+                    // has another member, which has just sent one.
                     let workspace = clients[at].session.workspace;
                     if readers
                         .iter()

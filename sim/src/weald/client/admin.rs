@@ -52,7 +52,8 @@ impl Admin {
             .collect();
 
         let mut draft = workspace.draft();
-        // Records that authorizers sign together need at least two of them.
+        // A sole authorizer often promotes a second one (case 3), because records that are signed jointly, such as a
+        // retention policy that applies at once, need at least two.
         let alone = admins.len() < 2 && out.host.rng.chance(0.5);
         match if alone { 3 } else { out.host.rng.below(5) } {
             0 => draft.remove(out.host.rng.pick(&may_go)?),

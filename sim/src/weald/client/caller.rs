@@ -26,7 +26,8 @@ pub struct Caller {
     final_step: Option<FinalStep>,
 }
 
-/// The steps after faults have stopped.
+/// What a caller does in the stages after faults have stopped: join its group's call, perhaps leave its calls, and send
+/// media to every call id so that the model can check who is in each.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FinalStep {
     Join,
@@ -52,7 +53,7 @@ enum PlannedFrame {
 
 impl Caller {
     fn call_id(group: &GroupId, out: &mut Environment) -> CallId {
-        // Most members of a group choose the same call id.
+        // Usually derive the call id from the group, so that its members meet in the same call.
         let of_group = group.0[0] % IDS;
         let other = out.host.rng.below(IDS.into()) as u8;
         CallId([if out.host.rng.chance(0.7) { of_group } else { other }; 16])

@@ -105,7 +105,7 @@ impl Kind for Founder {
 
         let refused = matches!(me.refused, Some(Code::WriterNotInAccessSet | Code::GroupUnknown));
         if me.state == State::Down && self.seated && refused {
-            // The seat has expired.
+            // The relay refused the login because the reserved seat has expired, so reserve it again.
             self.seated = false;
             me.refused = None;
         }
@@ -140,7 +140,8 @@ impl Kind for Founder {
                 me.retry_at_us = out.host.now_us();
             }
             Notice::Refused(Ask::Reserve(_), _) => {
-                // Too many answers were lost, or an earlier attempt holds the seat, which is released later.
+                // The reservation can be refused after too many attempts whose answers were lost, or because such an
+                // attempt holds the seat until it is released. So try again after five minutes, with a new nonce.
                 self.asked = false;
                 self.tries += 1;
                 self.nonce[0] = self.nonce[0].wrapping_add(1);
@@ -167,7 +168,8 @@ impl Kind for Founder {
             Notice::Refused(Ask::Publish(_), code) => {
                 self.asked = false;
                 if *code == Code::WriterNotInAccessSet {
-                    // The seat expired, or the set is already the head. The state query shows which.
+                    // Either the seat has expired, or the genesis set is already in force. Reconnect and query the
+                    // access state to find out which.
                     self.genesis = None;
                     me.hang_up(out);
                 }
@@ -180,7 +182,7 @@ impl Kind for Founder {
     }
 }
 
-/// The state an ACCESS frame carries.
+/// Decodes the relay's answer to a query of the access state. Returns `None` for any other frame.
 pub(super) fn state_of(frame: &Bytes) -> Option<AccessState> {
     match Frame::decode(frame) {
         Ok(Frame::Access { body }) => AccessState::decode(body).ok(),
@@ -188,7 +190,8 @@ pub(super) fn state_of(frame: &Bytes) -> Option<AccessState> {
     }
 }
 
-/// Replaces the machine's time in a set with the simulated time, and signs it again.
+/// Replaces the real time with which an access set was stamped by the simulated time, and signs the set again. The real
+/// time would differ between runs of a seed.
 pub(super) fn with_simulated_time(mut set: AccessSet, signer: &Identity, out: &Environment) -> AccessSet {
     set.issued_at_ms = out.host.now_us() / 1_000;
     set.signed(&SigningKey::from_bytes(&signer.seed()))

@@ -5,7 +5,8 @@ use super::{Ask, Kind, Notice, Session};
 use crate::weald::Environment;
 use drover_wire::weald::frame::{BytesListBuf, Frame, Keys};
 
-/// The limit on a client's final fetches, which show that no package was lost.
+/// The most fetches that a client makes after faults have stopped. It fetches its own key packages until none is left,
+/// so that the model can check that none was lost.
 const LAST_FETCHES: u32 = 25;
 
 /// Publishes and fetches key packages.
@@ -13,7 +14,8 @@ const LAST_FETCHES: u32 = 25;
 pub struct KeyPackageUser {
     made: u64,
     waits: bool,
-    /// The number of final fetches that are left.
+    /// How many more times the client may fetch its own key packages after faults have stopped. It is 0 before that,
+    /// and once none is left.
     last: u32,
 }
 

@@ -38,7 +38,7 @@ impl Kind for Recovery {
             me.ask(&Frame::Access { body: b"" }, Ask::State, out);
             return;
         }
-        // A recovery is seldom needed.
+        // Attempt the recovery in only one action out of ten, since recoveries are rare.
         if !out.host.rng.chance(0.1) {
             return;
         }

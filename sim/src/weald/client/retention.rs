@@ -15,12 +15,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const UNSIGNED: Signature = Signature([0; 64]);
 
-/// What the client knows of one group's retention chain.
+/// How far the client has come in publishing one group's retention records: first the control record, then the policy.
 #[derive(Default)]
 struct Chain {
     begun: bool,
     has_policy: bool,
-    /// The DROP that was asked for last.
+    /// The DROP that the client sent last, which the model checks once the relay has carried it out.
     asked: Option<Request>,
 }
 
@@ -45,7 +45,8 @@ impl RetentionAdmin {
         me.ask(&Frame::Blob { payload: &payload }, Ask::Begin(group), out);
     }
 
-    /// Publishes a policy that is due at once. That needs more than one authorizer; returns `false` if there are too few.
+    /// Publishes a retention policy that allows deletion at once. That needs the signatures of at least two
+    /// authorizers; returns `false` if the workspace has fewer.
     fn policy(me: &mut Session, group: GroupId, out: &mut Environment) -> bool {
         let head = out.model.access[me.workspace].head();
         let authorizers = head.map(|set| set.authorizers.clone()).unwrap_or_default();
@@ -71,7 +72,9 @@ impl RetentionAdmin {
         true
     }
 
-    /// Sends a DROP for everything below one of the envelopes that the client holds, except a few snapshots.
+    /// Picks one of the client's envelopes as the checkpoint, and sends a DROP of all envelopes with lower sequence
+    /// numbers, except up to two that it names as snapshots to keep. Returns the request, or `None` if the client holds
+    /// no envelope of the group.
     fn drop_envelopes(
         me: &mut Session,
         group: GroupId,

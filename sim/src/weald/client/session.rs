@@ -30,7 +30,8 @@ pub const SOURCES: &str = "198.51.100.";
 /// A client that awaits an answer gives the connection up after this long without any message.
 const TIMEOUT_US: u64 = 60_000_000;
 
-/// The rounds of a reconciliation by lists, after which it continues by payloads.
+/// The most rounds of RECON in which a client sends a list of ranges, a variant that only the map form has. If
+/// differences remain after that, it switches to ordinary RECON payloads.
 const LISTS_MAX: u32 = 8;
 
 /// The state of the connection.
@@ -63,11 +64,12 @@ enum Due {
     Replayed(GroupId),
     Recon(GroupId),
     Ask(Ask),
-    /// The WAKE query after a burst of CALL and MEDIA, which themselves are answered only if refused.
+    /// The answer to the WAKE query that follows a burst of CALL and MEDIA. Those frames are answered only if refused,
+    /// so this answer shows that the relay has handled them all.
     Said,
 }
 
-/// A durable write that is not acknowledged.
+/// A SEND or HANDSHAKE that the relay has not acknowledged yet.
 struct Unacked {
     frame: Bytes,
     group: GroupId,
@@ -99,7 +101,8 @@ pub struct Session {
     pub retry_at_us: u64,
     /// Whether the session reconnects by itself.
     pub dials: bool,
-    /// What the client has of each group.
+    /// For each group, the envelopes that the client has received, and the state of its subscription and
+    /// reconciliation.
     pub held: BTreeMap<GroupId, Held>,
     due: VecDeque<Due>,
     waits_since_us: u64,
@@ -110,11 +113,13 @@ pub struct Session {
     window: usize,
     /// Notices that the client's behaviours have not seen yet.
     pub notices: Vec<Notice>,
-    /// Whether the session speaks the map form.
+    /// Whether the session uses the map form, the alternative encoding of frames as CBOR maps
+    /// (docs/reference/map-form.md).
     pub map: bool,
     /// The protocol version that CONNECT offers.
     pub version: u16,
-    /// The groups in which a SEND or SUB was acknowledged on this connection.
+    /// The groups in which a SEND or SUB was acknowledged on this connection, which proves that the connection may use
+    /// them.
     pub proved: BTreeSet<GroupId>,
     /// The last refusal of a CONNECT or AUTH. Admission clears it.
     pub refused: Option<Code>,
@@ -272,7 +277,8 @@ impl Session {
 
     /// Whether another frame may be sent before an answer comes.
     pub fn can_send(&self) -> bool {
-        // In the map form an acknowledgement looks like a PUSH. With one frame in flight they can be told apart.
+        // In the map form the relay acknowledges a SEND with a PUSH of the same envelope. The session keeps only one
+        // frame in flight, so that it can tell an acknowledgement from a delivery.
         let window = if self.map { 1 } else { self.window };
         self.state == State::Ready && self.due.len() < window && !self.talks()
     }
@@ -347,8 +353,8 @@ impl Session {
             return;
         }
 
-        // With a cursor of at least 1 the SUB_ACK's head is never 0, so it cannot be mistaken for a gap notice of the old
-        // subscription.
+        // The relay announces a gap in an active subscription with a SUB_ACK whose head is 0. Subscribing from at least
+        // 1 makes the head in this SUB's answer at least 1, so the two cannot be confused.
         let from = if active { from.max(1) } else { from };
         self.send_frame(
             &Frame::Sub {
@@ -404,7 +410,9 @@ impl Session {
         self.ask_by_payload(group, owed, out);
     }
 
-    /// Begins to reconcile by payloads; `owed` was on disk when the reconciliation began.
+    /// Sends the first round of a reconciliation with ordinary RECON payloads, as opposed to the map form's lists.
+    /// `owed` holds the envelopes that were on disk when the reconciliation began, which the client must have at its
+    /// end.
     fn ask_by_payload(&mut self, group: GroupId, owed: BTreeSet<Hash>, out: &mut Environment) {
         let Some(held) = self.held.get_mut(&group) else {
             return;
@@ -429,7 +437,8 @@ impl Session {
         self.send_frame(&Frame::Live { group, epoch: 0, ct }, None, out);
     }
 
-    /// Sends a behaviour's request.
+    /// Sends a frame for one of the client's behaviours. The outcome is reported in a `Notice` that carries the label
+    /// `ask`.
     pub fn ask(&mut self, frame: &Frame<'_>, ask: Ask, out: &mut Environment) {
         self.send_frame(frame, Some(Due::Ask(ask)), out);
     }

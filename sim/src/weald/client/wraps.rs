@@ -18,7 +18,8 @@ const TAGS: u8 = 2;
 #[derive(Default)]
 pub struct WrapPublisher {
     waits: bool,
-    /// The acknowledged wraps that are left to repeat after faults have stopped; `None` until then.
+    /// The acknowledged wraps that are left to send again after faults have stopped, to check that the relay still has
+    /// them. Each is a tag, a group and an epoch. It is `None` until that check begins.
     last: Option<Vec<(WrapTag, GroupId, u64)>>,
     /// Whether faults have stopped and the acknowledged wraps are still to be repeated.
     ends: bool,

@@ -13,7 +13,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 pub struct Access {
     /// The workspace's salt, once the founder has asked for it.
     pub salt: Option<Salt>,
-    /// Every set that a client tried to publish, by digest. Members pass them to each other.
+    /// Every access set that a client tried to publish, by digest. Simulated clients look the current set up here,
+    /// which stands in for members passing sets to each other.
     sets: BTreeMap<Hash, AccessSet>,
     /// The digests of the accepted sets, by version.
     accepted: BTreeMap<u64, Hash>,
@@ -21,7 +22,8 @@ pub struct Access {
     cut: BTreeSet<PublicKey>,
     /// Devices with an unanswered JOIN that has the right invite code. The seat can readmit them at any moment.
     seating: BTreeSet<PublicKey>,
-    /// By connection: the head's version at the arrival of each unanswered ACCESS. The entry of a refused one may remain.
+    /// For each connection, the version of the current access set at the time when each of its unanswered ACCESS frames
+    /// arrived, oldest first. The entry of a refused frame may remain.
     asked: BTreeMap<Line, VecDeque<u64>>,
     /// All devices of the workspace, to map entry hashes back to keys.
     pub devices: Vec<PublicKey>,
@@ -52,18 +54,21 @@ impl Access {
         self.cut.contains(device)
     }
 
-    /// The relay receives the right invite code from this device.
+    /// Called when the relay receives a JOIN with the right invite code from this device. The invite's seat may give
+    /// the device access again, so it no longer counts as removed.
     pub fn seats(&mut self, device: &PublicKey) {
         self.cut.remove(device);
         self.seating.insert(*device);
     }
 
-    /// The relay has answered that JOIN.
+    /// Called when the relay sends this device a JOIN or an ERROR, which answers its pending reservation of an invite's
+    /// seat, if it has one.
     pub fn seat_answered(&mut self, device: &PublicKey) {
         self.seating.remove(device);
     }
 
-    /// A client is about to publish this set.
+    /// Records an access set that a client is about to publish. The devices that it lists no longer count as removed,
+    /// since the relay may accept it at any time.
     pub fn proposed(&mut self, set: &AccessSet) {
         if let Some(salt) = self.salt {
             let back = |d: &PublicKey| set.entries.binary_search(&EntryHash::of(d, &salt)).is_ok();
@@ -72,14 +77,16 @@ impl Access {
         self.sets.insert(set.digest(), set.clone());
     }
 
-    /// The relay receives an ACCESS frame.
+    /// The relay receives an ACCESS frame. Records the current set's version, so that `accepted` can check that the
+    /// answer names no older one.
     pub fn asks(&mut self, line: Line) {
         let version = self.head().map_or(0, |head| head.version);
         self.asked.entry(line).or_default().push_back(version);
     }
 
-    /// The relay tells this connection that this set is the head. Fails if another set of that version was accepted, or
-    /// if the set was already outdated when the connection asked. (The answer may have waited behind earlier ones.)
+    /// Called when the relay tells this connection that the access set with this digest is the current one. Fails if
+    /// another set of that version was accepted, or if the set was already outdated when the connection asked. It may
+    /// be outdated by now, because the answer may have waited behind earlier ones.
     pub fn accepted(&mut self, line: Line, digest: Hash) -> Result<(), String> {
         let since = self.asked.get_mut(&line).and_then(VecDeque::pop_front);
         let Some(set) = self.sets.get(&digest).cloned() else {

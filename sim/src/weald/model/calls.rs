@@ -3,8 +3,9 @@
 //! queues and with the change in the relay's counters. `ring` holds the rules for CALL, `budget` the rate limits, and
 //! `lane` the queue of media.
 //!
-//! A session can end unobserved while its last answers wait in a full queue. Missing recipients are tolerated only
-//! while the relay counts fewer sessions than the model ([`Calls::is_sure`]).
+//! The relay can end a session without the model noticing, because the close waits behind the session's last answers in
+//! a full queue. So the model tolerates missing recipients, but only while the relay counts fewer sessions than the
+//! model does (see [`Calls::is_sure`]).
 
 mod budget;
 mod lane;
@@ -31,9 +32,9 @@ const CT_MAX: usize = 1500;
 pub struct Counts {
     /// CALL and MEDIA frames handled.
     pub frames: u64,
-    /// Refusals, by position in [`Code::ALL`].
+    /// The number of ERROR frames sent with each code, indexed by the code's position in [`Code::ALL`].
     pub errors: [u64; 25],
-    /// MEDIA of connections that were not in the call.
+    /// The number of MEDIA frames that were refused because their sender was not in the call.
     pub denied: u64,
     /// CALL frames dropped by a full outbox, once per recipient.
     pub shed: u64,
@@ -42,7 +43,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// The refusal that was sent since `before`.
+    /// The code of the ERROR that the relay has sent since the counters read `before`, if it has sent one.
     fn refusal(&self, before: &Counts) -> Option<Code> {
         let at = (0..self.errors.len()).find(|&n| self.errors[n] > before.errors[n])?;
         Code::ALL.get(at).copied()
@@ -98,7 +99,7 @@ pub struct Calls {
     handling: Option<Handling>,
     /// By receiver, call and stream: the last sequence number received.
     heard: BTreeMap<(Line, CallId, [u8; 4]), u64>,
-    /// Outcomes of frames, for the coverage.
+    /// How often each outcome of a CALL or MEDIA has occurred. The counts are added to the run's coverage at the end.
     pub(super) tally: BTreeMap<&'static str, u64>,
     broken: Option<Violation>,
 }
@@ -142,7 +143,7 @@ impl Calls {
         };
     }
 
-    /// A connection offered this version.
+    /// Records a connection's workspace, and the protocol version that its CONNECT offered.
     pub(crate) fn greeted(&mut self, line: Line, workspace: usize, version: u16) {
         let talker = self.call_states.entry(line).or_default();
         talker.workspace = workspace;
@@ -244,7 +245,8 @@ impl Calls {
     pub(crate) fn ends(&mut self, after: Counts, groups: &BTreeMap<GroupId, usize>) -> Option<(usize, u64)> {
         let handling = self.handling.take()?;
         if after.frames == handling.before.frames {
-            // The session had already ended.
+            // The relay did not count the frame, so it had already ended the session. That is allowed only if the model
+            // knew that it had missed the end of some session.
             if handling.is_sure {
                 let line = handling.line;
                 self.fail("an admitted device's call frames are handled", || {
@@ -301,7 +303,7 @@ impl Calls {
             .get(&call_id)
             .is_some_and(|c| c.members.contains(&h.line));
 
-        // The checks of docs/protocol/calls.md, in their order.
+        // Predict the refusal, by making the checks of docs/protocol/calls.md in their order.
         let mut expected = None;
         let mut is_denied = false;
         if ct_bytes > CT_MAX {
@@ -371,7 +373,9 @@ impl Calls {
         }
     }
 
-    /// Checks a refusal that is not sent, because the connection got one less than a second ago.
+    /// Checks a MEDIA frame that the relay must drop without an ERROR, because the connection got one less than a
+    /// second ago. `denied` says whether the relay counted the sender as not in the call, and `is_denied` whether it
+    /// should have.
     fn silent(&mut self, h: &Handling, refusal: Option<Code>, denied: bool, is_denied: bool) {
         if refusal.is_some() || denied != is_denied {
             let line = h.line;
@@ -395,14 +399,16 @@ impl Calls {
 
     // ---- the lane of each connection
 
-    /// MEDIA is queued for a connection. `shed` is the number of frames that its lane dropped for it, if known.
+    /// Adds a MEDIA message to the model of the connection's media lane. `shed` is the number of older frames that the
+    /// real lane dropped at this point, if known, and must match the model's number.
     pub(crate) fn queues(&mut self, line: Line, mono_ms: u64, message: &[u8], shed: Option<usize>) {
         let lane = &mut self.call_states.entry(line).or_default().lane;
         let expected = lane.push(mono_ms, message);
         self.shed(line, expected, shed.unwrap_or(expected));
     }
 
-    /// The connection's lane has dropped `shed` frames for their age.
+    /// Checks that `shed`, the number of frames that the connection's media lane has just dropped as too old, matches
+    /// the model's number.
     pub(crate) fn expires(&mut self, line: Line, mono_ms: u64, shed: usize) {
         if let Some(talker) = self.call_states.get_mut(&line) {
             let expected = talker.lane.expire(mono_ms);
@@ -448,7 +454,7 @@ impl Calls {
         }
     }
 
-    // ---- the other end
+    // ---- what clients receive
 
     /// A client receives MEDIA.
     pub(crate) fn hears(&mut self, line: Line, version: u16, message: &Frame<'_>) {
@@ -494,7 +500,8 @@ impl Calls {
     }
 }
 
-/// A stream id that is unique to this connection and number.
+/// The id of the connection's media stream with this `number`. It includes `line`, so it is unique and reveals the
+/// sender.
 pub fn stream(line: Line, number: u8) -> [u8; 4] {
     let [.., a, b, c] = (line as u64).to_be_bytes();
     [a, b, c, number]

@@ -17,12 +17,13 @@ type Shelf = (usize, PublicKey);
 
 struct Package {
     shelf: Shelf,
-    /// The package's position in the order of acknowledgements.
+    /// The package's position in the order in which packages were acknowledged, or `None` if its publication has not
+    /// been acknowledged.
     acknowledged: Option<u64>,
     handed: bool,
 }
 
-/// A pending request. A connection has at most one.
+/// A KEYS request that the relay has not answered yet. A connection has at most one.
 enum PendingRequest {
     Publish(Vec<Vec<u8>>),
     Fetch {
@@ -125,14 +126,16 @@ impl Shelves {
             }
         }
 
-        // Packages that could not be delivered are put back, even onto a full shelf.
+        // The relay puts back fetched packages that it could not deliver, even if the device already has the maximum.
+        // So the bound allows for one fetch per pending request, and one more.
         if remaining > SHELF_MAX + FETCH_MAX * self.asked.len() as u32 + FETCH_MAX {
             return broken("a shelf holds a hundred key packages", &remaining.to_string());
         }
         Ok(())
     }
 
-    /// Checks the answer to a fetch, which is empty if the shelf was.
+    /// Checks the key packages with which the relay answers this connection's fetch. `packages` is empty if the relay
+    /// says that the device has none.
     pub fn hands<'a>(
         &mut self,
         line: Line,
@@ -180,7 +183,8 @@ impl Shelves {
         let oldest_left = left.clone().filter_map(|p| p.acknowledged).min();
         let left = left.count() as u64;
 
-        // Packages that another fetch took and could not deliver were put back at the end.
+        // Packages that another fetch took and could not deliver are put back as the newest. So the order is enforced
+        // only if no other fetch is pending or went unanswered.
         let is_in_order = places.iter().copied().chain(oldest_left).is_sorted();
         if gone == 0 && !is_in_order {
             return broken(

@@ -12,17 +12,20 @@ use std::collections::BTreeSet;
 #[derive(Debug)]
 pub struct Subscription {
     group: GroupId,
-    /// The head in the SUB_ACK.
+    /// The group's highest sequence number when the subscription began, as its SUB_ACK reported.
     head: u64,
-    /// The last number pushed outside a RECON, initially the one before the cursor.
+    /// The sequence number of the last envelope pushed outside a RECON. It starts one below the number from which the
+    /// SUB asked.
     last: u64,
     /// The numbers pushed since the SUB_ACK, by replay, fan-out or RECON.
     got: BTreeSet<u64>,
-    /// Whether the relay has announced a gap, and has pushed nothing since.
+    /// Whether the relay has announced a gap, and has pushed nothing since. The next PUSH may then skip envelopes.
     excused: bool,
     /// The number of the next expected handshake.
     next_handshake: u64,
-    /// `Some` in the map form, whose SUB is not answered with a head: `true` until the replay is over.
+    /// `None` for an ordinary SUB. A SUB in the map form gets no SUB_ACK, so the group's highest sequence number is not
+    /// known at first. For such a SUB this is `Some(true)` while stored envelopes are being replayed, and `Some(false)`
+    /// afterwards.
     headless: Option<bool>,
     /// Whether the relay failed to read the handshakes, so that the client has to ask for them again.
     pub handshakes_cut: bool,
@@ -51,7 +54,8 @@ impl Subscription {
         }
     }
 
-    /// A SUB was sent in the map form, where the relay may skip stored envelopes without notice (docs/reference/map-form.md).
+    /// Starts a subscription whose SUB was sent in the map form (docs/reference/map-form.md). No SUB_ACK reports the
+    /// group's highest sequence number then, and the replay may skip stored envelopes without notice.
     pub fn headless(group: GroupId, from: u64, model: &mut Model) -> Self {
         Self {
             headless: Some(true),
@@ -65,7 +69,8 @@ impl Subscription {
         self.behind = true;
     }
 
-    /// The replay is over. Notes whether the client is now behind.
+    /// Called when the relay has finished replaying stored envelopes. Sets `behind` if the replay stopped early, and
+    /// always in the map form, where it may have skipped any.
     pub fn replayed(&mut self, model: &Model) {
         if self.headless.is_some() {
             let head = model.on_disk(|disk| disk.head(envelopes(self.group)));

@@ -2,9 +2,9 @@
 //! commit, unless the wake is coalesced (docs/protocol/wake.md). A connected device may be woken only while its pong is
 //! overdue.
 //!
-//! Crashes and concurrent changes leave a device's registration uncertain, so the model keeps every registration that
-//! the device has sent, and the one that is certainly in force. Every wake must match one of the former. Only the latter
-//! makes a wake due, and only if every proposed access set lists the device.
+//! Crashes and concurrent changes leave a device's registration uncertain. So the model keeps every registration that
+//! the device has sent, and separately the one that is certainly in force. A wake is *allowed* if it matches any that
+//! was sent. A wake is *required* only by the certain one, and only if every proposed access set lists the device.
 
 use super::{Access, Violation};
 use crate::harness::Line;
@@ -13,7 +13,7 @@ use drover_engine::weald::wake::Category;
 use drover_wire::id::PublicKey;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A registration.
+/// A device's registration for wakes (push notifications), as sent in a WAKE frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Row {
     /// The device's handle at the push gateway.
@@ -24,7 +24,7 @@ pub struct Row {
     pub expires_ms: u64,
 }
 
-/// One device of one workspace.
+/// What the model knows of one device in one workspace: its wake registrations, its connections and its pings.
 #[derive(Default)]
 struct Sleeper {
     /// Every registration that the device has sent, even if it was replaced or cleared since.
@@ -37,7 +37,8 @@ struct Sleeper {
     pinged_ms: Option<u64>,
     /// When the device last answered a ping that was overdue. A wake of the same turn may have been decided before that.
     late_pong_ms: Option<u64>,
-    /// Pending changes, by connection.
+    /// The device's requests to register for wakes or to clear the registration that are not acknowledged yet, by
+    /// connection.
     asked: BTreeMap<Line, PendingRequest>,
 }
 
@@ -66,24 +67,28 @@ pub struct Wakes {
     forgotten: BTreeSet<[u8; 16]>,
     /// By shard: the handles that must be woken before its turn ends, with the cause.
     owed: BTreeMap<usize, BTreeSet<([u8; 16], Cause)>>,
-    /// By handle: the monotonic time of its last wake for a stored record.
+    /// For each handle, the monotonic time of its last wake for a message or handshake. No further such wake is
+    /// required within `WINDOW_MS` of it.
     queued_ms: BTreeMap<[u8; 16], u64>,
-    /// Workspaces that the relay may have to reload before it can wake anybody, with the handles that are then due.
+    /// The workspaces that had a write with an unknown outcome. The relay may have to reload such a workspace from the
+    /// store before it can wake anybody. Each has the handles that must be woken after that reload.
     unread: BTreeMap<usize, BTreeSet<[u8; 16]>>,
 }
 
-/// The cause of a wake. A stored record may wake as a message or as a handshake.
+/// Why a wake is required. Messages and handshakes are not told apart, because the wake for a stored record may have
+/// either category.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Cause {
     /// A call offer.
     Call,
     /// A commit that completed in this turn.
     Stored,
-    /// A commit that completed before its workspace was reloaded.
+    /// A commit whose wake had to wait until the relay had reloaded the workspace from the store.
     StoredBefore,
 }
 
-/// The coalescing window. Within it a second wake is due only for a call.
+/// The time within which the relay merges a device's wakes for messages and handshakes into one. Wakes for calls are
+/// not merged.
 pub const WINDOW_MS: u64 = 2_000;
 /// How long a connected device may take to answer a ping before it counts as absent.
 const PONG_TIMEOUT_MS: u64 = 5_000;
@@ -93,7 +98,8 @@ impl Wakes {
         self.sleepers.entry((workspace, *device)).or_default()
     }
 
-    /// The relay receives a registration, or a Clear.
+    /// Called when the relay receives a device's registration for wakes, or, if `row` is `None`, its request to clear
+    /// the registration. No registration is certain until the answer.
     pub fn asks(&mut self, workspace: usize, device: &PublicKey, line: Line, row: Option<Row>) {
         let sleeper = self.of(workspace, device);
         sleeper.may.extend(row);
@@ -102,7 +108,8 @@ impl Wakes {
         sleeper.asked.insert(line, PendingRequest { row, is_gone: false });
     }
 
-    /// This connection's change was acknowledged. The order of concurrent changes is unknown.
+    /// Called when the relay acknowledges this connection's change of the wake registration. That registration becomes
+    /// certain only if no other change is pending, because the order of concurrent changes is unknown.
     pub fn done(&mut self, workspace: usize, device: &PublicKey, line: Line) {
         let sleeper = self.of(workspace, device);
         if let Some(asked) = sleeper.asked.remove(&line) {
@@ -124,7 +131,8 @@ impl Wakes {
         self.unread.entry(workspace).or_default();
     }
 
-    /// The reload failed, so earlier commits wake nobody.
+    /// Called when the relay fails to reload this workspace from the store. The wakes that were waiting for the reload
+    /// are no longer required.
     pub fn reload_failed(&mut self, workspace: usize) {
         if let Some(waiting) = self.unread.get_mut(&workspace) {
             waiting.clear();
@@ -137,7 +145,8 @@ impl Wakes {
         let sleeper = self.of(workspace, device);
         sleeper.awake.insert(line, now_us);
 
-        // The reload may have come before or after this admission.
+        // An admission shows that the workspace has been reloaded, so the wakes that waited for that are now required.
+        // This device's own are not, since it may have been connected by the time of the reload.
         let own: Vec<_> = sleeper.may.iter().map(|row| row.handle).collect();
         let in_force = self.sleepers.values().filter_map(|sleeper| sleeper.sure);
         let waiting = in_force.filter(|row| waiting.contains(&row.handle));
@@ -230,8 +239,9 @@ impl Wakes {
         }
     }
 
-    /// Checks a wake, and returns its device. `is_sure` says that the model has observed the end of every connection that
-    /// the relay has ended; the close of a stalled reader waits behind its queue.
+    /// Checks that a wake is allowed, and returns its device. Waking a connected device is an error only if `is_sure`,
+    /// which says that the model has observed the end of every connection that the relay has ended. It can miss one
+    /// because the close of a stalled reader waits behind that reader's queued messages.
     pub fn woken(
         &mut self,
         shard: usize,
@@ -284,7 +294,8 @@ impl Wakes {
         Ok(*device)
     }
 
-    /// Notes the wall clock. An expired registration may be swept, and stays gone if the clock is set back.
+    /// Stops treating the registrations that have expired by `wall_ms` as certain. The relay may delete such a
+    /// registration, and it then stays gone even if the clock is set back.
     pub fn observe_wall_clock(&mut self, wall_ms: u64) {
         for sleeper in self.sleepers.values_mut() {
             sleeper.sure = sleeper.sure.filter(|row| wall_ms < row.expires_ms);

@@ -21,7 +21,7 @@ struct PendingRequest {
     tag: WrapTag,
     group: GroupId,
     epoch: u64,
-    /// The entry's acknowledged epoch and group when the WRAP arrived.
+    /// The tag's highest acknowledged epoch, and its group, when the WRAP arrived.
     before: Option<(u64, GroupId)>,
 }
 
@@ -33,7 +33,7 @@ pub struct Wraps {
 }
 
 impl Wraps {
-    /// The highest epoch that a client tried to store.
+    /// The highest epoch that the relay has received in a WRAP with this tag, or 0 if there was none.
     pub fn newest(&self, tag: &WrapTag) -> u64 {
         self.entries
             .get(tag)
@@ -83,7 +83,8 @@ impl Wraps {
         Ok(())
     }
 
-    /// Checks a refusal of this connection's WRAP. `detail` is the epoch that the entry holds.
+    /// Checks the refusal of this connection's WRAP as not newer. `detail` comes from the ERROR frame, and is the epoch
+    /// that the relay holds for the tag, in big-endian bytes.
     pub fn refused(&mut self, line: Line, detail: &[u8]) -> Result<(), Violation> {
         let Some(asked) = self.asked.remove(&line) else {
             return Ok(());

@@ -14,7 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct LingeringCall {
     /// For each call, the connections that have asked to join it and have not left.
     joined: BTreeMap<CallId, BTreeSet<Line>>,
-    /// The frame that the engine last got in place of a bye, and that bye.
+    /// The last ANSWER that the engine was given in place of a bye, and the original bye. When the engine forwards that
+    /// ANSWER, the bye is sent instead.
     bye: Option<(Bytes, Bytes)>,
 }
 

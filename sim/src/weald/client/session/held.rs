@@ -11,24 +11,26 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// How a client reconciles.
 pub(super) enum Reconciling {
-    /// By payloads, in either form.
+    /// With ordinary RECON payloads, which both frame encodings (the array form and the map form) can carry.
     Payload(Reconciler),
-    /// By lists, in the map form, with the number of rounds so far.
+    /// With lists of ranges and their fingerprints, which only the map form has. Holds the number of rounds so far.
     Lists(u32),
 }
 
-/// What a client has of one group, across connections.
+/// A client's state for one group: the envelopes that it has received, its subscription and its reconciliation.
 #[derive(Default)]
 pub struct Held {
     /// Envelopes by content address, with their numbers.
     pub envelopes: BTreeMap<Hash, u64>,
-    /// The same envelopes as RECON items.
+    /// The contents of `envelopes` as RECON items, sorted.
     pub(super) items: Vec<Item>,
     /// The client's own ciphertexts, which it may send again.
     pub own: Vec<Vec<u8>>,
-    /// The envelopes received since the last RECON by payload was sent. Its answer may not account for them.
+    /// The envelopes received since the client last sent a RECON payload. The relay's answer may not account for them,
+    /// so they do not count as lost if it lacks them.
     pub(super) fresh: BTreeSet<Hash>,
-    /// A reconciliation in progress, and what was on disk when it began.
+    /// The reconciliation in progress, with the hashes of the group's envelopes that were on disk when it began. The
+    /// client must hold those when it ends.
     pub(super) recon: Option<(Reconciling, BTreeSet<Hash>)>,
     /// The subscription to the group on the current connection.
     pub subscription: Option<Subscription>,
@@ -50,7 +52,8 @@ impl Held {
         }
 
         if let Some(before) = before {
-            // The envelope was dropped and sent again, so it has a new number.
+            // A DROP deleted the envelope and it was sent again, so it has a new sequence number. Remove the item with
+            // the old one.
             let item = recon::item(before, &id);
             self.items.retain(|other| *other != item);
         }
@@ -59,7 +62,8 @@ impl Held {
         self.items.insert(at, item);
     }
 
-    /// Checks and records a completed reconciliation. `owed` was on disk when it began.
+    /// Records that a reconciliation has completed. Has the model check that the client holds all of `owed`, the
+    /// envelopes that were on disk when it began.
     pub(super) fn mark_whole(&mut self, group: GroupId, owed: &BTreeSet<Hash>, out: &mut Environment) {
         out.model.reconciled(group, owed, &self.envelopes);
         self.behind = false;
@@ -69,7 +73,8 @@ impl Held {
         }
     }
 
-    /// The spans with these bounds, each with the fingerprint of what the client holds in it.
+    /// For each pair of bounds on sequence numbers, lower inclusive and upper exclusive, returns a span with the
+    /// fingerprint of the client's envelopes in that range.
     pub(super) fn spans(&self, bounds: impl Iterator<Item = (u64, u64)>) -> Vec<Span> {
         let from = |bound| self.items.partition_point(|item| item_seq(item) < bound);
         let span = |(lower, upper)| Span {

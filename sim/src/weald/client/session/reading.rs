@@ -170,7 +170,8 @@ impl Session {
                 };
                 held.insert(envelope.seq, id);
                 if earlier && held.subscription.is_some() {
-                    // This may be a PUSH with the acknowledgement still to come. The two cannot be told apart, so
+                    // The envelope was also sent on an earlier connection, so this may be a delivery to the
+                    // subscription, with the acknowledgement still to come. The two look the same in the map form, so
                     // reconnect.
                     self.hang_up(out);
                 }
@@ -277,7 +278,7 @@ impl Session {
         }
     }
 
-    /// Handles the answer to a RECON by payload, and sends the next round if one is needed.
+    /// Handles the relay's answer to a RECON payload, and sends the next round if one is needed.
     fn reconciling(&mut self, group: GroupId, payload: &[u8], out: &mut Environment) {
         let Some(held) = self.held.get_mut(&group) else {
             return;
@@ -292,8 +293,9 @@ impl Session {
 
         let mut next = reconciler.answered(&held.items, ranges);
         if let Next::Offer(ids) = &next {
-            // Everything that a client holds was acknowledged, so the relay may lack only dropped envelopes. Those that
-            // arrived after the request are left out: the answer could not know of them.
+            // The relay lacks these envelopes. It acknowledged or delivered each, so the model checks that a DROP
+            // covered them. Envelopes that arrived after the request are left out, because the answer could not know of
+            // them.
             let lacking: Vec<Hash> = ids
                 .iter()
                 .filter(|id| !held.fresh.contains(*id))
@@ -321,7 +323,8 @@ impl Session {
         }
     }
 
-    /// Handles the answer to a list: the ranges in which the relay differs (docs/reference/map-form.md).
+    /// Handles the answer to a RECON with a list of ranges (docs/reference/map-form.md). `theirs` holds the ranges in
+    /// which the relay differed, with its fingerprints. The client asks again about those that still differ.
     fn listed(&mut self, group: GroupId, theirs: &[Span], out: &mut Environment) {
         let Some(held) = self.held.get_mut(&group) else {
             return;
@@ -339,20 +342,21 @@ impl Session {
             held.recon = Some((Reconciling::Lists(round + 1), owed));
             self.ask_by_list(group, mine, out);
         } else {
-            // The client may hold dropped envelopes, and a list does not say which.
+            // The remaining differences may be envelopes that a DROP deleted and the client still holds. A list does
+            // not say which they are, so switch to RECON payloads, which do.
             self.ask_by_payload(group, owed, out);
         }
     }
 
     /// Handles an ERROR, which usually answers the oldest unanswered frame.
     fn refused_with(&mut self, code: Code, out: &mut Environment) {
-        // After a failover the connection ends, so nothing is left to do here.
+        // The relay closes the connection after a `Failover` error, and `lost` cleans up then.
         if code == Code::Failover {
             out.host.coverage.add("failovers", 1);
             return;
         }
 
-        // The model checks the refusals of CALL and MEDIA.
+        // This error refuses a CALL or MEDIA. The model checks those at the relay, so the client ignores it.
         if let Some(Due::Said) = self.due.front() {
             return;
         }
@@ -391,7 +395,8 @@ impl Session {
             }
             Some(Due::Connect | Due::Auth) => self.refused = Some(code),
             Some(Due::Sub { group, .. }) => {
-                // The SUB started nothing, but the frames after it are still answered.
+                // The refused SUB started no subscription, so the client must reconcile. The frames sent after it are
+                // still answered, so the rest of `due` stays.
                 if let Some(held) = self.held.get_mut(&group) {
                     held.behind = true;
                 }
@@ -403,7 +408,8 @@ impl Session {
                 }
             }
             Some(Due::Ask(ask)) => self.notices.push(Notice::Refused(ask, code)),
-            // The error reports a timeout, or refuses a LIVE.
+            // No request was waiting for an answer, so the error reports a timeout or refuses a LIVE. Neither needs
+            // handling.
             Some(Due::Replayed(_) | Due::Said) | None => {}
         }
     }

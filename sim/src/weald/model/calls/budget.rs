@@ -85,7 +85,8 @@ impl MediaBudget {
         true
     }
 
-    /// Whether a refusal for a limit, or for not being in the call, is sent now. At most one a second is.
+    /// Whether the relay sends an ERROR for a MEDIA frame that it refuses now, for a rate limit or because the sender
+    /// is not in the call. It sends at most one a second, so this records the time if it returns `true`.
     pub(super) fn may_refuse(&mut self, wall_ms: u64) -> bool {
         let silent = self
             .refused_ms

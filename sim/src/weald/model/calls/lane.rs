@@ -28,7 +28,7 @@ impl Lane {
         if self.begun { 1 } else { 0 }
     }
 
-    /// Adds a frame. Returns how many are dropped for it.
+    /// Adds a frame. Returns how many older frames are dropped, because they have expired or the lane is full.
     pub(super) fn push(&mut self, mono_ms: u64, message: &[u8]) -> usize {
         let mut gone = self.expire(mono_ms);
         if self.frames.len() == FRAMES_MAX {
@@ -54,7 +54,9 @@ impl Lane {
         self.frames.truncate(self.pinned());
     }
 
-    /// Checks the start of a write: of this MEDIA frame, or of a durable message for `None`.
+    /// Checks the message whose first byte is being written to the socket. `media` is that message if it is MEDIA, and
+    /// must be the oldest queued frame and not too old. `None` means that another message has overtaken waiting media,
+    /// which is an error.
     pub(super) fn start(&mut self, mono_ms: u64, media: Option<&[u8]>) -> Result<(), Broken> {
         let Some(message) = media else {
             return Err((

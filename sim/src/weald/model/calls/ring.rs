@@ -49,13 +49,15 @@ impl Calls {
         let refusal = after.refusal(&h.before);
         let expected = self.judge(h, frame, groups);
 
-        // If all its participants may have left unobserved, the call may count as new and meet the limit on calls.
+        // If the model has missed the end of some connections, all of this call's participants may be gone. The relay
+        // then treats the CALL as opening a new call, and may refuse it for the limit on open calls.
         let may_be_new = !h.is_sure && frame.is_join() && self.calls.contains_key(&frame.call_id);
         let finds_no_place = may_be_new && refusal == Some(Code::RateLimited);
         let agrees = match (&expected, refusal) {
             (Ok(()), None) => true,
             (Err(codes), Some(code)) => codes.contains(&code) || (*codes == OTHER_GROUP && finds_no_place),
-            // The participant that seemed to block the CALL has left unobserved, perhaps ending the call.
+            // The relay accepted a CALL that the model would refuse. That is allowed if the participant that seemed to
+            // block it may have left without the model noticing, perhaps ending the call.
             (Err(codes), None) => {
                 !h.is_sure && (*codes == OTHER_GROUP || (frame.is_join() && *codes == LIMITED))
             }
@@ -133,7 +135,8 @@ impl Calls {
                 touched_ms: h.mono_ms,
             });
             if call.group != frame.group {
-                // The other group's call has ended unobserved, and its id is used again.
+                // The model had this id as another group's call. That call must have ended without the model noticing,
+                // so the id now starts a new one.
                 call.group = frame.group;
                 call.members.clear();
             }
