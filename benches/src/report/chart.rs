@@ -446,6 +446,11 @@ fn paragraph(xml: &mut Xml, (x, mut y): (f64, f64), width: f64, text: &str) -> f
 }
 
 fn label(xml: &mut Xml, x: f64, y: f64, anchor: &str, text: &str) {
+    // The tick at the end of an axis may have no label.
+    if text.is_empty() {
+        return;
+    }
+
     let x = round(x);
     let y = round(y);
     xml.words("text", &[("x", &x), ("y", &y), ("text-anchor", &anchor)], text);
