@@ -30,6 +30,17 @@ pub(crate) fn beside<T>(args: &Options, work: impl FnOnce() -> Result<T, Error>)
         return work();
     }
 
+    let competitors = shapes.up.competitors.iter().chain(&shapes.down.competitors);
+    if let Some(last_start) = competitors.filter_map(|competitor| competitor.start).max()
+        && last_start.as_secs_f64() >= args.seconds
+    {
+        tell!(
+            "warning: a competing flow starts after {} s, but a run lasts only {} s; raise --seconds",
+            last_start.as_secs_f64(),
+            args.seconds
+        );
+    }
+
     let runtime = Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
