@@ -442,7 +442,7 @@ mod tests {
         let document = document();
         let comparison = Comparison::new(&document, &document, 0.0);
         assert_eq!(comparison.count(Verdict::Worse), 0, "{}", comparison.text());
-        assert!(comparison.changes().count() > 10 && !comparison.text().contains("only"));
+        assert!(comparison.changes().count() > 10 && comparison.unmatched.is_empty());
     }
 
     #[test]
@@ -480,7 +480,7 @@ mod tests {
             ])
         });
         let comparison = Comparison::new(&one, &other, 0.1);
-        assert!(comparison.changes().count() > 0 && !comparison.text().contains("only"));
+        assert!(comparison.changes().count() > 0 && comparison.unmatched.is_empty());
         assert_eq!(comparison.count(Verdict::Worse), 0, "{}", comparison.text());
         // The match is ambiguous, because there are two drivers.
         let two = of(vec![
