@@ -380,7 +380,8 @@ impl Connection {
             return Ok(None);
         };
         if let Some(uplink) = &mut self.uplink
-            && uplink.take_answer(&incoming)
+            && let Ok(frame) = incoming.frame()
+            && uplink.take_answer(&frame)
         {
             return Ok(None);
         }

@@ -5,8 +5,6 @@ use std::time::Instant;
 use drover_media::internal::Unconfirmed;
 use drover_wire::weald::frame::{Frame, Wake};
 
-use crate::weald::connection::Incoming;
-
 /// Tracks the media that a call has sent and that may still be on its way to the relay. The answer to a ping confirms
 /// that everything before the ping has arrived. WAKE queries serve as the pings, because every transport carries them.
 pub(crate) struct Uplink {
@@ -28,9 +26,9 @@ impl Uplink {
 
     /// Returns whether the frame answers one of the pings, and records the answer if so. Answers come in order, so a
     /// WAKE query that the caller sent after the pings still gets its own answer.
-    pub(crate) fn take_answer(&mut self, incoming: &Incoming) -> bool {
-        let is_answer = self.unconfirmed.awaits_answer()
-            && matches!(incoming.frame(), Ok(Frame::Wake(Wake::Capability { .. })));
+    pub(crate) fn take_answer(&mut self, frame: &Frame<'_>) -> bool {
+        let is_answer =
+            self.unconfirmed.awaits_answer() && matches!(frame, Frame::Wake(Wake::Capability { .. }));
         if is_answer {
             self.unconfirmed.answer_oldest(self.now_ms());
         }
