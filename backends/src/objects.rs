@@ -216,7 +216,8 @@ impl BlobStore {
         Ok(lengths)
     }
 
-    /// A URL that allows `access` for [`URL_LIFETIME_S`], or as [`drover_storage::blob::url_lifetime_s`] says. It never
+    /// Returns a URL that allows `access` to the object. It is valid for [`URL_LIFETIME_S`], or for less if a bucket's
+    /// credentials expire sooner (see [`drover_storage::blob::url_lifetime_s`]). An upload through the URL never
     /// replaces a stored object.
     ///
     /// # Errors
@@ -339,7 +340,8 @@ impl BlobStore {
     /// If reading or the store fails.
     pub fn write(&self, key: &str, content: &mut dyn Read) -> io::Result<()> {
         let is_object = ObjectName::parse(key).is_some_and(|name| name.split().is_some());
-        // The size only decides how large the parts are, and the smallest are enough for any media object.
+        // `bytes` only decides the part size of a multipart upload. Passing 0 selects the smallest part size, which is
+        // enough for any media object.
         let bytes = if is_object { 0 } else { UNKNOWN_BYTES_MAX };
         self.write_sized(key, content, bytes)
     }
@@ -366,7 +368,8 @@ pub fn cause(error: &io::Error) -> String {
     Fault::within(error).map_or_else(|| error.kind().to_string(), Fault::to_string)
 }
 
-/// Writes at most `bytes`, in parts of one size: R2 refuses unequal ones.
+/// Writes `content`, which has at most `bytes`. All parts but the last have the same size, because Cloudflare R2
+/// refuses unequal ones.
 fn write(objects: &dyn ObjectStore, key: &Location, content: &mut dyn Read, bytes: u64) -> io::Result<()> {
     let part_bytes = bytes.div_ceil(PARTS_MAX).max(WRITE_BYTES);
     let mut next = || {

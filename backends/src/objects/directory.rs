@@ -188,7 +188,9 @@ impl Directory {
         let path = self.root.join(&key);
         let suspended = suspended_key(name, total);
 
-        // This lock is held to the end, so that assembly never publishes a file that is open for writing.
+        // This lock is held until the function returns. `assemble`, which joins the parts of a multipart upload, takes
+        // the same lock. So it cannot turn the upload's `.data` file into the finished object while this call opens
+        // that file for writing.
         let mut active = lock(&self.active);
         if from > 0 {
             if self.length(&suspended)?.unwrap_or(0) < from {
@@ -290,7 +292,8 @@ impl Directory {
             existing(fs::remove_file(staged))?;
         }
 
-        // Both parents and the root are always synced: another upload may have made their entries and not synced them yet.
+        // Always sync the object's two parent directories and the root, even if they existed already. Another upload
+        // may have created them and not synced them yet.
         path.ancestors().skip(1).take(3).try_for_each(folder::sync)
     }
 
@@ -316,7 +319,8 @@ impl Directory {
         }
     }
 
-    /// Ends the open part uploads of `upload`. No upload starts while the guard lives.
+    /// Discards the parts of `upload` that this process is still receiving. Returns the lock on the list of open
+    /// uploads, so no new upload can start until the caller drops it.
     fn close_parts(&self, upload: UploadId) -> MutexGuard<'_, Vec<ActiveUpload>> {
         let active = lock(&self.active);
         for open in active.iter().filter(|open| is_part_of(&open.name, upload)) {
@@ -452,7 +456,8 @@ impl Upload<'_> {
                 Ok(true) => staged.flushed += dirty,
                 Ok(false) => {}
                 Err(error) => {
-                    // A failed sync is reported only once, so these bytes must not be kept for resumption.
+                    // The kernel reports a failed sync only once, so a later sync could succeed although bytes were
+                    // lost. Setting `written` to 0 keeps the upload from being resumed.
                     staged.written = 0;
                     return Err(error);
                 }

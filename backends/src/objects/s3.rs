@@ -187,8 +187,9 @@ impl Bucket {
     }
 
     pub(super) fn set_public_endpoint(&self, endpoint: &str) -> io::Result<()> {
-        // The bucket's name is appended to the endpoint. If that ends in the name already, the service takes the second one
-        // for the start of the key, and stores uploads where nothing finds them.
+        // The bucket's name is appended to the endpoint. If the endpoint already ends in that name, the URL has it
+        // twice. The service would take the second one for the start of the key, and store uploads where the relay
+        // never looks.
         let name = self.internal.name();
         let path_components = endpoint.split('/').skip(3).filter(|part| !part.is_empty());
         if path_components.last() == Some(name) {

@@ -54,9 +54,9 @@ impl BlobStore {
     }
 
     /// As [`BlobStore::internal_submit_for`], but [`Job::Lengths`] waits only briefly for a bucket's uploads to be
-    /// moved to their final keys. It also reports the lengths of uploads whose move is slow or fails, since those can
-    /// be downloaded already. The second argument of `done` is true if there are any, because their upload URLs can
-    /// still replace them.
+    /// moved to their final keys. If a move is slow or fails, the upload's length is reported anyway, since it can be
+    /// downloaded already. The second argument of `done` is then true, which says that the answer is not final: the
+    /// upload URL can still replace that object.
     #[doc(hidden)]
     pub fn internal_submit_prompt(
         self: &Arc<Self>,

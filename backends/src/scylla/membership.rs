@@ -83,7 +83,7 @@ pub enum NodeState {
     CutOff,
 }
 
-/// What the program has asked of the node. It only ever rises.
+/// What the program has asked the node to do. The request only moves forward, from `Serve` through `Drain` to `Leave`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Request {
     Serve,
@@ -231,7 +231,8 @@ impl Node {
         self.host.get().is_some_and(|host| host.reaches(node))
     }
 
-    /// The other members that the membership `me` has a link to, in the map's order.
+    /// The other members that this node has a link to, in the map's order. The list is empty unless the current view
+    /// belongs to the node id `me`.
     fn links(&self, me: NodeId) -> Vec<NodeId> {
         let view = self.view().filter(|view| view.me == me);
         let ids = view.iter().flat_map(|view| &view.map.members).map(|it| it.id);
@@ -306,7 +307,8 @@ impl Node {
             };
             let stop = self.unless_leaving(member).await;
 
-            // Without a `stop` the node is leaving, and first gives its last writes some time to end.
+            // `stop` is `None` if the node was asked to leave. In that case it first gives its last writes some time to
+            // end.
             let mut stopped = steering.stop_all();
             if stop.is_none()
                 && let Some(settled) = stopped.take()
@@ -360,7 +362,8 @@ impl Node {
         }
     }
 
-    /// Gives up on a request in time for another attempt within the lease, or when its session has been replaced.
+    /// Runs `request`, but abandons it after half a lease, which leaves time for another attempt before the lease ends.
+    /// It also abandons the request if the driver's session is replaced. In both cases the outcome is unknown.
     async fn bounded<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             biased;
@@ -387,7 +390,8 @@ impl Node {
         settled
     }
 
-    /// Tells the store and the shards until when they may serve. 0 ends the right to serve.
+    /// Tells the store and the shards that they may serve this node's slots until `until_ms`. With 0, they must stop at
+    /// once.
     fn renew(&self, until_ms: u64) {
         self.cql.lease.set_valid_until(until_ms);
         if let Some(host) = self.host.get() {
@@ -425,7 +429,8 @@ impl Membership for Node {
     }
 }
 
-/// The node's task. However it ends, those who wait for the node are told.
+/// The background task that runs the node's membership. However the task ends, the callers that are waiting for the
+/// node learn that it has ended.
 struct Task(Arc<Node>);
 
 impl Task {

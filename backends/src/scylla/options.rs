@@ -13,7 +13,8 @@ use std::time::Duration;
 pub struct Options {
     /// Contact points, as `host` or `host:port`.
     pub hosts: Vec<String>,
-    /// The keyspace: letters, digits and underscores. Capitals count, unless only the lower-case keyspace exists or holds a store.
+    /// The name of the keyspace, made of letters, digits and underscores. The name is case-sensitive, with one
+    /// exception: its lower-case form is used if only that keyspace exists, or if only that one holds a store.
     pub keyspace: String,
     /// User and password.
     pub credentials: Option<(String, String)>,
@@ -35,7 +36,8 @@ pub struct Options {
     /// The most records in one bucket, which is a partition of the table `records`. A stream then continues in a new
     /// bucket.
     pub bucket_records: usize,
-    /// The kinds of records that raise the keyspace's version. Changed only to test a later release beside this one.
+    /// The table of record kinds that need a higher schema version of the keyspace. Only tests change it, to imitate a
+    /// later release that runs beside this one.
     #[doc(hidden)]
     pub formats: Formats,
     /// Has no effect: the version does not rise with time. The field remains for programs that set it.
@@ -80,7 +82,8 @@ impl Options {
         }
     }
 
-    /// Names the file by which the next start notices that the database has gone back in time.
+    /// Sets the path of the witness file, in which the node records the highest version and beat numbers that it has
+    /// seen in the database. If its next start finds lower ones there, the database has been restored from a snapshot.
     #[doc(hidden)]
     pub fn internal_set_witness(&mut self, file: PathBuf) {
         self.witness = Some(file);

@@ -100,7 +100,8 @@ impl Scylla {
         Ok((before, store.db.cql.known_version()))
     }
 
-    /// As [`Self::open`], after the database's own snapshot was restored: numbers continue above all that were given before.
+    /// As [`Self::open`], for use after the database was restored from one of its own snapshots. Sequence numbers,
+    /// generations and write timestamps continue above all that were used before the restore.
     ///
     /// # Errors
     /// As [`Self::open`].
@@ -122,8 +123,9 @@ impl Scylla {
         wait(|done| store.query(done, |db| async move { Ok(db.move_home().await) }))?
     }
 
-    /// Removes all data and lets `fill` write new data. `fill` returns its source's [`Store::first_seq`]; the next
-    /// [`Self::open`] continues above every number that the source can have used. Blocks.
+    /// Removes all data, and calls `fill` to copy in the data of another store. `fill` returns that store's
+    /// [`Store::first_seq`]. After the next [`Self::open`], sequence numbers continue above every number that the other
+    /// store can have used. Blocks.
     ///
     /// # Errors
     /// Returns the error of `fill`, or fails if a node of the database is down. [`Self::was_interrupted`] then tells

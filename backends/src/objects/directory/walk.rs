@@ -94,7 +94,8 @@ impl Iterator for Walk {
     }
 }
 
-/// Whether `key` is the root, or the name of a workspace's object or a part, or the beginning of one.
+/// Whether `key` has the form of a path that Drover creates: the root, a workspace's object, a part of a multipart
+/// upload, or a directory that leads to one of those.
 fn is_ours(key: &str) -> bool {
     let mut components = key.split('/');
     let first = components.next().unwrap_or_default();

@@ -37,7 +37,8 @@ struct CurrentProvider {
 }
 
 impl Credentials {
-    /// `expiry` is that of credentials in the environment, if they have one.
+    /// Creates the source of credentials that `builder` configures. If the credentials come from environment variables
+    /// and expire, `expiry` says when.
     pub(super) fn new(builder: AmazonS3Builder, expiry: Option<Timestamp>) -> object_store::Result<Self> {
         let expiry = Arc::new(Mutex::new(expiry));
         let builder = builder.with_http_connector(Connector(expiry.clone()));

@@ -35,7 +35,7 @@ impl Fault {
         }
     }
 
-    /// The fault within `error`, or one that names only its kind.
+    /// The `Fault` among the causes of `error`. If there is none, this makes one whose text is only the error's kind.
     pub(super) fn of(error: &io::Error) -> Self {
         Self::within(error).map_or_else(|| Self::new(error.kind().to_string()), Self::clone)
     }

@@ -64,7 +64,8 @@ impl Http {
         self.0.only_creates.store(is_on, Relaxed);
     }
 
-    /// The callback that announces each retry, if long retries apply at the moment.
+    /// The callback that announces each retry, if this client currently retries for a long time. It does so only for a
+    /// command-line tool, and only once the endpoint has answered some request.
     fn long_retries(&self) -> Option<&Reporter> {
         let notice = self.0.long_retries.get()?;
         // An endpoint that has never answered is more likely wrong than busy, so nobody waits for it.

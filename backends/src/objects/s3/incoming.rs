@@ -125,8 +125,8 @@ fn object(entry: Entry, within: &str) -> Option<Object> {
     })
 }
 
-/// Whether an object of this length is a finished copy. No upload is empty, but a service without CopyObject may take
-/// that request for an upload of nothing.
+/// Whether an object of this length at its final key is a real copy of the upload. An empty object is not. Clients
+/// never upload empty objects, but a service without CopyObject may mistake the copy request for an empty upload.
 pub(super) fn is_placed(bytes: Option<u64>) -> bool {
     bytes.is_some_and(|bytes| bytes > 0)
 }

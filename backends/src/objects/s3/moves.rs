@@ -127,7 +127,7 @@ impl Moves {
         is_unmoved
     }
 
-    /// Whether a download URL that leads to the upload is still valid.
+    /// Whether the object's copy in `_incoming/` must be kept, because a download URL that leads to it is still valid.
     fn is_needed(&self, name: &ObjectName) -> bool {
         let now_s = jiff::Timestamp::now().as_second().unsigned_abs();
         self.uploads()
@@ -160,7 +160,9 @@ impl Bucket {
         }
 
         Ok(match self.head(&upload_key(&name)).await? {
-            // This process, or the workspace's former node, may have moved the upload between the two requests.
+            // The upload may have been moved to its final key between the two HEAD requests, so look there again. That
+            // is possible if this process has finished a move meanwhile (`placed` has changed). In a cluster (`is_own`
+            // is set), the workspace's former node may also have moved it.
             None if self.moves.placed.load(SeqCst) != placed || self.is_own.get().is_some() => {
                 Found::settled(self.head(name.as_str()).await?)
             }
@@ -273,7 +275,8 @@ impl Bucket {
         let names = listed
             .into_keys()
             .filter(|name| name.as_part().is_none() && self.is_own.get().is_none_or(|is_own| is_own(name)));
-        // Half of the permits stay free for clients. A failure stops no other move, which may be one that makes room.
+        // Only half of the permitted moves run at once, so that the rest stay free for clients. The other moves
+        // continue after a failure, because one of them may free space in a full bucket.
         let moves = stream::iter(names)
             .map(|name| ended(self.begin_move(name)))
             .buffer_unordered(CONCURRENCY / 2);

@@ -14,8 +14,8 @@ use std::sync::atomic::Ordering::Relaxed;
 const VERSIONS_MAX: usize = 100;
 
 impl Bucket {
-    /// Deletes `key`, of which `latest` is the current version, with the versions below that. If the bucket refuses to
-    /// delete a version, the key is only hidden.
+    /// Deletes `key` with all its versions, of which `latest` is the current one. If the bucket refuses to delete a
+    /// version, this falls back to a plain DELETE, which only hides the key and keeps its versions.
     pub(super) async fn purge(&self, key: &str, mut latest: ObjectMeta) -> io::Result<()> {
         for _ in 0..VERSIONS_MAX {
             // `null` is the version of an object that was written without versioning.
@@ -33,7 +33,8 @@ impl Bucket {
                         is_transient: false,
                         ..
                     } => Some(fault),
-                    // The failure may pass, so the key must not be hidden: a hidden key would never be tried again.
+                    // The failure may be temporary, so do not fall back to a plain DELETE. That would hide the key, and
+                    // its versions would never be deleted.
                     _ => return Err(error),
                 },
             };

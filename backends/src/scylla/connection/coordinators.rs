@@ -210,7 +210,8 @@ impl Route {
         let mut state = self.coordinators.state();
         let now = Instant::now();
 
-        // An avoided node gets only the first attempt of a read, and only when its probe is due.
+        // A database node that has failed or been silent is avoided. It may be chosen only to probe whether it answers
+        // again. That needs a read that is not the copy of another attempt, and the node's next probe must be due.
         let is_usable = |node: &Id| {
             let probe_at = state.avoided.get(node);
             probe_at.is_none_or(|at| self.access == Access::Read && self.except.is_none() && *at <= now)

@@ -53,7 +53,8 @@ impl Seen {
         own.map_or(0, |beat| beat.number as i64)
     }
 
-    /// Whether the row of `node` holds an earlier beat than was seen. A missing or negative beat is damage, and does not count.
+    /// Whether `beat`, as read from the row of `node`, is lower than the last beat that this process made under that
+    /// id. If so, the database has lost writes. A missing or negative beat only shows a damaged row, and gives `false`.
     pub(crate) fn is_ahead_of(&self, node: NodeId, beat: Option<i64>) -> bool {
         beat.is_some_and(|beat| (0..self.beat_of(node)).contains(&beat))
     }
@@ -96,7 +97,8 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// What has been seen so far. Call this before the read that is compared with it.
+    /// The highest values that this process has seen in the database so far. To check a read against them, call this
+    /// before the read begins, because they may rise while it runs.
     pub(crate) fn seen(&self) -> Seen {
         *self.seen.borrow()
     }

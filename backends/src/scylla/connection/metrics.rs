@@ -84,7 +84,8 @@ impl Metrics {
             );
         }
 
-        // For each kind of histogram: the buckets that are shown, and how many recorded units make a shown one.
+        // Each kind of histogram has the range of buckets to show, and a divisor that converts its values to the shown
+        // unit, such as microseconds to seconds.
         let rows = &(0..10, 1.0);
         let seconds = &(8..24, 1e6);
         for (name, histogram, (shown, unit), help) in [

@@ -82,7 +82,8 @@ impl AddressTranslator for SilentNodeFilter {
                 tracing::warn!(host_id = %peer.host_id(), "a database node does not answer at the address that it advertises");
                 Err(TranslationError::IoError(Arc::new(error)))
             }
-            // The driver meets any other failure at once, and describes it better.
+            // Let the driver connect. Either the node has answered, or the probe has failed without a timeout. The driver
+            // will run into such a failure at once, and describe it better.
             _ => Ok(address),
         }
     }

@@ -190,7 +190,8 @@ impl Cql {
             .health(|valid_until_ms| !self.is_writer || self.time.boot_ms() < valid_until_ms)
     }
 
-    /// Whether a request should be sent. Before its first join a node may read.
+    /// Whether the store's health allows a request to be sent. Normally the store must be ready, but a node that has
+    /// not joined the cluster yet may send reads.
     pub(super) fn admits(&self, is_read: bool) -> bool {
         match self.health() {
             OUTSIDE => is_read && self.lease.view.load().is_none(),

@@ -150,7 +150,7 @@ impl Query {
         matches!(self, Self::GlobalHome | Self::ClaimHome)
     }
 
-    /// Whether an operator's command may send this write without being a writer.
+    /// Whether an operator's command may send this write although it has opened the keyspace only for reading.
     pub(crate) fn is_for_commands(self) -> bool {
         matches!(
             self,
@@ -158,8 +158,8 @@ impl Query {
         )
     }
 
-    /// Whether the conditional write that begins with this statement may be sent twice: a second copy changes nothing, or
-    /// finds that the first has replaced the version in its condition.
+    /// Whether the conditional write that begins with this statement is safe to send twice. It is safe if applying it
+    /// again changes nothing, or if the first copy replaces the version that the second copy's condition requires.
     pub(crate) fn may_be_copied(self) -> bool {
         use Query::*;
         matches!(

@@ -151,13 +151,15 @@ impl Task {
         let mut next = map.successor();
         match self {
             Self::Drain(node) if failure.is_none() => drop(next.draining.insert(node)),
-            // A node that cannot get rid of its slots serves on.
+            // The drain has failed and the node still owns slots, so cancel the drain and let the node continue to
+            // serve.
             Self::Drain(node) if !map.slots_of(Some(node)).is_empty() => drop(next.draining.remove(&node)),
             Self::Drain(_) => {}
             Self::Balance => next.is_balancing = failure.is_none(),
         }
 
-        // A failure is reported only once the request has been taken back.
+        // After a failure, `next` cancels the drain or balance. The failure is reported only once that map is stored,
+        // or if the map needs no change.
         let is_stored = next == map.successor() || rows::write_map(cql, &next).await?;
         Ok(if is_stored { failure.map(Err) } else { None })
     }

@@ -21,7 +21,8 @@ struct State {
     /// When the last successful beat was sent.
     sent_ms: u64,
     streak: Streak,
-    /// Whether beats renew the right to serve.
+    /// Whether the node has joined the cluster. Only then does a beat extend the time until which it may serve its
+    /// slots.
     is_member: bool,
     /// The write timestamp that this node has to rise above, from the cluster's map. The next beat stores a ceiling
     /// (the highest timestamp that the node may use) that leaves room above it.
@@ -64,7 +65,8 @@ impl<'a> Beats<'a> {
         let mut began = Instant::now();
         let mut number = 0;
         loop {
-            // A beat that is asked for comes early, but still after a short pause.
+            // Wait one period, or less if `beat_now` asks for an early beat. Even an early beat waits for a short pause
+            // after the previous one.
             sleep_until(began + RETRY_EVERY.min(period)).await;
             let _ = timeout_at(began + period, lease.beat_now.notified()).await;
             began = Instant::now();
@@ -76,12 +78,14 @@ impl<'a> Beats<'a> {
             };
             lease.set_waiting_for_shards(false);
 
-            // After a hand-over, a slot stays busy until its new owner has received the workspaces' unsaved traffic
-            // totals. When all nodes stop, the last one waits for the others to report that they are drained, so it
-            // gets those totals.
+            // The node reports itself as drained once it refuses clients and has no busy slot. A slot that was handed
+            // over stays busy until its new owner has received the workspaces' unsaved traffic totals. When all nodes
+            // stop at once, the last one waits for the others to report that they are drained, and so receives those
+            // totals.
             let is_drained = refuses_clients && survey.busy == SlotSet::default();
 
-            // A single failure may be that of a single database node, so each round has numbers for two attempts.
+            // A failed beat is retried at once, because the fault may lie with just one database node. Each attempt has
+            // its own beat number, so the number advances by two.
             number += 2;
             let renewed = match self.beat(number, &survey, is_drained).await {
                 Err(_) => self.beat(number + 1, &survey, is_drained).await,
@@ -110,7 +114,8 @@ impl<'a> Beats<'a> {
 
         let values = (
             number,
-            // The lease never changes, but a damaged row would otherwise lack it for as long as the node runs.
+            // The length of the lease never changes. Every beat still writes it, to repair a row that has lost this
+            // cell.
             self.node.options.lease_ms() as i64,
             ceiling,
             survey.connections as i64,
@@ -145,7 +150,8 @@ impl<'a> Beats<'a> {
         self.renew();
     }
 
-    /// Extends a member's right to serve. The last quarter of the lease is left out, for clocks that run at different rates.
+    /// If the node is a member, lets it serve its slots until three quarters of a lease after its last successful beat
+    /// was sent. The last quarter is a margin for clocks that run at different rates.
     fn renew(&self) {
         let state = *self.state.borrow();
         if state.is_member {
@@ -154,7 +160,8 @@ impl<'a> Beats<'a> {
         }
     }
 
-    /// Lets the last beat, and each one from now on, renew the right to serve.
+    /// Records that the node has joined the cluster. The last successful beat, and every later one, now extends the
+    /// time until which the node may serve its slots.
     pub(super) fn begin_serving(&self) {
         self.state.send_modify(|state| state.is_member = true);
         self.renew();

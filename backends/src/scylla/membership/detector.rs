@@ -27,21 +27,23 @@ impl Streak {
 struct Seen {
     beat: i64,
     lease_ms: u64,
-    /// Since when the beat counts as unchanged.
+    /// The time from which the node counts as silent. It moves forward when the node's beat changes, and also when this
+    /// node may itself have been unable to reach the database.
     since_ms: u64,
     has_changed: bool,
 }
 
-/// What this node has seen of the unfenced rows.
+/// Detects silent nodes, by tracking how long the beat in each unfenced row has stayed unchanged.
 #[derive(Default)]
 pub(super) struct Detector {
     seen: BTreeMap<NodeId, Seen>,
-    /// When the next read is expected.
+    /// When the next read of the nodes' rows is expected to end. It is used to tell how late that read is.
     next_ms: u64,
 }
 
 impl Detector {
-    /// Notes rows whose read has just ended. The next read is due in `interval_ms`.
+    /// Records the beats in `rows`, which have just been read. `own` is this node's current series of successful beats.
+    /// The next read is due in `interval_ms`.
     pub(super) fn observe(&mut self, rows: &Rows, own: Streak, now_ms: u64, interval_ms: u64) {
         let late_ms = now_ms.saturating_sub(self.next_ms);
         self.next_ms = now_ms + interval_ms;
@@ -56,8 +58,9 @@ impl Detector {
             });
 
             // Time in which this node may have been unable to reach the database does not count as the other node's
-            // silence. That is so if its own beats have failed, or if this read is late. A late read may hide an outage
-            // that is too short to break this node's series of beats, but long for the other node's lease.
+            // silence. There are two signs of such a time: this node's own beats have failed, or this read is late by
+            // more than a quarter of the other node's lease. The second sign is needed because an outage can be too
+            // short to break this node's series of beats, and still be long compared with the other node's lease.
             let is_blind = now_ms >= own.until_ms || late_ms > seen.lease_ms / 4;
             seen.has_changed |= seen.beat != row.beat;
             seen.since_ms = if seen.beat != row.beat || is_blind {

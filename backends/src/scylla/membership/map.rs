@@ -25,7 +25,8 @@ pub(crate) struct StoredMap {
 }
 
 impl StoredMap {
-    /// The map of a keyspace that no node has joined. It is never stored; data from before it has [`Generation::FIRST`].
+    /// The map of a keyspace that no node has joined. This map is never stored. All its slots are free and have
+    /// [`Generation::FIRST`], the generation of any data that was written before the first join.
     pub(super) fn initial(floor: i64) -> Self {
         let free = Tenure {
             node: None,

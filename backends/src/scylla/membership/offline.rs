@@ -59,7 +59,8 @@ async fn vacate(cql: &Cql) -> Result<StoredMap, ConnectError> {
 pub(crate) async fn raise_floors(cql: &Cql, witness: Option<Seen>) -> Result<(), ConnectError> {
     let known = witness::read_witness(cql).unwrap_or_default();
     loop {
-        // A member that runs is no obstacle if it has raised the floors, so this result is examined only after that check.
+        // `vacate` fails if a member is running. That is not an error if another process has already raised the
+        // numbers, so the result is examined only after the check for that below.
         let next = vacate(cql).await;
         let (origin, _) = origin::stored_origin(cql).await?;
         if witness.is_some_and(|seen| origin.first_seq > seen.first_seq) {

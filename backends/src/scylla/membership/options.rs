@@ -20,7 +20,8 @@ pub struct NodeOptions {
     pub weight: u8,
     /// The node's release, which [`Admin::list`](crate::scylla::Admin::list) shows.
     pub release: String,
-    /// The settings on which the members must agree: each name with the value in use, and then the others that are accepted.
+    /// The settings on which the members must agree. Each entry has a setting's name and the values that this node
+    /// accepts. The first value is the one that the node uses.
     settings: Vec<(String, Vec<Vec<u8>>)>,
     /// Names of settings, each with what to do if it differs.
     pub(super) advice: Vec<(&'static str, &'static str)>,

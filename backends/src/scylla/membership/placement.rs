@@ -63,7 +63,8 @@ pub(super) fn surplus(map: &StoredMap, me: NodeId, reaches: impl Fn(NodeId) -> b
     let own = deficits(map).into_iter().find(|(id, _)| *id == me);
     let surplus = own.map_or(0, |(_, deficit)| (-deficit).max(0));
 
-    // A member that takes no slots gives all of them away, even beyond the shares of those that it reaches.
+    // Normally `me` gives away only as many slots as the reachable members lack for their shares. If it is draining or
+    // has weight 0, it gives away all its slots, provided that some member can receive them.
     let is_taker = map.takers().any(|id| id == me);
     let room = if !is_taker && !targets.is_empty() {
         surplus

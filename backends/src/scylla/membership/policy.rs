@@ -13,11 +13,11 @@ pub struct Policy {
     /// The node refuses writes, so it owns slots only while no other can.
     pub is_read_only: bool,
     rules: Vec<Rule>,
-    /// The hashes of each rule and each limit.
+    /// The hashed name and value of every setting that was added with `rule` or `limit`.
     hashes: Vec<HashedSetting>,
 }
 
-/// A rule, and whether this node enforces it.
+/// An on/off setting that a node must enforce if it wants to join members that do, and whether this node enforces it.
 #[derive(Clone)]
 struct Rule {
     name: String,
@@ -42,7 +42,8 @@ impl Policy {
         self.limit(name, &is_enforced.to_string());
     }
 
-    /// Adds a setting whose differences are only reported. Its value must be no secret.
+    /// Adds a setting in which members may differ: a difference is reported, but keeps no node from joining. The value
+    /// must not be a secret, because an unsalted hash of it is stored in the database.
     pub fn limit(&mut self, name: &str, value: &str) {
         let [of_name, of_value] = [name, value].map(|text| blake3::hash(text.as_bytes()).to_hex());
         let hashes = [&of_name[..DIGITS], &of_value[..DIGITS]].concat();

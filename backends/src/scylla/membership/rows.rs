@@ -39,8 +39,9 @@ pub(super) struct Row {
     pub(super) schema_version: i32,
 }
 
-/// The cells of a [`Row`]. A deletion that races with a beat in another datacenter leaves a row that lacks cells or holds
-/// absurd ones, and so can a restore. Its node can still be fenced and removed.
+/// A [`Row`] as the database returns it, in which any cell may be missing or absurd. Such damage can come from a
+/// restore, or from a deletion that races with a beat in another datacenter. The node of a damaged row can still be
+/// fenced and removed.
 #[derive(scylla::DeserializeRow)]
 struct StoredRow {
     id: i64,
@@ -94,9 +95,10 @@ impl Rows {
         self.0.get(&node).filter(|row| !row.fenced)
     }
 
-    /// The highest write timestamp that a fenced member of `map` can have used. If its row is missing or damaged, this
-    /// estimates the limit that it would store now: its timestamps began at the map's `floor`, and have followed a
-    /// clock that should be close to `now_us`.
+    /// The highest write timestamp that a fenced member of `map` can have used. It is normally stored in the member's
+    /// row. If the row is missing or damaged, it is estimated as one default lease after the later of the map's `floor`
+    /// and `now_us`. The member's timestamps began at that floor, and followed a clock that should be close to
+    /// `now_us`.
     pub(super) fn ceiling(&self, node: NodeId, map: &StoredMap, now_us: i64) -> i64 {
         let stored = self.0.get(&node).and_then(|row| row.ceiling);
         stored.unwrap_or_else(|| map.floor.max(now_us) + NodeOptions::default().lease.as_micros() as i64)

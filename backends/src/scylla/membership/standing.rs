@@ -24,7 +24,7 @@ pub(super) struct Standing {
     /// it is inside, or if there is no core.
     outside_since_ms: Option<u64>,
     pub(super) is_cut_off: bool,
-    /// Whether this node is read-only, and a writable member takes slots.
+    /// Whether this node gives up its slots because it is read-only and a writable member can take them.
     pub(super) yields_to_writers: bool,
     /// The members and their weights, as they have been since `steady_since_ms`.
     weights: Vec<(NodeId, u8)>,
@@ -84,13 +84,14 @@ impl Standing {
         }));
         self.reach = Reach::of(&peers, SLOTS - next.slots_of(None).len());
 
-        // A writable member that the others do not reach cannot take their slots, so a read-only node does not yield to
-        // it.
+        // A read-only node gives up its slots only if a writable member can take them. If there is a core (a set of
+        // members that all have links to each other), the writable member must be in it.
         let is_usable = |id| !self.reach.has_core || self.is_reached(id);
         let has_writer = members.iter().any(|it| is_writer(it) && is_usable(it.member.id));
 
-        // If this node cannot beat, the links in its row are out of date, so it does not judge itself by them. The
-        // others will fence it if that lasts.
+        // This node counts as outside the core only if there is a core and its own beats succeed: its lease is valid,
+        // and its row has not been silent. Without beats, the links listed in its row are out of date. The other
+        // members will fence it if that lasts.
         let is_judged = self.reach.has_core && node.cql.has_lease() && !is_suspect(me);
         let is_outside = is_judged && !self.is_reached(me);
         self.outside_since_ms = is_outside.then(|| self.outside_since_ms.unwrap_or(now_ms));

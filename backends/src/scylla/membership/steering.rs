@@ -44,8 +44,9 @@ const AT_ONCE: Moves = Moves {
     slots: SLOTS,
     every_ms: 0,
 };
-/// A node that is told to drain takes clients for half a lease more, and at least this long. A load balancer that checks every
-/// second has then seen two failures.
+/// A node that is told to drain keeps accepting clients for half a lease, but at least for this long. It reports
+/// meanwhile that it is not ready, so a load balancer that checks every second sees two failed checks before clients
+/// are refused.
 const DRAIN_NOTICE_MIN_MS: u64 = 3_000;
 /// A node that has lapsed for this long closes its clients.
 const LAPSE_MAX_MS: u64 = 60_000;
@@ -89,9 +90,10 @@ pub(super) struct Steering<'a> {
     /// This node's slots that it has stopped serving in order to hand them over. They are not served again until the
     /// map gives them a new generation.
     stopped: Vec<Slot>,
-    /// When the next busy slots may move.
+    /// The earliest time at which this node may give away more busy slots, which are those with connections.
     next_busy_ms: u64,
-    /// While this node drains: when load balancers have had the time to notice that.
+    /// The time by which load balancers should have seen that this node is draining. The node keeps accepting clients
+    /// until then, unless its process is exiting. `None` if the node is not draining.
     noticed_ms: Option<u64>,
 }
 
@@ -111,7 +113,8 @@ impl<'a> Steering<'a> {
         }
     }
 
-    /// Runs rounds until the node is fenced or refused. Before its first join, a lease of failed rounds ends it too.
+    /// Runs rounds until the node is fenced, or is refused as a member. A node that has never joined also gives up if
+    /// all rounds fail for the length of one lease.
     pub(super) async fn run(&mut self) -> Stop {
         let mut worked_ms = self.now_ms();
         loop {
@@ -197,7 +200,8 @@ impl<'a> Steering<'a> {
         let node = self.node;
         let me = self.me;
         let map = node.bounded(rows::read_map(&node.cql, Some(&self.map))).await?;
-        // Whoever raises the keyspace's schema version also changes the map's version, so the former is read only then.
+        // Every write that raises the keyspace's schema version also changes the map's version. So the schema version
+        // needs to be read again only when the map has changed.
         if map.version() != self.map.version() {
             node.bounded(version::refresh_version(&node.cql)).await?;
         }
@@ -325,8 +329,10 @@ impl<'a> Steering<'a> {
         }
 
         self.check_keyspace().await?;
-        // Wait until `Node::join` has supplied the host. If that happened only during this round, the earlier process
-        // with this data folder is still a member, and the next round fences it.
+        // There are two reasons to wait. First, `Node::join` may not have been called yet to supply the `Host`, the
+        // interface to the shards. Second, `next` may have a member that `others` leaves out: the earlier process that
+        // used this node's data folder. That happens if `Node::join` was called during this round, and the next round
+        // then fences that process.
         if node.host.get().is_none() || others.len() < next.ids().count() {
             return Ok(false);
         }
@@ -424,7 +430,8 @@ impl<'a> Steering<'a> {
         placement::surplus(&self.map, self.me, |id| receivers.contains(&id))
     }
 
-    /// How fast busy slots may move now. `None` while none may.
+    /// How fast this node may now give away busy slots, which are those with connections. `None` if it may give away
+    /// none of them at present.
     fn pace(&self) -> Option<Moves> {
         let now_ms = self.now_ms();
         if self.standing.stands_back() {
@@ -438,7 +445,7 @@ impl<'a> Steering<'a> {
         }
     }
 
-    /// At most `count` slots to give away now. `None` if the shards have ended.
+    /// Chooses at most `count` of this node's slots to give away now. Returns `None` if the shards have ended.
     async fn choose(&mut self, count: usize) -> Option<Vec<Slot>> {
         let busy = self.node.survey().await?.busy;
         let pace = self.pace();
@@ -499,19 +506,23 @@ impl<'a> Steering<'a> {
         }
 
         for id in self.map.ids().filter(|id| !next.has(*id) && *id != self.me) {
-            // In the background, so that the slots are served first. A row that stays behind is never read again.
+            // The row is deleted in the background, so that the node can begin to serve its new slots first. A failure
+            // does no harm, because only the rows of members are read.
             let cql = self.node.cql.clone();
             tokio::spawn(async move { cql.conditional(&[Query::RemoveNode.with((id.0 as i64,))]).await });
         }
         Ok(true)
     }
 
-    /// What the store and the shards should follow now.
+    /// Builds the view that the store and the shards should now act on: the map, the slots that this node has stopped
+    /// serving, and whether it accepts clients.
     fn view(&self) -> View {
         let mut stopped = SlotSet::default();
         stopped.extend(self.stopped.iter().copied());
 
-        // A process that is about to exit has a deadline, and does not wait for load balancers.
+        // A draining node stops accepting clients once it has no slots left and load balancers have had time to see
+        // that it is draining (`noticed_ms`). If the program itself has asked the node to drain or leave, the process
+        // is exiting and has a deadline, so it does not wait for load balancers.
         let is_noticed =
             self.node.request() >= Request::Drain || self.noticed_ms.is_some_and(|at| at <= self.now_ms());
         let is_drained =
@@ -528,7 +539,7 @@ impl<'a> Steering<'a> {
         }
     }
 
-    /// Publishes the view of a member, if it has changed.
+    /// Passes the current view to the store and the shards, if this node is a member and the view has changed.
     fn publish(&self) {
         let view = self.view();
         if self.map.has(self.me) && self.node.view().as_deref() != Some(&view) {

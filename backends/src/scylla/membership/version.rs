@@ -24,8 +24,8 @@ pub(super) async fn refresh_version(cql: &Cql) -> Result<()> {
     Ok(())
 }
 
-/// Raises the keyspace to the newest version, beside its members. An old schema keeps its version, because only a writer
-/// can upgrade it.
+/// Raises the keyspace's schema version to the newest one. The cluster's members may keep running meanwhile. A keyspace
+/// with schema 1 or 2 keeps its version, because only a process that opens it for writing can upgrade it.
 pub(crate) async fn migrate(cql: &Cql) -> Result<(), ConnectError> {
     let newest = cql.options.newest_version();
     if cql.is_old_schema || cql.is_known_to_have(newest) {
@@ -68,8 +68,8 @@ pub(crate) async fn require_version(cql: &Cql, version: i32) -> Result<()> {
     has_risen.then_some(()).ok_or(StoreError::NotCommitted)
 }
 
-/// Makes one attempt to raise the version, which another change of the map defeats. Returns which member is in the way, if
-/// one is.
+/// Makes one attempt to raise the keyspace's schema version. The attempt fails if the cluster's map changes meanwhile.
+/// If a member does not know the new version, this returns a message that names that member.
 async fn raise_version(cql: &Cql, version: i32) -> Result<Option<String>> {
     let map = rows::read_map(cql, None).await?;
     if stored_version(cql).await? < version {

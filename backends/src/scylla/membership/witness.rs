@@ -15,12 +15,13 @@ const WITNESS_EVERY: Duration = Duration::from_secs(1);
 /// gone back in time.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What an earlier process with this data folder has seen.
+/// Reads the witness file, in which an earlier process with this data folder recorded the highest values that it had
+/// seen in the database. `None` if there is no valid file.
 pub(super) fn read_witness(cql: &Cql) -> Option<Seen> {
     Seen::decode(&fs::read_to_string(cql.options.witness.as_ref()?).ok()?)
 }
 
-/// Keeps the witness up to date. Never ends.
+/// Regularly saves the highest values that this process has seen in the database to the witness file. Never ends.
 pub(super) async fn keep_witness(cql: &Cql) {
     let mut has_warned = false;
     while let Some(path) = &cql.options.witness {

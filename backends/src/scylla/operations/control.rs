@@ -206,7 +206,8 @@ impl Control {
         };
         let now = now.or(Err(StoreError::Unknown))?;
 
-        // No two attempts are conditional on the same version, so that version identifies this one.
+        // The header records the version that the last commit was conditional on. No two attempts use the same version,
+        // so if it is `old.version`, this commit has applied.
         if now.committed_on == old.version {
             *cached = Some(now);
             let deletes_totals = batch
@@ -301,7 +302,9 @@ impl Control {
         loop {
             let query = Query::Scan.with((&*name.0, slice.from.clone(), slice.end(), limit as i32));
             let Some(rows) = self.cql.try_rows::<(Bytes, Bytes)>(query).await? else {
-                // There are too many tombstones. The owner sweeps them once, and otherwise a smaller slice is tried.
+                // There are too many tombstones. If this node owns the partition, it merges them into range tombstones,
+                // at most once per scan. If it does not, or the merge fails, the query is repeated over a smaller key
+                // range.
                 let is_swept = match header.take() {
                     Some(header) => Box::pin(tombstones::sweep(&self.cql, name, header)).await.is_ok(),
                     None => false,

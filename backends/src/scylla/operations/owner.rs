@@ -12,15 +12,16 @@ use drover_storage::{Generation, RealmId, StoreError};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{OnceCell, Semaphore};
 
-/// The most reads of this node's own row, which confirm writes, that run at once. A write can use only a read that
-/// begins after it has ended. With a limit of one, most writes would first have to wait for an earlier read to finish.
+/// The most reads of this node's own row that run at once. After a write, such a read confirms that the node has not
+/// been fenced. The read must begin after the write has ended, so with a limit of one, most writes would first have to
+/// wait for an earlier read to finish.
 ///
 /// All waiting writes share the next read, so a workspace's writes cannot crowd out another's.
 const READS_MAX: usize = 4;
 
 /// Lets one read of the node row serve every write that ended before the read began.
 struct Confirmations {
-    /// The result of the read that has not begun yet.
+    /// The cell for the result of the next read. All callers that arrive before that read begins share this cell.
     next: Mutex<Arc<OnceCell<Option<NodeId>>>>,
     reads: Semaphore,
 }
@@ -35,7 +36,8 @@ impl Default for Confirmations {
 }
 
 impl Confirmations {
-    /// The result of a `read` that begins after this call.
+    /// Returns the result of a read of the node's row that begins after this call. Callers that wait at the same time
+    /// share one read, so only one caller's `read` is run.
     async fn share(&self, read: impl Future<Output = Option<NodeId>>) -> Option<NodeId> {
         let next = || self.next.lock().unwrap_or_else(PoisonError::into_inner);
         let shared = next().clone();
@@ -48,7 +50,8 @@ impl Confirmations {
     }
 }
 
-/// Says under which stamp this node may write, and confirms afterwards that it still could.
+/// Checks that this node owns a realm. Before a write, it supplies the stamp (the slot and its generation) to write
+/// under. After the write, it confirms that the node was still the owner.
 pub(crate) struct Ownership {
     cql: Arc<Cql>,
     confirmations: Confirmations,
@@ -135,9 +138,10 @@ impl Ownership {
         Ok(is_unfenced)
     }
 
-    /// As [`Self::confirm`], with a result of [`Self::unfenced`] that the caller already has. The map must give the
-    /// stamp's slot and generation to that very id, because a fenced process joins again under another one. A slot that
-    /// this node has stopped serving still passes, since it is handed over only after its writes have ended.
+    /// As [`Self::confirm`], with a result of [`Self::unfenced`] that the caller already has. The map must show the
+    /// node id in `unfenced` as the owner of the stamp's slot, with the stamp's generation. The id is compared because
+    /// a fenced process joins again under another one. The check also passes for a slot that this node has stopped
+    /// serving, since a slot is handed over only after its writes have ended.
     pub(crate) fn confirm_with(&self, unfenced: Option<NodeId>, stamp: Stamp) -> Result<()> {
         let held = self.cql.view().map(|view| view.map.slots[stamp.slot.index()]);
         let is_held =

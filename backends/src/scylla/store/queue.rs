@@ -27,8 +27,9 @@ const READERS: usize = 32;
 /// How many `Store::take` requests run at once. They have their own limit, so that taking over another node's realms
 /// does not hold up other realms' reads.
 const TAKERS: usize = 32;
-/// How many directory lookups run at once, and also how many names all of them together read at once. The AUTH of a
-/// client that is not yet authenticated can name hundreds of groups, and must hold up neither writes nor other reads.
+/// The most directory lookups that run at once, and also the most names that those lookups read at once in total.
+/// Lookups have their own limit because a client that is not yet authenticated can name hundreds of groups. Checking
+/// them at its AUTH must not hold up writes or other reads.
 const LOOKUPS: usize = 32;
 
 /// Which limit a read counts against.
@@ -117,7 +118,8 @@ impl Queue {
             return;
         };
 
-        // This write becomes the newest of its lanes, and will wait for those that it replaces there.
+        // Register this write as the newest in each of its lanes. It will wait for the writes that were the newest
+        // there until now.
         let (running, this) = watch::channel(());
         let earlier: Vec<_> = {
             let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);

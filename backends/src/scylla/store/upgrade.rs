@@ -13,14 +13,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long the old lease must be seen unchanged before it is taken.
+/// How long the single-writer lease of schemas 1 and 2 must stay unchanged before the upgrade takes it from its holder.
 const LEASE: Duration = Duration::from_secs(8);
-/// How long the old lease's holder relies on a renewal, and so how far its write timestamps can be ahead of its beat.
+/// How long the holder of the single-writer lease of schemas 1 and 2 keeps writing after a renewal. Its write
+/// timestamps can therefore be this far ahead of the lease's `beat` column.
 const VALID: Duration = Duration::from_secs(6);
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 const POLL_EVERY: Duration = Duration::from_millis(200);
-/// How long the lease is renewed after the upgrade. An old relay that read the schema version just before then sees a
-/// live holder, and exits.
+/// How long this process keeps renewing the old single-writer lease after the upgrade. A relay of the old release may
+/// have read the schema version just before the upgrade changed it. Such a relay then finds the lease held, and exits.
 const AFTERWARDS: Duration = Duration::from_secs(60);
 /// The upper 32 bits of the lease's `holder` while an upgrade holds the lease. Another node that wants to upgrade waits
 /// for such a holder, whereas it exits if the holder is a running relay of the old release.

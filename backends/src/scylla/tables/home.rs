@@ -50,7 +50,8 @@ impl Home {
         }
     }
 
-    /// Whether the quorums of this home and of `ours` overlap. In a database of one datacenter, both levels mean the same.
+    /// Whether every quorum of this home overlaps every quorum of `ours`. That holds if the two are equal. It also
+    /// holds between `local_quorum` and `quorum` if the database has only one datacenter.
     fn admits(&self, ours: &Self, datacenters: usize) -> bool {
         let is_either_global = *self == Self::Everywhere || *ours == Self::Everywhere;
         self == ours || (*self != Self::Moving && is_either_global && datacenters == 1)

@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 /// The state of an import, which replaces all data in the keyspace with a copy of another store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Import {
-    /// There was no import, or its data has been served.
+    /// There was no import, or a writer has opened the keyspace since the import finished.
     None = 0,
     Unfinished = 1,
     /// The import is complete, and no writer has opened the keyspace since.

@@ -12,7 +12,7 @@ use drover_wire::id::Hash;
 
 /// The number of records in a pack. A pack starts at a position that is a multiple of this.
 pub(super) const PACK_RECORDS: i32 = 64;
-/// The length of one entry of a pack: the record's id, size and budget.
+/// The length of one entry of a pack: the record's id, its size, and the bytes that it adds to the realm's usage.
 pub(super) const ENTRY_BYTES: usize = Hash::LEN + 8;
 pub(super) const PACK_BYTES: usize = PACK_RECORDS as usize * ENTRY_BYTES;
 
@@ -43,7 +43,8 @@ pub(crate) struct OpenPack {
 }
 
 impl OpenPack {
-    /// Adds the bucket's last record. Returns the statement that stores the pack, once it is whole.
+    /// Adds the index entry of `record`, which has just become the bucket's last record. If that completes the pack,
+    /// this returns the statement that stores the pack.
     pub(crate) fn add(&mut self, name: Name, bucket: Bucket, record: &Append) -> Option<Bound<'static>> {
         let row = pack_row(bucket.last);
         if self.bucket_id != bucket.id || self.row != row {

@@ -30,7 +30,8 @@ impl Window {
         }
     }
 
-    /// A narrow window at the start of the ring. Tokens are uniform, so each window tells how many tombstones a wider one would meet.
+    /// A narrow window at the start of the token ring. Partitions are spread evenly over the ring, so the tombstones
+    /// met in a narrow window show whether a wider one is safe.
     pub(crate) fn narrow() -> Self {
         Self {
             bits: NARROW_BITS,

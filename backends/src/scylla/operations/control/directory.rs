@@ -39,7 +39,8 @@ struct Entry {
     /// The version of the owner's partition that the commit of `pending_value` is conditional on.
     pending: Option<i64>,
     pending_value: Option<Bytes>,
-    /// If this is `None` and there is an owner, an earlier schema wrote the entry.
+    /// The value on which a change of this row is conditional. An entry that has an owner but no version was written
+    /// under an earlier schema.
     version: Option<i64>,
     slot: Option<i64>,
     tenure: Option<i64>,
@@ -155,8 +156,8 @@ impl Directory {
                 return Ok(None);
             }
 
-            // The index row loses its value before the entry changes, so that readers of the index ask the directory
-            // meanwhile.
+            // The table `names` holds an index with a copy of the entry's value. Clear that copy before the entry
+            // changes, so that readers of the index look the value up in `directory` meanwhile.
             names::put_name(&self.cql, name, key, None)
                 .await
                 .or(Err(failure))?;
@@ -287,7 +288,8 @@ impl Directory {
         Ok(())
     }
 
-    /// Adds an entry to the index. Returns its owner, key and pending version if an earlier schema has left it prepared.
+    /// Adds a directory entry of schema 1 or 2 to the index in `names`. If an interrupted commit under that schema has
+    /// left a pending value in the entry, this returns the entry's owner, key and pending version.
     async fn index_old_entry<'a>(&self, row: &'a Listed) -> Result<Option<(&'a str, DirectoryKey, i64)>> {
         let key = directory_key(row.kind as u64, &row.name)?;
         let owner = row.owner.as_deref().unwrap_or_default();
@@ -306,9 +308,9 @@ impl Directory {
         Ok(None)
     }
 
-    /// Finds out which of the interrupted commits that would give the partition one of `versions` has applied, and
-    /// returns that version. If none has, it replaces the partition's version, so that none can apply later, and
-    /// returns `None`.
+    /// Settles the interrupted commits of schema 1 or 2 on a partition. Each of them would give the partition one of
+    /// `versions`. If the partition has one of those versions, that commit has applied, and this returns the version.
+    /// Otherwise it replaces the partition's version, so that none of the commits can apply later, and returns `None`.
     async fn final_version(&self, name: &RealmId, versions: &[i64]) -> Result<Option<i64>> {
         for _ in 0..ATTEMPTS {
             let header = partition::first_header(&self.cql, name).await?;
@@ -397,7 +399,8 @@ impl Directory {
                     realm,
                     value: Bytes::copy_from_slice(&value),
                 }),
-                // The entry was about to change, so only the directory knows its value.
+                // An index row has no value while its entry is being changed, so read the value from the table
+                // `directory`.
                 None => self.lookup(&key).await?.filter(|entry| entry.realm == realm),
             });
         }

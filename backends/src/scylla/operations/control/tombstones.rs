@@ -40,7 +40,8 @@ pub(super) async fn removals<'a>(
     Ok(gaps.into_iter().map(|gap| remove(name, gap)).collect())
 }
 
-/// The gaps that the deletions among `writes` leave, in ascending order. `None` if there are too many tombstones to find them.
+/// The key ranges that are left empty by the deletions among `writes`, in ascending order. Each range extends to the
+/// nearest record on either side. `None` if there are too many tombstones to find those records.
 async fn gaps(cql: &Cql, name: &RealmId, writes: &Writes<'_>) -> Result<Option<Vec<Gap>>> {
     let (put, deleted): (Vec<_>, Vec<_>) = writes.keys().partition(|key| writes[*key].is_some());
     let Some(first) = deleted.first() else {
@@ -77,7 +78,8 @@ async fn gaps(cql: &Cql, name: &RealmId, writes: &Writes<'_>) -> Result<Option<V
             return Ok::<_, StoreError>(None);
         };
 
-        // A tombstone would also cover what its own batch puts, so those keys end a gap too.
+        // A range tombstone would also delete records that the same batch writes. So the range must stop at those keys
+        // too, and not only at stored ones.
         let (lower, higher) = put.split_at(put.partition_point(|it| *it < key));
         let previous = before.first().max(lower.last().copied());
         let following = after.iter().chain(higher.first().copied()).min();

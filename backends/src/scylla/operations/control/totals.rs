@@ -59,7 +59,8 @@ pub(super) async fn noted_totals(cql: &Cql, name: &RealmId) -> Result<Option<Byt
         return Ok(None);
     };
 
-    // The note counts only if it names the partition's last commit.
+    // The value saved in `names` begins with the id of the commit that it followed. It is valid only if that is still
+    // the partition's last commit.
     let commit = partition::header(cql, name)
         .await?
         .committed_on

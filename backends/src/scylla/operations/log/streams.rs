@@ -28,8 +28,8 @@ pub(crate) struct CachedStream {
     /// The layout as the stream's owner knows it, or `None` if it must be loaded. It is valid only while this node
     /// still serves the slot under the generation in the layout's stamp. It is locked during a write.
     pub(crate) layout: Mutex<Option<Layout>>,
-    /// The lock that reads share and that a deletion holds alone, since it takes several requests. Appends do not wait for
-    /// reads.
+    /// Keeps reads from seeing a half-finished deletion, which takes several requests. Reads hold this lock shared, and
+    /// a deletion holds it exclusively. Appends do not wait for reads.
     pub(crate) deleting: Arc<RwLock<()>>,
     /// The mean size of the records read last.
     pub(crate) record_bytes: AtomicUsize,
@@ -150,7 +150,8 @@ impl Streams {
         self.view_of(stream, self.cache.get(stream), Some(stamp)).await
     }
 
-    /// A view for a listing. It changes nothing, and displaces nothing from the cache.
+    /// Returns the stream's layout for a listing of many streams. This does not take the stream over. It also adds
+    /// nothing to the cache, so that a listing displaces no other entry.
     pub(crate) async fn observe(&self, stream: Stream) -> Result<View> {
         self.view_of(stream, self.cache.find(&stream).unwrap_or_default(), None)
             .await
@@ -205,7 +206,8 @@ impl Streams {
             if found.tenure > stamp.tenure {
                 return Err(self.ownership.superseded());
             }
-            // A stream that does not exist needs no stamp, and one with this stamp and no open bucket needs no seal.
+            // There is nothing to take over if the stream does not exist, or if it already carries this owner's stamp
+            // and has no open bucket to seal.
             if layout.version.is_none() || (found == stamp && layout.open.is_none()) {
                 return Ok(layout);
             }
@@ -278,7 +280,8 @@ impl Streams {
             .or(Err(StoreError::NotCommitted))?;
         Arc::make_mut(&mut layout.sealed).retain(|other| other.id != bucket.id);
 
-        // The tombstone reaches to the next bucket on either side, and so replaces those of buckets dropped before.
+        // Delete the bucket's row with a range tombstone that extends to the next remaining bucket on either side. That
+        // tombstone replaces those of neighbouring buckets that were dropped earlier.
         let ids = || layout.buckets().map(|other| other.id);
         let from = ids()
             .filter(|id| *id < bucket.id)

@@ -52,8 +52,8 @@ struct Mark {
 struct Count {
     stamp: Stamp,
     bytes: u64,
-    /// The streams that this owner has listed in the checkpoint. An earlier owner's marks are not reused, because a
-    /// delayed checkpoint of that owner can still replace them.
+    /// The streams that this owner has listed in the checkpoint, the realm's stored byte count. The streams that an
+    /// earlier owner listed are not taken over, because a delayed write of that owner can still replace its list.
     marks: Vec<Mark>,
     /// Records that were appended since the checkpoint.
     records: usize,
@@ -250,7 +250,8 @@ impl Usage {
             return None;
         }
 
-        // A stream is marked before it grows, so that every later owner counts its new records.
+        // List each stream in the stored checkpoint before appending to it. A later owner computes the realm's usage by
+        // adding the new records of the listed streams to the checkpoint's bytes.
         if !unmarked.is_empty()
             && Box::pin(self.add_marks(&part.realm, &mut count, unmarked))
                 .await

@@ -90,8 +90,8 @@ async fn change_stream(
     if generation < layout.generation || !ascends {
         tracing::error!(ascends, "{OUTDATED}");
         streams.cql.last_failure.note(OUTDATED);
-        // With a cluster `Host`, this means that the realm's state in memory is behind the database. `Unknown` makes
-        // the engine drop that state.
+        // In a cluster node (`has_host`), an outdated generation or sequence number means that the realm's state in
+        // memory is behind the database. `Unknown` makes the engine drop that state.
         return Err(if streams.cql.has_host {
             StoreError::Unknown
         } else {
@@ -135,8 +135,9 @@ async fn write_batch(
     if !has_room || generation > layout.generation {
         layout.generation = generation;
         Box::pin(streams.rotate(layout, Some(records[0].seq))).await?;
-        // The rotation may have created the stream. A successor that found the stream missing has not sealed it, and
-        // would not expect records there. So this node confirms that it is still the owner before it writes any.
+        // Opening the bucket may have created the stream. If a new owner has already found the stream missing, it has
+        // sealed nothing, and expects no records there. So this node confirms that it is still the owner before it
+        // writes any.
         Box::pin(streams.ownership.confirm(layout.stamp))
             .await
             .or(Err(StoreError::NotCommitted))?;
@@ -158,7 +159,8 @@ async fn write_batch(
         let data = &record.bytes[..];
         let size = record.bytes.len() as i32;
         let budget = record.budget_bytes as i32;
-        // The first statement also records how far the writes before this batch were confirmed.
+        // The first statement also stores `confirmed`, the position in the bucket up to which earlier writes have
+        // succeeded.
         statements.push(if statements.is_empty() {
             Query::InsertFirst.with((name, bucket.id, bucket.last, id, size, budget, data, confirmed))
         } else {
@@ -175,7 +177,8 @@ async fn write_batch(
     Ok(count)
 }
 
-/// Deletes records by range tombstones. A read covers one bucket, so it cannot meet enough of them to fail.
+/// Deletes the records in `ranges` with range tombstones. A read covers only one bucket, so it cannot meet so many of
+/// these tombstones that the database refuses it.
 async fn delete(streams: &Streams, layout: &mut Layout, ranges: &[RangeInclusive<u64>]) -> Result<()> {
     let name = layout.name;
     // The index entries collected for the next pack may include a deleted record. They are discarded, so that pack is
