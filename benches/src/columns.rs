@@ -151,8 +151,8 @@ fn parse<const N: usize>(path: &Path, text: &str, columns: [Column; N]) -> Resul
     };
     let separator = separator_of(line);
 
-    // The line before the first line with a number may be a header. Unless it names every column, the columns are taken
-    // in order.
+    // The line just before the first line of numbers may be a header. If it has a title for every wanted column, the
+    // columns are found by their titles. Otherwise they are taken from left to right.
     let header = lines.clone().take_while(|(number, _)| *number < first).last();
     let header = header.map_or_else(Vec::new, |(_, line)| fields(line, separator));
     let named = places(&header, &columns);

@@ -38,7 +38,7 @@ pub(crate) struct Lane {
 }
 
 impl Lane {
-    /// A lane of envelopes of `ct_bytes` (at least [`CT_BYTES_MIN`]) for this group.
+    /// Creates a source of SENDs to `group`. Each envelope has `ct_bytes` of ciphertext, but at least [`CT_BYTES_MIN`].
     pub(crate) fn new(group: GroupId, ct_bytes: usize) -> Self {
         let mut ct = vec![0; ct_bytes.max(CT_BYTES_MIN)];
         getrandom::fill(&mut ct).expect("the system has random bytes");

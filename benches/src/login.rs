@@ -245,7 +245,7 @@ impl<'a> Logins<'a> {
     }
 }
 
-/// Divides the events of a turn between the logins and the load of the other connections.
+/// A `Load` that passes a connection's login messages to `logins`, and all other messages to the workload `load`.
 struct LoginsAndLoad<'t, 'a, L> {
     logins: &'t mut Logins<'a>,
     load: &'t mut L,

@@ -51,7 +51,8 @@ const LATE_P99_MS_MAX: u64 = 2;
 
 /// The shortest interval between two samples of the link's time series.
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// The number of samples of the link in a run that is long enough to keep them [`SAMPLE_INTERVAL_MIN`] apart.
+/// How many samples of the emulated link a run takes. A short run takes fewer, so that they stay at least
+/// [`SAMPLE_INTERVAL_MIN`] apart.
 const SAMPLES: f64 = 100.0;
 /// The shortest interval between two samples of the warm-up before a measurement. The warm-up is otherwise sampled once
 /// per round trip, since slow start grows the congestion window at that pace.

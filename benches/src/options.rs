@@ -115,7 +115,8 @@ pub(crate) struct Selected {
     pub(crate) name: &'static str,
 }
 
-/// Which of a variant's runs is being measured.
+/// The position of the current run among the repeated runs of one variant, which is one combination of the compared
+/// settings.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Round {
     /// The number of the run, from 0.

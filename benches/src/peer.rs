@@ -180,7 +180,8 @@ pub(crate) fn open_all(
 ) -> Result<Vec<Peer>, Error> {
     const THREADS: usize = 16;
     const ACKNOWLEDGE_EVERY: Duration = Duration::from_millis(10);
-    // Only this many of the newest connections are served, because older ones have nothing left to acknowledge.
+    // Only this many of the newest connections keep acknowledging QUIC packets. Older ones have nothing left to
+    // acknowledge.
     const RECENT: usize = 512;
 
     thread::scope(|scope| {

@@ -148,8 +148,9 @@ pub(super) struct Model {
     /// The counts since `counted_ns`.
     counts: Counts,
     counted_ns: u64,
-    /// The departure time of the last packet that was already queued at the last restart. Until then the link's
-    /// capacity is counted from the packets that leave, since the trace has been moved.
+    /// When the last of the packets that were queued at the last restart leaves the bottleneck. A restart jumps to
+    /// another position in the bandwidth trace, so the trace no longer describes those packets. Until this time, the
+    /// link's capacity is therefore counted from the packets that leave.
     inherited_until_ns: u64,
 }
 

@@ -60,8 +60,8 @@ impl Usage {
 }
 
 impl Options {
-    /// Returns these options with each flag of the heading "Workload" that the scenario does not take reset to its
-    /// default. The few that are not reset here, such as `--lease`, are refused by [`Self::check`].
+    /// Returns a copy of these options in which the "Workload" flags that the scenario does not take have their
+    /// defaults. A few such flags, such as `--lease`, are not reset, because [`Self::check`] refuses them.
     pub(crate) fn without_ignored(&self) -> Self {
         let usage = Usage::of(self.scenario.name);
         let mut args = self.clone();

@@ -6,7 +6,8 @@
 use super::text::{number, wrap};
 use super::xml::Xml;
 
-/// The class and the width in pixels of the two drawings.
+/// Each plot is drawn twice, for wide and for narrow screens. These are the CSS class and the width in pixels of each
+/// drawing.
 const SIZES: [(&str, f64); 2] = [("wide", 860.0), ("narrow", 360.0)];
 /// The width in pixels that is allowed for one character. It is enough for a wide font.
 const CHAR_WIDTH: f64 = 7.6;
