@@ -30,17 +30,19 @@ impl Refusal {
         self.code.class()
     }
 
-    /// The limit or count the relay named: an 8-byte detail.
+    /// The limit or count that the relay gave in the `detail` field. Returns `None` unless that field has 8 bytes.
     pub fn limit(&self) -> Option<u64> {
         Some(u64::from_be_bytes(self.detail.as_ref().try_into().ok()?))
     }
 
-    /// The state hash the relay named: a 32-byte detail, such as the digest of the newest access set.
+    /// The hash that the relay gave in the `detail` field, such as the digest of the newest access set. Returns `None`
+    /// unless that field has 32 bytes.
     pub fn state(&self) -> Option<Hash> {
         Hash::from_slice(&self.detail)
     }
 
-    /// The relay's highest protocol version: a 2-byte detail, on a refused CONNECT.
+    /// The relay's highest protocol version, which it gives in the `detail` field when it refuses a CONNECT. Returns
+    /// `None` unless that field has 2 bytes.
     pub fn version(&self) -> Option<u16> {
         Some(u16::from_be_bytes(self.detail.as_ref().try_into().ok()?))
     }

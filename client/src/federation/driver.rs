@@ -218,7 +218,8 @@ impl Driver {
 
             self.machine
                 .set_time(started.elapsed().as_millis() as u64, clock::now_ms());
-            // The connection is closed while its channel is full, so a failure of `try_send` below can be ignored.
+            // A full channel of outgoing frames means that the hub is not reading, so close the connection. This is why
+            // a failure of `try_send` below can be ignored.
             if attempt.outgoing.capacity() == 0 {
                 self.machine.close(close::TIMEOUT, "the hub is not reading");
             }

@@ -80,7 +80,8 @@ struct Connection {
     ping_ms: u64,
     /// Set when a delivery did not fit the inbox. That delivery and all later ones stay unacknowledged at the hub.
     stalled: bool,
-    /// The last delivery processed since the previous poll.
+    /// The position of the last processed delivery, if the hub has not been sent an acknowledgement for it yet. The next
+    /// call of `poll` sends one.
     unacknowledged: Option<Cursor>,
     rejected: Vec<(u64, Code)>,
     /// The code of the hub's last `error` frame.
@@ -137,7 +138,8 @@ impl Machine {
         self.wall_ms = wall_ms;
     }
 
-    /// The state, including changes that were not polled yet.
+    /// The edge's state. It includes changes that [`Machine::poll`] has not yet returned, and that are therefore not
+    /// stored yet.
     pub fn state(&self) -> &State {
         &self.state
     }

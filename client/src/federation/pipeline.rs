@@ -25,10 +25,10 @@ pub(super) struct Submit {
 /// The limits on the submits to one target edge (a lane), after the hub has refused one of them with a retryable error.
 #[derive(Default)]
 struct Throttle {
-    /// How many submits the lane may have in flight. It is 0 while the lane waits for the answers to its earlier
-    /// submits.
+    /// How many `submit` frames for this target edge may be unanswered at once. After a refusal it is 0 until the hub
+    /// has answered all those that were already sent.
     window: usize,
-    /// The monotonic time before which the lane submits nothing.
+    /// The monotonic time before which nothing is submitted for this target edge.
     until_ms: u64,
     /// The current back-off in milliseconds. It is used if the hub's refusal does not say how long to wait.
     delay_ms: u64,
@@ -81,8 +81,8 @@ impl Pipeline {
         Some(submit)
     }
 
-    /// Removes a submit that the hub has finally answered. If its target is throttled, one more submit may be in flight
-    /// from now on, unless the target is still waiting for the answers to submits from before a refusal.
+    /// Removes a submit that the hub has accepted or finally refused. If the submits to its target edge are throttled,
+    /// their window grows by one. A window of 0 grows only once no submit to that edge is in flight any more.
     pub(super) fn finish(&mut self, id: Uuid) -> Option<Submit> {
         let submit = self.remove(id)?;
         let drained = self.lane(&submit.target).next().is_none();

@@ -44,7 +44,8 @@ pub enum Change {
     Entry(Entry),
     /// Removes the inbox entries up to this number.
     Done(u64),
-    /// Records the last delivery that the edge has processed from its outbox at the hub with this id.
+    /// Records how far the edge has processed the queue of deliveries that a hub keeps for it. Holds the hub's id and
+    /// the position of the last processed delivery.
     Cursor(String, Cursor),
 }
 

@@ -43,7 +43,8 @@ impl Proxy {
         };
 
         let exempt = either(["NO_PROXY", "no_proxy"]).unwrap_or_default();
-        // The matcher applies `*` to names, but not to addresses.
+        // `*` in `NO_PROXY` exempts every host. `Matcher` applies it only to host names and not to IP addresses, so it
+        // is handled here.
         let is_off = exempt.split(',').any(|entry| entry.trim() == "*");
         let url = match either(["HTTPS_PROXY", "https_proxy"]) {
             Some(url) if !is_off => url,
@@ -53,7 +54,8 @@ impl Proxy {
         let builder = || Matcher::builder().https(url.trim());
         let proxy = builder().build().intercept(&Uri::from_static("https://any/"));
         let is_usable = proxy.is_some_and(|proxy| {
-            // A reserved character in a password would make a part of the credentials the proxy's name.
+            // If the password contains an unescaped character such as `/`, a part of the credentials is parsed as the
+            // proxy's host name. To catch that, the URL must have one `@` if credentials were found, and none otherwise.
             let separators = if proxy.basic_auth().is_some() { 1 } else { 0 };
             proxy.uri().scheme_str() == Some("http") && url.matches('@').count() == separators
         });

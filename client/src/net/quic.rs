@@ -261,9 +261,9 @@ impl Socket {
         }
     }
 
-    /// Whether the first frame of a group's stream only repeats a SUB_ACK that also comes on the control stream, and
-    /// should be dropped. A SUB_ACK with head 0 on a group's later stream is no repeat: it announces that the relay has
-    /// skipped envelopes.
+    /// Whether the first frame of a group's stream should be dropped as a duplicate. If that frame is a SUB_ACK, it is
+    /// normally a copy of one that also comes on the control stream. The exception is a SUB_ACK whose `head_seq` is 0, on
+    /// a stream that may not be the group's first. It announces that the relay has skipped envelopes, so it is kept.
     fn is_repeat(&mut self, frame: &[u8]) -> bool {
         let Ok(Frame::SubAck { group, head_seq }) = Frame::decode(frame) else {
             return false;
@@ -308,7 +308,8 @@ impl Stream for Socket {
     type Item = Result<Message, WsError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        // The loop returns each message, and breaks only with the last item of the stream.
+        // Ordinary messages are returned from inside the loop. The loop breaks only when the connection ends, and `end`
+        // is then the last item that this `Stream` yields.
         let end = loop {
             match ready!(self.events.poll_next_unpin(cx)) {
                 None => return Poll::Ready(None),

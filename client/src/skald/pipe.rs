@@ -8,7 +8,8 @@ use drover_wire::id::PublicKey;
 use drover_wire::skald::NamespaceId;
 use drover_wire::skald::pipe::{self, Hello};
 
-/// One end of a pipe. It does not encrypt. Dropping it closes both ends.
+/// One end of a pipe, which is a stream of messages that the relay forwards between two members. This type does not
+/// encrypt the messages. Dropping it closes both ends.
 pub struct Pipe(RawConnection);
 
 impl Pipe {

@@ -12,7 +12,8 @@ use tokio::net::TcpStream;
 
 /// The time limit for connecting and for the Noise handshake. It equals the relay's default deadline for the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The relay's handshake record is shorter than this, so its length starts with a zero byte.
+/// A bound on the size of the relay's Noise handshake message. The message is shorter than this, so the first byte of its
+/// length prefix is zero. A reply that starts with another byte is no handshake message.
 const RECORD_BYTES_MAX: usize = 256;
 
 pub(super) struct Link {

@@ -317,7 +317,8 @@ impl SetDraft {
         self.remove_entry(&entry)
     }
 
-    /// Registers external keys, `threshold` of which can confirm a recovery. `None` removes the quorum.
+    /// Sets the recovery quorum, given as a threshold and a list of keys from outside the workspace. It takes that many
+    /// of the keys to confirm that a recovery is genuine. `None` removes the quorum.
     pub fn quorum(&mut self, quorum: Option<(u8, Vec<PublicKey>)>) -> &mut Self {
         self.next.quorum = quorum.map(|(threshold, keys)| {
             let keys: BTreeSet<_> = keys.into_iter().collect();

@@ -261,7 +261,8 @@ impl<'a> Attempts<'a> {
         self.failures += 1;
 
         let is_transient = match error {
-            // A retry rarely helps with these statuses, but a proxy may have sent them.
+            // A retry rarely helps with these statuses. They are still retried three times, because they may have come
+            // from a proxy and not from the object store.
             Error::Http(400 | 411 | 413) => self.failures <= 3,
             // Any other status may be temporary: the URL may have expired, another request may have changed the
             // upload's offset, or a proxy may have answered.

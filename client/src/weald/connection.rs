@@ -374,7 +374,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns the frame in a message from the socket. `None` for a control message, and for the answer to a call's ping.
+    /// Returns the frame in a message from the socket. Returns `None` for a WebSocket control message. It also returns
+    /// `None` for an answer that `uplink` is waiting for, to learn how much of a call's audio has reached the relay.
     fn accept(&mut self, message: Option<Result<Message, WsError>>) -> Result<Option<Incoming>, Error> {
         let Some(incoming) = self.dialer.payload(message)?.map(Incoming) else {
             return Ok(None);
@@ -434,7 +435,7 @@ impl Connection {
     async fn await_frame(&mut self, wanted: impl Fn(&Frame<'_>) -> bool) -> Result<Incoming, Error> {
         loop {
             let incoming = self.answer().await?;
-            // The borrow ends with the check, so the message can be moved afterwards.
+            // The decoded frame borrows `incoming`. The borrow ends with this statement, so `incoming` can be moved below.
             let is_wanted = wanted(&incoming.frame()?);
             if is_wanted {
                 return Ok(incoming);

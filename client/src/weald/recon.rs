@@ -114,9 +114,10 @@ impl Reconciler {
             return Next::Done;
         };
 
-        // Stop when nothing is wanted or left to send, and both sides have only repeated the previous round. Some
-        // deployed relays repeat themselves in this way for items older than those that they reconcile. If the answer
-        // still has a range with a fingerprint, items are missing in that range, so the rounds go on.
+        // Some deployed relays do not reconcile old envelopes, and give the same answer about them in every round. So
+        // the reconciliation also ends if three conditions hold. First, the answer has no range with a fingerprint,
+        // which would mean that envelopes are still missing in that range. Second, the client wants no envelope from
+        // the relay. Third, both the relay's answer and our reply are the same as in the previous round.
         let settled = answer
             .iter()
             .all(|range| !matches!(range.mode, Mode::Fingerprint(_)));

@@ -80,8 +80,8 @@ impl Target {
         }
     }
 
-    /// Sends `range` of the file without its first `skip` bytes. `progress` is given file offsets. Returns whether the
-    /// answer has an entity tag, as that of a store does.
+    /// Uploads `range` of the file, leaving out the first `skip` bytes of that range. `progress` is called with offsets
+    /// in the file. Returns whether the answer has an `ETag` header, as an object store's answer does.
     pub(super) async fn put(
         &self,
         file: &Path,
@@ -211,14 +211,15 @@ impl Reply {
         self.response.status().as_u16()
     }
 
-    /// Whether the reply is a web page, which a store never sends.
+    /// Whether the reply is a web page. An object store never sends one, so it came from something else, such as a proxy.
     pub(super) fn is_page(&self) -> bool {
         self.header("content-type")
             .is_some_and(|kind| kind.starts_with("text/html"))
     }
 
-    /// Whether this 200 response to a download from offset `from` cannot be the object. That is so if it has no entity
-    /// tag, and is a web page or shorter than the `from` bytes that are already downloaded.
+    /// Whether this 200 response to a download has a body that cannot be the requested object. Two things must hold.
+    /// The response has no `ETag` header. And its body is a web page, or is shorter than the `from` bytes that have
+    /// already been downloaded.
     pub(super) fn is_foreign(&self, from: u64) -> bool {
         let is_too_short = self
             .response

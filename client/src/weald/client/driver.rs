@@ -107,7 +107,7 @@ impl Driver {
     /// How long to wait before the next connection attempt, after one that ended with `error`.
     fn wait_after(&mut self, error: &Error) -> Duration {
         let mut wait = self.backoff.next(error.retry_after_s());
-        // An HTTP `Retry-After` may come from a proxy or a captive portal.
+        // An HTTP `Retry-After` may come from a proxy or a captive portal, so the wait is kept within fixed bounds.
         if matches!(error, Error::Unavailable { .. }) {
             wait = wait.clamp(BACKOFF_FIRST / 2, HTTP_RETRY_AFTER_MAX);
         }

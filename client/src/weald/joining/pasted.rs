@@ -31,7 +31,7 @@ fn unwrap(text: &str) -> String {
             || matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
     };
 
-    // Mail breaks lines with `=` and quotes them with `>`.
+    // An email may end a wrapped line with `=` (quoted-printable encoding), and begin a quoted line with `>`.
     let text = without_colours(text)
         .trim()
         .replace("=\r\n", "")

@@ -54,8 +54,8 @@ pub enum Warning {
         /// The device.
         device: PublicKey,
     },
-    /// An agent writes, but the attestations of the device that issued it leave it out. The message to the user should
-    /// name both.
+    /// An agent writes, but is missing from the attestations of the device that issued its certificate. The message to
+    /// the user should name both the agent and the device.
     UnproxiedAgent {
         /// The agent.
         agent: PublicKey,
@@ -107,13 +107,13 @@ enum Claim {
     Unreadable { ctr: u64 },
 }
 
-/// A claim that differs from our view and is not resolved yet.
+/// An unresolved difference between what another device has attested about an author and what we have seen ourselves.
 #[derive(Clone, Copy, Debug)]
 struct Pending {
     claim: Claim,
-    /// The round in which the attester first made the claim.
+    /// The number of the round (attestation period) in which an attestation first showed this difference.
     since: u64,
-    /// The last round in which the attester repeated the claim.
+    /// The number of the latest round in which an attestation still showed this difference.
     said: u64,
 }
 
@@ -125,8 +125,8 @@ struct Round {
     attested: BTreeSet<PublicKey>,
     /// Agents that wrote, with their issuers.
     agents: BTreeSet<(PublicKey, PublicKey)>,
-    /// The agents that we already knew when their issuer attested, and that its attestation should therefore list. Each
-    /// pair is an agent and its issuer.
+    /// The agents that this round's attestations should list, each paired with the device that issued its certificate.
+    /// An agent is added when that device attests, if we have seen the agent write before.
     owed: BTreeSet<(PublicKey, PublicKey)>,
     /// The authors that this round's attestations have listed. Each pair is an author and the attester.
     covered: BTreeSet<(PublicKey, PublicKey)>,
@@ -144,12 +144,12 @@ pub struct Monitor {
     before: Round,
     /// Every agent that ever wrote, with its issuer.
     agents: BTreeSet<(PublicKey, PublicKey)>,
-    /// The unresolved claims, by attester and author.
+    /// The unresolved differences between other devices' attestations and our own view, by attester and author.
     pending: BTreeMap<(PublicKey, PublicKey), Pending>,
     /// When a peer last attested, or when monitoring started.
     heard_ms: u64,
-    /// When the first envelope arrived more than one attestation period after `heard_ms`. Its sender was online, so it
-    /// should have attested by then.
+    /// When we first had a sign that attestations are being withheld. The sign is an envelope that arrives more than one
+    /// attestation period after `heard_ms`, because its sender is online and should have attested by then.
     unattested_ms: Option<u64>,
 }
 
@@ -306,7 +306,8 @@ impl Monitor {
         self.now.attested.contains(device) || self.before.attested.contains(device)
     }
 
-    /// Compares one attested head with our view, and records, renews or withdraws the attester's claim about the author.
+    /// Compares our view of `author` with the latest payload that `attester` has seen from that author (`ctr` and
+    /// `hash`). A difference is added to `pending` or updated there. If there is none, any earlier entry is removed.
     fn compare(&mut self, attester: PublicKey, author: PublicKey, ctr: u64, hash: Hash, view: &GroupChains) {
         let key = (attester, author);
         let Some(claim) = claim(&author, ctr, hash, view) else {
@@ -323,8 +324,8 @@ impl Monitor {
             ..old
         };
         let pending = match (old.claim, claim) {
-            // While the first difference is unresolved, it is kept with its age. Newer differences in the same chain
-            // only follow from it.
+            // Later differences in an author's chain are only consequences of the first one. So the first is kept until
+            // it is resolved, together with the round in which it began.
             (Claim::Differs { .. }, Claim::Differs { .. }) if !resolved(old.claim, view, &author) => repeated,
             (Claim::Behind { ours }, Claim::Behind { .. }) if ctr < ours => repeated,
             (Claim::Unreadable { ctr: first }, Claim::Unreadable { .. }) if ctr <= first => repeated,
@@ -351,7 +352,7 @@ impl Pending {
         }
     }
 
-    /// Whether the claim has stood for long enough, by the round with this number, to be reported.
+    /// Whether the difference has lasted long enough to raise a warning. `number` is the number of the current round.
     fn overdue(&self, number: u64) -> bool {
         match self.claim {
             Claim::Differs { .. } => number - self.since >= DISAGREEMENT_ROUNDS_MAX,
@@ -385,7 +386,8 @@ fn claim(author: &PublicKey, ctr: u64, hash: Hash, view: &GroupChains) -> Option
     }
 }
 
-/// Whether what we have seen since settles a claim.
+/// Whether a difference from an attestation has gone away. That is so if we now have the attested payload, or if its
+/// counter is below the lowest one that we can check.
 fn resolved(claim: Claim, view: &GroupChains, author: &PublicKey) -> bool {
     match claim {
         Claim::Differs { ctr, hash } => view

@@ -53,7 +53,8 @@ pub struct AuthorHead {
     pub ctr: u64,
     /// Content address of the envelope with that counter.
     pub hash: Hash,
-    /// Set when the attester speaks for an agent it issued.
+    /// Set if the author is an agent whose certificate the attesting device has issued. Agents do not attest, so that
+    /// device does it for them. [`AuthorHead::subject`] says how to find the agent's key.
     pub proxied_for: Option<PublicKey>,
 }
 
@@ -273,9 +274,9 @@ impl Body for DmWelcome {
 /// make the relay keep the objects, use [`crate::weald::retention::publish_manifest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MediaRetain {
-    /// Hashes of ciphertexts.
+    /// The media objects that are still needed, each identified by the hash of its encrypted content.
     pub blobs: Vec<Hash>,
-    /// Milliseconds since the Unix epoch.
+    /// When the author made this list, in milliseconds since the Unix epoch.
     pub asserted_at_ms: u64,
 }
 
@@ -309,7 +310,7 @@ impl Body for MediaRetain {
 pub struct RosterEntry {
     /// The device, which is the payload's author.
     pub device: PublicKey,
-    /// Handle, normalized.
+    /// The member's handle (user name), in normalized form.
     pub handle: String,
     /// Display name.
     pub display_name: String,
@@ -319,7 +320,7 @@ pub struct RosterEntry {
     pub email: Option<String>,
     /// Device label.
     pub label: Option<String>,
-    /// Milliseconds since the Unix epoch.
+    /// When the device made this entry, in milliseconds since the Unix epoch.
     pub claimed_at_ms: u64,
 }
 

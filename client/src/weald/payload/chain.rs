@@ -74,7 +74,7 @@ pub enum Evidence {
     },
     /// A reset that contradicts the chain, or itself.
     Reset {
-        /// The counter of the last link that the reset claims to prove.
+        /// The reset's `last_ctr`: the counter of the last link that the author says it still knows.
         last_ctr: u64,
     },
 }
@@ -124,7 +124,8 @@ struct SeenLink {
 #[derive(Clone, Copy, Debug)]
 struct DeclaredReset {
     reset: ChainReset,
-    /// Whether a link has taken the counter at which the reset resumes.
+    /// Whether a link with the counter `reset.resumes_at` has been recorded since the reset was declared. The reset
+    /// then excuses no further link with that counter.
     used: bool,
 }
 
@@ -223,7 +224,8 @@ impl AuthorChain {
             });
         }
 
-        // The first declaration stands, so that repeating a reset does not excuse a second fork.
+        // A reset that was declared before keeps its entry and its `used` flag. Otherwise an author could repeat the
+        // reset in order to reuse the same counter once more.
         self.resets.entry(reset.resumes_at).or_insert(DeclaredReset {
             reset: *reset,
             used: false,
@@ -339,9 +341,11 @@ impl AuthorChain {
         }
     }
 
-    /// Finds the reset, if any, that excuses a gap or a reused counter at this link. The link must name the reset's
-    /// last proven link as its predecessor. It must also either be the first to use the counter at which the reset
-    /// resumes, or carry the reset itself (`own`) and have a counter between the last proven one and that one.
+    /// Finds the declared reset, if any, that allows this link to follow a gap or to reuse a counter.
+    ///
+    /// The link must name the reset's `last_hash` as its predecessor. In addition, one of two conditions must hold.
+    /// Either it is the first link with the counter `resumes_at` since the reset was declared. Or its own payload
+    /// carries the reset (`own`), and its counter is above `last_ctr` and below `resumes_at`.
     fn excuse(&self, link: &Link, own: Option<&ChainReset>) -> Option<ChainReset> {
         let own = own.filter(|reset| {
             (reset.last_ctr + 1..=reset.resumes_at).contains(&link.ctr) && link.prev_self == reset.last_hash

@@ -30,15 +30,15 @@ kinds! {
     DOC_SNAPSHOT = 0x0002, "doc.snapshot";
     /// A message of a channel.
     CHAT_MESSAGE = 0x0010, "chat.message";
-    /// One ticket file, whole.
+    /// The whole content of the file that describes one of the application's tickets.
     TICKET_OP = 0x0011, "ticket.op";
     /// A device's entry in the roster; body [`RosterEntry`](super::RosterEntry).
     ROSTER_UPDATE = 0x0020, "roster.update";
-    /// A revocation and the epoch change that enforces it.
+    /// The revocation of a member's access, and the change of MLS epoch that enforces it.
     ROSTER_REVOKE = 0x0021, "roster.revoke";
-    /// A Welcome into a two-person group; body [`DmWelcome`](super::DmWelcome).
+    /// The MLS Welcome message that adds a device to a two-person group. The body is a [`DmWelcome`](super::DmWelcome).
     DM_WELCOME = 0x0022, "dm.welcome";
-    /// A blob: hash, key, name, type, size.
+    /// A reference to an uploaded media object, with its hash, encryption key, name, type and size.
     MEDIA_REF = 0x0030, "media.ref";
     /// A proposed patch.
     GIT_PATCH = 0x0040, "git.patch";
@@ -50,11 +50,12 @@ kinds! {
     GROUPINFO_PUBLISH = 0x0060, "groupinfo.publish";
     /// An epoch secret and GroupInfo, sealed for recovery; body [`RecoveryWrap`](super::RecoveryWrap).
     RECOVERY_WRAP = 0x0061, "recovery.wrap";
-    /// Earlier epoch secrets of an open group.
+    /// The secrets of an open group's earlier MLS epochs.
     HISTORY_PUBLISH = 0x0062, "history.publish";
     /// Which tags identify the current recovery wraps (group secrets encrypted to a recovery key).
     RECOVERY_DIRECTORY = 0x0063, "recovery.directory";
-    /// What an author has seen of every author; body [`HeadAttest`](super::HeadAttest).
+    /// A list of the latest payload that the sender has seen from each author. The body is a
+    /// [`HeadAttest`](super::HeadAttest).
     HEAD_ATTEST = 0x0070, "head.attest";
     /// A complete list of the snapshots that replace a group's earlier history.
     CHECKPOINT = 0x0071, "checkpoint";

@@ -196,7 +196,8 @@ impl Group {
         }
 
         if self.lagging && matches!(self.sub, Sub::On | Sub::Off) {
-            // A replay brings the handshakes that were skipped, and a reconciliation the envelopes.
+            // The reader has room again, so fetch what was skipped. A new SUB makes the relay replay the handshake
+            // messages, and the reconciliation that follows fetches the envelopes.
             self.lagging = false;
             self.sub = Sub::Wanted;
         }
@@ -273,7 +274,9 @@ impl Group {
 
     // -- receiving
 
-    /// Handles SUB_ACK. An unsolicited one means that the relay skipped frames.
+    /// Handles a SUB_ACK. `answered` says whether it answers a SUB of this client. If it does not, the relay is
+    /// announcing that it has skipped frames, so a reconciliation follows. `barriers` says whether the relay answers
+    /// WAKE queries, which mark the end of a replay.
     pub(super) fn sub_ack(&mut self, answered: bool, head: u64, barriers: bool) {
         match self.sub {
             Sub::Asked { from } if answered => {
@@ -314,8 +317,9 @@ impl Group {
         self.sub = Sub::On;
 
         let is_behind = head > top && head > from;
-        // Holding an envelope does not prove that all earlier ones are held. So a subscription that resumed after
-        // stored envelopes always reconciles.
+        // Envelopes may be missing if the replay may be incomplete (`unsure`), or if it began above the lowest cursor
+        // of interest. In the second case the client resumed from the last envelope in its store, and having that
+        // envelope does not prove that it has all earlier ones.
         let may_have_gaps = unsure || from > self.floor;
 
         if let Some(page) = self.paging {
@@ -357,7 +361,7 @@ impl Group {
 
         match store.seq_of(self.id, &hash) {
             Some(held) if held == seq => {}
-            // The envelope is held under another cursor, so the store renumbers it.
+            // The store has this envelope with another sequence number. Storing it again corrects the number.
             Some(_) => store.put(envelope).map_err(Error::Store)?,
             None => {
                 if self.queue.as_ref().is_some_and(|queue| queue.is_full()) {
@@ -492,9 +496,9 @@ impl Group {
                 return Some(payload);
             }
             Next::Done => self.finish(reconciler.summary()),
-            // The fallback of reading the log with SUB needs a WAKE answer to mark the end of each replay, which does
-            // not work if the group has its own QUIC stream. So a reconciliation that was still receiving envelopes
-            // starts again instead.
+            // After too many rounds, the client normally reads the whole log with repeated SUBs. That relies on the
+            // answer to a WAKE query to mark the end of each replay, which does not work if the group has its own QUIC
+            // stream. So in that case a new reconciliation starts instead, provided that this one received envelopes.
             Next::GiveUp if self.has_stream && reconciler.received > 0 => self.recon = Recon::Wanted,
             Next::GiveUp => {
                 self.recon = Recon::Idle;

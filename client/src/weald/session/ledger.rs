@@ -26,7 +26,8 @@ pub(super) enum Due {
     Sub(GroupId),
     /// A RECON for this group.
     Recon(GroupId),
-    /// The WAKE query sent after a SUB: its answer ends the replay.
+    /// The WAKE query that is sent after a SUB for this group. The relay answers in order, so this query's answer marks
+    /// the end of the stored envelopes that the SUB replays.
     Barrier(GroupId),
     /// A WAKE query whose answer only shows which earlier request an ERROR has refused.
     Fence,
@@ -131,8 +132,9 @@ impl Ledger {
         }
     }
 
-    /// Whether a fence (a WAKE query) has to be sent now, so that every RECON has one directly after it, and one
-    /// between it and any earlier request in flight. `before_recon` says that the next frame would be a RECON.
+    /// Whether a fence has to be sent now. A fence is a WAKE query whose answer shows which request an ERROR has
+    /// refused. One must directly follow every RECON. One must also precede a RECON if other frames are in flight.
+    /// `before_recon` says that the next frame would be a RECON.
     pub(super) fn needs_fence(&self, before_recon: bool) -> bool {
         match self.due.back() {
             Some(Due::Recon(_)) => true,
@@ -141,8 +143,9 @@ impl Ledger {
         }
     }
 
-    /// Removes a RECON from the front of the ledger, when the WAKE query behind it is answered. No ERROR came before
-    /// that answer, so the RECON was accepted, and its own answer comes on the group's QUIC stream.
+    /// Removes the oldest request in flight if it is a RECON. This is called when a WAKE query is answered. The query
+    /// was sent after the RECON, and no ERROR came in between, so the relay has accepted the RECON. The answer to the
+    /// RECON itself comes separately, on the group's QUIC stream.
     pub(super) fn pass_recon(&mut self) {
         self.due.pop_front_if(|due| matches!(due, Due::Recon(_)));
     }

@@ -103,8 +103,9 @@ impl Session {
     }
 
     fn on_recon(&mut self, id: GroupId, payload: &[u8], now: Instant) -> Result<(), Leave> {
-        // On a group's own QUIC stream, this answer is not ordered with other answers. The RECON then leaves the ledger
-        // when the WAKE query behind it is answered (`pass_recon`), and not here.
+        // Answers are matched to the requests in flight by their order. If each group has its own QUIC stream, this
+        // answer may arrive out of that order, so it is not matched here. `pass_recon` removes the RECON from the
+        // requests in flight instead, when the WAKE query that was sent after it is answered.
         if !self.group_streams {
             self.settle(|due| matches!(due, Due::Recon(asked) if *asked == id), now)?
                 .ok_or(Error::Protocol("RECON not asked for"))?;
@@ -138,8 +139,8 @@ impl Session {
             Some(Due::Request { done, .. }) => {
                 let _ = done.send(Ok(incoming.clone()));
             }
-            // An answer that matches no query is not an error. When a replay fails, its ERROR is attributed to the WAKE
-            // query behind it, and the relay still answers that query.
+            // An answer that matches no query is not an error. If the replay after a SUB fails, the client takes the
+            // relay's ERROR for the answer to the WAKE query that followed the SUB. The real answer still comes later.
             _ => {}
         }
         Ok(())
@@ -152,7 +153,8 @@ impl Session {
         self.apply_settled(settled, now)
     }
 
-    /// Like [`Session::settle`], for the answer to the oldest write in flight that `is_answered` accepts.
+    /// Like [`Session::settle`], for the acknowledgement of a write. The acknowledgement belongs to the oldest write in
+    /// flight for which `is_answered` returns `true`.
     fn settle_write(
         &mut self,
         is_answered: impl Fn(&Write) -> bool,
