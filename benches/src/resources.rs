@@ -19,7 +19,7 @@ const GIB: f64 = (1_u64 << 30) as f64;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Demand {
     clients: u64,
-    /// The sockets that the clients take over QUIC. Over TCP, each takes one.
+    /// The number of sockets that the clients need if they use QUIC. With TCP, each client needs one.
     quic_sockets: u64,
 }
 
@@ -40,9 +40,9 @@ impl Demand {
         }
     }
 
-    /// The demand of the clients that `--connections`, or `--calls` and `--participants`, ask for, with a socket each.
-    /// Defaults of the scenario are not counted, so a scenario that opens thousands by default computes its demand
-    /// itself.
+    /// Counts the clients that the command line asks for, with `--connections` or with `--calls` and `--participants`.
+    /// Each is taken to have its own socket. The scenario's defaults are not counted, so a scenario that opens thousands
+    /// of connections by default has to compute its own `Demand`.
     pub(crate) fn stated(args: &Options) -> Self {
         let calls = args.calls.iter().max().unwrap_or(&0);
         let participants = args.participants.iter().max().unwrap_or(&5);

@@ -32,7 +32,8 @@ pub fn run(command: &BenchCommand, out: &mut dyn Write) -> Result<(), Error> {
     }
 }
 
-/// As [`run`], and the generator's QUIC connections get the relay's settings through `quic_client`.
+/// Like [`run`], but the load generator creates its QUIC clients with `quic_client`, which lets them use the same QUIC
+/// settings as the relay.
 ///
 /// # Errors
 /// See [`Error`].
@@ -263,7 +264,8 @@ fn variants(args: &Options, scenario: Scenario, report: &mut Report) -> Result<V
         args: args.clone(),
         settings: Settings::new(),
     }];
-    // Replaces each variant so far by one for each label. `apply` gets the options and the label's index.
+    // Adds a setting, `axis`, in which the variants differ. Each existing variant is replaced by one copy for each of
+    // the setting's values, which `labels` names. `apply` changes a copy's options, given the index of its value.
     let mut multiply = |axis: &str, labels: Vec<String>, apply: &dyn Fn(&mut Options, usize)| {
         for base in std::mem::take(&mut variants) {
             for (at, label) in labels.iter().enumerate() {

@@ -66,8 +66,8 @@ impl Saturation {
     /// A thread counts as saturated if it uses at least this fraction of a core.
     pub(crate) const BUSY_CORES: f64 = 0.85;
 
-    /// Returns the failed step that kept the search from going beyond `calls`: the one with the fewest calls above that
-    /// number, and the latest if that load failed several times.
+    /// Returns the step that kept the search from going beyond `calls`. Of the failed steps with more calls than that,
+    /// it is the one with the fewest. If the same load failed several times, its latest step is returned.
     pub(crate) fn limit(&self, calls: usize) -> Option<&Step> {
         let held_later = |at: usize, calls| {
             self.steps[at..]

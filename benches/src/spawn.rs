@@ -345,7 +345,8 @@ fn import(serve: &Command, file: &Path, folder: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether a program accepts [`LAB`] beside these settings. Earlier releases and the hosted profile refuse it.
+/// Whether a relay's executable accepts the setting [`LAB`] together with `settings`. Earlier releases refuse it, and so
+/// does a relay that is configured with the hosted profile.
 fn takes_lab(program: &std::ffi::OsStr, settings: &[String]) -> bool {
     let checked = Command::new(program)
         .arg("--check-config")

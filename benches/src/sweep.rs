@@ -69,8 +69,9 @@ pub(crate) fn prepare(args: &Options) -> Result<bool, Error> {
     let variants: Vec<Options> = combinations(args)?.iter().map(variant).collect();
     let is_linked = has_link(&variants[0]);
 
-    // Privileges are gained before a trace is read, because a trace may be a pipe and this may start the process again.
-    // A failure is returned only later, since a mistake in the options is the more useful error.
+    // Gaining the privileges for the emulated link may restart the process. So it is done before any bandwidth trace is
+    // read, because a trace may be a pipe, which can be read only once. A failure to gain them is returned only later,
+    // since a mistake in the options is the more useful error.
     let privileges = if is_linked {
         crate::options::network::check(args)?;
         namespace::gain_privileges()

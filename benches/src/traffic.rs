@@ -144,8 +144,8 @@ impl Recording {
     }
 }
 
-/// Returns the length in seconds of the unit that the title of the time column names, or a millisecond if it names
-/// none. tshark's `frame.time_relative` and `frame.time_epoch` count seconds.
+/// Reads the unit from the title of a recording's time column, and returns that unit in seconds. A title without a unit
+/// means milliseconds. tshark's titles `frame.time_relative` and `frame.time_epoch` mean seconds.
 fn unit_s(title: &str) -> f64 {
     let named = title
         .split(|c: char| !c.is_alphabetic())
@@ -212,7 +212,7 @@ impl Schedule {
         this
     }
 
-    /// Skips the steps of one pause, whose length is exponentially distributed.
+    /// Advances the schedule past one pause in the speech. The pause has a random, exponentially distributed length.
     fn pause(&mut self) {
         let pause_s = -(1.0 - self.rng.f64()).ln() * PAUSE_S;
         self.step += (pause_s / self.period_s).round() as u64;

@@ -8,7 +8,7 @@ pub(super) struct Figure {
     pub(super) name: &'static str,
     /// The title of a column or an axis, with the unit.
     pub(super) title: &'static str,
-    /// What a sentence calls the figure.
+    /// The figure's name as it appears in the report's sentences.
     pub(super) noun: &'static str,
     /// The text that follows a value in a sentence.
     pub(super) unit: &'static str,

@@ -102,7 +102,8 @@ impl<'a> Sweep<'a> {
         sweeps.filter(|sweep| length(sweep) > 1).max_by_key(length)
     }
 
-    /// The sweep over the setting `name`, unless one of its values is no number or has another unit.
+    /// Arranges the rows as lines with the setting `name` on the x axis. Returns `None` if a value of that setting is not
+    /// a number, or if the values have different units.
     fn over(document: &'a Document, name: &str) -> Option<Self> {
         let mut xs = Vec::new();
         let mut rows = Vec::new();

@@ -117,7 +117,8 @@ fn over_time(row: &RowDocument, figure: &str) -> Vec<(f64, f64)> {
 }
 
 fn plot_over_time(xml: &mut Xml, title: &str, lines: &[Series]) {
-    // An empty queue is recorded as a fraction of a microsecond, which must not make the axis logarithmic.
+    // `axis` chooses a logarithmic scale if the values span a wide range. The delay of an empty queue is recorded as a
+    // fraction of a microsecond, so the values are rounded first to keep it from widening the range.
     let points = lines.iter().flat_map(|line| &line.points);
     let values = points.map(|point| (point.1 * 100.0).round() / 100.0);
     section(

@@ -44,7 +44,7 @@ pub(crate) struct Line {
     pub(crate) cells: Vec<String>,
 }
 
-/// A page that opens with its answer.
+/// Builds a whole HTML page. Its heading is `answer`, which states the report's main result, and `body` writes the rest.
 pub(crate) fn frame(answer: &str, body: impl FnOnce(&mut Xml)) -> String {
     let mut xml = Xml::html();
     xml.element(

@@ -248,7 +248,8 @@ fn plain_targets(out: &mut String, document: &Document) {
     }
 }
 
-/// The head and the lines of a table, without the columns that none of its rows has.
+/// Returns the cells of a table: first the header, and then a line for each row that `is_shown` accepts. A column is left
+/// out if none of these rows has a value for it.
 fn cells(
     title: &str,
     rows: &[RowDocument],
@@ -266,7 +267,8 @@ fn cells(
     let head = [title].into_iter().chain(columns().map(|column| column.title));
     let lines = shown.iter().map(|(row, label)| {
         let cells = columns().map(|column| {
-            // Figures in cores only say whether the run was disturbed, so they are shown without their spread.
+            // Figures that give CPU use in cores serve only to show whether the run was disturbed. So only their median
+            // is shown, without the spread between runs.
             if column.figure.ends_with("_cores") {
                 cell(row.median(column.figure), column.digits)
             } else {
@@ -378,7 +380,8 @@ fn settings(rows: &[RowDocument]) -> Vec<String> {
     names
 }
 
-/// The report as Markdown for a page of documentation: the machine, all rows in one table, multiples, and what was skipped.
+/// The report as Markdown for a page of documentation. It has the machine, all rows in one table, the ratios between
+/// rows, and what was skipped.
 pub(super) fn markdown(document: &Document) -> String {
     let mut out = format!(
         "Machine: {}.\nCommand: `{}`; medians of {} run(s) of {} s.\n\n",

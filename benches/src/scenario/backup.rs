@@ -116,7 +116,8 @@ fn add_beside_sends(args: &Options, archive: &str, envelopes: u64) -> Result<Run
         net.add(bench.workspace.connect(&bench.target, number, group)?)?;
     }
 
-    // Without this sync, the baseline would wait for the disk to write and free the files of the exports.
+    // The disk may still be writing and freeing the files of the earlier exports. Finish that now, so that it does not
+    // slow the SENDs that are measured next for comparison.
     rustix::fs::sync();
     steady::turn_for(&mut net, &mut load, RAMP.max(SETTLE))?;
     load.latencies.reset();

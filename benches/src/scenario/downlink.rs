@@ -91,7 +91,7 @@ struct Listener {
     latencies: Latencies,
     /// The frames that were older than [`OLD_NS`] when they arrived.
     old: u64,
-    /// The number of frames sent up to the latest one that has arrived.
+    /// How many frames should have arrived by now: the highest sequence number received, plus one.
     due: u64,
 }
 

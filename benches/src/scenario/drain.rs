@@ -13,8 +13,8 @@ use crate::wsframe::encoded;
 use drover_wire::weald::frame::{Frame, Wake};
 use std::time::{Duration, Instant};
 
-/// How long no missing frame must have arrived, in addition to one round trip, before the probes are sent. The same
-/// silence after the probes ends the wait.
+/// The bench stops waiting for outstanding frames when none has arrived for this long plus one round trip. It waits like
+/// this twice: before it sends the [`probe`] requests, and after they are answered.
 const QUIET: Duration = Duration::from_millis(250);
 /// How long probes may stay unanswered while nothing else arrives. It allows for several doublings of TCP's timeout.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(60);

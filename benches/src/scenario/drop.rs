@@ -62,9 +62,10 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     ])
 }
 
-/// How the log is filled for `compact`: the envelopes in a batch, and below, the batches for each group. The batches of
-/// two groups alternate, so a DROP of one group leaves several segment files in which half of the records are deleted.
+/// The number of envelopes in each batch with which `compact` fills the log. The batches of two groups alternate, so a
+/// DROP of one group leaves several segment files in which half of the records are deleted.
 const COMPACT_PIECE: usize = 25_000;
+/// The number of batches for each of the two groups.
 const COMPACT_PIECES: usize = 16;
 /// How long to wait for a compaction to start and finish.
 const COMPACT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -115,7 +116,7 @@ fn enter(args: &Options) -> Result<(Bench, SigningKey), Error> {
     Ok((bench, second))
 }
 
-/// A group's log that may be dropped.
+/// A group that has been filled with envelopes, with the DROP frame that deletes them and a connection to send it on.
 struct Log {
     peer: Peer,
     envelopes: usize,

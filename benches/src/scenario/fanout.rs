@@ -325,7 +325,7 @@ pub(super) fn push_seq(message: &[u8]) -> Result<u64, Error> {
     const EPOCH_AT: usize = 37;
 
     if let [0x82, TAG_PUSH, 0x81, head, rest @ ..] = message {
-        // The envelope is in a byte string, whose length is skipped.
+        // The envelope is the content of a CBOR byte string. Skip the bytes that encode the string's length.
         let envelope = rest.get(uint_bytes(*head)..).unwrap_or_default();
         if let Some(&[epoch, ref after @ ..]) = envelope.get(EPOCH_AT..)
             && let Some(seq) = after.get(uint_bytes(epoch)..).and_then(read_uint)

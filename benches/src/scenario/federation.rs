@@ -24,7 +24,7 @@ const ENVELOPE_BYTES: usize = 1024;
 /// The total size of the envelopes of one burst, in bytes. They are signed before it starts.
 const BURST_BYTES: usize = 8 << 20;
 const BURST_TIMEOUT: Duration = Duration::from_secs(60);
-/// An edge acknowledges this many deliveries at once: a quarter of the window.
+/// An edge acknowledges this many deliveries at once. It is a quarter of the number that may be unacknowledged.
 const ACK_EVERY: usize = 16;
 
 fn unexpected(error: impl ToString) -> Error {

@@ -13,7 +13,7 @@ use drover_wire::id::GroupId;
 use std::thread;
 use std::time::Duration;
 
-/// The default lengths of the history.
+/// The default numbers of envelopes that are stored in the measured group. Each number is measured separately.
 const ENVELOPES: [usize; 2] = [300_000, 3_000_000];
 const SIZE_BYTES: usize = 256;
 const SETTLE: Duration = Duration::from_millis(1500);
@@ -48,8 +48,9 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         thread::sleep(RAMP);
         let mut first = reconcile(&mut client.clone(), &bench)?;
 
-        // `first` used a clone of the client, so `repeat` lacks the same envelopes again. `other` lacks different ones,
-        // which shifts the bounds of every range that is compared.
+        // Before each reconciliation, the client forgets some pseudo-random envelopes. `first` ran on a clone, so in
+        // `repeat` the client forgets the same ones. In `other` it forgets different ones, which shifts the bounds of
+        // every range that is compared.
         let repeat = reconcile(&mut client, &bench)?;
         let other = reconcile(&mut client, &bench)?;
 

@@ -45,7 +45,7 @@ const RATE: f64 = 200.0;
 const SIZE_BYTES: usize = 256;
 /// The attack runs this long before the measurement starts, so that its sockets are open.
 const RAMP: Duration = Duration::from_millis(700);
-/// The most sockets that may be in TIME_WAIT before an attack that opens many.
+/// An attack that opens many sockets waits to start until no more than this many sockets are in TIME_WAIT.
 const TIME_WAIT_MAX: u64 = 2_000;
 /// The longest wait for the sockets in TIME_WAIT to fall to [`TIME_WAIT_MAX`].
 const TIME_WAIT: Duration = Duration::from_secs(70);
@@ -272,8 +272,9 @@ impl Client {
 /// The load on the [`Client`]'s connection.
 struct Sends {
     writer: Writer,
-    /// The SENDs to send now, and the time they were due.
+    /// The number of SENDs to send now.
     due: usize,
+    /// The time at which those SENDs were due.
     due_ns: u64,
     acknowledged: u64,
     latencies: Latencies,

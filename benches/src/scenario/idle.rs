@@ -56,7 +56,8 @@ pub(super) fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
     if !args.has_transport(|transport| transport.quic().is_some()) {
         return Ok(Vec::new());
     }
-    // These clients have a socket each, so a larger number would need more open files than the relay's clients do.
+    // Each client of the forwarder has its own socket, whereas the relay's QUIC clients can share sockets. So their
+    // number is capped, to keep this baseline from needing more open files than the measurement of the relay.
     let args = &Options {
         connections: Some(connections(args).min(CONNECTIONS)),
         ..args.clone()

@@ -27,14 +27,15 @@ use std::time::{Duration, Instant};
 
 /// The default number of racing connections.
 const RACERS: usize = 64;
-/// Races per run: as many as the limits on JOIN and INVITE per connection and minute allow.
+/// How often in a run the connections race for a single-use invite. The relay's limits on JOIN and INVITE frames per
+/// connection and minute allow no more.
 const RACES: usize = 18;
 /// The number of devices that keep the relay hashing invite codes while SENDs are measured.
 const JOINERS: usize = 8;
 /// How many JOINs a [`Joiner`] sends before it moves on to its next connection. This is below the relay's limit on
 /// JOINs per connection and minute.
 const PER_CONNECTION: usize = 18;
-/// Connections of one joiner, used one after the other.
+/// The number of connections that each [`Joiner`] has. It uses them in turn, for [`PER_CONNECTION`] JOINs each.
 const SPARES: usize = 24;
 /// How long a race may take.
 const RACE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -72,7 +73,8 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     ])
 }
 
-/// The relay as reached from a source address that is unique to this number.
+/// Returns a target whose connections claim to be forwarded for a client address made from `number`. The relay thus
+/// sees a different source address for each number.
 fn source(bench: &Bench, number: usize) -> Target {
     let [high, low] = (number as u16).to_be_bytes();
     bench.target.forwarded_for(format!("10.0.{high}.{low}"))

@@ -125,8 +125,8 @@ fn send(args: &Options, from: &UdpSocket, to: &UdpSocket, delay_ms: f64) -> Resu
 
     let received = taken.len();
     let mut run = window.close(received, taken)?;
-    // Leave out the emulator's own statistics of the link. This row is about the packets above, which cross the link in
-    // one direction or not at all.
+    // Leave out the emulator's own statistics of the link. This row reports only the UDP packets that were just sent.
+    // They cross the emulated link in one direction, or not at all if loopback is being measured.
     run.link = None;
     // The run lasts until the last arrival, less the link's delay.
     run.elapsed_ns = last_ns

@@ -87,8 +87,8 @@ pub(super) fn cold(args: &Options) -> Result<Row, Error> {
         clients.push(Client::new(*group, items, args.missing));
     }
 
-    // The newest envelopes may stay in a segment file whose index is in memory. Fill two more segments with another
-    // group's envelopes, so that this applies to none of the measured groups.
+    // The relay may keep the index of its newest segment files in memory, but the measured groups are to be read from
+    // disk. So fill two more segments with the envelopes of another group.
     let filling = 2 * SEGMENT_BYTES / size_bytes.max(1);
     stored(&bench, *last, size_bytes, filling)?;
 
@@ -161,8 +161,8 @@ impl Client {
         }
     }
 
-    /// Reconciles over one connection, once and then until `length` has passed or `limit` is reached. Returns the run
-    /// and the most rounds that a reconciliation took.
+    /// Reconciles repeatedly over one connection, until `length` has passed or `limit` reconciliations are done. At least
+    /// one is always made. Returns the run, and the most rounds that a reconciliation took.
     pub(super) fn connection(
         &mut self,
         bench: &Bench,

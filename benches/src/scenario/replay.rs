@@ -31,7 +31,7 @@ const STALL: Duration = Duration::from_millis(50);
 const SILENT_PROBES: usize = 3;
 /// A pass over the log fails if it receives nothing for this long.
 const PASS_TIMEOUT: Duration = Duration::from_secs(20);
-/// SUBs on one connection, within the relay's budget for a minute.
+/// The most SUBs that are sent on one connection. This is within the relay's limit on SUBs per minute.
 const SUBS_MAX: usize = 250;
 /// The most envelopes that the relay sends in answer to one SUB, which is called a backfill. A backfill also holds at
 /// most `BACKFILL_BYTES`, where each envelope counts `BACKFILL_OVERHEAD_BYTES` more than its size.
@@ -51,8 +51,8 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
 
     let mut batch_max =
         (BACKFILL_BYTES / (BACKFILL_OVERHEAD_BYTES + frame_bytes(size_bytes))).clamp(1, BACKFILL_ENVELOPES);
-    // The first pass warms the relay and finds its actual backfill size, which depends on how much queue space it
-    // reserves.
+    // The first pass over the log warms the relay up. It also finds out how many envelopes the relay really sends for
+    // one SUB, which depends on how much queue space the relay reserves.
     let warm = pass(args, bench, group, batch_max, true)?;
     if warm.stalls > 1 {
         batch_max = warm.stalled_at_max;
@@ -95,9 +95,10 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
 /// One pass over the log.
 struct Pass {
     run: Run,
-    /// How often the reader had to wait for silence, because a backfill was shorter than expected.
+    /// How often the relay sent fewer envelopes for a SUB than expected. Each time, the reader had to wait to be sure
+    /// that no more were coming.
     stalls: usize,
-    /// The most envelopes in a backfill after which the reader had to wait.
+    /// The number of envelopes in the longest answer to a SUB that was shorter than expected.
     stalled_at_max: usize,
     duplicates: u64,
 }
@@ -261,7 +262,7 @@ impl Load for Replay {
             return Ok(());
         }
 
-        // On a connection whose budget is used up, the SUB stays due until `pass` has opened the next one.
+        // If this connection has already sent `SUBS_MAX` SUBs, the SUB stays due until `pass` has opened a new connection.
         self.due = self.subs == SUBS_MAX;
         self.in_batch = 0;
         let under_way = self.in_flight.count();

@@ -21,7 +21,7 @@ use drover_wire::weald::frame::{Frame, Wake};
 const LISTENERS: usize = 4;
 /// The time between two MEDIA frames of the speaker, who sends one envelope to the busy group with each frame.
 const FRAME_NS: u64 = 20_000_000;
-/// Frames in half a second.
+/// The listeners alternately read the busy group and stop reading it, each for this many frames, which is half a second.
 const STALL_FRAMES: u64 = 25;
 const FRAME_BYTES: usize = 160;
 const ENVELOPE_BYTES: usize = 256;

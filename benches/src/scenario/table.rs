@@ -44,10 +44,11 @@ pub(crate) struct Scenario {
     /// The transports to measure on a spawned relay if `--transports` is not given. If this is empty, only ws is
     /// measured.
     pub(crate) default_transports: &'static [Transport],
-    /// Whether `run` is called once with all transports and runs, and interleaves them itself.
+    /// Whether the function `run` alternates between the transports itself. If so, the runner calls it only once, for all
+    /// transports and all `--runs` repetitions.
     pub(crate) interleaves: bool,
-    /// Whether `run` alternates between its rows itself. If there is only one relay configuration to measure, the
-    /// runner then calls `run` once for all runs, instead of once for each, so that the setup is not repeated.
+    /// Whether the function `run` alternates between its measurements itself. If so, and if there is only one relay
+    /// configuration, the runner calls it once for all `--runs` repetitions, so that the setup is not repeated.
     pub(crate) alternates: bool,
     /// Whether `run` starts the binary of `--against` itself, for the rows that it applies to.
     pub(crate) compares_builds: bool,

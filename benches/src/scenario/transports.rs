@@ -45,8 +45,8 @@ enum Other {
     Bursts,
 }
 
-/// Returns how many measurements of `--seconds` each one run makes, for the forecast of the bench's duration. `calls`
-/// is the number of combinations of call options.
+/// Returns the number of measurements in one run, each of which lasts `--seconds`. It is used to estimate how long the
+/// bench will take. `calls` is the number of combinations of call options.
 pub(crate) fn windows(args: &Options, calls: usize) -> usize {
     let transports = if args.transports.is_empty() {
         TRANSPORTS.len()

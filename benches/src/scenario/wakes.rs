@@ -69,7 +69,8 @@ impl Received {
         }
     }
 
-    /// Records a wake for the workspace's oldest message that has not yet woken all its devices, if there is one.
+    /// Records that a wake has arrived for this workspace. Each message should cause one wake per device, so the latency
+    /// counts from the oldest message that still lacks some. Returns `None` if no wake was expected.
     fn add_wake(&mut self, workspace: usize) -> Option<()> {
         let now = Instant::now();
         let wakes = self.wakes.get_mut(workspace)?;

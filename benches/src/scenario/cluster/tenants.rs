@@ -91,7 +91,7 @@ pub(crate) fn in_parallel<T: Send>(
         let results = numbers.map(|number| Ok((number, work(number)?)));
         let results: Result<Vec<_>, Error> = results.collect();
         if results.is_err() {
-            // This leaves no numbers for the other workers.
+            // Move the shared counter to its end, so that the other workers start no further work.
             next.store(count, Relaxed);
         }
         results

@@ -28,16 +28,19 @@ const CONSOLE: [(&str, u32); 3] = [
     ("/workspaces?limit=12", 4),
     ("/connections?sort=in&limit=10", 4),
 ];
-/// The rows in a requested page of workspaces or connections, and below, the pause after each request.
+/// The number of rows in a requested page of workspaces or connections.
 const PAGE: usize = 50;
+/// The pause after each request for a page.
 const PAGE_PAUSE: Duration = Duration::from_millis(50);
-/// The request body that gives the flooding workspace a low ingress limit. Below are the number of its connections, and
-/// the SENDs that each has in flight.
+/// The request body that gives the flooding workspace a low ingress limit.
 const FLOOD_LIMIT: &str = r#"{"limits":{"ingress_bytes_per_minute":100000}}"#;
+/// The number of connections of the flooding workspace.
 const FLOODERS: usize = 4;
+/// The number of SENDs that each flooding connection keeps in flight.
 const FLOOD_WINDOW: usize = 64;
-/// The polling interval during a deletion, and the shortest time for which the other workspaces are measured.
+/// How often the bench checks whether the deletion of a workspace has finished.
 const DELETION_POLL: Duration = Duration::from_millis(20);
+/// The other workspaces are measured for at least this long, even if the deletion finishes sooner.
 const DELETION_MIN: Duration = Duration::from_secs(1);
 /// The store has finished with a deletion once its background thread has not run for this long.
 const STORE_IDLE: Duration = Duration::from_millis(200);
@@ -248,7 +251,8 @@ impl Tier {
         Ok(times)
     }
 
-    /// Measures the requests for pages, and compares their median with that on the relay with a tenth of the workspaces.
+    /// Measures how long the operator's requests for one page of a list take. Their median is compared with the median
+    /// on `tenth`, a relay with a tenth as many workspaces.
     fn pages_beside(
         &mut self,
         args: &Options,
@@ -320,8 +324,8 @@ impl Tier {
         self.during(await_idle_store)?;
 
         let path = format!("/workspaces/{name}");
-        // Ask for the one workspace after this name without its last character. No other name sorts in between, so the
-        // page shows this workspace for as long as it exists.
+        // The list of workspaces is sorted by name. This page has one row, and starts after `name` with its last
+        // character removed. No other name sorts in between, so the page shows this workspace for as long as it exists.
         let page = format!("/workspaces?limit=1&after={}", &name[..name.len() - 1]);
 
         let (mut run, figures) = self.disturbed(args, |bench| {

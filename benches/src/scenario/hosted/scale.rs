@@ -90,7 +90,7 @@ pub(in crate::scenario) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 }
 
 impl Phases {
-    /// Adds the ratios of these figures to those of the smaller relay.
+    /// Divides this relay's figures by those of `small`, a relay with fewer workspaces, and adds the ratios to the runs.
     fn compare_with(&mut self, small: &Self) {
         let add = |run: &mut Run, base: &Run, name, figure| {
             if let (Some(value), Some(base)) = (run.extra(figure), base.extra(figure))
@@ -166,8 +166,9 @@ impl Tier {
         })
     }
 
-    /// Measures the mixed traffic. The relay sends keep-alive pings to devices that receive none of it. So that these
-    /// do not inflate the CPU time per frame, each is deducted at the cost that was measured in the `idle` run.
+    /// Measures the mix of chat, presence and calls. The relay sends keep-alive pings to devices that receive no frames,
+    /// which would inflate the CPU time per frame. So the CPU time of the pings is subtracted, using the cost per ping
+    /// that was measured in the `idle` run.
     fn mixed(&self, args: &Options, bench: &Bench, traffic: &mut Traffic, idle: &Run) -> Result<Run, Error> {
         let args = Options {
             seconds: TRAFFIC_LENGTHS * args.seconds,

@@ -150,7 +150,8 @@ fn words(bench: &Bench, group: GroupId, attack: Attack) -> Result<(Vec<u8>, Vec<
             (Vec::new(), out)
         }
         Attack::ReconLists => {
-            // No fingerprint matches, so the relay hashes each item twice.
+            // Builds `count` ranges of sequence numbers to reconcile. Their fingerprints are made up and never match
+            // the relay's, which makes the relay hash the id of each envelope twice.
             let list = |count: u64, step: u64| -> Vec<Span> {
                 let bound = |n: u64| if n == count { recon::OPEN_END } else { n * step };
                 let span = |n| Span {

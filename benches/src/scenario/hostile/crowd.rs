@@ -83,7 +83,8 @@ impl Crowd {
             }
         }
 
-        // An attack that writes one byte at a time is meant to be slow.
+        // Pause if no socket made progress. An attack that writes one byte at a time is meant to be slow, so it pauses
+        // after every pass.
         if !progress || self.scene.pace == 1 {
             thread::sleep(REST);
         }

@@ -22,7 +22,7 @@ const LOOK: Duration = Duration::from_millis(20);
 const LISTENER: Token = Token(usize::MAX);
 const REFUSAL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
 
-/// A running sink.
+/// A running bare server, which is attacked in place of the relay to show how much latency the attack causes by itself.
 pub(super) struct Sink {
     pub(super) target: Target,
     over: Arc<AtomicBool>,

@@ -45,7 +45,8 @@ pub(super) struct Counts {
     pub(super) unsent: u64,
     /// Frames that reached their recipients.
     pub(super) delivered: u64,
-    /// Frames from this process that its own recipients should receive.
+    /// The number of deliveries that should happen within this process: frames that it has sent, counted once for each
+    /// recipient that it runs itself.
     pub(super) expected: u64,
     /// Expected frames that have not arrived.
     pub(super) missing: u64,
@@ -73,8 +74,8 @@ pub(super) struct Calls {
     pub(super) ends_ns: u64,
     /// The time for which the event loop's timer was last set.
     timer_ns: u64,
-    /// The sender that the next [`Load::settle`] writes frames for: the time at which they were due, and its
-    /// connection.
+    /// The frames that the next call of [`Load::settle`] has to write, given as the time at which they were due and the
+    /// connection of their sender.
     due: Option<(u64, usize)>,
     /// The labels of the MEDIA frames from the current socket read, which [`Load::settle`] has yet to count.
     arrived: Vec<Label>,
@@ -211,7 +212,8 @@ impl Calls {
         heard.collect()
     }
 
-    /// Queues the next entry of a sender's schedule, and returns the bytes of the entry before it.
+    /// Advances a sender's schedule, and adds the time of its next send to `queue`. Returns the size in bytes of the
+    /// previous send, which is the one that is due now.
     fn enqueue(&mut self, connection: usize) -> usize {
         let Some((schedule, bytes)) = &mut self.seats[connection].schedule else {
             return 0;
@@ -313,7 +315,8 @@ impl Calls {
         let counts = &mut self.counts;
         let is_answer = label.kind == Kind::Answer;
         counts.delivered += 1;
-        // An echo was counted in `missing` only if this process sent it, so only then is it subtracted.
+        // `missing` counts only frames that this process has sent. An echo comes from another process unless this one
+        // runs both sides of the call, so only in that case does its arrival reduce `missing`.
         if !is_answer || self.plan.side == Side::Both {
             counts.missing = counts.missing.saturating_sub(1);
         }

@@ -237,7 +237,7 @@ impl Crew {
     }
 }
 
-/// The totals of all workers, and the window that is still open.
+/// The sums of all workers' reports, together with the measurement (`Window`) that the caller still has to close.
 struct Watched<'a> {
     window: Window<'a>,
     delivered: u64,

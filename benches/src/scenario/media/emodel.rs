@@ -5,12 +5,14 @@
 /// The basic signal-to-noise ratio Ro and the simultaneous impairment Is, at the defaults.
 const SIGNAL_TO_NOISE: f64 = 94.769;
 const SIMULTANEOUS: f64 = 1.414;
-/// Roe, the signal-to-noise ratio that talker echo is set against, at the defaults.
+/// The parameter Roe of ITU-T G.107: the signal-to-noise ratio in the formula for talker echo. This is its value when the
+/// model's inputs have their defaults.
 const ECHO_SIGNAL_TO_NOISE: f64 = 94.769;
 /// Talker echo loudness rating and weighted echo path loss, dB.
 const TELR: f64 = 65.0;
 const WEPL: f64 = 110.0;
-/// Bpl, the codec's robustness to loss. Its own impairment Ie is 0.
+/// The parameter Bpl of ITU-T G.107: the codec's robustness to packet loss. The impairment that the codec causes without
+/// any loss (Ie) is 0 for G.711, so it needs no constant.
 const ROBUSTNESS: f64 = 25.1;
 /// The highest burst ratio that is used. Beyond it, the formula gives impairments far above those of losing everything.
 const BURST_RATIO_MAX: f64 = 8.0;

@@ -38,7 +38,8 @@ impl Stream {
             }
             self.next = number + 1;
         } else if let Some(at) = self.gaps.iter().rposition(|gap| gap.contains(&number)) {
-            // A frame that was overtaken but is still in time splits the gap that it had left.
+            // This frame has arrived after later ones, so it was recorded as part of a gap. It is still in time to be
+            // played, so its number is taken out of that gap, which may split the gap in two.
             let Range { start, end } = self.gaps[at];
             let rest = [start..number, number + 1..end];
             self.gaps

@@ -185,7 +185,7 @@ fn add_rows(args: &Options, plans: &[Plan], spread: &Spread, rows: &mut Vec<Row>
     Ok(())
 }
 
-/// Measures a plan while the first participant replays a log.
+/// Measures the room's calls while the first participant also fetches `mb` megabytes of a group's stored envelopes.
 fn replayed(args: &Options, bench: &Bench, room: &mut Room<'_>, mb: f64) -> Result<Vec<Run>, Error> {
     let log = bench.workspace.groups(1)[0];
     let envelopes = (mb * 1e6 / replay::SIZE_BYTES as f64).ceil() as usize;

@@ -49,9 +49,10 @@ pub(crate) struct Plan {
     /// The number of participants in each call who send. They are those with the lowest indexes in the call.
     pub(super) senders: usize,
     pub(super) traffic: Traffic,
-    /// The size of a frame. For video it is that of a picture, and for a recording the mean.
+    /// The size of a frame in bytes. For video this is the size of a whole picture, and for recorded traffic the mean
+    /// size.
     pub(super) size_bytes: usize,
-    /// The rate of frames. For video it is that of pictures, and for a recording the mean.
+    /// Frames per second. For video this counts whole pictures, and for recorded traffic it is the mean rate.
     pub(super) frames_per_s: f64,
     /// The streams over which a sender spreads its frames.
     pub(super) streams: u64,

@@ -9,9 +9,10 @@ use crate::wsframe::encoded;
 use drover_wire::id::GroupId;
 use drover_wire::weald::frame::Frame;
 
-/// The size of each envelope in the log that is read repeatedly, and below, the most envelopes in that log. They are
-/// large, so that the reader stays within the relay's limit on SUBs per minute.
+/// The size of each envelope in the log that is read repeatedly. The envelopes are large, so that the reader stays within
+/// the relay's limit on SUBs per minute.
 pub(super) const SIZE_BYTES: usize = 28_000;
+/// The most envelopes in that log.
 pub(super) const ENVELOPES: usize = 1_785;
 
 /// A participant's position in the log.

@@ -43,15 +43,15 @@ impl<'a> Room<'a> {
             workspaces: std::iter::once(&bench.workspace).chain(others).collect(),
             session: match plan.side {
                 Side::Both => u64::from_le_bytes(crate::keys::random()),
-                // Both sides must derive the same call ids.
+                // With `--side`, two bench processes share each call, so they must derive the same call ids.
                 Side::Near | Side::Far => args.seed,
             },
             crew: Crew::new(args, plan, Masking::Removed)?,
         };
 
         room.prepare(plan.calls).map_err(|error| match error {
-            // The relay's limits on the number of calls refuse with the same error code as its limit on participants.
-            // So this advice is also given if the relay refused a further call.
+            // The relay uses one error code both for too many participants and for too many calls. The two cannot be
+            // told apart here, so the advice about participants is given in either case.
             Error::Refused {
                 code: Code::RateLimited,
                 ..

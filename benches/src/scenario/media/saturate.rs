@@ -18,7 +18,7 @@ const BUSY_MACHINE: &str = "the generator's share of the cores, all of which wer
 const GROWTH_MIN: f64 = 1.5;
 const GROWTH_MAX: f64 = 4.0;
 
-/// A server whose calls can be measured in any number.
+/// A server on which the search can set up and measure any number of calls.
 pub(super) trait Venue {
     /// Makes sure that this many calls are set up.
     fn prepare(&mut self, calls: usize) -> Result<(), Error>;
@@ -36,7 +36,7 @@ struct Search {
     good: Option<usize>,
     /// The lowest number of calls that has failed so far.
     bad: Option<usize>,
-    /// The factor from `good` to the next load, while none has failed.
+    /// As long as no load has failed, the next number of calls to try is `good` multiplied by this factor.
     growth: f64,
 }
 
@@ -344,7 +344,8 @@ fn generator_thread_cores(run: &Run) -> f64 {
     run.generator_ran_ns as f64 / run.elapsed_ns as f64 / extra(run, "generator_threads").max(1.0)
 }
 
-/// The share of a core that the busiest thread of the server or the generator used, if the server's is known.
+/// The fraction of a core that the busiest thread used, whether it belongs to the server or to the load generator.
+/// Returns `None` if the CPU time of the server's threads is unknown.
 fn busiest(run: &Run) -> Option<f64> {
     Some(
         run.extra("busiest_thread_cores")?
