@@ -260,7 +260,8 @@ impl Shard {
         self.all().filter_map(|rules| rules.next_wake_ms()).min()
     }
 
-    /// Whether an [`Event::Answer`] would find something to do.
+    /// Whether any protocol has a long computation in progress, such as the answer to a RECON. Each [`Event::Answer`]
+    /// lets it take one more step.
     pub fn is_answering(&self) -> bool {
         self.all().any(|rules| rules.has_work())
     }

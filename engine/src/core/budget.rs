@@ -127,8 +127,8 @@ impl Minute {
     }
 }
 
-/// A token bucket that starts full. Its state is one time, as in the generic cell rate algorithm, so a token is measured
-/// by the time that it takes to regain.
+/// A token bucket that starts full. As in the generic cell rate algorithm, it stores no count of tokens, only the time
+/// at which it will be full again. Taking a token moves that time later by the time needed to regain one token.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TokenBucket {
     /// The time at which the bucket is full again, on the monotonic clock.
@@ -148,7 +148,8 @@ impl TokenBucket {
         // and not in debt.
         self.full_ns = self.full_ns.min(now_ns.saturating_add(filling_ns));
 
-        // There is a token if, after taking it, the bucket needs no longer to fill than an empty one does.
+        // Taking a token delays the time at which the bucket is full by one interval. If that time would then be more
+        // than `filling_ns` away, which is how long an empty bucket takes to fill, there is no token to take.
         let full_ns = self.full_ns.max(now_ns) + interval_ns;
         let missing_ns = (full_ns - now_ns).saturating_sub(filling_ns);
         if missing_ns > 0 {

@@ -166,8 +166,9 @@ impl Index {
         self.seqs.push(seq..seq + 1);
         insert(&mut self.ids, &id.0, self.pages.len() - 1);
 
-        // Jittered, so that streams that grow at the same rate do not all split their table in the same turn. In the last
-        // two pages before the limit, one id in 2048 causes the split early.
+        // The id filter is split into many hash tables once the index has more than `PAGES_IN_ONE_TABLE` pages. In the
+        // last two pages before that, one id in 2048 causes the split early. Streams that grow at the same rate thus do
+        // not all split in the same turn.
         let is_due = |pages| {
             pages > PAGES_IN_ONE_TABLE || (pages > PAGES_IN_ONE_TABLE - 2 && id.0[31] == 0 && id.0[30] < 32)
         };
@@ -306,7 +307,8 @@ impl Index {
         self.evict(0..last.map_or(self.pages.len(), |last| last + 1));
     }
 
-    /// Evicts the fully cached ones of these pages, up to but excluding the page of the newest committed record.
+    /// Evicts each page in the range `pages` that is wholly in memory. The page of the newest committed record and all
+    /// later pages stay.
     fn evict(&mut self, pages: Range<usize>) {
         let end = pages.end.min(self.head().map_or(0, |head| self.page_of(head)));
 

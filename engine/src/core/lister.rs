@@ -32,8 +32,8 @@ pub(crate) struct Lister<Name, Cursor> {
     due_ms: u64,
     /// The position in the store's listing after which the next page starts. `None` starts a new sweep.
     after: Option<Cursor>,
-    /// The number of unanswered requests on this node: the store request that lists a page, or the mails that give each
-    /// shard its realms of that page.
+    /// The number of unanswered requests within this node. While a page is being listed, it counts that store request.
+    /// Afterwards it counts the shards that were given realms of the page and have not finished visiting them.
     local: usize,
     /// The realms of the current page that belong to other nodes, and whose owners have not been asked to sweep them
     /// yet.

@@ -67,7 +67,8 @@ impl Room {
     }
 }
 
-/// The messages and cost of a partly written [`Outbound`] that no longer count against its outbox's limits.
+/// The room that a partly written [`Outbound`] has already given back to its outbox, as a number of messages and a
+/// [`cost`].
 #[derive(Debug, Default)]
 struct ReleasedRoom {
     messages: usize,
@@ -80,8 +81,8 @@ pub struct Outbox {
     runs: VecDeque<Outbound>,
     /// The number of bytes of the first entry of `runs` that are already written.
     written: usize,
-    /// The messages and cost of the first entry of `runs` that no longer count against the limits. They grow in
-    /// proportion to the bytes written.
+    /// The room that the first entry of `runs` has already given back. It grows in proportion to the bytes of that
+    /// entry that are written.
     released: ReleasedRoom,
     /// The messages and cost that take room in the durable lane.
     messages: usize,

@@ -27,7 +27,8 @@ impl Placement {
         self.owner_of(|| Slot::of(realm))
     }
 
-    /// Where a slot is served. `slot` is called only on a shared store.
+    /// Returns where a cluster slot is served. The closure `slot` computes the slot. It is not called on the embedded
+    /// store, where this node serves everything.
     #[inline]
     pub fn owner_of(&self, slot: impl FnOnce() -> Slot) -> Owner {
         match &self.view {
@@ -48,7 +49,8 @@ impl Placement {
         self.is_lapsed
     }
 
-    /// Whether other processes may write to the store, now or later, so that a miss in a cache proves nothing.
+    /// Whether other processes may write to the store, now or later. If so, a record that is missing from this node's
+    /// caches may still exist in the store.
     pub fn is_shared(&self) -> bool {
         self.view.is_some()
     }

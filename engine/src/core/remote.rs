@@ -7,8 +7,8 @@ use drover_storage::cluster::{NodeId, Slot};
 /// A shard of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Destination {
-    /// On the node that owns `slot`, the shard with the index `shard_key` modulo that node's number of shards. If the
-    /// cluster map is stale or the slot is changing hands, the transport tries again for up to a second.
+    /// A shard of the node that owns `slot`. The shard's index is `shard_key` modulo that node's number of shards. If
+    /// the cluster map is stale or the slot is changing hands, the transport tries again for up to a second.
     Owner {
         /// The realm's slot.
         slot: Slot,

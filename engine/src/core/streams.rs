@@ -10,20 +10,22 @@ use std::collections::VecDeque;
 /// hold together.
 pub const SHARED_COST_MAX: usize = COST_MAX / 2 * 3;
 
-/// The number of a stream, chosen by the protocol. One that was never opened stands for the connection itself.
+/// Identifies one of a connection's outbound streams. The protocol chooses the number. Messages for a stream that was
+/// never opened are sent on the connection itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamNumber(pub u32);
 
 /// What may happen to a message on a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// A newly arrived message, which is dropped when the stream restarts. If the stream's messages currently travel on
-    /// the connection itself, they may switch to the stream's own transport stream at this message.
+    /// A newly arrived message, which is dropped when the stream restarts. If earlier messages of this stream were sent
+    /// on the connection itself, the transport may switch to a separate QUIC stream, starting with this message.
     Live,
     /// A replayed message, which is dropped when the stream restarts. It travels on the same transport stream as the
     /// previous message.
     Replay,
-    /// The peer could not recover the message, so a restart keeps it, and the other lanes cannot take its room.
+    /// A message that the peer could not fetch again if it were lost. It is kept when the stream restarts, and messages
+    /// of the other lanes cannot take its room in the queue.
     Essential,
 }
 
@@ -39,7 +41,9 @@ pub struct StreamQueue {
 }
 
 impl StreamQueue {
-    /// The free capacity. A queue grows to at most twice the shared room that is left, so stalled streams never take it all.
+    /// The queue's free capacity. `shared` is the cost of all queues of the connection, which [`SHARED_COST_MAX`]
+    /// limits. One queue may hold at most twice what is still free under that limit, so stalled streams never use all
+    /// of it.
     pub fn room(&self, shared: usize) -> Room {
         // What is added also shrinks the shared room, so `cost + added <= 2 * (shared_room - added)` must hold.
         let shared_room = SHARED_COST_MAX.saturating_sub(shared);

@@ -54,8 +54,8 @@ impl Hub {
                 numbering: edge.outbox.numbering,
             };
             edge.outbox.releasing = edge.outbox.released.len();
-            // This record becomes obsolete when the outbox's numbering is next stored, so it is added to `released` for
-            // that time.
+            // The new numbering record will itself be obsolete once the numbering is stored again. Its position is
+            // therefore added to `released`, after the positions that this batch makes obsolete.
             let (position, _) = self.journal.push(None, Some(change));
             edge.outbox.released.push(position);
         }

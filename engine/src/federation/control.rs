@@ -55,8 +55,8 @@ impl Hub {
         }
     }
 
-    /// The body of an edge's `hub_telemetry`. It counts pending submits as accepted, because it is delivered only if they
-    /// commit.
+    /// Builds the body of a `hub_telemetry` event for an edge. Submits that are not committed yet are counted as
+    /// accepted, because the event is delivered only if they do commit.
     fn telemetry(&self, id: EdgeId) -> Value<'static> {
         let edge = &self.edges[id];
         let commits = &self.journal.commits;

@@ -289,7 +289,8 @@ impl Hub {
         let seq = cursor.map_or(0, |cursor| cursor.seq + numbering.base);
 
         if numbering.first_seq == 0 {
-            // Entries may have been queued and dropped before the first connection; they keep their numbers.
+            // The outbox has had no epoch yet, so this is the edge's first connection. Entries may have been queued or
+            // dropped before now. The first epoch begins without renumbering them.
             edge.outbox.numbering.epoch = epoch.0;
             edge.outbox.numbering.first_seq = first_seq;
         } else if numbering.first_seq != first_seq {

@@ -47,7 +47,7 @@ impl Directory {
 /// What an edge knows of the directory.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum DirectoryState {
-    /// The edge is offline and owed nothing.
+    /// The edge is offline, and no copy of the directory of agents is due to it.
     #[default]
     Offline,
     /// The edge knows this revision, and needs a copy once the directory has another.
@@ -135,8 +135,8 @@ impl Hub {
         self.directory.due = true;
     }
 
-    /// Updates the directory state of an edge that has connected or disconnected. An edge is told of the changes that were
-    /// made while it was connected.
+    /// Updates the directory state of an edge that has connected or disconnected. If the directory of agents changed
+    /// while the edge was connected and the edge has not had a copy since, that copy stays due.
     pub(super) fn reset_directory_state(&mut self, id: EdgeId) {
         let edge = &mut self.edges[id];
         let revision = self.directory.revision;

@@ -124,8 +124,8 @@ impl Journal {
             return None;
         }
 
-        // Enough routes to fill a page of the routing log start a compaction too. It is given the time 0, so that it
-        // prunes no page.
+        // A compaction also starts when enough routes wait to fill a page of the routing log. Unless a sweep has set a
+        // cutoff time, the cutoff is then 0, so that no old page is pruned.
         let full_page = self.unlogged.len() >= PAGE_ROWS_MAX;
         let before_ms = self.compact_before_ms.take().or(full_page.then_some(0));
         if before_ms.is_none() && self.is_idle() {

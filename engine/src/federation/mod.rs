@@ -172,8 +172,8 @@ impl Hub {
         Uuid::new(now.wall_ms, self.random())
     }
 
-    /// The time up to which accepted envelopes are too old to be recognised as duplicates. Their ids expire from each
-    /// edge's `seen` set.
+    /// Returns the cutoff time for duplicate detection. The ids of envelopes that were accepted up to this time expire
+    /// from each edge's `seen` set, so a repeat of such an envelope is no longer recognised.
     fn seen_since_ms(&self, now: Now) -> u64 {
         now.wall_ms.saturating_sub(self.config.seen_retention_ms)
     }
@@ -196,8 +196,8 @@ impl Hub {
             edge.excess_bytes = 0;
         }
 
-        // A load rebuilds the ids that detect duplicates from the routing log, so a row stays for the longer of the two
-        // retention times.
+        // When the hub is loaded, it rebuilds the sets that detect duplicates from the routing log. A row must
+        // therefore stay for `seen_retention_ms` even if `routing_log_retention_ms` is shorter.
         let log_since_ms = now.wall_ms.saturating_sub(self.config.routing_log_retention_ms);
         self.journal.compact_before_ms = Some(since_ms.min(log_since_ms));
     }

@@ -30,7 +30,7 @@ pub(super) struct Entry {
 #[derive(Default)]
 pub(super) struct Outbox {
     pub(super) numbering: Numbering,
-    /// Ascending by sequence number and by position.
+    /// The entries, oldest first. Both their sequence numbers and their journal positions ascend.
     pub(super) entries: VecDeque<Entry>,
     pub(super) bytes: u64,
     /// The highest sequence number sent on any connection since the hub was loaded.
@@ -105,7 +105,8 @@ impl Outbox {
         }
     }
 
-    /// The highest sequence number that an edge can have seen, given the journal's durable position.
+    /// The highest sequence number that the edge can have seen. The journal is durable up to the position `durable`,
+    /// and entries after that position have not been sent.
     pub(super) fn last_durable(&self, durable: u64) -> u64 {
         let pending = self
             .entries

@@ -119,7 +119,7 @@ pub(super) enum Change<'a> {
         #[n(5)]
         replaces: Option<u64>,
     },
-    /// Supersedes the outbox's previous numbering.
+    /// Stores the outbox's epoch and its last and acknowledged sequence numbers. It replaces the previous such record.
     #[n(1)]
     Number {
         #[b(0)]

@@ -181,7 +181,8 @@ impl Hub {
                 rejected,
             } => self.acknowledge(now, conn, edge, &epoch, up_to, rejected.len()),
             Frame::Ping { n } => {
-                // The pong follows the commit of earlier acknowledgements, so an edge can use it as a barrier.
+                // The pong is sent only after the edge's earlier acknowledgements are committed. An edge can therefore
+                // ping to learn that they are durable.
                 let pong = Reply::Other(Frame::Pong { n }.to_string());
                 self.reply_after(conn, self.edges[edge].numbered_in, pong);
             }
@@ -319,7 +320,8 @@ impl Hub {
         }
     }
 
-    /// Shortens the wait for a closing connection that takes no output. Its edge submits again what was not answered.
+    /// Gives a closing connection that is not reading its replies at most `HANDOVER_TIMEOUT_MS` more. Its edge will
+    /// submit the unanswered envelopes again.
     pub(super) fn close_soon(&mut self, now: Now, conn: ConnId) {
         if let Some(session) = self.sessions.get_mut(conn) {
             session.deadline_ms = session.deadline_ms.min(now.mono_ms + HANDOVER_TIMEOUT_MS);

@@ -45,9 +45,9 @@ fn vacancy(target: &Target<'_>, queues: &HashSet<Stream>) -> Result<Option<Bytes
     Ok(Some(header.clone()))
 }
 
-/// Checks whether the namespace can be added. When an import is repeated, `frames` names the namespace's queues, by
-/// which one that was added earlier is recognised. If `frames` names no queue, even an empty namespace counts as
-/// existing.
+/// Checks whether the namespace can be added. When an import is repeated, `frames` names the queues of the namespace in
+/// the file. A stored namespace with one of these queues was added by the earlier import. If `frames` names no queue,
+/// any stored namespace counts as existing, even an empty one.
 pub fn check(target: &Target<'_>, frames: &Frames) -> Result<(), Problem> {
     let mut named = Heads::default();
     frames.items(|item, _| named.note(item))?;
@@ -90,7 +90,8 @@ pub fn add(mut target: Target<'_>, frames: &Frames) -> Result<(), Problem> {
     let unchanged = match vacancy(&target, &queues)? {
         None => Check::Absent(HEADER_KEY.into()),
         Some(header) => {
-            // The relay's header is the newer one. The file's could make the namespace look abandoned.
+            // Keep the stored header, which is newer than the one in the file. The file's header could make the
+            // namespace look idle for so long that it would be deleted.
             records.retain(|record| record.key != HEADER_KEY);
             Check::Equals(HEADER_KEY.into(), header)
         }

@@ -121,8 +121,9 @@ impl Namespace {
         self.committing = false;
         if !is_durable || self.failed {
             match outcome {
-                // The pairing is durable and has used up the pairing window, so the namespace's next owner would refuse
-                // a second attempt for good. The device is therefore told that it has succeeded.
+                // The pairing was stored, but this node has stopped serving the namespace meanwhile. The device is
+                // still told that it has paired. The pairing window is used up, so the namespace's next owner would
+                // refuse every further attempt.
                 Outcome::Paired(..) if is_durable && self.stopped => self.apply_outcome(outcome, cx),
                 Outcome::Connect(conn, _) | Outcome::Paired(conn, _) => {
                     cx.close(conn, self.refusal(), CloseHow::Flush);
@@ -142,8 +143,9 @@ impl Namespace {
         self.run_jobs(cx);
     }
 
-    /// The changes that have become due through time or ended connections. They precede every job, so that no job sees
-    /// expired state.
+    /// Returns the changes that no job asks for: it removes the marks of finished purges, records since when the
+    /// namespace has had no connection, and removes expired pending devices or the whole expired namespace. These
+    /// changes are committed before every job, so that no job sees expired state.
     fn housekeeping(&self, cx: &Context) -> Vec<Change> {
         let config = &cx.shard.config;
         let now_ms = cx.now.wall_ms;
@@ -372,9 +374,9 @@ impl Namespace {
         Ok(changes)
     }
 
-    /// Plans an `Authorize`: authorizes the listed devices and removes those that the list leaves out, which is also
-    /// how the user rejects a pending device. A connection's first list spares pending devices, because agents send it
-    /// at every login, before anybody has decided.
+    /// Plans an `Authorize`, in which the agent lists its devices. The listed devices are authorized and all others are
+    /// removed. This is also how the user rejects a device that has paired and is still pending. The first list on a
+    /// connection removes no pending device, because an agent sends it at every login, before the user has decided.
     fn authorize(&self, conn: ConnId, list: &BTreeSet<PublicKey>, is_first: bool) -> Plan {
         let mut changes = Vec::new();
         let mut authorized = 0;
@@ -425,7 +427,8 @@ impl Namespace {
     }
 
     fn remove(&mut self, at: usize, cx: &mut Context) {
-        // Without a token, the messages that return to the removed device's queue cause no push.
+        // Disconnecting returns the device's unwritten messages to its queue, which would cause push notifications. The
+        // push token is cleared first to prevent those.
         self.members[at].record.push_token.clear();
         self.disconnect(at, End::Evicted(Cause::DeviceRemoved), cx);
         let member = self.members.remove(at);

@@ -62,7 +62,7 @@ impl Loading {
             }))
         };
 
-        // A queue that needs a further request is put back.
+        // The queue that is being loaded is popped here. It is pushed back if it needs a further store request.
         match (answer, self.queues.pop()) {
             (Answer::Load(records), _) => {
                 for (key, value) in records? {

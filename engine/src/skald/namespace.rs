@@ -66,7 +66,7 @@ pub(super) struct Purge {
     pub(super) batch: u64,
 }
 
-/// Output to a member for which the transport's `written` event is awaited.
+/// A wait for the transport's `written` event, which confirms that the output to a member has reached the socket.
 #[derive(Clone, Copy)]
 pub(super) struct WatchedWrite {
     /// How many runs (groups of messages) at the front of the member's queue have been written once the event comes.
@@ -282,7 +282,8 @@ impl Namespace {
     pub(super) fn release(&mut self, conn: ConnId, cx: &mut Context) {
         let Some(end) = cx.release(conn) else { return };
         let member = self.owner(conn, cx).map(|at| &self.members[at]);
-        // Closing before this turn's messages are confirmed as written would repeat them at the next login.
+        // Messages were sent to the member in this turn, and are not confirmed as written yet. If the connection closed
+        // now, they would be sent again at the next login. So a close with an error is delayed.
         let just_sent = member.is_some_and(|member| member.queue.sent() > 0 && member.writing.is_none());
         match (end, cx.shard.sessions.get_mut(conn)) {
             (End::Error(..), Some(session)) if just_sent => {
@@ -313,9 +314,9 @@ impl Namespace {
         let member = &mut self.members[at];
         let Some(conn) = member.conn.take() else { return };
 
-        // Messages that the socket has not taken return to the member's queue, to be sent at its next login. A
-        // connection that is evicted, slow or idle gets no error frame behind them, so its outbox is discarded instead
-        // of flushed.
+        // Messages that are not confirmed as written return to the member's queue, to be sent at its next login. If
+        // there are such messages and the connection is evicted, slow or idle, its outbox is discarded instead of
+        // flushed. In those three cases no error frame has to follow the messages.
         let discard =
             member.queue.sent() > 0 && matches!(end, End::Evicted(_) | End::SlowReader | End::Idle(_));
         let unconfirmed = cx.link(conn).and_then(|link| link.receipt.take_unconfirmed());
@@ -331,8 +332,8 @@ impl Namespace {
         // If stored messages have returned to the queue, the next flush sends push notifications for them, and none is
         // needed here. A failed namespace is not flushed, though.
         let is_pushed_anyway = member.queue.has_unannounced() && !self.failed;
-        // A message whose reading the phone has not confirmed gets a push notification. An evicted phone needs none: it
-        // has either logged in again or been revoked.
+        // If the phone has not confirmed reading a message, it gets a push notification, unless the next flush sends
+        // one anyway. An evicted phone needs none: it has either logged in again or been revoked.
         if let Some(run) = unconfirmed
             && !matches!(end, End::Evicted(_))
             && !is_pushed_anyway

@@ -15,8 +15,8 @@ use drover_wire::skald::Code;
 use drover_wire::skald::pipe::Hello;
 use std::time::Duration;
 
-/// What a forwarded message counts against the peer's outbox in addition to its length, because it keeps its whole read
-/// buffer alive.
+/// The bytes that a forwarded message counts against the peer's outbox in addition to its length. The message shares
+/// the buffer into which it was read, so that whole buffer stays allocated while the message is queued.
 const READ_BUFFER_BYTES: usize = 128 << 10;
 /// The rate limit allows a burst of as many bytes as it grants in this time.
 const BURST_MS: u64 = 1000;
@@ -56,7 +56,8 @@ impl Namespace {
             };
             cx.close(conn, End::Error(Code::Unauthorized, cause), CloseHow::Flush);
             match peer {
-                // The waiting end is closed by mail, because it may belong to another namespace.
+                // The end that was already waiting may belong to another namespace. It is therefore not closed here,
+                // but by a message that this shard posts to itself.
                 Some(peer) => cx
                     .fx
                     .post(cx.shard.index, Mail::new(PROTOCOL, Posted::PipeMismatch(peer))),

@@ -50,7 +50,7 @@ struct Run {
     messages: usize,
     bytes: usize,
     body: Body,
-    /// Set until a push notification has been considered for the run.
+    /// Set until the run has been handed over for push notifications, which happens when its recipient is offline.
     unannounced: bool,
 }
 
@@ -88,8 +88,8 @@ pub(super) struct Queue {
     sent: usize,
     stored_messages: usize,
     live_cost: usize,
-    /// The size of the stored messages that are also kept in memory, until they are delivered or a push notification
-    /// has been considered for them.
+    /// The size of the stored messages that also have a copy in memory. The copy is kept until the message is
+    /// delivered, or until the relay has decided whether to send a push notification for it.
     unannounced_bytes: usize,
     /// If set, the stream's records up to and including this number are to be deleted.
     trim: Option<u64>,
@@ -145,7 +145,8 @@ impl Queue {
         waiting.map(Run::stored_messages).sum()
     }
 
-    /// The memory of the messages that arrived while the recipient was connected.
+    /// The memory that is used by the live messages in the queue, and by the stored messages that are counted in
+    /// `unannounced_bytes`.
     pub(super) fn buffered_bytes(&self) -> usize {
         self.live_cost + self.unannounced_bytes
     }
@@ -249,7 +250,7 @@ impl Queue {
     /// Hands `send` the next runs (groups of messages) that are in memory, durable and not expired, within
     /// [`WINDOW_BYTES`] and [`WINDOW_MESSAGES`]. Returns `false` if `send` refused one.
     pub(super) fn send(&mut self, horizon: Horizon, mut send: impl FnMut(Outbound) -> bool) -> bool {
-        // The runs that were sent earlier and are still unwritten count against the window too.
+        // The totals include runs that were sent earlier and are not confirmed as written to the socket yet.
         let mut bytes = 0;
         let mut messages = 0;
         for (at, run) in self.runs.iter().enumerate() {
@@ -282,8 +283,8 @@ impl Queue {
         true
     }
 
-    /// Takes the newest stored run that [`Self::send`] has sent since the last call, among those for which no push
-    /// notification has been considered.
+    /// Takes the newest run (group of stored messages) that [`Self::send`] has sent to the connected recipient without
+    /// a push notification. Returns `None` if no such run was sent since the last call.
     pub(super) fn take_sent_directly(&mut self) -> Option<Bytes> {
         self.sent_directly.take()
     }
@@ -340,7 +341,8 @@ impl Queue {
         }
     }
 
-    /// Drops the live messages and has the unwritten stored ones wait again, after the recipient's connection has ended.
+    /// Resets the queue after the recipient's connection has ended. Live messages are dropped. Stored messages that
+    /// were not confirmed as written to the socket will be sent again on the next connection.
     pub(super) fn rewind(&mut self) {
         self.sent = 0;
         self.live_cost = 0;

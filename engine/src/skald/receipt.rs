@@ -49,9 +49,10 @@ impl Receipt {
         }
     }
 
-    /// Notes that the phone has closed the connection in an orderly way. That counts as confirming the messages,
-    /// because the protocol has no push notification for a message that was delivered over the connection. It does not
-    /// count if the pong is overdue, since a proxy also closes in an orderly way when the app was killed.
+    /// Notes that the phone has closed the connection in an orderly way. This counts as confirming the messages,
+    /// because the protocol sends no push notification for a message that was delivered over the connection. The close
+    /// does not count if the pong is overdue: the app may have been killed, and a proxy may have closed the connection
+    /// for it.
     pub(super) fn left(&mut self, now_ms: u64) {
         self.0
             .take_if(|unconfirmed| now_ms < unconfirmed.pinged_ms + ORDERLY_CLOSE_MS);

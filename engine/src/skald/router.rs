@@ -250,8 +250,9 @@ impl Router<'_> {
         if cx.shard.draining {
             self.close(conn, End::Shutdown);
         } else if may_move && owner != cx.shard.index {
-            // The connection moves in a later turn. Its next message must wait, and only a connection that is paused
-            // already stays paused through a migration.
+            // The connection's next message must not be read before the namespace has admitted it. A connection stays
+            // paused through a migration only if it was paused beforehand. So the shard posts itself a message, and
+            // moves the connection in a later turn.
             let migrate = Posted::Migrate(conn, owner, Box::new(admission));
             cx.fx.post(cx.shard.index, Mail::new(PROTOCOL, migrate));
         } else {

@@ -104,7 +104,8 @@ impl TrueSeal {
             return;
         }
 
-        // Each change either yields its part of the request, or is void and leaves the batch.
+        // `is_void` adds a change's part of the store request to `parts`. It returns `true` instead if the change's
+        // inbox is no longer loaded or no longer this node's. Such a change is removed from the batch below.
         let mut parts = Vec::with_capacity(self.commits.open.len());
         let is_void = |change: &mut Change| {
             let inbox = self
@@ -119,7 +120,8 @@ impl TrueSeal {
             parts.push(part);
             false
         };
-        // Changes derived from a dropped inbox must not reach the store.
+        // A change that was computed from an inbox's discarded state must not reach the store, so its pushes are
+        // refused.
         for change in self.commits.open.extract_if(.., is_void).collect::<Vec<_>>() {
             self.drop_inbox(change.key, NOT_LOADED);
             self.answer_pushers(change, Err(StoreError::NotCommitted));
@@ -149,16 +151,16 @@ impl TrueSeal {
                 self.store_failed(now, StoreError::Unknown);
                 self.distrust_inbox(change.key);
             } else if let Err(error) = outcome {
-                // The deletions are tried again, and the new blobs are deleted too.
+                // The commit has failed. Its deletions are queued again, and its new blobs are removed from the inbox.
                 inbox.index.deletions.extend_from_slice(&change.deletions);
                 let earlier =
                     (error == StoreError::NotCommitted).then(|| mem::take(&mut inbox.index.deletions));
                 for (seq, _) in &change.pushers {
                     inbox.remove(*seq, &self.config);
                 }
-                // After `NotCommitted` the new blobs were never written, so the deletions that `remove` has just noted
-                // are discarded. On a full disk they would keep failing, and keep every inbox with a refused push in
-                // memory.
+                // `remove` has just queued a deletion for each new blob. After `NotCommitted` those blobs were never
+                // written, so these deletions are discarded. On a full disk they would fail again and again, and every
+                // inbox that had a push refused would stay in memory.
                 if let Some(earlier) = earlier {
                     inbox.index.deletions = earlier;
                 }

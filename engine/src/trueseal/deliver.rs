@@ -90,8 +90,8 @@ impl Receiver {
 }
 
 impl TrueSeal {
-    /// Tells an inbox's sessions that it has more blobs. `live` holds the first of the new blobs, as far as they are
-    /// still in memory.
+    /// Tells an inbox's sessions that the inbox has new blobs. `live` holds copies of the first few new blobs, or none.
+    /// A session that needs exactly those next takes them without reading the store.
     pub(super) fn notify(&mut self, key: Key, live: &[Record]) {
         let Some(inbox) = self.inboxes.get(&key) else {
             self.drop_inbox(key, "new blobs in an inbox that is not loaded");

@@ -14,15 +14,15 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 pub struct DiskBudget {
     /// The bytes of all pushes admitted so far, including the store's overhead for each blob.
     admitted: AtomicU64,
-    /// The part of `admitted` that is no longer on its way to the disk.
+    /// The bytes in `admitted` whose pushes have either been written to the disk or failed.
     settled: AtomicU64,
     /// The value up to which `admitted` may grow until the next measurement.
     admitted_max: AtomicU64,
 }
 
 impl DiskBudget {
-    /// Renews the budget. `room_bytes` measures how much more TrueSeal may write; pushes that the store has not
-    /// answered by then count against that.
+    /// Renews the budget. `room_bytes` measures how many more bytes TrueSeal may write to the disk. Pushes that were
+    /// admitted but not yet answered by the store use up part of that room.
     pub fn measure(&self, room_bytes: impl FnOnce() -> u64) {
         let settled = self.settled.load(Acquire);
         self.admitted_max

@@ -36,7 +36,7 @@ pub(super) enum ReplyTo {
     Node(Caller),
 }
 
-/// Who waits for the outcome of a push, and how much the push counts until then.
+/// Who waits for the outcome of a push, and the push's weight in the limits on unanswered pushes.
 #[derive(Clone, Copy)]
 pub(super) struct Origin {
     pub(super) to: ReplyTo,

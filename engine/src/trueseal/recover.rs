@@ -141,7 +141,7 @@ impl TrueSeal {
                     self.drop_inbox(*key, WHAT);
                 }
                 self.committed(now, vec![Err(error); keys.len()]);
-                // Dropping the inboxes has reported the violation.
+                // `drop_inbox` has reported the broken invariant already, so the report below is skipped.
                 return;
             }
             Some(Pending::Load(key)) => self.head_loaded(now, key, Err(error), fx),

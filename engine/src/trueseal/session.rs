@@ -138,8 +138,9 @@ impl Session {
         self.backlog = None;
     }
 
-    /// Counts activity as progress of a forwarded session's output. That output waits on the node that has the socket,
-    /// so the outbox on this node does not show it leave. The other node reports progress as activity instead.
+    /// Notes a sign of life. If the session was forwarded by another node, this counts as progress of its output. Such
+    /// a session's output waits on that other node, which has the socket, so the outbox here cannot show progress. The
+    /// other node reports progress as a sign of life instead.
     pub(super) fn active(&mut self, now: Now) {
         if self.is_forwarded
             && let Some(backlog) = &mut self.backlog
@@ -148,7 +149,8 @@ impl Session {
         }
     }
 
-    /// Whether the session must not be read for now. `shard_bytes` is what the whole shard has outstanding.
+    /// Whether the session must not be read for now, because it is owed too many replies or has too many bytes of
+    /// unanswered pushes. `shard_bytes` is the size of the unanswered pushes on the whole shard.
     fn is_window_full(&self, shard_bytes: usize) -> bool {
         let bytes_max = if shard_bytes < SHARD_WINDOW_BYTES {
             WINDOW_BYTES

@@ -18,7 +18,7 @@ const VISITS_MAX: usize = 32;
 
 /// What shards tell each other about a sweep.
 pub(super) enum SweepNote {
-    /// The inboxes of a page that the receiving shard is to visit.
+    /// Inboxes that the receiving shard is to check for expired blobs. They come from one page of the store's listing.
     Share(Vec<Key>),
     /// The sending shard has visited all inboxes that it was given.
     Done,

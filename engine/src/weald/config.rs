@@ -28,7 +28,8 @@ pub struct Config {
     pub group_ingress_bytes_per_minute: Option<u64>,
     /// SEND bytes per workspace and minute.
     pub workspace_ingress_bytes_per_minute: Option<u64>,
-    /// Limit on a device's bytes in one group that no other subscriber has been sent.
+    /// The limit on a device's undelivered bytes in one group. An envelope is undelivered until the relay has sent it
+    /// to a subscriber other than its writer.
     pub group_backlog_bytes: Option<u64>,
     /// Log bytes per workspace.
     pub max_log_bytes: Option<u64>,

@@ -320,7 +320,8 @@ pub(crate) struct Recon {
     pub(crate) page_records: usize,
     /// The average size of the envelopes in the last page, or a guess before the first. It is never 0.
     pub(crate) record_bytes: usize,
-    /// Whether the round ends with the page that is being read, because memory or room is short.
+    /// Whether this RECON answer reads no further page of envelopes. That is so if the shard was short of outbound
+    /// memory for a page, if a page did not fit in the outbox, or if a read made no progress.
     pub(crate) is_last_page: bool,
 }
 
@@ -354,9 +355,9 @@ pub(crate) struct Budgets {
 pub(crate) struct AdmissionProgress {
     pub(crate) device: PublicKey,
     pub(crate) candidates: VecDeque<RealmId>,
-    /// The first workspace that was asked and its answer, unless that answer admitted the device as `InSet` or
-    /// `Provisional`. If no other workspace admits the device, this decides whether it enters as a founder or why it is
-    /// refused.
+    /// The first workspace that was asked, with its answer. It is not recorded if the answer was `InSet` or
+    /// `Provisional`, since those admit the device. If no other workspace admits the device, this answer decides
+    /// whether the device enters as a founder, or else why it is refused.
     pub(crate) first: Option<(RealmId, crate::weald::realm::Verdict)>,
     /// Whether one of the workspaces asked could not be loaded, or its node was not reached. If no other admits the
     /// device, the client is then told to retry.
@@ -431,7 +432,7 @@ pub(crate) struct Session {
     /// How to close the connection once all queued replies are sent.
     pub(crate) closing: Option<(CloseHow, CloseReason, Cause)>,
     /// The type of the last frame that had to wait for all earlier replies (`Gate::InOrder`). Only such a frame can be
-    /// refused after its bytes are gone, so the report of that refusal takes the type from here.
+    /// refused later, when the session no longer has its bytes. The refusal is then reported with this type.
     pub(crate) awaited_frame: FrameTag,
     /// The workspace that the JOIN or ACCESS in flight was sent to, which need not be the connection's own.
     pub(crate) awaited_realm: Option<RealmId>,
@@ -532,7 +533,8 @@ pub(crate) struct FetchedPackages {
     pub(crate) entries: Vec<ShelfEntry>,
 }
 
-/// What has been read of a connection [while its request waits](crate::weald::session::read_ahead) for the object store.
+/// The input that was [read ahead](crate::weald::session::read_ahead) on a connection while its BLOB request waits for
+/// the object store.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAhead {
     /// The object store's copy job that the BLOB request waits for, if any. If another frame arrives before the job has
@@ -547,8 +549,9 @@ pub(crate) struct ReadAhead {
 }
 
 impl ReadAhead {
-    /// Whether a further frame may be read. Without a call, reading stops at the first frame that has to wait. With one
-    /// it goes on, because MEDIA behind that frame can be forwarded at once.
+    /// Whether a further frame may be read. If the connection is in no voice call, reading stops at the first frame
+    /// that has to wait. During a call, reading goes on up to the limits on held frames and bytes, because a later
+    /// MEDIA frame can be forwarded at once. Nothing is read after the peer has stopped sending.
     fn has_room(&self, has_call: bool) -> bool {
         let frames_max = if has_call { limits::HELD_FRAMES_MAX } else { 1 };
         !self.has_ended && self.held.len() < frames_max && self.held_bytes < limits::HELD_BYTES_MAX
@@ -556,7 +559,8 @@ impl ReadAhead {
 }
 
 impl Session {
-    /// Whether the session's replies, or its state, keep any further frame from being served.
+    /// Whether no further frame may be served now. That is so if too many replies are queued, if a frame is waiting for
+    /// room in the outbox, if AUTH is still being checked, or if the session is closing.
     #[inline]
     fn is_blocked(&self) -> bool {
         self.replies.len() >= ANSWERS_WAITING_MAX

@@ -1,5 +1,5 @@
-//! The fixed limits of the protocol and of this implementation (docs/protocol/errors.md). Those marked "local" are
-//! Drover's own choice.
+//! The fixed limits of the protocol and of this implementation (docs/protocol/errors.md). A limit that is called
+//! "Drover's own" does not come from the protocol.
 
 /// Groups one connection may name in CONNECT or hold by SUB.
 pub(crate) const GROUPS_PER_CONNECTION: usize = 256;
@@ -25,17 +25,19 @@ pub(crate) const KEYS_PER_MINUTE: u32 = 30;
 pub(crate) const CALL_PER_MINUTE: u32 = 120;
 /// DROP frames per connection and minute.
 pub(crate) const DROP_PER_MINUTE: u32 = 120;
-/// The combined limit, per device and minute, on BLOB requests that write or query a group's retention records and on
-/// aborts of multipart uploads.
+/// The limit per device and minute on two kinds of BLOB request together: requests that write or query a group's
+/// retention records, and requests that abort a multipart upload.
 pub(crate) const CHAIN_PER_MINUTE: u64 = 300;
-/// The most conflicting retention control records remembered per group. Such a record freezes the group, and its key
-/// may end the freeze. The limit is Drover's own: any member that once held an epoch's key can create any number of
-/// them.
+/// The most conflicting retention control records that are remembered per group. Two valid control records for the same
+/// epoch conflict. The group then takes no new envelopes until the key of either record signs a resolution. The limit
+/// is Drover's own. It is needed because any member that once held an epoch's key can create any number of such
+/// records.
 pub(crate) const CONFLICTING_CONTROLS_MAX: usize = 64;
 /// How many of the retention manifests that were refused are remembered per group. The newest are kept. The limit is
 /// Drover's own.
 pub(crate) const REFUSED_MANIFESTS_KEPT: usize = 16;
-/// Envelopes deleted per commit, so that a DROP delays a SEND by a few milliseconds at most. Local.
+/// The most envelopes that one commit deletes, so that a DROP delays a SEND by a few milliseconds at most. The limit is
+/// Drover's own.
 pub(crate) const DELETES_PER_COMMIT: usize = 2048;
 /// Size of one key package.
 pub(crate) const KEY_PACKAGE_BYTES_MAX: usize = 131_072;
@@ -86,7 +88,8 @@ pub(crate) const CODE_COOLDOWN_MS: u64 = 900_000;
 /// An invite carries an encrypted bundle for each of its groups, which can be refreshed later. This many refreshed
 /// bundles are kept per invite and group, in addition to the one that the invite was issued with.
 pub(crate) const REFRESHED_KEPT: usize = 3;
-/// Invite records up to this size are stored inline; larger ones go in a separate partition. Local.
+/// The signed record of an invite is stored within the invite if it is at most this large, and otherwise in a separate
+/// partition. The limit is Drover's own.
 pub(crate) const RECORD_INLINE_BYTES: usize = 4096;
 /// How long a wrap (a group secret encrypted for recovery) is kept after a newer one has replaced it: 30 days.
 pub(crate) const PRIOR_WRAP_MS: u64 = 30 * 86_400_000;
@@ -99,11 +102,11 @@ pub(crate) const PASSES_PER_LISTING: u64 = 96;
 /// About how many records the collector changes in one commit. The limit is Drover's own: clients' operations wait in
 /// the same queue, so a long commit would delay them.
 pub(crate) const SWEPT_PER_COMMIT: usize = 512;
-/// Approximate bytes written per collector commit. Local.
+/// About how many bytes the collector writes in one commit. The limit is Drover's own.
 pub(crate) const SWEPT_BYTES_PER_COMMIT: usize = 4 << 20;
 
-/// Replies that may wait for a commit or for outbox room before the connection is paused. Local: it bounds the memory
-/// that a pipelining client can claim.
+/// The most replies that may wait for a commit or for outbox room before the connection is paused. The limit is
+/// Drover's own. It bounds the memory that a pipelining client can claim.
 pub(crate) const ANSWERS_WAITING_MAX: usize = 1024;
 /// The most frames that are buffered behind an unanswered BLOB request, for a connection that is in a call. At this
 /// number the connection is no longer read.
@@ -111,29 +114,32 @@ pub(crate) const HELD_FRAMES_MAX: usize = 64;
 /// The most bytes of frames that are buffered behind an unanswered BLOB request. At this size the connection is no
 /// longer read.
 pub(crate) const HELD_BYTES_MAX: usize = 256 << 10;
-/// The size at which a shard's open batch (the records not yet submitted to the store) is full. The workspaces that
-/// hold at least an average part of it then get `retry/backpressure` for SEND and HANDSHAKE. Local.
+/// The size at which a shard's open batch (the records not yet submitted to the store) is full. A workspace then gets
+/// `retry/backpressure` for SEND and HANDSHAKE if it has at least as many bytes in the batch as the average workspace.
+/// The limit is Drover's own.
 pub(crate) const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
-/// The bytes that workspaces with less than an average part of the unsubmitted batch may add to it beyond
-/// [`UNCOMMITTED_BYTES_MAX`]. Local.
+/// How far the open batch may grow beyond [`UNCOMMITTED_BYTES_MAX`]. Only workspaces that have fewer bytes in the batch
+/// than the average may use this reserve. The limit is Drover's own.
 pub(crate) const UNCOMMITTED_RESERVE_BYTES: usize = 16 << 20;
-/// The most envelopes tracked per group as not yet sent to any other subscriber. Beyond this, the oldest no longer
-/// count against their writer's backlog limit. Local.
+/// The most envelopes per group that are tracked as undelivered, that is, not yet sent to a subscriber other than their
+/// writer. Beyond this, the oldest no longer count against their writer's limit on undelivered bytes. The limit is
+/// Drover's own.
 pub(crate) const BACKLOG_ENTRIES_MAX: usize = 65_536;
 /// A device's count of undelivered bytes in a group shrinks with time. It takes this many minutes to fall from the
 /// limit to zero.
 pub(crate) const BACKLOG_MINUTES: u64 = 10;
-/// Realms that a shard loads from a shared store at once. Local: after a takeover, all their clients return together.
+/// The most realms that a shard loads from a shared store at once. The limit is Drover's own. It is needed because,
+/// when a node takes over another node's realms, all their clients reconnect together.
 ///
 /// A workspace has at most one load running. Loads beyond the limit wait in the order they came.
 pub(crate) const LOADS_MAX: usize = 64;
 /// The most directory lookups and questions to other nodes that a shard has in flight for connections that belong to no
-/// workspace yet. Beyond this they get `retry/backpressure`. Local.
+/// workspace yet. Beyond this, such connections get `retry/backpressure`. The limit is Drover's own.
 ///
 /// The limit is divided by source address, since these connections have no workspace to divide it by. Lookups for
 /// connections that belong to a workspace do not count.
 pub(crate) const LOOKUPS_MAX: usize = 4 * LOOKUPS_PER_SOURCE;
-/// How much of [`LOOKUPS_MAX`] the connections from one source address may use. Local.
+/// How much of [`LOOKUPS_MAX`] the connections from one source address may use. The limit is Drover's own.
 pub(crate) const LOOKUPS_PER_SOURCE: usize = 4 * GROUPS_PER_CONNECTION;
 
 pub(crate) const DAY_MS: u64 = 86_400_000;

@@ -72,7 +72,8 @@ impl List {
 #[derive(Debug)]
 pub(super) struct Ids {
     tables: Box<[Table]>,
-    /// One list for each table if a long stream was loaded, and otherwise none.
+    /// The loaded entries that are not merged into `tables` yet, in one list for each table. There are no lists unless
+    /// a stream was loaded that is long enough to use many tables.
     lists: Vec<List>,
     /// The key of the hash, which keeps clients from choosing which ids collide.
     secret: u64,
@@ -108,7 +109,8 @@ impl Ids {
         let wide = u128::from(word ^ self.secret) * 0x9E37_79B9_7F4A_7C15_u128;
         let hash = (wide >> 64) as u64 ^ wide as u64;
 
-        // x(4 - x)/3 gives the last table twice the share of the first, so that they don't all double at once.
+        // Taking x as a fraction between 0 and 1, the curve x(4 - x)/3 picks the table. It gives the last table twice
+        // as many entries as the first, so that the tables do not all have to grow at the same time.
         let x = hash >> 48;
         let table = ((x * ((4 << 16) - x) / 3 * TABLES_MAX as u64) >> 32) as usize;
 
@@ -144,7 +146,8 @@ impl Ids {
         let (number, tag, page) = self.locate(id, page);
         let table = &mut self.tables[number];
 
-        // Tags are evenly distributed, so the comparison picks one insert in `MERGE_ODDS`.
+        // Merge the table's list of loaded entries into the table, if there is such a list, on one insert in
+        // `MERGE_ODDS`. Tags are evenly distributed, so the tag serves as the random number.
         if let Some(list) = self.lists.get_mut(number)
             && list.len > 0
             && tag < u32::MAX / MERGE_ODDS
@@ -159,7 +162,8 @@ impl Ids {
         table.insert(tag, page);
     }
 
-    /// Removes an entry from its table. One that is still in a list stays, as a false positive.
+    /// Removes an id's entry from its hash table. If the entry is in a list that was not merged into the table yet, it
+    /// stays there and only causes a false positive.
     pub(super) fn remove(&mut self, id: &[u8], page: usize) {
         let (table, tag, page) = self.locate(id, page);
         self.tables[table].remove(tag, page);
@@ -174,7 +178,8 @@ impl Ids {
         // 16 bits of its page number, so every page with those bits is a candidate.
         let mut add = |page: u16| found.extend((usize::from(page ^ first_page)..pages).step_by(1 << 16));
 
-        // Every SEND comes here, and `for_each` runs these nested iterators as plain nested loops.
+        // This is on the path of every SEND. `for_each` is used because it runs these nested iterators as plain nested
+        // loops.
         self.tables[table].pages(tag).for_each(&mut add);
         if let Some(list) = self.lists.get(table) {
             list.entries(|tags| contains(tags, tag))

@@ -87,7 +87,8 @@ pub fn add(mut target: Target<'_>, key: Key, frames: &Frames) -> Result<(), Prob
     let head = target.take(stream)?.unwrap_or(0);
     let content = content(&target, stream)?;
 
-    // The blobs keep their ids only if all are higher than any id that the device may have seen here.
+    // The imported blobs keep their ids only if the inbox holds no blobs, and all these ids are higher than any that
+    // the device may have seen from this relay. The stream's own head must also not be above the imported head.
     let used = target.read(|store, done| store.internal_own_head(stream, done))?;
     let seen = used.unwrap_or(0).max(named.unwrap_or_default().floor);
     if content != Content::Blobs && seen < first && used <= Some(heads.0[&stream]) {
@@ -163,7 +164,8 @@ fn fingerprints(target: &Target<'_>, stream: Stream) -> Result<HashMap<Hash, u32
     Ok(counts)
 }
 
-/// Makes new blob ids higher than all that the relay from which the data is imported has given out.
+/// Raises the lower bound for new blob ids. Afterwards every new id is higher than any id that was given out by the
+/// relay whose data is being imported.
 pub fn raise_floor(mut target: Target<'_>, frames: &Frames) -> Result<(), Problem> {
     frames.items(|item, chunk| match item {
         Item::Head(stream, _) if Some(stream) == Kind::INBOX.floor() => target.push(item, chunk),

@@ -43,8 +43,8 @@ pub fn item(run: &RealmId) -> Item<'_> {
     }
 }
 
-/// A report of an import run's progress. It is sent as the data of an `Add` step whose realm is the run's own. Earlier
-/// releases refuse that step.
+/// A report of an import run's progress. It is sent as the data of an `Add` step. That step names the realm in which
+/// the run keeps its progress, and not a tenant. Earlier releases refuse such a step.
 #[derive(Clone, Copy)]
 pub enum Note {
     /// The import run begins. The first such note stores the highest blob id that inboxes have had so far, and a
@@ -93,8 +93,8 @@ pub fn note(target: &Target<'_>, data: &[u8]) -> Result<(), Problem> {
 /// The stored progress of an unfinished import.
 #[derive(Default)]
 pub(super) struct Run {
-    /// The store's floor for blob ids, above which new ids are given out, as it was before the import raised it. Any
-    /// device may have seen ids up to this one from this relay.
+    /// The store's lower bound for new blob ids, as it was before the import raised it. Any device may have seen ids up
+    /// to this one from this relay.
     pub(super) floor: u64,
     last_inbox: Option<[u8; 32]>,
 }

@@ -94,8 +94,9 @@ pub(crate) enum Call<'a> {
         #[n(1)]
         depth: Depth,
     },
-    /// A collector pass that lists the object store is beginning. The called node counts down the restore marker, which
-    /// protects unreferenced media objects after an import, and replies whether it was set.
+    /// Announces a collector pass that lists the object store, and asks for the restore marker. The marker is the
+    /// number of such passes that must still spare media objects without a record, after a restore. The called node
+    /// decrements the marker, and replies whether it was set.
     #[n(17)]
     SpendRestoreMarker,
     /// The node that led a collector pass over all workspaces reports that the pass has ended.

@@ -130,7 +130,8 @@ impl<'a, P: Part> Context<'a, P> {
         self.steps.push(Step::Refuse(conn, refusal));
     }
 
-    /// Tells the operator why a connection's request gets an answer that is no error, but gives it nothing.
+    /// Reports to the operator why a request was declined. The client gets no error in this case, but an answer without
+    /// what it asked for, as when a KEYS fetch finds no key packages.
     pub(crate) fn note_declined(&mut self, conn: ConnId, frame: FrameTag, cause: Cause) {
         self.effect(move |fx| fx.internal_refused(conn, frame.declined(cause)));
     }
@@ -236,7 +237,8 @@ impl<'a, P: Part> Context<'a, P> {
             .push(Step::ReadRecords(realm, origin, partition, keys, Box::new(then)));
     }
 
-    /// Calls `then` once the steps so far have been carried out, for code that must see what they have changed.
+    /// Calls `then` once the router has carried out all actions that were added to this context so far. Use it for code
+    /// that must see the results of those actions.
     pub(crate) fn afterwards(
         &mut self,
         realm: RealmIdx,

@@ -234,7 +234,8 @@ fn failed_attempts(realm: &Realm, token: &Token, except: Option<&[u8; 32]>, wall
         .sum()
 }
 
-/// The source's count of wrong codes, without the attempt that was counted in advance for this request.
+/// Each attempt is counted as a wrong code before its code is checked. Returns the attempt record of the request's
+/// source address and invite with this request's count taken back.
 fn refund(realm: &Realm, reserve: &Reserve) -> Attempt {
     let mut attempt = realm
         .attempts

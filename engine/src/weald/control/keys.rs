@@ -52,7 +52,8 @@ fn stored_shelf(realm: &Realm, shelf: &Hash) -> Shelf {
     realm.shelves.get(shelf).cloned().unwrap_or_default()
 }
 
-/// Key packages held by unfinished fetches, which may still return them to their shelves.
+/// The key packages that unfinished KEYS fetches have taken. A fetch that fails puts its packages back on their
+/// device's shelf.
 #[derive(Default)]
 pub(crate) struct TakenPackages(Vec<Weak<FetchedPackages>>);
 

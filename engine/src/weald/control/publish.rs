@@ -228,7 +228,8 @@ fn changes(realm: &Realm, validated: &ValidPublication, wall_ms: u64) -> Changes
 
     let grants = changed_grants(realm, set, acceptance);
 
-    // A recovery rotation puts the device that it adds on probation. A later set ends that probation.
+    // In a recovery rotation, a recovery key replaces itself and adds a device as an authorizer. That device is on
+    // probation, which limits the changes that it may make to the set. A later set ends the probation.
     let mut probations = Vec::new();
     if let Some(rotation) = &acceptance.rotation {
         probations.push((
@@ -304,8 +305,9 @@ fn changed_grants(realm: &Realm, set: &AccessSet, acceptance: &Acceptance) -> Ve
     grants
 }
 
-/// Builds the hash-chained log entries for genesis, a recovery rotation, removals and cleared probations. A rotation gets
-/// no removal entry, because its own entry identifies what it removes.
+/// Builds the entries that a new access set adds to the hash-chained transparency log. They record the workspace's
+/// founding (genesis), a recovery key's replacement of itself (a rotation), removals, and probations that have ended. A
+/// rotation gets no removal entry, because the rotation's entry already says what is removed.
 fn transparency(
     realm: &Realm,
     validated: &ValidPublication,

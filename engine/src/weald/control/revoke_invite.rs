@@ -76,7 +76,8 @@ impl Operation for Revocation {
             })
             .collect();
 
-        // Void the grant of every device that took a seat, even a consumed one. An earlier reason is kept.
+        // Void the grant (temporary admission) of every device that took a seat, even if it has finished joining. A
+        // grant that is void already keeps its recorded reason.
         let mut hashes: Vec<EntryHash> = of_token.map(|(_, s)| EntryHash(s.device_hash)).collect();
         hashes.sort_unstable();
         hashes.dedup();

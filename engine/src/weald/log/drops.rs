@@ -142,8 +142,8 @@ pub(crate) struct Drops {
     runs: HashMap<GroupIdx, Run>,
     /// Groups with deletions not yet submitted to the store, served round-robin.
     queue: VecDeque<GroupIdx>,
-    /// The DROPs that have just ended. The session code takes and answers them right after it has passed the log a
-    /// store answer or the end of a batch.
+    /// The DROPs that have just ended. The session code answers them. It empties this queue each time that it has given
+    /// the log a store answer or ended a batch.
     pub(crate) ended: VecDeque<Ended>,
     /// The commits that DROPs have just asked for. The session code takes them together with `ended`, and counts them
     /// against the workspace's limits like any other commit.
@@ -175,8 +175,9 @@ impl Drops {
         self.runs.contains_key(&group)
     }
 
-    /// Abandons the DROPs of a realm that has left memory. One that is deleting is removed at once, since the realm is
-    /// not reloaded before its batch ends. Any other stays until the store answers it.
+    /// Abandons the DROPs of a realm that has left memory. A DROP in `Stage::Deleting` is removed at once, because the
+    /// realm is not loaded again before the batch with its deletions has ended. A DROP in any other stage stays until
+    /// the store has answered its pending request.
     pub(crate) fn forget(&mut self, is_of_realm: impl Fn(GroupIdx) -> bool) {
         self.queue.retain(|group| !is_of_realm(*group));
         self.runs.retain(|group, run| {
@@ -186,8 +187,8 @@ impl Drops {
         });
     }
 
-    /// Queues the deletions of a failed batch again, ahead of all others. They may succeed without that batch's SENDs,
-    /// as on a full disk.
+    /// Queues the deletions of a failed batch again, ahead of all others. If the batch has failed because the disk had
+    /// no room for its SENDs, the deletions may succeed on their own.
     pub(crate) fn requeue_part(&mut self, part: &Part) {
         let Some(Run {
             stage: Stage::Deleting(deletion),

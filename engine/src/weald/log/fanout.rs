@@ -55,8 +55,9 @@ pub(crate) fn deliver(group: &mut Group, run: &SealedRun, env: &Env, fx: &mut dy
     let mut frames = 0;
     let mut bytes = 0;
     let mut downgrades = 0;
-    // The most envelopes from the start of `run` that were sent to one subscriber that wrote none of them. These count
-    // as delivered, and leave their writers' backlog.
+    // The length of the longest prefix of `run` that any one subscriber was sent. Only subscribers that wrote nothing
+    // in `run` are considered. The envelopes in this prefix count as delivered, so they no longer count against their
+    // writers' limit on undelivered bytes.
     let mut reached = 0;
 
     for subscriber in group.subscribers.iter_mut().filter(|s| !s.replaying) {
@@ -146,9 +147,10 @@ pub(crate) fn deliver_handshake(
     full
 }
 
-/// Lets a HANDSHAKE that did not fit the outbox wait among the connection's replies, where the timeout for slow readers
-/// applies. This is done if a recent replay or RECON answer filled the outbox, which does not show a slow reader, or if
-/// another HANDSHAKE waits there already. Returns `false` otherwise, or at `HELD_COUNT_MAX` or `HELD_BYTES_MAX`.
+/// Queues a HANDSHAKE that did not fit the outbox among the connection's replies, where the timeout for slow readers
+/// applies. This is allowed in two cases: a replay or RECON answer is running or has recently filled the outbox, or
+/// another HANDSHAKE is waiting there already. In the first case the full outbox does not mean that the client reads
+/// slowly. Returns `false` in any other case, and when `HELD_COUNT_MAX` or `HELD_BYTES_MAX` is reached.
 pub(crate) fn hold_live(
     member: &mut Member<'_>,
     group: &mut Group,

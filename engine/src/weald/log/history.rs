@@ -22,13 +22,14 @@ const FIRST_PAGE_BYTES: usize = 32 << 10;
 /// The size of a page when no other connection of the shard is reading history. It is larger, to save round trips to
 /// the store: 255 envelopes of 1 KiB, a whole backfill, fit in it.
 const SOLE_PAGE_BYTES: usize = 512 << 10;
-/// The bytes of pages in flight, per shard and per workspace. With two pages each, the store reads one page of a
-/// workspace while the shard sends the other.
+/// The limits on the bytes of history that are being read from the store at once, for the whole shard and for one
+/// workspace. A workspace may have two pages, so that the store can read one while the shard sends the other.
 const IN_FLIGHT_BYTES: Bounds = Bounds {
     total: 4 * PAGE_BYTES,
     tenant: 2 * PAGE_BYTES,
 };
-/// A database answers later than a local disk, so it needs this many times as much in flight to stay busy.
+/// The factor by which `IN_FLIGHT_BYTES` and `SOLE_PAGE_BYTES` are multiplied if the store is a database. A database
+/// answers more slowly than a local disk, so it needs more outstanding reads to stay busy.
 const DATABASE_FACTOR: usize = 4;
 
 /// A connection's request for its next page.
@@ -120,8 +121,8 @@ impl Log {
     ) {
         let conn = request.conn;
         let wanted = page_bytes.min(request.bytes_max);
-        // The larger page of a shard's only reader counts as no more than a usual page, so that it does not hold up the
-        // workspace's next reader.
+        // A connection that is the only one reading history on this shard gets a larger page. At most `PAGE_BYTES` of
+        // it count against the workspace's limit on reads in flight, so that the workspace's next reader need not wait.
         let charge = Charge {
             realm,
             bytes: wanted.clamp(FIRST_PAGE_BYTES, PAGE_BYTES),
@@ -142,7 +143,8 @@ impl Log {
                 (Pending::Replay { conn, charge }, granted)
             }
             Waiting::Recon(round) => {
-                // When memory is short the round is smaller, down to one envelope.
+                // If the shard is short of outbound memory, this RECON answer pushes fewer envelopes, possibly only
+                // one.
                 let granted = fx.reserve(conn, wanted);
                 round.is_last_page = granted < wanted;
                 round.page_bytes = granted.max(1);

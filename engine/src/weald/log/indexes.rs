@@ -27,7 +27,8 @@ const CACHED_MS: u64 = 600_000;
 /// An estimated upper bound of the bytes that a record adds to an index: its entry in a page, and its entry in the
 /// filter that detects duplicates.
 const RECORD_BYTES: usize = 56;
-/// Minimum growth between two evictions, so that a page is used before it is evicted again.
+/// The least number of bytes by which the indexes must grow between two eviction passes. This leaves time to use a page
+/// that was just read before it is evicted again.
 const SLACK_BYTES_MIN: usize = 1 << 20;
 /// Groups that the periodic sweep visits in one turn. Each takes a few cache misses.
 const SWEEP_GROUPS: usize = 1024;

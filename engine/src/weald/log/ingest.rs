@@ -43,10 +43,10 @@ use drover_wire::weald::map::MapFrame;
 /// The batch number for a reply that waits for no commit.
 const ALREADY_DURABLE: u64 = 0;
 
-/// Decides whether to accept an envelope that exceeds the workspace's log limit. A full log needs a checkpoint before a
-/// DROP can shrink it, but a checkpoint looks like any other envelope. So two kinds may exceed the limit by a margin:
-/// envelopes that a DROP has named, and those from an authorizer that was refused before, in a group where deleting is
-/// allowed.
+/// Decides whether to accept an envelope that exceeds the workspace's log limit. A DROP can shrink a full log only
+/// after a checkpoint envelope has been stored, and the relay cannot tell a checkpoint from other envelopes. So an
+/// envelope may exceed the limit by a margin in two cases. Either a DROP has named its hash, or its sender is an
+/// authorizer that this limit has refused before and deleting is allowed in the group.
 #[cold]
 fn allow_checkpoint(
     member: &mut Member<'_>,

@@ -95,7 +95,8 @@ impl Log {
         let sends = batch_room(fx.room_on(member.conn, group_idx.stream_number())).frames;
         let computation = begin(self.groups[group_idx].envelopes.head().unwrap_or(0), sends);
 
-        // Earlier requests go first. If there are none, take a step now, which completes most answers.
+        // If other RECONs are waiting to be computed, they go first, and this one does no work yet. Otherwise its first
+        // step is computed now, which is enough to complete most answers.
         let items_max = if self.answering.is_empty() {
             env.config.recon_piece_items
         } else {
@@ -299,7 +300,8 @@ impl Log {
                 recon::encode(&answer.ranges, &mut payload);
                 message::recon(id, &payload, map)
             }
-            // Unsent envelopes lie in a range of the answer, so the client asks for them again.
+            // This form of the answer needs no correction for envelopes that were not sent. Each lies within one of
+            // `spans`, so the client asks for it again.
             Round::List(spans) => {
                 let spans = std::mem::take(spans);
                 let bytes = spans.len() * 56;

@@ -49,8 +49,8 @@ pub(crate) fn batch_room(room: Room) -> BatchRoom {
     BatchRoom { frames, bytes }
 }
 
-/// The outbox `room` that a batch of PUSHes may still use. A batch can take several store reads, and `allowance` is
-/// what the earlier ones have left of its limit, or `None` for the first.
+/// Returns how much of the outbox's free `room` a batch of PUSHes may still use. One batch can take several store
+/// reads. `allowance` is what remains of the batch's limit after the earlier reads, or `None` during the first read.
 pub(super) fn within(room: Room, allowance: Option<Room>) -> Room {
     let left = allowance.unwrap_or(room);
     Room {

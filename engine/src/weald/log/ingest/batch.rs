@@ -82,8 +82,9 @@ impl Batch {
         self.groups.is_empty() && self.handshakes.is_empty()
     }
 
-    /// Whether the batch refuses further records of this realm. At `UNCOMMITTED_BYTES_MAX` it refuses only realms that
-    /// hold at least an average part of it. After `UNCOMMITTED_RESERVE_BYTES` more, it refuses all.
+    /// Whether the batch refuses further records of this realm. Once the batch holds `UNCOMMITTED_BYTES_MAX`, it
+    /// refuses the realms that have at least as many bytes in it as the average realm. Once it has grown by another
+    /// `UNCOMMITTED_RESERVE_BYTES`, it refuses every realm.
     #[inline]
     pub(super) fn is_full_for(&self, realm: RealmIdx) -> bool {
         if self.bytes < UNCOMMITTED_BYTES_MAX {
@@ -125,8 +126,9 @@ impl Ingest {
         waiting.map(|(conn, _)| *conn).collect()
     }
 
-    /// Removes a dropped realm's records from both batches. Those in flight may still commit, and are then acknowledged
-    /// and counted, but reach other devices only as wakes. Returns whether the batch in flight involves the realm.
+    /// Removes the records of a realm that has left memory from both batches. The store may still commit the records
+    /// that are in flight. They are then acknowledged and counted as usage, but are not pushed to subscribers: other
+    /// devices only get a wake. Returns whether the batch in flight involves the realm.
     pub(crate) fn forget(&mut self, realm: RealmIdx, groups: &GroupTable) -> bool {
         self.open.split_off(groups, &[realm]);
 

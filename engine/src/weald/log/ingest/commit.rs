@@ -29,8 +29,8 @@ pub(crate) struct BatchEnd {
     pub(crate) lost: Vec<Batch>,
     /// Realms whose records may or may not have been stored. They must be dropped from memory, and loaded again.
     pub(crate) unknown: Vec<RealmIdx>,
-    /// Whether the failed batch's deletions are to be submitted again without its appends, which may be all that a full
-    /// disk has refused.
+    /// Whether the failed batch's deletions are to be submitted again, this time without its appends. A full disk may
+    /// have refused the batch only because of the appends.
     pub(crate) retries_deletions: bool,
 }
 
@@ -133,7 +133,8 @@ impl Log {
         let has_appends = !(batch.runs.is_empty() && batch.handshakes.is_empty());
         let retries_deletions = unknown.is_empty() && has_appends && !batch.parts.is_empty() && !env.draining;
 
-        // The open batch may hold duplicates of what has failed, so it fails too.
+        // The failed realms' writes in the open batch fail too. That batch may be about to acknowledge a SEND as the
+        // duplicate of an envelope that has just failed to be stored.
         let (lost, committed) = if failed.len() == batch.realms.len() {
             ([batch, self.ingest.skip()], None)
         } else {
