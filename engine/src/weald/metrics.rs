@@ -131,8 +131,8 @@ pub struct Metrics {
     pub commits_failed: Counter,
     /// Ciphertext and handshake bytes in realms loaded here.
     pub log_bytes: Counter,
-    /// Outbound frames above the frame size limit. Replies and stored envelopes are checked; all else is no longer than the
-    /// inbound frame that caused it.
+    /// Outbound frames above the frame size limit. Only replies and stored envelopes are checked. Any other outbound
+    /// frame is at most as long as the inbound frame that caused it.
     pub oversized_outbound_frames: Counter,
     /// End of the last collector pass without a failed step, Unix milliseconds. Only shard 0 sets this and the counters
     /// below.

@@ -170,8 +170,8 @@ pub(crate) enum Waiter {
     },
     /// A request from the operator's routes.
     Operator(tenant::request::Request),
-    /// Usage to add to the realm's totals: what the node that served it before had counted and not saved, or the bytes
-    /// of its media transfers.
+    /// Usage to add to the realm's totals. It is either usage that the realm's former node had counted but not saved,
+    /// or the bytes of the realm's media uploads and downloads.
     Used(tenant::Totals),
     /// The deletion of a wake registration whose handle the push gateway does not know.
     ForgetHandle(WakeHandle),

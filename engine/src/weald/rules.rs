@@ -29,7 +29,8 @@ impl Rules for Weald {
         self.env.now = now;
         let opened_ms = now.mono_ms.saturating_sub(opening.age_ms);
         let mut session = Session::new(opening.peer, opened_ms);
-        // Only a WebSocket has a target (the path of its upgrade request), so this selects the other front ends.
+        // On every front end except WebSocket, an oversized message gets an ERROR before the connection is closed. A
+        // WebSocket is recognised by having a target, the path of its upgrade request.
         session.answers_oversize = opening.target.is_empty();
 
         self.sessions.table.insert(conn, session);

@@ -10,7 +10,7 @@ use hashbrown::HashSet;
 
 /// An allowance is the limit divided by this number, but at least [`ALLOWANCE_BYTES_MIN`].
 const ALLOWANCE_DIVISOR: u64 = 20;
-/// The smallest allowance, which is enough for an access set of 2 500 devices.
+/// The smallest allowance (extra room above a limit). It is enough for an access set of 2 500 devices.
 const ALLOWANCE_BYTES_MIN: u64 = 100_000;
 /// How long after a device's removal the authorizers' handshakes still count as [`Purpose::Removal`].
 const REMOVAL_MS: u64 = 3_600_000;
@@ -40,10 +40,11 @@ impl Purpose {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) enum Baseline {
     /// The workspace has just been loaded. If it is over the limit by no more than its allowances, the baseline stays
-    /// at the limit. Otherwise each restart would grant new allowances.
+    /// at the limit. Taking the baseline from the current usage instead would grant new allowances at each restart.
     #[default]
     Loaded,
-    /// The operator has changed the workspace's terms, so the baseline will be taken from its usage.
+    /// The operator has changed the workspace's state or limits. The next baseline will be the workspace's usage, or
+    /// the limit if that is higher.
     Changed,
     /// The allowances for `limit` begin at a usage of `bytes`.
     At { limit: u64, bytes: u64 },
@@ -69,15 +70,16 @@ impl Baseline {
     }
 }
 
-/// The state that decides about a workspace's allowances. It exists only in memory.
+/// Decides which writes may use a workspace's allowances, the extra room above its limits. It exists only in memory.
 #[derive(Debug, Default)]
 pub(crate) struct Allowances {
     pub(crate) log: Baseline,
     pub(crate) control: Baseline,
-    /// The authorizers that had an envelope refused at the log limit since a DROP last freed something.
+    /// The authorizers that had an envelope refused at the log limit since a DROP last freed something. In a group that
+    /// allows deletion, their further envelopes count as [`Purpose::Retention`], and so may exceed that limit.
     pub(crate) refused: HashSet<PublicKey>,
-    /// The ids of the envelopes that the last incomplete DROP named. They may be stored beyond the log limit, so that
-    /// the DROP can be repeated.
+    /// A DROP is refused if it names envelopes that are not stored yet. These are the ids that the last such DROP
+    /// named. Those envelopes may be stored beyond the log limit, so that the client can send them and repeat the DROP.
     pub(crate) announced: HashSet<Hash>,
     /// When a device was last removed, on the monotonic clock.
     pub(crate) removed_ms: Option<u64>,

@@ -43,7 +43,8 @@ impl Minted {
         self.batch.writes.push(records::put(key, &handoff));
 
         // The workspace's directory entry gets the handoff's fingerprint as its value. A search for handoffs can then
-        // tell this workspace from an earlier one of the same name.
+        // tell this workspace from an earlier one of the same name. The relay's first workspace is the exception,
+        // because the value of its entry is what marks it as the first.
         for (key, value) in &mut self.batch.directory {
             if key.kind == DirectoryKind::Realm && !self.first {
                 *value = Some(handoff.fingerprint.clone().into());
@@ -82,7 +83,7 @@ pub struct Banner {
     pub fingerprint: Hash,
 }
 
-/// Why minting failed.
+/// Why the records of a new workspace could not be built.
 #[derive(Debug, thiserror::Error)]
 pub enum MintError {
     /// The operating system gave no randomness.
@@ -108,8 +109,8 @@ pub fn mint(realm: &RealmId, now_ms: u64, first: bool) -> Result<Minted, MintErr
     mint_from(&random, realm, now_ms, first)
 }
 
-/// How many random bytes a mint takes: for the genesis key, the token, the invite's `update_pub` field (which the relay
-/// does not use), the salt and the code.
+/// How many random bytes it takes to create a workspace. They become the genesis key, the invite's token, its
+/// `update_pub` field (which the relay does not use), the salt and the invite's code.
 pub const RANDOM_BYTES: usize = 32 + 16 + 32 + 32 + 8;
 
 /// Like [`mint`], with the caller's random bytes. They must be cryptographically secure: keys and the code come from

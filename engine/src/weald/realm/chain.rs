@@ -31,7 +31,7 @@ pub(crate) struct Probation {
     pub(crate) cleared_version: Option<u64>,
 }
 
-/// Who may found a workspace whose genesis key is unspent.
+/// The devices that may publish a workspace's first access set while its bootstrap invite has not been redeemed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GenesisGate<'a> {
     /// The seats that are currently reserved on the bootstrap invite, each as the device's entry hash and the expiry.
@@ -46,9 +46,9 @@ pub(crate) struct Acceptance {
     pub(crate) removed: Vec<EntryHash>,
     /// Set if a recovery key signed the set, and thereby replaced itself and added a device on probation.
     pub(crate) rotation: Option<Rotation>,
-    /// Recovery keys that may not rotate for the next day. These are both keys of a rotation, since a later set may list
-    /// the spent one again, and any key added by a device on probation, which could otherwise use it to escape its
-    /// limits.
+    /// Recovery keys that may not sign a rotation for the next day. After a rotation, both the new key and the replaced
+    /// key are listed, because a later set may bring the replaced key back. A key that a device on probation has added
+    /// is listed too. That device could otherwise use the key to escape the restrictions of its probation.
     pub(crate) rotation_paused: Vec<PublicKey>,
     /// Devices whose probation ends.
     pub(crate) cleared: Vec<PublicKey>,
@@ -58,9 +58,9 @@ pub(crate) struct Acceptance {
 }
 
 impl Acceptance {
-    /// Whether the set counts as a device's removal, and so may be stored beyond the workspace's limits. That is so if
-    /// it removes devices or ends a probation without adding an entry. A recovery rotation counts too, because removing
-    /// a stolen authorizer may need one.
+    /// Whether the set counts as a device's removal, and so may be stored beyond the workspace's limits. A set counts
+    /// if it adds no entry, and either removes a device or ends a probation. A set that a recovery key has signed (a
+    /// rotation) always counts, because removing a stolen authorizer may need one.
     pub(crate) fn is_removal(&self, set: &AccessSet, prior: Option<&Head>) -> bool {
         let adds_none =
             prior.is_some_and(|prior| set.entries.len() + self.removed.len() == prior.entries.len());
@@ -402,8 +402,9 @@ fn verify(set: &AccessSet) -> Validated<()> {
     }
 }
 
-/// Whether enough distinct keys of the prior quorum signed for this device under this set. Work is bounded: it stops
-/// at the threshold, and each configured key is verified at most once per carried signature.
+/// Whether enough distinct keys of the previous set's quorum, `prior`, have confirmed the device `entry`. Their
+/// signatures come with the new set, in `carried`, and cover `digest` and `entry`. To bound the work, each signature is
+/// verified at most once, and the check stops as soon as the quorum's threshold is reached.
 fn confirmed(prior: Option<&Quorum>, carried: Option<&Quorum>, digest: &Hash, entry: &EntryHash) -> bool {
     let (Some(prior), Some(carried)) = (prior, carried) else {
         return false;

@@ -18,7 +18,7 @@ pub struct Overdue {
     pub oldest_days: u64,
 }
 
-/// What one pass did.
+/// The counts of one pass of the collector, which deletes expired records and media.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Collected {
     /// The number of groups with media objects that the pass examined.

@@ -58,7 +58,7 @@ struct Maps {
     handoffs: HashMap<RealmId, Arc<Handoff>>,
     /// The frozen groups of each workspace that has been loaded, and not dropped or stopped since.
     frozen: HashMap<RealmId, Vec<GroupId>>,
-    /// For each slot, the highest generation under which a shard has stopped one of its workspaces.
+    /// For each slot, the highest generation under which a shard has stopped serving one of the slot's workspaces.
     stopped: HashMap<Slot, Generation>,
 }
 
@@ -312,9 +312,11 @@ impl Directory {
         self.set_frozen_groups(realm, None);
     }
 
-    /// Those of `slots` for which the directory's state is still complete: no workspace of the slot was
-    /// [forgotten](Self::forget_state) under the given generation or a later one. The caller cannot tell this from its
-    /// own view of the cluster, because the shards learn one after the other that a slot has stopped.
+    /// Returns the slots for which the directory has discarded nothing. A slot is left out if [`Self::forget_state`]
+    /// was called for one of its workspaces, under the given generation or a later one.
+    ///
+    /// The caller cannot tell this from its own view of the cluster, because another shard may have learned earlier
+    /// that this node no longer serves the slot.
     pub(crate) fn intact(&self, slots: impl Iterator<Item = (Slot, Generation)>) -> SlotSet {
         let mut intact = SlotSet::default();
         self.read(|m| {
@@ -502,9 +504,10 @@ impl Directory {
         self.read(|m| m.tokens.get(token).cloned())
     }
 
-    /// Notes that the store has durably registered `group` to `realm`. On a shared store nothing is cached if `realm`
-    /// is a placeholder, which holds the group ids of a removed workspace, because another node may take the group
-    /// back.
+    /// Notes that the store has durably registered `group` to `realm`.
+    ///
+    /// The group ids of a removed workspace belong to a placeholder realm. On a shared store such an owner is not
+    /// cached, because another node may give the group to a workspace again.
     pub(crate) fn claimed_group(&self, group: GroupId, realm: &RealmId) {
         if self.is_shared && is_placeholder(realm) {
             return;

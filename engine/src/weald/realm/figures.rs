@@ -10,7 +10,7 @@ use drover_storage::Generation;
 pub struct Contents {
     /// The workspace's state.
     pub state: State,
-    /// Entries of the newest access set; `None` before genesis.
+    /// The number of entries in the newest access set. `None` if the workspace has no access set yet.
     pub entries: Option<u32>,
     /// The number of the workspace's groups.
     pub groups: u32,

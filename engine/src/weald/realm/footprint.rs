@@ -61,7 +61,8 @@ pub(crate) enum Census {
 #[derive(Debug, Default)]
 pub(crate) struct Footprint {
     pub(crate) census: Census,
-    /// The size of each record. Until the census is complete, a deleted record stays here with a size of 0.
+    /// The size of each record. Until the census (the first read of all stored records) is complete, a deleted record
+    /// stays here with a size of 0.
     sizes: BTreeMap<RecordId, u64>,
     bytes: u64,
     /// What the commits in flight will add.
@@ -69,12 +70,13 @@ pub(crate) struct Footprint {
 }
 
 impl Footprint {
-    /// The `control_bytes` of a workspace with this many groups. `None` until the census is complete.
+    /// The bytes that count against the workspace's limit on control records: the size of those records, plus a fixed
+    /// amount for each of its `groups`. `None` until all stored records have been measured.
     pub(crate) fn bytes(&self, groups: usize) -> Option<u64> {
         (self.census == Census::Complete).then(|| self.bytes + groups as u64 * GROUP_BYTES)
     }
 
-    /// By how much a commit raises the sum.
+    /// The bytes by which a commit would raise the total size of the control records.
     pub(crate) fn growth(&self, commit: &Sizes) -> u64 {
         let before = commit.0.keys().filter_map(|id| self.sizes.get(id));
         commit.written().saturating_sub(before.sum())
@@ -83,7 +85,8 @@ impl Footprint {
     /// Notes a commit that is durable.
     pub(crate) fn committed(&mut self, commit: Sizes) {
         for (id, bytes) in commit.0 {
-            // A running census may still deliver a deleted record, which the size of 0 keeps from being counted.
+            // While the census is reading the stored records, it may still report one that this commit has deleted.
+            // Such a record therefore keeps an entry of size 0, which makes `found` skip it.
             let before = if bytes == 0 && self.census == Census::Complete {
                 self.sizes.remove(&id)
             } else {
@@ -93,7 +96,7 @@ impl Footprint {
         }
     }
 
-    /// Notes records that the census has read.
+    /// Adds the sizes of records that were read from the store. A record whose size is already known is skipped.
     pub(crate) fn found(&mut self, partition: &Partition, records: &[(Vec<u8>, Bytes)]) {
         for (key, value) in records {
             if let Entry::Vacant(unknown) = self.sizes.entry(record_id(partition, key)) {

@@ -89,7 +89,8 @@ pub(crate) struct RunItem {
     pub(crate) writer: ConnId,
 }
 
-/// The framed PUSHes that one commit adds to one group, back to back: one slice serves the store and every subscriber.
+/// The envelopes that one commit adds to one group. Each is encoded as a PUSH message that is ready to be sent, and
+/// they lie back to back in one buffer. The store and all subscribers share that buffer.
 #[derive(Debug, Default)]
 pub(crate) struct Run {
     pub(crate) buffer: Vec<u8>,
@@ -114,7 +115,7 @@ impl Run {
         self.buffer.reserve(PUSH_HEADS_BYTES_MAX + envelope_bytes);
     }
 
-    /// Takes the envelopes out as a sealed run, and leaves this one empty for the next batch.
+    /// Moves the envelopes into a [`SealedRun`], which takes no more of them. `self` is left empty for the next batch.
     pub(crate) fn seal(&mut self, group: GroupIdx) -> SealedRun {
         let Self {
             mut buffer,
@@ -242,7 +243,8 @@ impl Backlog {
         }
     }
 
-    /// Removes the delivered envelopes `from..=to`, except those written by `not_device`, the reader's own device.
+    /// Removes the envelopes numbered `from..=to` from the backlog, because they were sent to a reader. `not_device` is
+    /// that reader's device. The envelopes that it wrote itself stay in the backlog.
     pub(crate) fn sent(&mut self, from: u64, to: u64, not_device: Option<DeviceIdx>) {
         let start = self.entries.partition_point(|entry| entry.seq < from);
         let end = self.entries.partition_point(|entry| entry.seq <= to);

@@ -16,7 +16,7 @@ use drover_wire::id::{GroupId, Hash, Token};
 pub struct RealmReport {
     /// The workspace.
     pub realm: RealmId,
-    /// Entries of the newest access set; `None` before genesis.
+    /// The number of entries in the newest access set. `None` if the workspace has no access set yet.
     pub entries: Option<usize>,
     /// Number of groups.
     pub groups: usize,
@@ -60,7 +60,7 @@ pub struct LogEntry {
 pub struct TransparencyLog {
     /// All entries, by their number.
     pub entries: Vec<LogEntry>,
-    /// The number of the first entry that breaks the chain, by its number or a hash. `None` if the log is intact.
+    /// The number of the first entry that has a wrong sequence number or a wrong hash. `None` if the log is intact.
     pub broken_at: Option<u64>,
 }
 
@@ -97,7 +97,7 @@ impl TransparencyLog {
     }
 }
 
-/// Counts a workspace of a store that no relay has open. Blocks.
+/// Reads a workspace's [`RealmReport`] from a store that no relay has open. Blocks.
 ///
 /// # Errors
 /// When the store does not answer or the workspace's state can't be read.

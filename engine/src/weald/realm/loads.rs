@@ -17,8 +17,8 @@ type Records = Vec<(Vec<u8>, Bytes)>;
 pub(crate) struct RealmIo {
     /// Whether the load has been requested.
     pub(crate) requested: bool,
-    /// The number of loads that have ended. A page that arrives for an abandoned load is recognised by it, and that
-    /// load reads no further.
+    /// The number of loads that have ended. Each load remembers the value that it began with. If the value has changed
+    /// when a page of records arrives, that load was abandoned, and it reads no further.
     pub(crate) loads: u64,
     /// How often the realm was taken out of service so that an import could write to it.
     pub(crate) holds: u32,
@@ -35,7 +35,7 @@ pub(crate) struct RealmIo {
     pub(crate) after_batch: u64,
     /// The generation of the last load. `None` on the embedded store.
     pub(crate) generation: Option<Generation>,
-    /// The realm's slot in the cluster, from its first load until it stops.
+    /// The realm's slot in the cluster. It is set from the realm's first load until this node stops serving the realm.
     pub(crate) slot: Option<Slot>,
     /// Set if this node has stopped serving the realm, and has not loaded it since.
     pub(crate) is_stopped: bool,
@@ -102,7 +102,8 @@ pub(crate) struct Loads {
     pub(crate) deferred: Vec<RealmIdx>,
     /// Loads in flight.
     pub(crate) running: usize,
-    /// The store requests that were outstanding when a slot stopped, and have not been answered yet.
+    /// The unanswered store requests that were sent before this shard stopped serving some of its realms. Those realms
+    /// may not be loaded again until this set is empty.
     pub(crate) unsettled: HashSet<Ticket>,
     /// The realms without groups. They are loaded at start, so that a device that was founding one is recognised when
     /// it reconnects. The list is empty on a shared store.

@@ -31,11 +31,12 @@ pub struct Totals {
     pub last_active_ms: u64,
     #[cbor(n(5), default)]
     pub(crate) refusals: Refusals,
-    /// The lengths of the objects that the workspace reserved. This estimates the uploads to a bucket, which the relay
-    /// does not see.
+    /// The total length of the objects that the workspace has reserved for upload. The relay does not see uploads to an
+    /// S3 bucket, so this serves as their estimate.
     #[cbor(n(6), default)]
     pub url_bytes_in: u64,
-    /// The length of an object for each download URL. It estimates the downloads from a bucket.
+    /// Each download URL that is issued adds the length of its object to this total. The relay does not see downloads
+    /// from an S3 bucket, so this serves as their estimate.
     #[cbor(n(7), default)]
     pub url_bytes_out: u64,
 }
@@ -71,7 +72,7 @@ impl Totals {
 pub(crate) struct Meter {
     /// The usage that this shard has counted in memory. The workspace's totals are `base` plus this.
     pub(crate) counted: Totals,
-    /// The stored totals, as they were first read under this generation.
+    /// A generation of the workspace's slot, and the totals that were first read from the store in that generation.
     pub(crate) base: Option<(Generation, Totals)>,
     /// The value of `counted` at the last save that may have reached the store.
     pub(crate) submitted: Totals,

@@ -78,8 +78,9 @@ pub(crate) enum Admission {
     /// voided.
     #[n(1)]
     Provisional,
-    /// The workspace has no set yet, and the device has a seat on its bootstrap invite but no live grant. A seat comes
-    /// with a grant, so a founder is normally `Provisional`.
+    /// The workspace has no access set yet. The device has a seat on the bootstrap invite, but no valid grant (the
+    /// temporary admission of an invited device). Reserving a seat also gives a grant, so a device that is founding a
+    /// workspace is normally `Provisional` instead.
     #[n(2)]
     Founding,
     /// The device is not admitted.
@@ -129,7 +130,8 @@ pub(crate) struct Realm {
     /// The sizes of the workspace's control records.
     pub(crate) footprint: Footprint,
     pub(crate) allowances: Allowances,
-    /// The lowest number for a new envelope, if the workspace was restored by itself.
+    /// The lowest sequence number that a new envelope may get. An import of this single workspace sets it above any
+    /// number that clients can have seen. Otherwise it is 0.
     pub(crate) first_seq: u64,
     /// Connections by the entry that admitted them, so that a removed device can be evicted.
     pub(crate) registry: HashMap<EntryHash, Vec<ConnId>>,
@@ -140,8 +142,8 @@ pub(crate) struct Realm {
 
     /// Set while a control operation waits for the store. Only one runs at a time, so the others stay queued.
     pub(crate) busy: bool,
-    /// Set once the running control operation has passed the workspace's limits. Its further commits are then not
-    /// checked, because refusing one would leave the operation half done.
+    /// Set once a commit of the running control operation was found to fit the workspace's limits, and adds bytes. The
+    /// operation's further commits are then not checked, because refusing one would leave it half done.
     pub(crate) is_charged: bool,
     /// Throttles the log line about reaching the group limit.
     pub(crate) groups_full: LogThrottle,
@@ -424,7 +426,7 @@ impl Realm {
         self.registry.values().flatten().copied()
     }
 
-    /// Adds a connection to the registry.
+    /// Adds a connection to `registry`, the list of each device's connections.
     pub(crate) fn enter(&mut self, entry: EntryHash, conn: ConnId) {
         self.registry.entry(entry).or_default().push(conn);
         if self.wakes.get(&entry).is_some() {

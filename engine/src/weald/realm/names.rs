@@ -37,7 +37,7 @@ pub fn placeholder(realm: &RealmId) -> RealmId {
     found.expect("the candidates do not end")
 }
 
-/// Whether this owner of a group id stands for a workspace that was removed.
+/// Whether `realm` is a [`placeholder`], which only holds the group ids of removed workspaces.
 pub fn is_placeholder(realm: &RealmId) -> bool {
     realm.0.split(':').next() == Some(REMOVED)
 }

@@ -69,11 +69,12 @@ pub struct Completion {
 /// replace it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UnmovedUploads {
-    /// Waits for the move, and fails if that does.
+    /// The job waits until the upload has been moved. If the move fails, the job fails.
     Await,
     /// Reports the upload's length at once.
     Accept,
-    /// Ends with `Output::Done` instead of any lengths.
+    /// The job does not wait. If it finds an unmoved upload, it reports that by returning `Output::Done` instead of the
+    /// objects' lengths.
     Report,
 }
 

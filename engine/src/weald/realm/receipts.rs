@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a pong may take. It is several round trips of a poor mobile link, and short enough that a caller still waits.
 const PONG_TIMEOUT_MS: u64 = 5_000;
-/// A device gets this many pings in a row, so that every event of an ordinary chat has a receipt of its own.
+/// The number of pings that a device may get in a burst before the rate limit applies. In an ordinary chat, each event
+/// can therefore be confirmed by a pong of its own.
 const PING_BURST: u64 = 8;
 /// After a burst, a device gets one ping in this time, so that receipts cost a busy workspace little.
 const PING_INTERVAL_MS: u64 = 2_000;
@@ -77,7 +78,8 @@ pub(crate) enum Step {
 pub(crate) struct Receipts {
     events: Events,
     listeners: BTreeMap<EntryHash, Listener>,
-    /// The listeners that wait for an event. The others wait for a pong or a timer, so an event need not visit them.
+    /// The devices in `listeners` that have nothing to do until the next event. A new event is handled only for these,
+    /// because every other device is already waiting for a pong or a timer.
     resting: BTreeSet<EntryHash>,
 }
 
@@ -138,7 +140,8 @@ impl Receipts {
         Some(&mut self.listeners.get_mut(entry)?.armed_ms)
     }
 
-    /// Decides what is due for a device, and notes it as done.
+    /// Decides whether a device is to be pinged, woken or left alone now. The state is updated on the assumption that
+    /// the caller carries out the returned step.
     pub(crate) fn next_step(&mut self, entry: &EntryHash, now_ms: u64) -> Step {
         let Some(listener) = self.listeners.get_mut(entry) else {
             return Step::Rest;

@@ -115,7 +115,8 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
-    /// Sets these limits. The one on media is kept in the ledger, so if it is among them, this returns its write.
+    /// Sets these limits. The limit on media bytes is not part of `Terms`, but has a record of its own. If `limits`
+    /// includes it, this returns the write that stores that record.
     pub(crate) fn set_limits(&mut self, limits: &[(Limit, Option<u64>)]) -> Option<Write> {
         let mut quota = None;
         for &(limit, value) in limits {
@@ -143,8 +144,8 @@ impl Terms {
 /// The lowest limit on a workspace's control records.
 const CONTROL_BYTES_MIN: u64 = 1_000_000;
 
-/// The limits of a workspace without its own, besides those in [`Config`](crate::weald::config::Config). `None` is no
-/// limit.
+/// Default limits, which apply to a workspace unless the operator has given it its own. `None` means no limit. Further
+/// defaults are in [`Config`](crate::weald::config::Config).
 #[derive(Clone, Copy, Debug)]
 pub struct WorkspaceDefaults {
     /// Authenticated connections at a time.

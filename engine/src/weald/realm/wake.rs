@@ -9,7 +9,7 @@ use crate::core::event::Now;
 use drover_wire::id::EntryHash;
 use std::collections::BTreeMap;
 
-/// A registration in memory.
+/// A device's registration for wakes (push notifications), as it is held in memory.
 #[derive(Debug)]
 struct Registration {
     row: WakeRow,
@@ -26,7 +26,7 @@ impl Registration {
     /// Notes a wake as queued. Returns `false` if one that is still queued makes it redundant.
     fn queue(&mut self, category: Category, now: Now, window_ms: u64) -> bool {
         if category == Category::Call {
-            // A call is sent at once, in place of any queued wake.
+            // The wake for a call is sent at once, and replaces any queued wake.
             self.queued_until_ms = 0;
             return true;
         }
@@ -38,18 +38,21 @@ impl Registration {
     }
 }
 
-/// A workspace's registrations.
+/// The registrations of a workspace's devices for wakes (push notifications).
 ///
-/// Scanning all registrations after every commit would mostly find wakes that are already queued. So each registration
-/// remembers until when its wake is queued, and each category until when all its candidates' wakes are. Until then, or
-/// until [`Registrations::force_scan`] is called, an event costs one comparison. The queue coalesces anyway; the only visible
-/// effect is that a wake dropped by a full queue is not requested again before its window ends.
+/// A wake for a message or a handshake waits in a queue for a while, and the queue merges a device's wakes. Scanning
+/// all registrations after every commit would therefore mostly find wakes that are already queued. To avoid that, each
+/// registration remembers when its wake leaves the queue, and each of the two categories remembers the earliest such
+/// time. Events cause no scan before that time, unless [`Registrations::force_scan`] is called.
+///
+/// This has only one visible effect. If a full queue drops a wake, it is not requested again until the time at which it
+/// would have left the queue.
 #[derive(Debug, Default)]
 pub(crate) struct Registrations {
     by_entry: BTreeMap<EntryHash, Registration>,
-    /// Until this monotonic time all candidates for a handshake wake have a wake queued.
+    /// Until this monotonic time, every absent device that is registered for handshakes already has a wake queued.
     handshakes_quiet_until_ms: u64,
-    /// Until this monotonic time all candidates for a message wake have a wake queued.
+    /// Until this monotonic time, every absent device that is registered for messages already has a wake queued.
     messages_quiet_until_ms: u64,
 }
 
@@ -59,7 +62,7 @@ impl Registrations {
         self.by_entry.get(entry).map(|r| &r.row)
     }
 
-    /// The entry that registered this handle.
+    /// The entry hash of the device that registered this push handle.
     pub(crate) fn holder(&self, handle: &WakeHandle) -> Option<EntryHash> {
         self.by_entry
             .iter()
@@ -88,8 +91,8 @@ impl Registrations {
         self.by_entry.remove(entry);
     }
 
-    /// Forces a scan at the next event. Call it when a device may have become a candidate: it disconnected, or the access
-    /// set changed.
+    /// Makes the next event go through all registrations. Call it when a further device may need wakes, because it has
+    /// disconnected or the access set has changed.
     pub(crate) fn force_scan(&mut self) {
         self.handshakes_quiet_until_ms = 0;
         self.messages_quiet_until_ms = 0;

@@ -15,8 +15,8 @@ use drover_storage::internal::shares::{Bounds, Shares};
 /// The most invite codes of one workspace that may wait to be hashed. With the one that is being hashed, eight devices
 /// can redeem an invite at once.
 const WAITING_MAX: usize = 7;
-/// Each workspace may have one invite code at the hashing threads. The total needs no bound here, because their queue
-/// has its own.
+/// The worker threads that hash invite codes get only one code of each workspace at a time. The total for all
+/// workspaces needs no bound here, because the queue of those threads is bounded itself.
 const IN_POOL: Bounds = Bounds {
     total: usize::MAX,
     tenant: 1,

@@ -208,8 +208,8 @@ impl Weald {
         }
     }
 
-    /// Asks for a realm to be unloaded if [`Self::while_loaded`] loaded it. Call this when the work has ended that kept
-    /// the first attempt from unloading it.
+    /// Asks again for a realm to be unloaded, if [`Self::while_loaded`] loaded it. That function's own attempt to unload
+    /// the realm does nothing while work is still running in it. Call this when such work has ended.
     pub(crate) fn unload_if_visited(&mut self, realm_idx: RealmIdx, fx: &mut dyn Effects) {
         if self.loads.io[realm_idx].is_visited {
             self.serve(realm_idx, Waiter::Unload, true, fx);
@@ -227,7 +227,7 @@ impl Weald {
         let generation = self.loads.generation(realm_idx);
         let io = &mut self.loads.io[realm_idx];
         if !io.requested {
-            // The other half has failed, and ended the load.
+            // The load has already ended, because the other of its two reads has failed.
             return;
         }
 
@@ -272,7 +272,8 @@ impl Weald {
         match &loaded {
             Ok(realm) => {
                 self.env.metrics.log_bytes.add(realm.log_bytes);
-                // If the commit that marked the workspace for deletion had an unknown outcome, only this load reveals it.
+                // The usage of a workspace that is being deleted is not saved. If the commit that began the deletion
+                // had an unknown outcome, the shard learns of the deletion only from this load.
                 self.tenants.meter(realm_idx).is_closed = realm.terms.state == State::Deleting;
                 self.env
                     .directory
@@ -418,7 +419,8 @@ impl Weald {
                 fx,
             ),
 
-            // The shard posts the unload to itself, because other waiters that need the realm may follow this one.
+            // Later waiters may still need the realm. So it is not unloaded at once, but by a message that the shard
+            // posts to itself.
             Waiter::Unload => fx.post(
                 self.env.shard,
                 Posted::Unload(self.realms[realm_idx].id.clone()).into(),

@@ -133,8 +133,9 @@ impl Completion {
         (self.shard, Posted::Blob(self.ticket, output).into())
     }
 
-    /// As [`Self::mail`], for a list of object lengths that includes an upload which the bucket has not yet moved to
-    /// its final name. Unless the job accepts such uploads, `Output::Done` is delivered in place of the lengths.
+    /// Like [`Self::mail`], for a job that has looked up the lengths of objects. Use it if one of them is an upload that
+    /// is still under its temporary key in the bucket. Unless the job accepts such uploads, `Output::Done` is delivered
+    /// in place of the lengths.
     #[doc(hidden)]
     pub fn internal_mail_unmoved(self, output: Output) -> (usize, Mail) {
         match self.unmoved {
@@ -203,7 +204,8 @@ impl Weald {
             }
             Posted::Founders(note) => self.on_founders_note(note, fx),
             Posted::Refused(realm, limit) => {
-                // The workspace may be another node's, so its count is sent to the owner like other usage.
+                // The refusal is first counted for the relay only. Another node may serve the workspace, so the
+                // workspace's own count is passed on as usage, which reaches whichever node that is.
                 self.env.reached(None, limit);
                 if let Some(realm) = realm {
                     let mut used = Totals::default();

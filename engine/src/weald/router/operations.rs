@@ -139,8 +139,9 @@ impl Weald {
                 (Answer::Commit(Err(StoreError::NotCommitted)), ..) => {
                     weald.operation_failed(realm_idx, requester, fx)
                 }
-                // The outcome is unknown or unexpected, so the realm is dropped. The collector must see it already
-                // dropped, while a client must get its error before the drop closes its connection.
+                // The outcome is unknown or unexpected, so the realm is dropped from memory. The order depends on the
+                // requester. The collector is told after the drop, so that it finds the realm gone. A client is told
+                // before the drop, because the drop closes its connection.
                 (.., Requester::Collector(_)) => {
                     weald.drop_realm(realm_idx, fx);
                     weald.operation_failed(realm_idx, requester, fx);
@@ -190,7 +191,8 @@ impl Weald {
         then: impl FnOnce(&mut Self, &mut dyn Effects),
     ) {
         if std::mem::take(&mut self.loads.io[realm_idx].is_committing) {
-            // The realm was dropped during this request, and its next load has waited for the answer.
+            // The realm was dropped from memory while this store request was in flight. Its next load was deferred
+            // until the store's answer, and can start now.
             self.operation_failed(realm_idx, requester, fx);
             self.load_deferred(fx);
             return;

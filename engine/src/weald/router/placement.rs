@@ -51,9 +51,10 @@ impl Weald {
         }
     }
 
-    /// Notes that a request's answer has been handled. Realms that this shard has stopped serving may load again after
-    /// the last answer to a request from before that stop, because no answer from their old generation can reach them
-    /// any more.
+    /// Notes that a request's answer has been handled.
+    ///
+    /// When this shard stops serving a realm, the realm may not be loaded again until all earlier requests have been
+    /// answered. Otherwise an answer from its old generation could reach it. The last such answer ends that wait here.
     #[inline]
     pub(crate) fn request_ended(&mut self, ticket: Ticket, fx: &mut dyn Effects) {
         let unsettled = &mut self.loads.unsettled;
@@ -101,8 +102,8 @@ impl Weald {
     pub(crate) fn release_realm(&mut self, id: &RealmId, fx: &mut dyn Effects) {
         self.env.holds.remove(id);
 
-        // What the operator's list of workspaces has read of this one may be out of date. The number of holds is part
-        // of the version of its row there, so counting this hold invalidates that.
+        // The figures that are cached for the operator's list of workspaces may now be out of date. They are used only
+        // while `holds` is unchanged, so raising it invalidates them.
         if workspace_name(&id.0).is_some() {
             let realm_idx = self.add_realm(id);
             self.loads.io[realm_idx].holds += 1;

@@ -33,7 +33,8 @@ fn send(conn: ConnId, group: Option<GroupIdx>, out: &Outbound, fx: &mut dyn Effe
 pub(crate) struct Jitter(pub(crate) u64);
 
 impl Jitter {
-    /// Gives a `retry/*` error without an interval one of 1 to 5 seconds, so that clients do not all retry at once.
+    /// If a `retry/*` error has no retry delay, sets a delay of 1 to 5 seconds. The delay varies, so that clients do
+    /// not all retry at once.
     pub(crate) fn apply(&mut self, refusal: Refusal) -> Refusal {
         if refusal.code.class() != drover_wire::weald::error::Class::Retry || refusal.retry_after_s != 0 {
             return refusal;
@@ -198,7 +199,8 @@ impl Sessions {
     #[inline]
     fn after_flush(&mut self, conn: ConnId, progress: bool, fx: &mut dyn Effects) {
         let Some(session) = self.get_mut(conn) else { return };
-        // A replay that waits for outbox room keeps the timeout for slow readers running, unless a reply was sent.
+        // Stop the timeout for slow readers. It keeps running only if no reply was sent just now and a replay of stored
+        // envelopes is still waiting for room in the outbox.
         if progress || !matches!(session.waiting, Waiting::Replay(_)) {
             session.stalled_ms = None;
         }

@@ -204,8 +204,9 @@ pub(super) fn access(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unser
         Some(_) => None,
     };
 
-    // The request is for the connection's own workspace, else for the owner of a group named in CONNECT, else for the
-    // one that the device (for a publication, the set's only authorizer) is founding.
+    // The request goes to the connection's own workspace. If there is none, it goes to the workspace that owns a group
+    // named in CONNECT. Failing that, it goes to the workspace that the device is founding. When an access set is being
+    // published, the device meant is the set's only authorizer.
     let target = match &incoming.realm {
         Some(realm) => Some(realm.id.clone()),
         None => {

@@ -27,8 +27,8 @@ use minicbor::{Decode, Encode};
 const SURVEYOR: usize = 0;
 /// The most workspaces that are checked for founders at the same time.
 const CHECKS_MAX: usize = 32;
-/// The most questions about a device's workspace that may wait for a [`Survey`]. Further ones are answered at once, for
-/// only the slots that were surveyed before.
+/// The most questions of the form "which workspace is this device founding?" that may wait for a [`Survey`]. Further
+/// questions are answered at once. Their answers cover only the slots that have already been surveyed.
 ///
 /// The connections that ask have no workspace yet, so their questions also count against the limit on lookups per
 /// source address.
@@ -257,9 +257,10 @@ impl Founders {
 
     /// Sends this node's answer, which holds for the slots that have been surveyed.
     fn tell_who_founds(&self, asker: Asker, device: &PublicKey, env: &Env, fx: &mut dyn Effects) {
-        // The founder is looked up first, and only then the slots in which no workspace has been forgotten. If another
-        // shard forgets the founder's workspace in between, its slot is left out, so the answer never wrongly denies
-        // the founder.
+        // The order of these two reads matters. At any moment another shard may stop serving the device's workspace,
+        // and remove its founders from the directory. If `founding` misses the device for that reason, the later call
+        // of `intact` leaves out the workspace's slot. So the answer never wrongly says that the device founds nothing
+        // in that slot.
         let realm = env.directory.founding(device, env.now.wall_ms);
         let surveyed = self.served_slots(env).filter(|(_, _, is_surveyed)| *is_surveyed);
         let slots = env
@@ -358,8 +359,8 @@ impl Founders {
     }
 }
 
-/// Tells the first shard that a workspace which it wanted loaded, to learn its founders, has loaded or failed to. A
-/// damaged workspace admits nobody, so it counts as known to have no founder.
+/// Reports the end of a workspace's load to the first shard, which asked for the load in order to learn who is founding
+/// the workspace. A damaged workspace admits nobody, so it is reported as known to have no founder.
 pub(crate) fn loaded_for_survey(realm: &RealmId, io: &RealmIo, is_there: bool, fx: &mut dyn Effects) {
     let is_known = is_there || io.is_damaged;
     post(SURVEYOR, Note::Loaded(Slot::of(realm), is_known), fx);

@@ -109,8 +109,9 @@ impl Incoming<'_> {
         self.realm.as_mut()?.devices.get_mut(self.session.device_idx)
     }
 
-    /// Checks that it is known which workspaces own these group ids or invite tokens. In a cluster, returns
-    /// `Unserved::Lookup` with those that the store has not just looked up for this frame.
+    /// Checks that the owners of these group ids or invite tokens are known. On a single relay they always are. In a
+    /// cluster the store must have looked up each key for this very frame. The keys for which it has not are returned
+    /// in `Unserved::Lookup`.
     pub(super) fn require_names(&self, mut keys: Vec<DirectoryKey>) -> Result<(), Unserved> {
         keys.retain(|key| self.env.placement.is_shared() && !self.lookups.is_fresh(key));
         if keys.is_empty() {

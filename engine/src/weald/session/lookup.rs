@@ -32,7 +32,8 @@ pub(crate) struct Lookups {
     in_flight: usize,
     /// The same requests as in `in_flight`, counted by their connection's source.
     by_source: HashMap<Box<str>, usize>,
-    /// The store's answers, while the frame that waited for them is dispatched.
+    /// The owners that the store has just looked up for one waiting frame. They are kept only while that frame is
+    /// being dispatched again.
     fresh: Owners,
 }
 
@@ -94,9 +95,9 @@ pub(crate) fn uncached<'a>(groups: impl IntoIterator<Item = &'a GroupId>, env: &
 }
 
 impl Sessions {
-    /// Counts requests to the store or to other nodes against the lookup limits, if the connection belongs to no
-    /// workspace. Otherwise nothing is counted and the result is `Ok(None)`: its per-minute frame limits bound its
-    /// requests.
+    /// Counts requests to the store or to other nodes against the limits on concurrent lookups. Those limits apply only
+    /// to connections that belong to no workspace. For any other connection this returns `Ok(None)`, because its
+    /// per-minute frame limits already bound its requests.
     pub(crate) fn charge_lookup(
         &mut self,
         conn: ConnId,

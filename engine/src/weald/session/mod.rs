@@ -47,7 +47,8 @@ pub(crate) struct Sessions {
     /// one has to send their error in that encoding.
     forwarded_maps: Connections<()>,
     lookups: Lookups,
-    /// The workspace and phase of each JOIN or ACCESS that another node waits for, so that a failure is counted here.
+    /// The JOIN and ACCESS requests that other nodes have passed to this one and that are still unanswered. Each has
+    /// its workspace and its connection's phase, which this node needs to count the request if it fails.
     pub(crate) calls_in_flight: HashMap<Caller, (RealmId, ConnPhase)>,
     pub(crate) founders: Founders,
     /// Connections whose parked frame is ready to be dispatched again.

@@ -19,7 +19,8 @@ use drover_media::MediaFrame;
 use drover_media::limits::CT_BYTES_MAX;
 
 impl Sessions {
-    /// Keeps reading a connection that has a call. Called just before its BLOB request begins.
+    /// Called just before a connection's BLOB request begins. If the connection has sent MEDIA, the relay keeps reading
+    /// it during the request, so that its voice call is not interrupted.
     pub(crate) fn read_ahead_for_call(&mut self, conn: ConnId) {
         if let Some(session) = self.get_mut(conn).filter(|session| session.media.is_some()) {
             session.read_ahead.get_or_insert_default();
@@ -51,8 +52,8 @@ impl Session {
 }
 
 impl Weald {
-    /// Resumes reading a connection whose BLOB request waits for the object store's copy `job`, so that a further
-    /// request can end that wait.
+    /// Resumes reading a connection while its BLOB request waits for `job`, in which the object store copies uploads
+    /// to their final names. If the client sends another request, the waiting one is refused so as not to delay it.
     pub(crate) fn read_ahead_during_copy(&mut self, conn: ConnId, job: Ticket, fx: &mut dyn Effects) {
         let Some(session) = self.sessions.get_mut(conn).filter(|s| s.state != State::Closed) else {
             return;

@@ -23,8 +23,9 @@ use drover_wire::hex;
 use std::collections::{BTreeMap, HashSet};
 use std::io;
 
-/// A callback that has the node which owns a placeholder realm call [`give_up`] with the given frames, which list group
-/// ids. A placeholder realm holds the group ids of deleted workspaces.
+/// A callback that takes group ids back from a placeholder realm, which holds the group ids of deleted workspaces. Its
+/// arguments are that realm, and archive frames that list the ids. It must make the node that owns the realm call
+/// [`give_up`] with those frames.
 pub type Reclaim<'a> = &'a dyn Fn(&RealmId, Vec<u8>) -> Result<(), Problem>;
 
 /// A summary of a workspace's archived items, gathered in a first pass before anything is written.
@@ -341,8 +342,9 @@ fn write(
         reclaim(&some[0].realm, frames::of(names))?;
     }
 
-    // The groups are claimed before the items are written, and the other names afterwards, because `clear` finds
-    // streams and anchors through the groups, and the other names through the records.
+    // The order lets `clear` find everything after an interruption. It finds a group's streams and DROP records through
+    // the group's directory entry, so the groups are claimed before the items are written. It finds the other directory
+    // names, such as invite tokens, through the records, so those names are claimed afterwards.
     let (groups, others): (Vec<_>, Vec<_>) = outline
         .names
         .iter()
@@ -467,7 +469,7 @@ fn set_names<'a>(
     Ok(())
 }
 
-/// Removes the workspace's data, except its `UNFINISHED` record and its group ids, which other nodes have cached.
+/// Removes the workspace's data, except its `UNFINISHED` record. Its group ids stay too, because other nodes cache them.
 /// Returns the highest sequence number that any of its streams had.
 fn clear(target: &Target<'_>, keeps_totals: bool) -> Result<u64, Problem> {
     let old = select(target.store, &target.realm).map_err(|error| target.failed(error))?;

@@ -15,7 +15,8 @@ const PAGE_RECORDS: usize = 512;
 /// The most bytes that one page may request.
 const PAGE_BYTES_MAX: usize = 8 << 20;
 
-/// Whether a partition's records count for their workspace. Only its totals do not, which have a fixed size.
+/// Whether a partition's records count against their workspace's limit on control records. The only exception is the
+/// partition of the usage totals, which has a fixed size.
 pub(crate) fn is_counted(partition: &Partition) -> bool {
     partition.part != TOTALS_PART
 }
@@ -78,7 +79,8 @@ impl Cursor {
     }
 }
 
-/// Reads the sizes of all control records of a realm that no shard has loaded into its `footprint`. Blocks.
+/// Reads all of the realm's control records from the store, and notes their sizes in `realm.footprint`. Blocks, so it
+/// is only for a realm that was read outside the shards.
 pub(crate) fn take(store: &dyn Store, realm: &mut Realm) -> Result<(), StoreError> {
     let mut cursor = Cursor::new(realm);
     while let Some((partition, from, bytes_max)) = cursor.next_scan() {

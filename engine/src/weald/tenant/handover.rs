@@ -16,14 +16,14 @@ use drover_storage::RealmId;
 use drover_storage::cluster::{Owner, Slot};
 use std::collections::BTreeMap;
 
-/// The most attempts to send usage to a workspace's owner. The link between nodes tries each for a second, so together
-/// they take as long as a shard may drain.
+/// The most attempts to send usage to a workspace's owner. In each attempt, the link tries for a second to reach that
+/// node. All attempts together thus take as long as a shard may take to shut down.
 const ATTEMPTS_MAX: u32 = 5;
 
 /// A shard's usage on its way to other nodes.
 #[derive(Default)]
 pub(crate) struct Handovers {
-    /// Stopped realms whose last store requests may still add to their meters.
+    /// Realms that this node has stopped serving. Their unanswered store requests may still add to their usage.
     settling: Vec<RealmIdx>,
     /// Usage that waits for its workspace to have an owner again.
     unsent: Vec<(RealmId, Totals)>,
@@ -39,8 +39,9 @@ impl Tenants {
         self.handovers.settling.push(realm_idx);
     }
 
-    /// Hands over what the stopped realms have used since their stop. Call it once the store has answered their requests:
-    /// a batch that was in flight is acknowledged, and so has to be counted.
+    /// Sends the new owners any usage that was counted after this node stopped serving their realms. Such usage arises
+    /// because a batch that was in flight at that moment is still acknowledged. Call this once the store has answered
+    /// all requests of those realms.
     pub(crate) fn hand_over_late_totals(&mut self, cx: &mut Context<'_, Self>) {
         for realm_idx in std::mem::take(&mut self.handovers.settling) {
             if cx.is_elsewhere(&self.accounts[realm_idx].id) {

@@ -14,7 +14,8 @@ use drover_storage::{Partition, RealmId, Store, StoreError, wait};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Identifies one life of a workspace, by the values that only its creation, import or deletion changes.
+/// Distinguishes a workspace from earlier and later ones of the same name. It consists of values that change only when
+/// the workspace is created, imported or deleted.
 #[derive(PartialEq, Serialize, Deserialize)]
 struct Incarnation {
     /// A hash of the workspace's salt.
@@ -24,13 +25,13 @@ struct Incarnation {
     deleting: bool,
 }
 
-/// The listed workspaces, by the name of their realm.
+/// The `Incarnation` of each workspace in the store's directory, by the name of its realm.
 #[derive(Serialize, Deserialize)]
 pub struct Incarnations(BTreeMap<String, Incarnation>);
 
 impl Incarnations {
-    /// Reads the incarnations of all workspaces, or of one. A single workspace is found even while an import has taken it
-    /// off the list. Blocks.
+    /// Reads the incarnations of all workspaces, or only that of `workspace`. In the second case the workspace is found
+    /// even while an unfinished import has removed its directory entry. Blocks.
     pub fn read(store: &dyn Store, workspace: Option<&RealmId>) -> Result<Self, StoreError> {
         if let Some(realm) = workspace
             && wait(|done| store.get(Partition::main(realm.clone()), UNFINISHED.into(), done))?.is_some()

@@ -19,7 +19,7 @@ use drover_storage::{Generation, Partition, RealmId, StoreError};
 
 /// The most workspaces whose totals a shard saves at once.
 ///
-/// A round of saves writes each workspace once, so a slow workspace cannot take up more than one of them.
+/// A round of saves writes each workspace only once, so a slow workspace uses at most one of these concurrent saves.
 const SAVES_MAX: usize = 16;
 
 pub(crate) fn totals_partition(realm: &RealmId) -> Partition {
@@ -161,9 +161,9 @@ impl Tenants {
         });
     }
 
-    /// Takes back the usage `added` of a save that the store has certainly not written, as happens to every save that
-    /// is still queued when this node stops serving its slot. The usage counts as unsaved again, or is sent to the
-    /// workspace's new owner.
+    /// Handles a save that the store has certainly not written. That happens to every save that is still queued when
+    /// this node stops serving the workspace. `added` is the usage that the save would have added. If this node still
+    /// serves the workspace under `generation`, that usage counts as unsaved again. Otherwise it goes to the new owner.
     fn take_back(
         &mut self,
         realm_idx: RealmIdx,

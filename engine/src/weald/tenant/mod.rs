@@ -208,8 +208,9 @@ struct Account {
     id: RealmId,
     meter: Meter,
     rates: Rates,
-    /// The operator's view of the workspace, saved when it was unloaded without having been used. It answers requests
-    /// without a load, and is valid until the next load or a change of generation.
+    /// A copy of what the operator sees of the workspace. It is made when the workspace is unloaded without any client
+    /// having used it. Later requests can be answered from the copy, without loading the workspace. The copy is valid
+    /// until the next load or a change of generation.
     unloaded: Option<Box<Tenant>>,
 }
 
@@ -261,8 +262,8 @@ impl Tenants {
         meter.active_calls(calls, mono_ms).next().is_some()
     }
 
-    /// The operator's view of a workspace that was saved when it was unloaded unused. `None` if there is none, or if it
-    /// was saved under another generation.
+    /// Returns a saved copy of what the operator sees of a workspace. Such a copy is made when the workspace is
+    /// unloaded without any client having used it. `None` if there is no copy, or it was made under another generation.
     pub(crate) fn unloaded(&self, realm_idx: RealmIdx, generation: Generation) -> Option<&Tenant> {
         self.accounts[realm_idx]
             .unloaded

@@ -21,7 +21,8 @@ pub(crate) fn create(
     reply: Answered<Option<Banner>>,
     cx: &mut Context<'_, Tenants>,
 ) {
-    // A shared store's cache may list a workspace that another node has removed, so there the commit decides.
+    // On a shared store the directory in memory is only a cache, and may list a workspace that another node has
+    // removed. This shortcut is then skipped, and the conditional commit finds out whether the workspace exists.
     if !cx.placement.is_shared() && cx.directory.has_realm(&id) {
         cx.reply(reply, Ok(None));
         return;
@@ -53,7 +54,7 @@ pub(crate) fn create(
 
 /// Reads the workspace's transparency log from the store, since it is not kept in memory.
 pub(crate) fn read_log(id: RealmId, reply: Answered<TransparencyLog>, cx: &mut Context<'_, Tenants>) {
-    // The access sets sort before the log, and are not needed.
+    // The scan starts at the transparency log's keys. That skips the access sets, which sort before them.
     let request = core::Request::Scan {
         partition: Partition::main(id),
         from: records::TRANSPARENCY.to_vec(),

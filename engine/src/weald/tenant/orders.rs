@@ -158,7 +158,7 @@ impl Operation for ChangeTerms {
     }
 }
 
-/// A new media quota in the realm's queue.
+/// The operation that sets a workspace's media quota. It runs in the realm's queue of control operations.
 struct SetQuota {
     limit: Option<u64>,
     reply: Answered<Usage>,

@@ -103,7 +103,8 @@ pub fn uploads(store: &dyn Store, realm: &RealmId) -> Result<Vec<UploadId>, Stor
     Ok(uploads)
 }
 
-/// The removal of a marked workspace that nobody else writes to. Its methods block, and can be repeated after a failure.
+/// Removes a workspace that is marked as being deleted. Nobody else may write to the workspace meanwhile. The methods
+/// block, and can be repeated after a failure.
 pub struct Removal<'a> {
     /// The store.
     pub store: &'a dyn Store,
@@ -113,9 +114,9 @@ pub struct Removal<'a> {
     pub generation: Generation,
     /// Called before each write. It may wait, or end the removal with an error.
     pub pause: &'a dyn Fn() -> Result<(), StoreError>,
-    /// Whether a stream is emptied by one range deletion instead of page by page. That suits the embedded store: a
-    /// range of any length is one small record there, whereas after a partial deletion its compaction would copy
-    /// records that are about to be deleted.
+    /// Whether a stream is emptied by one range deletion instead of page by page. That suits the embedded store, which
+    /// writes the deletion of any range as one small record. If it deleted page by page, its compaction would copy the
+    /// remaining records just before they are deleted too.
     pub deletes_ranges: bool,
 }
 

@@ -95,8 +95,9 @@ impl Row {
 
     /// Notes the workspace's current version, and fills the row from the cache as far as that is still valid.
     ///
-    /// The cached contents need the same version. The cached totals also survive loads: while the workspace stays with
-    /// this node, only a save changes them, and a meter that saves has read the totals and supplies them itself.
+    /// The cached contents are used only if the whole version is unchanged. The cached usage totals are used even if
+    /// the workspace has been loaded since. That is safe because, while this node serves the workspace, the stored
+    /// totals change only when its shard saves them. A shard that has saved them knows them, and fills them in itself.
     pub(crate) fn has_version(&mut self, version: Version) {
         self.version = Some(version);
         if let Some(cached) = self.cached
@@ -177,7 +178,7 @@ fn begin<T: Send + 'static>(ask: impl FnOnce(Done<T>)) -> PendingAnswer<T> {
     PendingAnswer(receiver)
 }
 
-/// The store's answer to a request that has been made.
+/// Receives the store's answer to a request that has already been sent.
 struct PendingAnswer<T>(mpsc::Receiver<Result<T, StoreError>>);
 
 impl<T> PendingAnswer<T> {

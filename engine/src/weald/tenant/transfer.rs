@@ -75,7 +75,8 @@ pub fn select(store: &dyn Store, realm: &RealmId) -> Result<Selection, StoreErro
     Ok(all)
 }
 
-/// The directory names of one kind that a partition's records under `prefix` stand for.
+/// Reads the records of `partition` whose keys begin with `prefix`, and returns the directory name of this `kind` that
+/// belongs to each, such as an invite's token or a wake registration's handle.
 fn names_in_records(
     store: &dyn Store,
     kind: DirectoryKind,

@@ -50,8 +50,9 @@ enum Round {
     AfterMoves,
 }
 
-/// Locks the named objects and compares their reservations with the object store. In the first round, a claim that
-/// finds unmoved uploads waits for them without a lock, and then starts again.
+/// Locks the named objects and compares their reservations with the object store. An upload may still be under its
+/// temporary key in the bucket. In the first round, the claim then releases its lock, waits until the upload has been
+/// moved to its final name, and starts again.
 fn claim(cx: Running<'_>, named: BTreeSet<Key>, round: Round, then: WithClaims) -> StepResult {
     let keys = named.clone();
     let check = move |cx: Running<'_>| {
@@ -74,8 +75,9 @@ fn claim(cx: Running<'_>, named: BTreeSet<Key>, round: Round, then: WithClaims) 
                     cx.hand_back(|realm, cx| then(realm, claims, cx))
                 }
                 Output::Done if round == Round::First => {
-                    // Some uploads have not been moved yet, and in a full bucket that can last for days. Restart their
-                    // grace period, so that the collector does not delete what a client keeps trying to claim.
+                    // Some uploads have not been moved to their final names yet. If the bucket is full, that can take
+                    // days. The collector deletes unclaimed objects after a grace period, so restart that period for
+                    // as long as the client keeps trying to claim them.
                     let mut renewals = Vec::with_capacity(reserved.len());
                     for (key, mut object) in reserved {
                         object.last_put_ms = cx.wall_ms;

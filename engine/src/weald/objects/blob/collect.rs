@@ -54,8 +54,8 @@ impl Objects {
     }
 }
 
-/// Whether the collector has work on a multipart upload: it has expired, or, if it has ended and its parts are deleted,
-/// it has been expired for a day.
+/// Whether the collector has work on a multipart upload. An upload that is still open, or still has parts, is due when
+/// it expires. Of any other upload only the record is left, which is due a day after the expiry.
 fn is_upload_due(upload: &Upload, wall_ms: u64) -> bool {
     let is_cleared = upload.state != UploadState::Open && upload.parts.is_empty();
     let kept_ms = if is_cleared { DAY_MS } else { 0 };
@@ -94,8 +94,9 @@ fn sweep_uploads(cx: Running<'_>, from: Bound<UploadId>) -> StepResult {
     cx.lock(keys, Box::new(delete_parts))
 }
 
-/// Records what became of the `due` uploads, and continues with the page after `last`. An upload whose parts were not
-/// `deleted` is extended. Otherwise an open one is aborted, and an ended one is forgotten a day after its expiry.
+/// Updates the records of the `due` uploads, and continues with the uploads after `last`. `deleted` says for each
+/// upload whether its parts were deleted. If they were not, the upload's expiry is postponed. If they were, an open
+/// upload is marked as aborted, and the record of an ended upload is removed once it has been expired for a day.
 fn end_uploads(
     cx: Running<'_>,
     due: Vec<(UploadId, Upload)>,

@@ -17,8 +17,8 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::ops::Bound::{Excluded, Unbounded};
 
-/// How long an object stays blocked after another task's deletion of it was finished here. That task's own request to
-/// the object store may still arrive within this time.
+/// A task may finish deleting an object that another task began to delete. Uploads and claims of the object are then
+/// refused for this long, because the other task's delete request may still reach the object store.
 const REFUSAL_MS: u64 = 600_000;
 /// The most deletion marks that are handled in one commit.
 const PAGE: usize = 256;
@@ -100,9 +100,11 @@ fn finish(cx: Running<'_>, marks: &[(Key, Mark)], then: Step) -> StepResult {
     remove(cx, keys, Marker::Another, then)
 }
 
-/// Locks objects for an upload or a claim. If one has a deletion mark that has not expired, the request is refused. It
-/// first finishes that deletion, because the mark begins to expire only then, and the client would otherwise have to
-/// wait for the collector's next pass.
+/// Locks objects for an upload or a claim. The request is refused if one of them has an unexpired deletion mark, the
+/// record that says that it is being deleted.
+///
+/// Before refusing, the task finishes that deletion itself. A mark gets its expiry only when the deletion is finished,
+/// so the client would otherwise have to wait for the collector's next pass.
 pub(super) fn lock_unmarked(cx: Running<'_>, keys: BTreeSet<Key>, then: Step) -> StepResult {
     let check = |cx: Running<'_>| {
         let marks = locked_marks(&cx);

@@ -58,8 +58,11 @@ fn batch(write: Write) -> ControlBatch {
     }
 }
 
-/// Keeps the next `passes` listing passes from deleting objects without a record; 0 clears the marker. Blocks.
-/// For a store that no relay has open: a running one takes [`Mail::restore_marker`](crate::core::Mail::restore_marker).
+/// Sets the restore marker. The collector then keeps objects that have no record, for the next `passes` of its passes
+/// that list the object store. 0 clears the marker. Blocks.
+///
+/// Use this only on a store that no relay has open. For a running relay, use
+/// [`Mail::restore_marker`](crate::core::Mail::restore_marker).
 ///
 /// # Errors
 /// Those of the store.
@@ -90,8 +93,9 @@ pub(crate) fn commit_unloaded<P: Part>(
     });
 }
 
-/// Decrements the restore marker and tells `then` whether it was set. An unreadable marker counts as set. Only
-/// the owner of [`restore_marker_realm`] decrements it.
+/// Decrements the restore marker, and tells `then` whether it was set. The marker is the number of listing passes for
+/// which the collector still has to keep objects without a record. An unreadable marker counts as set. Only the owner
+/// of [`restore_marker_realm`] decrements it.
 pub(crate) fn spend_restore_marker<P: Part>(
     cx: &mut Context<'_, P>,
     then: impl FnOnce(&mut P, bool, &mut Context<'_, P>) + Send + 'static,
@@ -192,7 +196,8 @@ impl References<'_> {
         ))
     }
 
-    /// A sample of the objects that manifests have claimed, without those that had not been uploaded by then.
+    /// A sample of the objects that manifests have claimed. An object is left out if it had not been uploaded when it
+    /// was claimed.
     ///
     /// # Errors
     /// Those of the store.
@@ -290,7 +295,7 @@ impl References<'_> {
         let Some(hash) = ObjectName::realm_hash(prefix) else {
             return Ok(Some(RealmId(prefix.into())));
         };
-        // The directory lists a workspace under the same hash.
+        // The hash in the prefix is also the workspace's key in the directory.
         let key = DirectoryKey {
             kind: DirectoryKind::Realm,
             name: hash.to_vec(),

@@ -33,8 +33,8 @@ pub(crate) const UNAVAILABLE: Refusal = Refusal::plain(Code::Backpressure, Cause
 /// The refusal while an object is being deleted or moved.
 pub(crate) const BUSY: Refusal = Refusal::plain(Code::Backpressure, Cause::ObjectBusy);
 
-/// The state of media objects on a shard: the tasks that are outside their realm's queue. They outlive a reload of the
-/// realm, and so do their locks.
+/// A shard's unfinished tasks on media objects. While a task waits for the object store, a lock or a later turn, it is
+/// kept here and not in its realm's queue of operations. These tasks and their locks survive a reload of the realm.
 pub(crate) struct Objects {
     /// The tasks that wait for the object store or for a later turn, each with its next step.
     jobs: Tickets<(Task, AfterJob)>,
@@ -50,7 +50,8 @@ pub(crate) enum Notice {
     Reserved(RealmIdx, u64),
     /// The workspace has asked to download this many bytes.
     Downloaded(RealmIdx, u64),
-    /// The connection's request waits for this job, and the connection may be read meanwhile.
+    /// The connection's BLOB request waits for the object store's job with this ticket. The session may go on reading
+    /// the connection's further frames meanwhile.
     ReadAhead(ConnId, Ticket),
     /// The task with this ticket waits only for a later turn, not for the object store. The router is to resume it
     /// then.
@@ -265,7 +266,8 @@ impl Running<'_> {
         then(self)
     }
 
-    /// Leaves the realm's queue until the object store has done `job`. The connection `reader` is read meanwhile.
+    /// Sends `job` to the object store, and suspends the task until it is done. The realm's other operations run
+    /// meanwhile. If `reader` names a connection, the relay keeps reading that connection's frames during the wait.
     fn submit(mut self, job: Job, unmoved: UnmovedUploads, reader: Option<ConnId>, then: AfterJob) {
         let blobs = self.task.blobs.clone();
         let ticket = self.objects.jobs.issue((self.task, then));

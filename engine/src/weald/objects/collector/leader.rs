@@ -18,7 +18,7 @@ use drover_storage::control::Names;
 
 /// The most workspaces that are being swept at once, in the whole cluster.
 ///
-/// A pass sweeps each workspace once, so a slow workspace cannot take up more than one of them.
+/// A pass sweeps each workspace only once, so a slow workspace uses at most one of these concurrent sweeps.
 const IN_FLIGHT_MAX: usize = 16;
 /// The pause before each retry of the workspaces whose owning node was not reached, or stopped serving them during the
 /// sweep. Together the pauses outlast a failover with the default lease.

@@ -345,7 +345,7 @@ pub(crate) enum Note {
     Request { listing: bool, reply: Reply<Collected> },
     /// To each shard: run your share of a pass.
     Share(Depth),
-    /// From a shard to itself: continue its share.
+    /// From a shard to itself: continue this shard's part of the pass.
     Continue,
     /// To shard 0: a shard has finished its share, with these counts.
     Done(Box<Collected>),

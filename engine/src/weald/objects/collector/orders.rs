@@ -15,8 +15,8 @@ use drover_storage::{Generation, RealmId};
 use minicbor::{Decode, Encode};
 use std::collections::VecDeque;
 
-/// Another node's order is answered after this long even if its sweep goes on, because the link between nodes gives up
-/// on a request after 20 s.
+/// When another node orders a workspace to be swept, it gets an answer after this long even if the sweep is still
+/// running. The link between nodes would give up on the request after 20 s.
 const ANSWER_MS: u64 = 10_000;
 /// Orders that may wait on one shard.
 const ORDERS_MAX: usize = 256;
@@ -62,18 +62,20 @@ struct Order {
     /// Who waits for the answer. It is `None` after the leader was told [`Outcome::Running`], until it repeats the
     /// order.
     asker: Option<Asker>,
-    /// Monotonic time at which another node gets [`Outcome::Running`].
+    /// If the order came from another node and is still unfinished at this monotonic time, it is answered with
+    /// [`Outcome::Running`].
     answer_ms: u64,
 }
 
-/// A shard's orders.
+/// The orders that a shard has received. An order is a request from the leader of a pass to sweep one workspace.
 #[derive(Default)]
 pub(super) struct Orders {
     /// The orders in the sequence of their arrival. The first one is running.
     queue: VecDeque<Order>,
     /// The generation under which the running order began.
     pub(super) generation: Option<Generation>,
-    /// What was deleted for orders that nobody waited for. It goes out with the next answer.
+    /// The counts of what was deleted by sweeps that ended while no leader was waiting for them. They are added to the
+    /// answer to the next order.
     unreported: Collected,
 }
 
@@ -110,7 +112,8 @@ fn answer(asker: Asker, realm: RealmId, progress: Progress, cx: &mut Context<'_,
 }
 
 impl Collector {
-    /// Queues an order. If it repeats one that was answered as still running, the asker waits for that one instead.
+    /// Queues an order to sweep `realm`. A leader that was told that its sweep is still running sends the same order
+    /// again. Such a repeat starts no new sweep, and `asker` is answered when the earlier one ends.
     pub(crate) fn take_order(
         &mut self,
         realm: RealmId,
@@ -168,8 +171,9 @@ impl Collector {
             return;
         };
 
-        // Unless the order is answered as swept, the workspace may be swept again and would be counted twice. Only the
-        // counts of deletions are kept then, because those do not repeat.
+        // The leader learns that the sweep is complete only if this node still serves the workspace and the leader is
+        // waiting. Otherwise it may order another sweep, which would count the same things again. Only the counts of
+        // deletions are kept then, because nothing is deleted twice.
         orders.unreported += if is_served && order.asker.is_some() {
             sum
         } else {

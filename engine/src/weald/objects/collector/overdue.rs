@@ -133,8 +133,8 @@ impl Collector {
             kind: Kind::ENVELOPES,
             key: group.0,
         };
-        // In a cluster, take the stream over under this node's generation before reading it. Until then it can end in
-        // records of a former owner that will never be acknowledged.
+        // In a cluster, this node first takes the stream over under its own generation. Before that, the stream's last
+        // records may be writes of a former owner, and those will never be acknowledged.
         let request = match self.orders.generation {
             Some(generation) => Request::Take(realm.clone(), stream, generation),
             None => read_oldest(stream),

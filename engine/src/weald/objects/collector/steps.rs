@@ -24,7 +24,7 @@ pub(super) enum Change {
     Handoff,
     Shelves {
         shelves: Vec<(Hash, Shelf)>,
-        /// The packages removed from these shelves.
+        /// The key packages that were removed from these shelves, each as the hash of its device's key and its id.
         packages: Vec<(Hash, u64)>,
     },
     Seats {

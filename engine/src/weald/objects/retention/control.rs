@@ -70,8 +70,9 @@ pub(super) fn start_control(realm: &Realm, pending: Box<RetentionRequest>, cx: &
     }
 }
 
-/// Continues [`start_control`] with the records that it asked for: the accepted control of the same epoch, unless that
-/// is the newest, and then the control of the epoch before.
+/// Continues [`start_control`] once the store has returned `values`. The first value is the retention control that was
+/// already accepted for the epoch of `control`. It is left out if that is the group's newest control, which is in
+/// memory. The next value is the control of the epoch before.
 pub(super) fn control_read(
     realm: &Realm,
     pending: &RetentionRequest,

@@ -65,9 +65,11 @@ pub(super) fn start_policy(
     store_change(realm, Change::of(pending, next, ack), cx);
 }
 
-/// Records a destruction. The first one for a target stays in force. A repeat is acknowledged without authorizing it
-/// again: a sole authorizer must name a "not before" time well in the future, and by the time of the repeat that check
-/// could fail.
+/// Records a destruction, which is a signed authorization to delete one target. The first one for a target stays in
+/// force.
+///
+/// An exact repeat is acknowledged without checking its authorization again, because that check could fail by now: if
+/// the workspace has only one authorizer, the destruction's "not before" time must lie well in the future.
 pub(super) fn start_destruction(
     realm: &Realm,
     pending: &RetentionRequest,
