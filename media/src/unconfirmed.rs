@@ -18,8 +18,8 @@ const PING_MS: u64 = 500;
 const WINDOW_PING_MS: u64 = 100;
 /// The most pings that may be unanswered at once. At this number, no further ping is sent until the peer answers.
 const PINGS_MAX: usize = 64;
-/// The size of a ping. A ping that confirms at most this many bytes has travelled alone, so it counts as a *probe*: a
-/// measurement of the round trip without any queue of ours.
+/// The size of a ping. If a ping's answer confirms at most this many bytes, no other data was in flight ahead of the
+/// ping. Such a ping is a *probe*: it measures the round trip of the path when none of our bytes are queued on it.
 const PROBE_BYTES_MAX: u64 = 16;
 /// The queueing delay that the send window allows on top of the round trip, when the round trip is near zero.
 /// [`queue_ms`] adds to it for longer round trips.
@@ -27,15 +27,15 @@ const QUEUE_MS_MIN: u64 = 100;
 /// The lower bound for the send window, and for the bytes allowed in one write. With smaller writes, packet headers
 /// would take more than a tenth of a slow path's bandwidth.
 const WINDOW_BYTES_MIN: u64 = 600;
-/// An overdue answer does not start the limiting of the sender while at most this many bytes are unconfirmed. So few
-/// bytes do not show that the path lacks bandwidth, however late they are confirmed.
+/// While at most this many bytes are unconfirmed, an overdue answer to a ping does not make the sender limit itself.
+/// With this little data in flight, even a long delay does not show that the path lacks bandwidth.
 const HARMLESS_BYTES: u64 = 4096;
 /// How long the send window applies before the round trip is measured again, not counting an addition for long round
 /// trips. A path's own delay can rise, and a window sized for the old delay would starve the call.
 const WINDOW_FOR_MS: u64 = 5_000;
-/// The percentage of the send window that is kept at least when one WebSocket pong comes late. A path with a short
-/// queue loses many TCP segments, and each loss delays the pongs behind it, so a late pong says little about the path's
-/// rate.
+/// One late WebSocket pong may shrink the send window to no less than this percentage of its size. A late pong says
+/// little about the path's rate: a path with a short queue loses many TCP segments, and each loss delays the pongs
+/// behind it.
 const WINDOW_KEPT_PERCENT: u64 = 85;
 /// The length of two kinds of inactivity. If the send window has not held back any bytes for this long, sending becomes
 /// unlimited when the window expires. If no MEDIA frame is sent for this long, the call counts as ended.
