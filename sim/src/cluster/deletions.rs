@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 
 /// A store request whose answer is still to be checked.
 enum PendingRequest {
-    /// An append, with the deletions of each of its parts.
+    /// An append request. It has one part for each realm, and this lists the deletions that each part asks for.
     Append(Vec<Vec<Delete>>),
     Read {
         stream: Stream,

@@ -202,7 +202,7 @@ impl Io {
         self.note(0, || format!("phase {phase:?}"));
     }
 
-    /// Adds a line to the trace. The hash covers its time and `number`.
+    /// Adds a line to the run's trace. Only the current time and `number` go into the trace's hash; `text` does not.
     pub(super) fn note(&mut self, number: usize, text: impl FnOnce() -> String) {
         if self.violation.is_none() {
             self.trace

@@ -19,7 +19,7 @@ use std::mem;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// How long a shard keeps trying to reach the owner of a forwarded connection's or a call's slot before it gives up.
+/// How long a shard keeps trying to reach another node, in order to forward a connection or send a request to it.
 const RETRY_MS: u64 = 1_000;
 /// How long a request to another node may go without a reply before its outcome is reported as unknown.
 const CALL_MS: u64 = 20_000;

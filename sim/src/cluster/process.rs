@@ -75,8 +75,9 @@ struct Surroundings {
 /// [`Host`].
 struct Boundary {
     surroundings: Mutex<Surroundings>,
-    /// How many coordinators (database nodes that take requests) the process can use: one or three. With one, the store
-    /// cannot send a copy of a slow request to another, so no late request is overtaken by its copy.
+    /// How many coordinators (database nodes that take requests) the process can use: one or three. With three, the
+    /// store may send a copy of a slow request to a second coordinator, and the copy may arrive first. With one, that
+    /// cannot happen.
     coordinators: usize,
     outputs: mpsc::Sender<Output>,
 }
@@ -226,8 +227,9 @@ impl Process {
         surroundings.reachable = reachable;
     }
 
-    /// Moves the runtime's clock to `mono_ms`, and runs its tasks until all of them are waiting. The last millisecond
-    /// is a sleep for that purpose: tokio advances a paused clock by itself only when no task can run.
+    /// Moves the runtime's clock to `mono_ms`, and runs its tasks until all of them are waiting. The clock jumps to one
+    /// millisecond before that time, and the rest is a sleep. With a paused clock, tokio ends a sleep only when no task
+    /// can run, so all tasks are waiting by then.
     pub(super) fn run_tasks(&mut self, mono_ms: u64) {
         let jump_ms = mono_ms.saturating_sub(self.runtime_ms + 1);
         self.runtime_ms += jump_ms + 1;
