@@ -5,7 +5,7 @@ use std::ffi::{CStr, CString};
 use std::os::unix::ffi::OsStringExt;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-/// A family of calls.
+/// A family of related system calls that the control file can make fail.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Call {
     Sync,
