@@ -104,8 +104,8 @@ impl Converted {
         (self.chunks.count, self.chunks.bytes)
     }
 
-    /// Visits each object's name, length and content. `file` is the one that was converted. Content that is not read costs
-    /// nothing.
+    /// Calls `visit` with each media object's name, length and a reader for its content. `file` must be the file that
+    /// was converted. An object's content is read from it only if `visit` uses the reader.
     ///
     /// # Errors
     /// Those of `visit` and of reading.

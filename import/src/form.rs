@@ -12,8 +12,8 @@ use std::io::Read;
 
 /// How much of a file is looked at. It leaves room for what `pg_dump --verbose` prints before the dump.
 const HEAD_BYTES: u64 = 64 << 10;
-/// How many line feeds a binary file must have, each after a carriage return, to count as damaged by a terminal. In
-/// undamaged binary data, the chance of that is 2^-32.
+/// A terminal puts a carriage return before every line feed. A binary file counts as damaged in that way only if it has
+/// at least this many line feeds, all preceded by one. In undamaged binary data, the chance of that is 2^-32.
 const LINE_ENDS_MIN: usize = 4;
 
 /// A compression format that the importer recognises, so that it can tell the operator how to decompress a file.

@@ -18,9 +18,9 @@ pub struct Options {
     pub hostname: String,
     /// The media limit of a workspace that has none of its own.
     pub media_limit_bytes: Option<u64>,
-    /// The SHA-256 of the public key in `WEALD_RELAY_BOOTSTRAP_HANDOFF_PUBKEY`, to which the invites that found
-    /// workspaces are encrypted. `wealdrelay` did not store it with them, so those encrypted invites are imported only
-    /// if it is given here.
+    /// The SHA-256 of the public key in `WEALD_RELAY_BOOTSTRAP_HANDOFF_PUBKEY`. A workspace's first invite can be
+    /// stored encrypted to that key. `wealdrelay` did not record the key with such an invite, so the encrypted invites
+    /// are imported only if this field is set.
     pub handoff_recipient: Option<[u8; 32]>,
 }
 

@@ -252,7 +252,7 @@ pub struct Sample<'a> {
     pub workspaces: u64,
     /// The number of envelopes in each workspace. They are written newest first, one of each workspace in turn.
     pub envelopes: u64,
-    /// The length of each ciphertext. Its bytes are the [`Tenant::id`] of `ct`, repeated.
+    /// The length of each ciphertext. It is filled by repeating the bytes that [`Tenant::id`] gives for the label `"ct"`.
     pub ct_bytes: usize,
     /// The version of `wealdrelay` that the backup's manifest states.
     pub version: &'a str,
@@ -285,7 +285,7 @@ impl Sample<'_> {
         };
 
         if table == "relay_envelope" {
-            // The text of each workspace's group and ciphertext is made once.
+            // All envelopes of a workspace have the same group id and ciphertext, so those cells are formatted once.
             let same = Vec::from_iter(self.tenants().map(|tenant| {
                 let ct = Vec::from_iter(tenant.id("ct").into_iter().cycle().take(self.ct_bytes));
                 (tenant, x(&tenant.id("group")), x(&ct), ct)

@@ -32,7 +32,7 @@ pub(crate) fn convert(content: &mut dyn Read, path: Option<&Path>, job: &mut Job
         .prefix("import-")
         .suffix(".tmp")
         .tempdir_in(&job.options.scratch)?;
-    // An absolute path cannot be taken for a URI.
+    // The path is made absolute, so that SQLite cannot mistake it for a `file:` URI.
     let copied = std::path::absolute(folder.path().join("db"))?;
     let mut file = Scratch::of(File::create_new(&copied)?, job.options.is_gentle);
     // The names of Skald's queues are derived from this seed. It is the database's hash rather than a random value,

@@ -74,7 +74,7 @@ pub(super) struct Batch {
 impl Batch {
     /// Checks a row of the envelope table, converts it and adds it to the batch. Returns the envelope's hash.
     pub(super) fn push(&mut self, row: &Row<'_>) -> Result<Hash> {
-        // The columns are read by position, since names would be looked up for each row.
+        // The columns are read by position, which avoids looking up their names again for each row.
         let [group, hash, v, enc, epoch, seq, ts, ct] = std::array::from_fn(|at| at);
         let envelope = Envelope {
             hash: Hash(row.fixed(hash)?),

@@ -79,7 +79,8 @@ impl Members {
     /// Fails unless exactly the listed members were found.
     pub(super) fn verify(self) -> Result<()> {
         let refuse = |name: &[u8], cause| Error::file(format!("{} {cause}", name.escape_ascii()));
-        // The name, and the length with the digest, of a listed member that has to be found next.
+        // The file that the manifest lists and whose entry from the tar archive must come next. The pair holds its
+        // name, and its encoded length and digest.
         let mut listed: Option<(Vec<u8>, Vec<u8>)> = None;
         self.0.drain(
             |_, _| {},

@@ -27,11 +27,11 @@ const WORKSPACE_BYTES_MAX: usize = 256;
 /// The most rows that are read from the table of database migrations. It bounds the memory that a file with an unknown
 /// schema can take.
 const MIGRATIONS_MAX: usize = 256;
-/// The byte that stands in the sort key of a [`Part::Bytes`] where a row's key has its table's number. It is above all
-/// table numbers, so that these entries sort after the workspace's own rows.
+/// A row's sort key contains the number of its table. A [`Part::Bytes`] entry has this value in that position. It is
+/// above all table numbers, so that these entries sort after the workspace's own rows.
 const PART: u8 = 254;
-/// The byte that stands in the sort key of a [`Part::Item`] where a row's key has its table's number. It is the highest
-/// value, so that the records of groups and invites sort last in their workspace.
+/// A row's sort key contains the number of its table. A [`Part::Item`] entry has this value in that position. It is the
+/// highest value, so that the records of groups and invites sort last in their workspace.
 const ITEM: u8 = 255;
 
 /// The prefixes of the diagnostic lines that `pg_dump` and its client library write to standard error.
@@ -337,8 +337,8 @@ pub(super) fn walk(
     })
 }
 
-/// An entry that converting a group or an invite adds to the sorted rows of its workspace, to be handled when that
-/// workspace is converted. The entry carries the [`Place`] of the group's or invite's own row.
+/// A result of converting a group or an invite. It is sorted in among the rows of its workspace, and handled later when
+/// that workspace is converted. It is stored with the [`Place`] of the group's or invite's own row.
 pub(super) enum Part<'a> {
     /// Marks that the group or invite exists. Holds the bytes of its messages, which count towards the workspace's
     /// storage quota for messages.
