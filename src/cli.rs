@@ -192,7 +192,8 @@ fn command(args: &[OsString], environment: &Environment, out: &mut Output<'_>) -
         );
     }
 
-    // These first arguments bypass the parser, since they ignore what follows, except that `--check-config` takes `--config`.
+    // If one of these is the first argument, it is handled without clap and the remaining arguments are ignored. The
+    // exception is `--config`, which `--check-config` still reads.
     match args.get(1).and_then(|first| first.to_str()) {
         Some("--version" | "-V" | "version") => return print(VERSION),
         Some("--help" | "-h") => return print(&Cli::command().render_help().to_string()),

@@ -309,7 +309,7 @@ impl Config {
             ![Key::Listen, Key::QuicListen].contains(key)
         });
 
-        // `PORT` is no setting, but it moves Skald's listener.
+        // The environment variable `PORT` is not one of Drover's settings, but it can set the port of Skald's listener.
         let is_skalds = self.on(Key::Skald) && self.variable("PORT") == Some(&port.to_string());
         is_skalds || others.any(|key| matches!(self.value(*key), Value::HostPort(it) if it.port == port))
     }

@@ -45,7 +45,8 @@ pub(crate) fn raise_open_files(max_connections: Option<u64>, shards: usize) -> R
     let limit = raise();
     let for_shards = descriptors_of_shards(shards);
 
-    // The unreserved half of a low limit must hold the shards' own descriptors and at least 16 client sockets.
+    // Under a low limit, half of the file descriptors are reserved for the store. The other half must be enough for the
+    // shards' own descriptors and at least 16 client sockets.
     let needed = OPEN_FILES_MIN.max(2 * (for_shards + 16));
     if let Some(open_files) = limit
         && open_files < needed

@@ -152,9 +152,11 @@ impl Service<Uri> for Connector {
 /// A client with its connection pool. It runs on the caller's tokio runtime.
 pub(crate) struct PushClient {
     pooled: Http,
-    /// The client for retries. It has no pool, since the other pooled HTTP/1.1 connections may be stale too. It is
-    /// `None` with `http2_only`: retries then share one new pooled connection, because APNs treats many connections as
-    /// an attack.
+    /// The client for retries. It opens a new connection each time, because after one pooled HTTP/1.1 connection has
+    /// failed, the others may be stale too.
+    ///
+    /// It is `None` with `http2_only`. Retries then share one new pooled connection, because APNs treats many
+    /// connections as an attack.
     unpooled: Option<Http>,
     resolver: Resolver,
     /// The local addresses of the connections that have returned a response, oldest first. When a request fails, this
@@ -241,7 +243,8 @@ impl PushClient {
             let rotation = self.resolver.rotation.load(Relaxed);
             let result = self.attempt(client, request.clone(), deadline).await;
             if matches!(result, Err(Error::Connect(_))) {
-                // `fetch_max` makes concurrent requests that failed on the same address skip only that one address.
+                // Make the next attempt start at the host's next address. Several requests may have failed on the same
+                // address at once. With `fetch_max` they advance the rotation by one in total, not by one each.
                 self.resolver.rotation.fetch_max(rotation + 1, Relaxed);
             }
             result

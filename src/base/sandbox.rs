@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 /// The most symbolic links that are followed. It ends a loop of links.
 const LINKS_MAX: usize = 16;
 
-/// A suffix for an error message that names the directive which hides `path`. `None` if none does.
+/// If systemd's sandbox hides `path`, returns text to append to an error message. The text names the directive of the
+/// systemd unit that is responsible.
 pub(crate) fn hint(path: &Path) -> Option<String> {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").ok()?;
     let (folder, directive) = hiding_mount(&mounts, &last_visible(path)?)?;
@@ -29,8 +30,8 @@ fn last_visible(path: &Path) -> Option<PathBuf> {
     None
 }
 
-/// The mount point that covers `path`, and the directive that made it, if the sandbox did. `mounts` has the format of
-/// `/proc/self/mountinfo`.
+/// If a mount of systemd's sandbox hides `path`, returns the mount point and the directive of the unit that created it.
+/// `mounts` has the format of `/proc/self/mountinfo`.
 fn hiding_mount<'a>(mounts: &'a str, path: &Path) -> Option<(&'a str, &'static str)> {
     let covering = mounts.lines().filter_map(|line| {
         let mut fields = line.split(' ').skip(3);

@@ -31,14 +31,15 @@ struct Line<Time, Job> {
 }
 
 impl<Time: Copy + Ord, Job> Line<Time, Job> {
-    /// The line's key in `by_turn`: the time of its next turn, and its ticket. `None` if the line is empty.
+    /// This tenant's key in `by_turn`: the earliest time at which its next job may be taken, and `ticket` to break
+    /// ties. `None` if the tenant has no jobs.
     fn turn(&self) -> Option<(Time, u64)> {
         let (first, _) = self.jobs.first_key_value()?;
         let due = self.all_due.map_or(first.due, |all_due| all_due.min(first.due));
         Some((due.max(self.served), self.ticket))
     }
 
-    /// The line's key in `by_length`: the number of its jobs, and its ticket.
+    /// This tenant's key in `by_length`: the number of its jobs, and `ticket` to break ties.
     fn length(&self) -> (usize, u64) {
         (self.jobs.len(), self.ticket)
     }
@@ -47,7 +48,7 @@ impl<Time: Copy + Ord, Job> Line<Time, Job> {
 /// A queue of jobs in which the tenants take turns. It reads no clock: callers pass the time in.
 #[derive(Debug)]
 pub(crate) struct TenantQueue<Tenant, Time, Job> {
-    /// Each tenant's line. A line is removed when it becomes empty.
+    /// Each tenant's waiting jobs. A tenant's entry is removed when it has no jobs left.
     lines: HashMap<Tenant, Line<Time, Job>>,
     /// The tenants in the order of their next turns.
     by_turn: BTreeMap<(Time, u64), Tenant>,

@@ -283,8 +283,8 @@ fn not_a_setting(table: &str, name: &str) -> String {
         );
     }
 
-    // At most one setting is meant, so the error suggests it: the setting of this name in another table, or else the
-    // setting whose full name is most similar.
+    // The name matches at most one setting in another table. If it matches one, the error suggests that setting.
+    // Otherwise it suggests the setting whose full name is most similar.
     let full = match (elsewhere, table) {
         (Some(key), _) => Some(key.name.to_owned()),
         (None, _) if PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => nearest(name),

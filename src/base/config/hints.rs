@@ -10,7 +10,8 @@ const TYPOS_MAX: usize = 3;
 /// The edit distance between `typed` and `known`, or `None` if it is too large for a typo. One edit is allowed for
 /// every three letters, not counting the leading and trailing words that both names share.
 pub(super) fn distance(mut typed: &str, mut known: &str) -> Option<usize> {
-    // An abbreviation of `known` counts as one edit, if it has at least three letters and a third of the length.
+    // If `typed` is the beginning of `known`, it counts as one edit. It must have at least three letters, and at least
+    // a third of the length of `known`.
     if typed != known && known.starts_with(typed) && typed.len() >= 3.max(known.len().div_ceil(3)) {
         return Some(1);
     }
@@ -70,7 +71,8 @@ pub(super) fn nearest(name: &str) -> Option<String> {
 /// Describes the values that a setting accepts, such as "must be on or off". An error message puts the setting's name
 /// in front of this text.
 pub(super) fn wanted(key: super::Key) -> String {
-    // Each parser describes its form when it refuses a value, so it is given a nonsensical one.
+    // A parser's error message describes the values that it accepts. To get that description, parse a nonsensical
+    // value.
     match super::typed::with_unit(key, "?!".into()) {
         Err(form) if !matches!(key.kind, Kind::Host) => form,
         _ => "must be text, in quotes".to_owned(),

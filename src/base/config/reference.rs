@@ -48,7 +48,8 @@ An unknown name or a bad value exits with 78 and a line that names the setting. 
 - If data already exists under a path that includes such quotes or a comment, that path stays in use, with a warning.
 ";
 
-/// The settings of `[relay]`, by subject. Every other table is a subject of its own.
+/// The headings under which the reference page groups the settings of the table `[relay]`. The settings of every other
+/// table stay together.
 #[rustfmt::skip]
 const TOPICS: &[(&str, &[Key])] = &[
     ("Names and listeners", &[Key::Hostname, Key::WorkspaceHostnames, Key::PublicUrl, Key::Listen, Key::ObservabilityListen, Key::TrustedProxyHops, Key::ProxyProtocolFrom]),

@@ -93,8 +93,9 @@ fn listeners(config: &Config) -> Result<(), ConfigError> {
     other_listeners(config, may_be_alone)
 }
 
-/// Refuses two TCP listeners whose addresses overlap. With `may_be_alone`, another protocol may be running without
-/// Weald, so the public and the private listener count only if their address is stated.
+/// Refuses two TCP listeners whose addresses overlap. `may_be_alone` says that the process may serve another protocol
+/// without Weald. Weald's public and private listeners may then never be bound, so they are checked only if the
+/// operator has configured their addresses.
 pub(crate) fn other_listeners(config: &Config, may_be_alone: bool) -> Result<(), ConfigError> {
     let is_bound = |key: &Key| match *key {
         key if [Key::Listen, Key::ObservabilityListen].contains(&key) => {
@@ -168,8 +169,9 @@ fn tls(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Checks `WEALD_RELAY_LIVE_FANOUT` and `WEALD_RELAY_REDIS_URL`, which declare that several relay processes share the
-/// work. Only the fan-out `process` is implemented, and the embedded store cannot be shared.
+/// Checks `WEALD_RELAY_LIVE_FANOUT` and `WEALD_RELAY_REDIS_URL`, by which an operator declares that several relay
+/// processes share the work. The first must be `process`, since no other value is implemented. The second is refused
+/// with the embedded store, which only one process can use.
 fn processes(config: &Config) -> Result<(), ConfigError> {
     if config.text(Key::LiveFanout) != Some("process") {
         return refuse(

@@ -53,8 +53,8 @@ pub(crate) struct Section {
     pub(crate) switch: Option<Key>,
     /// Whether the presence of the section's table in relay.toml turns the feature on, unless its switch is stated.
     pub(crate) on_with_table: bool,
-    /// A setting that turns the feature on by being configured, under its full name or an alias. An explicit value of
-    /// `switch` takes precedence.
+    /// If the operator configures this setting, under its full name or an alias, that turns the feature on. An explicit
+    /// value of the on/off setting `switch` takes precedence.
     pub(crate) implied_by: Option<Key>,
     /// While the feature is on, a variable with this prefix that is not an alias is refused.
     pub(crate) alias_prefix: Option<&'static str>,

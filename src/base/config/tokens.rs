@@ -25,8 +25,9 @@ impl Config {
             return Vec::new();
         };
 
-        // The whole text is always a valid token. If every part is long enough, the text is taken for a list, and its
-        // first part comes first. Otherwise the whole text comes first, which makes it the token that commands send.
+        // The whole text is always a valid token, and so is each comma-separated part that is long enough. The order
+        // matters, because commands send the first token. If all parts are long enough, the text is taken for a list
+        // and the parts go first. Otherwise the whole text goes first.
         let mut tokens = Vec::from_iter(parts(text).filter(is_long));
         let is_list = tokens.len() == parts(text).count();
         if is_list {

@@ -30,8 +30,9 @@ pub(super) fn parse(
     }
 }
 
-/// Parses a cleaned value, which for a size setting may have a unit, such as `10GiB`. A quota in gigabytes is then exact, and
-/// other sizes are rounded up to the unit that their setting counts.
+/// Parses a value from which quotes and comments have been removed. The value of a size setting may have a unit, as in
+/// `10GiB`. If the setting counts gigabytes, such a size is kept exactly. Otherwise it is rounded up to a whole number
+/// of the setting's unit.
 pub(super) fn with_unit(key: Key, text: String) -> Result<Value, String> {
     let Some(unit) = key.unit_bytes() else {
         return key.kind.parse(&in_seconds(key, text));
@@ -126,7 +127,8 @@ fn strip_quotes_and_comment(kind: Kind, text: &str) -> Result<&str, String> {
     let is_after_blank = text.starts_with([' ', '\t']);
     let text = trim(text);
 
-    // A token may begin with `#` or `;`. Except in a path, these signs therefore start a comment only next to a blank.
+    // Refuse a value that is only a comment. A secret token may itself begin with `#` or `;`, so the sign starts a
+    // comment only if a blank comes before or after it. In a path it always starts one.
     if let Some(rest) = text.strip_prefix(['#', ';'])
         && (is_after_blank || is_path || rest.starts_with([' ', '\t']))
     {

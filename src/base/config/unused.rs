@@ -61,8 +61,8 @@ fn served(config: &Config) -> Vec<Feature> {
     sections.chain(parts).collect()
 }
 
-/// The optional features whose settings this process would use. The database and the cluster always count. The others
-/// count only with `serves_weald`, that is, in `drover serve`.
+/// The optional features to check for settings that have no effect. The database and the cluster are always included.
+/// The other features are included only with `serves_weald`, that is, in `drover serve`.
 fn optional_features(config: &Config, serves_weald: bool) -> Vec<Feature> {
     let database = "WEALD_RELAY_DATABASE_URL=scylla://HOST/KEYSPACE";
     let mut features = vec![feature(

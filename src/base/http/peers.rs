@@ -56,15 +56,18 @@ impl RequestParts<'_> {
 /// every malformed request.
 type RealmOf = fn(&RequestParts<'_>) -> Option<RealmId>;
 
-/// Sends a route's requests to the node that owns the first slot, by always returning the federation hub's realm, which
-/// is in that slot. The same node leads the garbage collection of media objects.
+/// For use with `at_owner`: makes a route run on the node that owns the cluster's first slot. That node leads the
+/// garbage collection of media objects. The function always returns the federation hub's realm, because that realm is
+/// in the first slot.
 pub(crate) fn first_slot(_: &RequestParts<'_>) -> Option<RealmId> {
     Some(RealmId(HUB_REALM.into()))
 }
 
-/// Makes a route run on the node that owns the request's realm, which may be this node. The private listener attaches
-/// the [`Link`] to the other nodes to each request, as an extension. A request without it, on a single relay or
-/// forwarded by another node, is answered locally.
+/// Makes a route run on the node that owns the request's realm, which may be this node.
+///
+/// Forwarding uses the [`Link`] to the other nodes, which the private listener attaches to each request as an
+/// extension. A request has no such extension on a single relay, or if another node has forwarded it. It is then
+/// answered locally.
 pub(crate) fn at_owner<S>(realm_of: RealmOf, route: MethodRouter<S>) -> MethodRouter<S>
 where
     S: Clone + Send + Sync + 'static,

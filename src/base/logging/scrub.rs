@@ -212,8 +212,9 @@ fn named_value(line: &[u8], at: usize) -> Option<Hit> {
     })
 }
 
-/// The length of the quoted value at the start of `rest`, which follows an opening `quote` that was escaped by `depth`
-/// backslashes. The value ends at the same quote character with no more backslashes than that, or at the line's end.
+/// Returns the length of the quoted value at the start of `rest`. `quote` is the character that opened the value, and
+/// `depth` is the number of backslashes before that character. The value ends at the next `quote` that has at most
+/// `depth` backslashes before it, or at the end of the line.
 fn quoted_length(rest: &[u8], quote: u8, depth: usize) -> usize {
     let mut end = rest.len();
     let mut backslashes = 0;
@@ -269,8 +270,8 @@ fn key_runs(line: &[u8]) -> Vec<Hit> {
     hits
 }
 
-/// Whether a sequence of base64 characters is really a `name=value` field of the text log format, whose value alone is
-/// too short to count as a key.
+/// Whether `run`, a sequence of base64 characters that looks like a secret key, is really a `name=value` field of the
+/// text log format. That is assumed only if the value by itself is too short to count as a key.
 fn is_short_field(run: &[u8]) -> bool {
     let name_bytes = run
         .iter()

@@ -363,7 +363,8 @@ fn report(problems: &[(RealmId, Problem)], consequence: &str) -> Result<(), Fail
     Err(Failure::bad_input(format!("{}\n{consequence}", lines.join("\n"))))
 }
 
-/// Stores the objects of the workspaces with these prefixes. Returns their number, and what the bucket already had.
+/// Uploads the source's objects whose names begin with one of `prefixes`, each of which stands for a workspace. Returns
+/// the number of those objects, and the set of objects that the bucket already had under these prefixes.
 fn store_objects(
     config: &Config,
     source: &Source,
@@ -389,9 +390,9 @@ fn store_objects(
     Ok((count, held))
 }
 
-/// Uploads the objects again if one that was `skipped`, because the bucket already had it, has since disappeared. Until
-/// a workspace's records are imported, the running relay's garbage collector may delete its old objects as
-/// unreferenced.
+/// Uploads the objects again if one of those in `skipped` has disappeared. `skipped` holds the objects that were not
+/// uploaded because the bucket already had them. The running relay's garbage collector may have deleted them, since
+/// nothing refers to them until their workspace's records are imported.
 fn replace_collected(
     config: &Config,
     source: &Source,

@@ -14,7 +14,8 @@ use std::io;
 /// The largest number of objects that the warning names.
 const NAMED_MAX: usize = 100;
 
-/// The objects of a new archive that do not hash to their names.
+/// The objects of a new archive that may be damaged. An object's name usually ends in the hash of its content, and for
+/// these objects it does not.
 #[derive(Default)]
 pub(super) struct Suspects {
     /// The digest of each object's content, keyed by a hash of its name. Both are cut to 128 bits, so that a million

@@ -18,15 +18,15 @@ use crate::server::identity::Instance;
 use drover_storage::first_seq_of_copy;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// How long after a restored copy has begun to continue a relay's backups the original may still reclaim them by
-/// exporting again. This is long enough for a daily backup that fails once. An original that returns later is treated
-/// as outdated.
+/// A restored copy of a relay may take over the original's series of backups. For this long afterwards, the original
+/// can take the series back by exporting again. That is long enough for a daily backup that fails once. An original
+/// that exports later is treated as outdated.
 const RETURN_WITHIN_MS: u64 = 50 * 3600 * 1000;
 
 /// How the exporting store is related to the one that wrote the newest archive.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Relation {
-    /// The exporting store wrote the archive, as far as anything tells.
+    /// Nothing indicates that the archive was written by another store than the exporting one.
     Same,
     /// The exporting store is a copy, and the archive's writer has not backed up since the copy was made.
     Successor,
@@ -36,19 +36,20 @@ pub(super) enum Relation {
     Rival,
 }
 
-/// The result of [`admit`]: the export may write after an existing archive whose store has the same identity.
+/// The result of [`admit`] if the export is allowed to continue the existing backups.
 pub(super) struct Admission {
-    /// How the exporting store is related to the store that wrote that archive. It is [`Relation::Rival`] only if
+    /// How the exporting store is related to the store that wrote the newest archive. It is [`Relation::Rival`] only if
     /// `--take-over` was given.
     pub(super) relation: Relation,
-    /// The stores whose backups a restored copy has recently continued, and which may still reclaim them. They are
-    /// recorded in the new archive's label.
+    /// The stores that recently wrote these backups, before a restored copy took them over. Each may still take them
+    /// back by exporting again. The list is recorded in the new archive's label.
     pub(super) predecessors: Vec<Predecessor>,
 }
 
-/// Decides whether the exported store may write after `newest`, the label of the newest archive in `place`. It is
-/// refused if another store with the same identity is backing up there, unless `takes_over` is set. Warns if the
-/// backups pass between an original and its restored copy.
+/// Decides whether the exported store may continue the backups in `place`. `newest` is the label of the newest archive
+/// there. The export is refused if another store with the same identity is backing up to `place`, unless `takes_over`
+/// is set. Prints a warning if a restored copy takes the backups over from its original, or the original takes them
+/// back.
 pub(super) fn admit(
     subject: &Subject,
     newest: &Label,
@@ -111,7 +112,8 @@ fn relation(subject: &Subject, newest: &Label, now_ms: u64) -> Relation {
     };
 
     let is_same = match &newest.instance {
-        // A workspace keeps its backups when it moves to an unrelated store.
+        // Either this very store wrote the archive, or a store that is neither its original nor its copy did. The
+        // second case is a workspace that has moved here from an unrelated store, and it may continue its backups.
         Some(theirs) => theirs == own || theirs.store != own.store,
         // The archive is from an earlier release, which does not record its writer. It counts as this store's if this
         // store was never restored, or if the archive was made with this data folder.
@@ -128,8 +130,8 @@ fn relation(subject: &Subject, newest: &Label, now_ms: u64) -> Relation {
         };
         is_own && now_ms < predecessor.until_ms
     });
-    // A stopped store does not reclaim its backups: after a move to a new machine, a scheduled job on the old one may
-    // go on exporting it.
+    // A store without a running relay does not take its backups back from a copy. After a move to a new machine, a
+    // scheduled job on the old machine may go on exporting the retired store.
     if is_predecessor && !subject.is_stopped {
         return Relation::Predecessor;
     }

@@ -78,10 +78,11 @@ pub(super) enum Watch {
     /// Nothing has to be checked: no relay was running, or its release cannot delete or replace workspaces while it
     /// runs.
     Nothing,
-    /// The records came from a snapshot, but the objects are read live. So the workspaces that have objects are checked
-    /// for a deletion.
+    /// The records came from a snapshot, but the objects are read while the relay runs. So if the export includes
+    /// objects, it checks that no workspace was deleted meanwhile.
     Objects(Incarnations),
-    /// All workspaces, since the store was read live.
+    /// The records too were read while a relay could change them. So every workspace is checked for both a deletion and
+    /// an import.
     Everything(Incarnations),
 }
 
@@ -112,8 +113,8 @@ impl<'a> Origin<'a> {
         if !matches!(self.reading, Reading::Live(_)) {
             return;
         }
-        // A relay of an earlier release would take a request with only `save_totals` for a request to export.
-        // `identity` makes it merely answer.
+        // A relay of an earlier release does not know `save_totals`, and would start an export. The added field
+        // `identity` turns the request into a query, which such a relay answers without exporting.
         let body = json!({ "save_totals": true, "identity": true }).to_string();
         let answer = request_with_retries(
             self.config,
@@ -155,8 +156,8 @@ impl<'a> Origin<'a> {
             return read(&**store).map_err(|error| unreadable(&**store, error));
         }
 
-        // A relay of an earlier release that does not know `field` would take the request for a request to export.
-        // `incarnations` makes it merely answer.
+        // A relay of an earlier release may not know `field`, and would then start an export. The added field
+        // `incarnations` turns the request into a query, which such a relay answers without exporting.
         let mut body = json!({ "workspace": workspace.map(name), "after": after, "incarnations": true, "detailed": true });
         body[field] = true.into();
         let answer = request_with_retries(

@@ -69,7 +69,7 @@ pub(crate) struct Args {
     allow_missing: bool,
 }
 
-/// One export: what it reads, what it follows and where it writes.
+/// The state of one export: the store that it reads, the previous archive of its chain, and its destination.
 struct Export<'a> {
     access: &'a Access<'a>,
     origin: &'a Origin<'a>,
@@ -129,7 +129,8 @@ enum WriteError {
     /// Reading the relay's data or writing the archive has failed. The error does not say which, so the caller checks
     /// whether the destination has seen an error.
     Copying(io::Error),
-    /// A store could not be opened or asked, or the archive could be incomplete.
+    /// The export gave up, because a store could not be opened or queried, or because the archive might have lacked
+    /// data.
     Aborted(Failure),
 }
 
@@ -383,8 +384,9 @@ impl Export<'_> {
         Ok(objects)
     }
 
-    /// Finds the claimed objects that the object store lacks. This is for use after a failed export, which has left no
-    /// [`Inventory`] to compare the claims with.
+    /// Finds the objects that workspaces have claimed (told the relay to keep), but that the object store lacks. This
+    /// is used after a failed export. Such an export leaves no [`Inventory`] of the objects that it saw, so the object
+    /// store is listed again.
     fn find_absent(&self) -> Result<Absent, Failure> {
         if self.subject.database_only {
             return Ok(Absent::default());
@@ -544,8 +546,8 @@ impl Export<'_> {
             let digest = archive.add(&format!("blobs/{name}"), object.bytes, content)?;
             inventory.borrow_mut().note(previous, &object);
 
-            // Only objects that an earlier archive may hold are compared with their earlier bytes. An increment can
-            // rule out those that the previous archive does not list.
+            // Note the object for a comparison with its copy in an earlier archive, to detect damage. An object that is
+            // new since the previous archive has no such copy. Only an increment knows which objects are new.
             let is_new = previous.label.is_some() && !previous.lists(name, object.bytes);
             if !is_new && !self.earlier.is_empty() {
                 suspects.note(&object.name, digest);

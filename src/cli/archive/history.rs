@@ -60,7 +60,8 @@ impl History {
         }
     }
 
-    /// Whether the store that wrote this archive has backed up here, and the last backup is no older than the archive.
+    /// Whether the archive may have been exported with this data folder. That requires that the history lists the store
+    /// which wrote the archive, and that the last recorded backup is no older than the archive.
     pub(super) fn includes(&self, archive: &Label) -> bool {
         let is_recent = self.last_backup_s > 0 && self.last_backup_s >= archive.time_ms.unwrap_or(0) / 1000;
         is_recent && self.writers.contains(&archive.instance)

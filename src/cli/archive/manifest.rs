@@ -46,11 +46,12 @@ impl Entry {
     }
 }
 
-/// A store whose backups a restored copy has continued, although it may still be running ([`super::copies`]).
+/// A store whose series of backups was taken over by a restored copy of it. The store may still be running, so it is
+/// allowed to take the series back for a limited time. See [`super::copies`].
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Predecessor {
-    /// Which of the stores that share an identity this is. `None` if it ran an earlier release, which did not record
-    /// that.
+    /// Tells this store from its restored copies, which have the same identity. It is `None` if the store ran an
+    /// earlier release, which did not record an instance.
     pub(super) instance: Option<Instance>,
     /// Until this time, in Unix milliseconds, the store may reclaim its backups from the copy by exporting again.
     pub(super) until_ms: u64,
@@ -70,24 +71,26 @@ pub(super) struct Label {
     /// Which store wrote the archive. An original and its restored copies have the same `owner`, and differ in this
     /// field.
     pub(super) instance: Option<Instance>,
-    /// The stores with the same `owner` whose backups a restored copy has recently continued, and which may still
-    /// reclaim them.
+    /// The stores that recently wrote this series of backups, before a restored copy took it over. They have the same
+    /// `owner`. Each may still take the series back by exporting again.
     pub(super) predecessors: Vec<Predecessor>,
     /// When the export began, in Unix milliseconds. The archive holds all that was acknowledged before.
     pub(super) time_ms: Option<u64>,
     /// The number of objects that workspaces claimed, but that the object store had lost and the archive therefore
     /// lacks.
     pub(super) missing_objects: u64,
-    /// The name of a setting whose value is a key that clients pin, such as the TrueSeal key, if the archive lacks that
-    /// key.
+    /// Some keys that clients pin, such as the TrueSeal key, can be given directly as a setting's value. If the archive
+    /// lacks such a key, this is the name of that setting.
     pub(super) key_left_in: Option<String>,
-    /// The keys and files that an encrypted archive should hold and could not read, by their paths or settings.
+    /// The keys and other files that belong in an encrypted archive, but that the export could not read. Each is
+    /// identified by its path or by the name of its setting.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) unread: Vec<String>,
     /// Where the objects are, if `--database-only` left them out.
     pub(super) objects_left_in: Option<String>,
-    /// For an archive of `export --chain`, the number of the first chain in its folder that is known to belong to the
-    /// same store. Chains with lower numbers are never deleted. It is 0 for other archives.
+    /// For an archive of `export --chain`, the number of the first chain in the archive's folder that is known to be a
+    /// backup of the same store. Chains with lower numbers may be another store's, so they are never deleted. The
+    /// number is 0 for other archives.
     pub(super) first_chain: u32,
     /// The name that the archive was written under.
     pub(super) name: Option<String>,
@@ -161,7 +164,8 @@ pub(super) struct Draft {
 }
 
 impl Draft {
-    /// The text of the setup, the link and the label, for a list of members with this checksum.
+    /// Renders the manifest's JSON fields for the setup (the saved settings and files), the [`Link`] and the [`Label`].
+    /// `checksum` is that of the manifest's list of members, and goes into the archive's id.
     fn into_text(self, checksum: &str) -> io::Result<String> {
         let mut label = self.label;
         let state = blake3::hash(&self.state);
@@ -202,7 +206,8 @@ impl Draft {
             text.insert_str(0, &format!("\"setup\":{},", Lines::encode(setup)));
         }
 
-        // The label is hashed in the form in which a reader encodes it again.
+        // A reader decodes the label into a sorted map, and encodes that map again to check the hash. The same
+        // conversion is made here, so that writer and reader hash the same text.
         let fields: LabelFields = serde_json::from_value(json!(label))?;
         let label = serde_json::to_string(&fields)?;
         let hash = blake3::hash(label.as_bytes());
@@ -362,8 +367,9 @@ impl Entries {
     }
 }
 
-/// The manifest version for an archive with these `follows` and `deleted` fields. It is the lowest version that is
-/// restored correctly by every release that accepts it.
+/// Chooses the manifest version for an archive with these `follows` and `deleted` fields. The version is as low as
+/// possible, so that earlier releases can read the archive. It is raised only if they would restore it wrongly, which
+/// makes them refuse it.
 fn format_of(follows: &Option<String>, deleted: &[String]) -> u64 {
     match (follows, deleted) {
         (None, []) => VERSION,
@@ -512,7 +518,8 @@ impl Fields {
         }
     }
 
-    /// Checks the link against the label.
+    /// Converts the parsed fields to a [`Link`]. Fails if they do not match the hash and the ids that the label
+    /// records.
     fn into_link(self) -> io::Result<Link> {
         let lists = [&self.deleted[..], &self.keys_left_out];
         let lines = self.state.as_ref().zip(self.versions.as_ref());

@@ -19,13 +19,13 @@ use drover_storage::blob::ObjectName;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long to wait before the claims are read again. The collector deletes an object before its claim, and gets this time
-/// to delete the claim too.
+/// How long to wait before the claims are read again. The relay's garbage collector deletes an object first and its
+/// claim afterwards. The pause lets it finish, so that the object is not reported as missing.
 const SETTLE: Duration = Duration::from_secs(1);
 /// The largest number of objects that a message names.
 const NAMED_MAX: usize = 100;
 
-/// The claims whose objects the object store lacks.
+/// The claims whose objects the object store lacks. A claim is a workspace's record that the relay must keep an object.
 #[derive(Default)]
 pub(super) struct Absent {
     /// The claims whose objects were once stored.
@@ -35,8 +35,11 @@ pub(super) struct Absent {
 }
 
 impl Absent {
-    /// Finds the claims without objects in the relay or in one workspace. `was_seen` tells the objects that need not be
-    /// looked for, and `earlier` lists the archives that may hold the others, newest first.
+    /// Finds the claims whose objects the object store lacks, in the whole relay or in one workspace.
+    ///
+    /// `was_seen` returns `true` if the export has already seen a claim's object, which then need not be looked for.
+    /// `earlier` lists earlier archives, newest first. If one of them holds an absent object, that proves that the
+    /// object was once stored.
     pub(super) fn find(
         access: &Access<'_>,
         origin: &Origin<'_>,
@@ -63,7 +66,8 @@ impl Absent {
             let held = absent.unproven.extract_if(.., |claim| holds(&archive, claim));
             absent.missing.extend(held);
 
-            // Older archives need not be read: one that lacked no objects lists every claimed object that they hold.
+            // If no object was missing when this archive was written, it lists every claimed object that an older
+            // archive holds. The older archives then need not be read.
             if archive.label.is_some_and(|label| label.missing_objects == 0) {
                 break;
             }
@@ -88,8 +92,9 @@ impl Absent {
         !self.missing.is_empty() || self.doubtful().next().is_some()
     }
 
-    /// The unproven claims that do not record whether their object was stored, because an earlier release or another
-    /// relay implementation took them. Their objects may have been lost, or never uploaded.
+    /// The claims in `unproven` that do not record whether their object was in the object store when it was claimed.
+    /// Earlier releases and other relay implementations did not record that. Such an object may have been lost, or
+    /// never uploaded.
     fn doubtful(&self) -> impl Iterator<Item = &Claim> {
         self.unproven.iter().filter(|claim| claim.was_stored.is_none())
     }

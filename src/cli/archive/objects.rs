@@ -46,7 +46,7 @@ impl Added {
         Ok(held)
     }
 
-    /// The disk space that the objects need in a directory store.
+    /// The disk space that the objects need if the object store is a local folder.
     pub(super) fn bytes(&self) -> u64 {
         let added = self
             .lengths

@@ -39,15 +39,16 @@ impl Subject {
     pub(super) fn owns(&self, label: &Label) -> bool {
         match (&label.owner, &self.identity) {
             (Some(owner), Some(identity)) => *owner == identity.id,
-            // A workspace without an identity does not exist. Accept the archive, so that the export goes on to report
-            // that instead.
+            // The store has no identity yet, or the workspace to export does not exist. For the workspace, accept the
+            // archive, so that the export goes on and reports the missing workspace instead.
             (Some(_), None) => self.workspace.is_some(),
             (None, identity) => !identity.as_ref().is_some_and(|it| it.is_original),
         }
     }
 
-    /// The error for an export to `place`, which holds the backups of a different store or workspace. It suggests
-    /// restoring them, and `restore` is the arguments of `drover import` that would read them.
+    /// The error for an export to `place`, which holds the backups of a different store or workspace. The message
+    /// suggests a `drover import` command that restores those backups. `restore` holds the arguments that tell that
+    /// command where they are.
     pub(super) fn refuse_foreign(&self, place: &Location, restore: &str) -> Failure {
         let (what, how) = match self.workspace.as_ref().map(name) {
             Some(name) => (
@@ -92,7 +93,8 @@ pub(super) struct Previous {
     pub(super) state: State,
     /// The encoding of `state`.
     pub(super) encoded: Vec<u8>,
-    /// The [version](Self::version) of each object, or `None` after an archive of an earlier release.
+    /// For each object, a [hash of its name and modification time](Self::version). It is `None` if the previous archive
+    /// is from an earlier release, which did not record these hashes.
     versions: Option<HashSet<[u8; 8]>>,
 }
 
@@ -196,9 +198,11 @@ fn derive_state(content: &mut dyn super::encryption::Seekable, label: &mut Label
     Ok([tracker.finish(&mut Vec::new()), objects].concat())
 }
 
-/// Follows a chain back from the archive `at`, as far as its archives lie beside each other under the names that they were
-/// written with. Fails if one of them is damaged, was replaced, or would be replaced by writing `to`. Returns
-/// those that can be read again, newest first.
+/// Checks the archive `at` and the archives before it in its chain. The walk goes backwards. It ends at an archive that
+/// was renamed, or that was not written to the same folder as the one before it.
+///
+/// Fails if one of the archives is damaged, was replaced, or would be overwritten by writing `to`. Returns their
+/// locations, newest first. Pipes and devices are left out, since they cannot be read again.
 fn check_ancestors(
     access: &Access<'_>,
     mut at: Location,

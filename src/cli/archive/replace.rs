@@ -198,7 +198,8 @@ fn save(config: &Config, store: &dyn Store) -> io::Result<NamedTempFile> {
     archive.finish(None)?;
     saved.as_file().sync_all()?;
 
-    // The error is wrapped, because damage to the copy must not pass for damage to the store.
+    // Verify the saved copy. An error is wrapped in another, so that the caller does not mistake a damaged copy for a
+    // damaged store.
     reader::read(saved.as_file(), "verifying", |_| Ok(())).map_err(io::Error::other)?;
     Ok(saved)
 }

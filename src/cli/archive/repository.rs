@@ -111,8 +111,9 @@ struct Archive {
 pub(super) struct Repository<'a> {
     access: &'a Access<'a>,
     place: &'a Location,
-    /// For a repository in S3: the bucket, opened above the last part of the prefix, and that last part. An archive's name
-    /// within it then has three parts, as an [`ObjectName`] does.
+    /// For a repository in S3, the bucket and the last component of the repository's prefix. For
+    /// `s3://b/backups/relay`, the bucket is opened at `backups` and the component is `relay`. An archive is then named
+    /// like `relay/000007/0002.tar`, which has the three parts that an [`ObjectName`] requires.
     bucket: Option<(BlobStore, &'a str)>,
     archives: BTreeMap<Number, Archive>,
     /// The repository's folder, opened and locked so that only one export writes to it at a time.

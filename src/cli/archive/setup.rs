@@ -33,7 +33,7 @@ const FILE_SETTINGS: [Key; 10] = [
 /// of hosts.
 const FILES_BYTES_MAX: u64 = 256 << 20;
 
-/// The setup in an archive, where it is encoded as JSON.
+/// The relay's settings and the files that they name, such as certificates. An archive holds them as JSON.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Setup {
@@ -61,7 +61,8 @@ pub(super) struct Collected {
     pub(super) keys: Vec<KeyFile>,
     /// The paths of the files that the archive lacks.
     pub(super) files_left_out: Vec<String>,
-    /// The name of a setting whose value is a key that clients pin, if the archive lacks that key.
+    /// Some keys that clients pin can be given directly as a setting's value. If the archive lacks such a key, this is
+    /// the name of that setting.
     pub(super) key_left_in: Option<String>,
     /// See [`Label::unread`](super::manifest::Label::unread).
     pub(super) unread: Vec<String>,

@@ -44,7 +44,8 @@ struct FileError<'a> {
     error: io::Error,
 }
 
-/// Notes in `newest` that the file at the position `file` of the chain holds the objects of these entries.
+/// Records in `newest`, for each object in a manifest's list of members (`entries`), that the archive `file` holds it.
+/// `file` is that archive's position in the chain.
 fn note_objects(entries: &mut Entries, file: usize, newest: &mut HashMap<[u8; 16], usize>) -> io::Result<()> {
     for entry in entries.read()? {
         let entry = entry?;
@@ -55,7 +56,8 @@ fn note_objects(entries: &mut Entries, file: usize, newest: &mut HashMap<[u8; 16
     Ok(())
 }
 
-/// The items that mark a workspace as being deleted, so that the relay removes what an archive holds of it.
+/// Encodes a chunk of records that mark the workspace `realm` as being deleted. The archive may hold a part of that
+/// workspace, and the mark makes the relay remove that part after the import.
 fn deletion(realm: &str) -> Vec<u8> {
     let batch = abandonment(&RealmId(realm.into()));
     let mut chunk = Vec::new();
@@ -259,7 +261,8 @@ impl Source {
         Ok(summary)
     }
 
-    /// Reads the files of a chain in order, and visits only what `last_state` still lists.
+    /// Reads the files of a chain in order. `last_state` summarises what the store held when the last file was
+    /// exported, and only the records and objects that it lists are passed to `visit`.
     fn read_chain(
         &self,
         last_state: &[u8],

@@ -43,7 +43,7 @@ impl ExportFailure {
         }
     }
 
-    /// The failure for a name or a folder that another export has taken.
+    /// The failure to report if another export is writing to the same file or folder, or has just done so.
     pub(super) fn taken(to: &Location) -> Self {
         Self::new(
             to,

@@ -6,8 +6,8 @@ use super::manifest::{self, Label, Link, MANIFEST, Manifest};
 use super::reader::{self, BLOCK_BYTES, GZIP, name_truncation};
 use std::io::{self, Error, ErrorKind, Read as _, SeekFrom};
 
-/// The lengths of an archive's end that are tried, until one holds the manifest's last line. The first is enough for the end
-/// marker, padding and a label.
+/// How many bytes are read from the end of an archive to find the manifest's last line. The sizes are tried in turn,
+/// until the whole line fits. The first is enough for the tar file's end marker, the padding and a label.
 const TAIL_BYTES: [u64; 3] = [2560, 32 << 10, 1 << 20];
 /// How many bytes are read at a time in the backward search for the manifest's tar header.
 const SEARCH_BYTES: u64 = 64 << 10;

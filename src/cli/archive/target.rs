@@ -79,9 +79,10 @@ pub(super) fn replaced_archive(
     }
 }
 
-/// The error for an export that would overwrite the archive of a different store or workspace. It suggests a restore
-/// only if both are whole relays, or workspaces of the same name, since only then may the archive hold data that this
-/// relay has lost.
+/// The error for an export that would overwrite the archive of a different store or workspace.
+///
+/// The message suggests restoring that archive if it may hold data that this relay has lost. That is the case only if
+/// the archive and the export both cover a whole relay, or both cover a workspace of the same name.
 fn refuse_another(access: &Access<'_>, subject: &Subject, to: &Location) -> Failure {
     let held = match access.read(to, None, |archive| tail::link(archive.content)) {
         Ok(link) => link.workspace,

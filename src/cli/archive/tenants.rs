@@ -292,7 +292,9 @@ impl<'a> Sorter<'a> {
                 }
             });
 
-        // An inbox is one stream, so each run of extents of an inbox's stream is a tenant.
+        // A TrueSeal inbox consists of a single stream. So the extents are grouped by stream, and each group that
+        // belongs to an inbox is one tenant. Inboxes whose import had not finished are left out, and so are all inboxes
+        // if only chosen workspaces are imported.
         let inboxes = self.streams.chunk_by(|a, b| a.stream == b.stream).filter(|run| {
             let stream = run[0].stream;
             stream.kind == Kind::INBOX && self.wanted.is_empty() && !self.unfinished_inboxes.contains(&stream)
@@ -334,9 +336,9 @@ impl<'a> Sorter<'a> {
         frames::of([Item::FirstSeq(self.first_seq)])
     }
 
-    /// The realm and the data of the step that raises the floor of the TrueSeal inboxes, above which new blob ids are
-    /// assigned, to the source's highest id. `None` if the source has no such id, or if only chosen workspaces are
-    /// imported.
+    /// Returns the realm and the data of the import step that raises the *floor* of the TrueSeal inboxes. The relay
+    /// assigns new blob ids above that floor, and the step raises it to the source's highest blob id. Returns `None` if
+    /// the source has no blob id, or if only chosen workspaces are imported.
     pub(super) fn floor(&self) -> Option<(RealmId, Vec<u8>)> {
         // An import of chosen workspaces takes no inboxes.
         if !self.wanted.is_empty() {

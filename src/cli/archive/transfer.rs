@@ -11,7 +11,7 @@ use std::io::{self, Read};
 
 /// The largest object in a batch. A larger one is uploaded in parts of this size anyway.
 const BATCHED_BYTES_MAX: u64 = 8 << 20;
-/// A batch, which is held in memory, is sent when it reaches either limit.
+/// A batch of objects is held in memory. It is sent once it has this many bytes, or `BATCH_OBJECTS` objects.
 const BATCH_BYTES: u64 = 32 << 20;
 const BATCH_OBJECTS: usize = 512;
 
@@ -116,7 +116,7 @@ impl Held {
         Ok(held)
     }
 
-    /// Notes an object of a listing of `store`.
+    /// Adds an object that was found by listing `store` to the set. Does nothing if `store` is a local folder.
     pub(super) fn note(&mut self, store: &BlobStore, object: &Object) {
         if store.as_directory().is_none() {
             self.0.insert(object_key(object.name.as_str(), object.bytes));

@@ -59,8 +59,8 @@ impl<'a> Watch<'a> {
 
         let is_running = refuse_beside_a_relay(config).is_err();
         let mut relay = if is_running { watch.ask() } else { Relay::Absent };
-        // Ask a second time, because the relay can report clients that connect only briefly just for the time between
-        // two requests.
+        // If the relay seems idle, ask again after a pause. Clients that connect only briefly are easily missed by the
+        // first request, but the relay can report those that came between two requests.
         if relay == Relay::Idle {
             std::thread::sleep(IDLE_FOR);
             relay = watch.ask();
@@ -138,8 +138,8 @@ impl<'a> Watch<'a> {
 pub(super) struct Paced<'a> {
     watch: &'a Watch<'a>,
     file: PacedFile,
-    /// The file's folder, if that is within the data folder. Each write then first checks that it leaves the disk space
-    /// which the store keeps free.
+    /// The file's folder, if that is within the data folder. In that case each write first checks that the disk will
+    /// still have the free space that the store needs.
     shares_disk: Option<PathBuf>,
 }
 

@@ -111,7 +111,8 @@ fn quic_addresses(config: &Config) -> Vec<HostPort> {
     addresses
 }
 
-/// Refuses the default blob folder in a cluster. Call it for a relay that serves Weald.
+/// In a cluster, fails unless the operator has set `WEALD_RELAY_STORAGE_URL`. All nodes must serve the same media
+/// objects, so the default, a local folder, will not do. Call this only for a relay that serves Weald.
 pub(crate) fn check_storage(config: &Config) -> Result<(), ConfigError> {
     if config.is_set(Key::NodeSecret) && !config.is_stated(Key::StorageUrl) {
         return Err(with_secret(

@@ -22,7 +22,8 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 
-/// The most steps in one request, not counting the progress note that `Sender::send` may append.
+/// The most steps in one request. `Sender::send` may append one more, which records the last TrueSeal inbox that was
+/// added.
 const REQUEST_STEPS: usize = 128;
 
 /// Queues the steps that check and add tenants, and collects their problems.
@@ -172,7 +173,8 @@ impl Sender<'_> {
             while data.len() > PART_BYTES && self.problems.is_empty() {
                 self.queue(step(Action::Receive, offset, data.drain(..PART_BYTES).collect()))?;
                 offset += PART_BYTES as u64;
-                // The pause leaves the disk to a running relay's own commits half of the time.
+                // With a running relay, pause for as long as the sending took. That leaves the disk to the relay's own
+                // commits for half of the time.
                 let pace = if self.stopped.is_some() {
                     Pace::FULL_SPEED
                 } else {
@@ -218,8 +220,9 @@ impl Sender<'_> {
 
         while !self.steps.is_empty() {
             let mut steps = std::mem::take(&mut self.steps);
-            // The progress note that names the last added inbox goes in the same request as the step that adds it, so
-            // that the note is stored even if this command is interrupted.
+            // Append a step that stores a progress note, which names the last TrueSeal inbox that was added. It goes in
+            // the same request as the step that adds the inbox, so that the note is stored even if this command is
+            // interrupted.
             if self.problems.is_empty()
                 && let Some(inbox) = last_inbox
             {
@@ -241,11 +244,11 @@ impl Sender<'_> {
     fn take(&mut self, step: Step, ended: Ended) {
         let problem = match ended {
             Some(Ok(())) => return,
-            // A refused progress note is ignored. The relay refuses one if the step before it has not succeeded, and a
-            // relay of an earlier release refuses all of them.
+            // This step only records the import's progress, so its refusal is ignored. The relay refuses it if the step
+            // before it has not succeeded, and a relay of an earlier release always refuses it.
             Some(Err(Problem::Refused(_))) if step.is_note() => return,
-            // The interrupted command's step for this tenant was still running when this command checked, and has
-            // finished since. The tenant is there, so this counts as success.
+            // This import repeats an interrupted one, which was still adding this tenant when the tenants were checked.
+            // It has finished since. The tenant is there, so this counts as success.
             Some(Err(Problem::Added)) if self.is_repeated && step.action != Action::Check => return,
             Some(Err(Problem::Added)) if !self.is_repeated => Problem::Exists,
             Some(Err(problem)) => problem,

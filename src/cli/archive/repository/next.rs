@@ -21,8 +21,8 @@ pub(in crate::cli::archive) struct Next {
     pub(in crate::cli::archive) number: Number,
     /// See [`Label::first_chain`](crate::cli::archive::manifest::Label::first_chain).
     pub(in crate::cli::archive) first_chain: u32,
-    /// The stores whose backups a restored copy has recently continued, and which may still reclaim them. They are
-    /// recorded in the archive's label.
+    /// The stores that recently wrote to this repository, before a restored copy took it over. Each may still take it
+    /// back by exporting again. The list is recorded in the archive's label.
     pub(in crate::cli::archive) predecessors: Vec<Predecessor>,
     /// Whether a restored copy of the relay is writing to its original's repository for the first time. It then starts
     /// a new chain, and does not prune old ones afterwards.

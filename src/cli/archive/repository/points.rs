@@ -10,8 +10,9 @@ use jiff::Timestamp;
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Point {
     time_ms: u64,
-    /// Whether the archive follows the one before it in its chain. Of two points with the same time, `--at` prefers
-    /// such a one, so that a stray copy of an archive under another number does not hide the original.
+    /// Whether the archive's label shows that it follows the archive before it in its chain. If two points have the
+    /// same time, `--at` prefers the one for which this is true. A stray copy of an archive under another number
+    /// therefore does not hide the original.
     is_linked: bool,
     number: Number,
 }

@@ -53,7 +53,7 @@ impl From<PruneError> for Failure {
     }
 }
 
-/// The newest chain that holds a file which the newest export could not read.
+/// A key file or other file that the newest export could not read, with the newest chain that still has a copy of it.
 struct LastHolder {
     chain: u32,
     file: String,
@@ -105,8 +105,8 @@ impl Repository<'_> {
         find_absent: impl FnOnce() -> Result<Absent, Failure>,
         out: &mut Output<'_>,
     ) -> Result<Deleted, Failure> {
-        // A new chain would push out the oldest one anyway. On a full disk that has to happen first, or the new chain
-        // never fits.
+        // If the failed archive starts a new chain, the oldest kept chain would be deleted once the archive is written.
+        // On a full disk, delete that chain beforehand, or the new one would never fit.
         let keep = if disk_is_full && failed.number.starts_chain() {
             keep - 1
         } else {
@@ -121,7 +121,7 @@ impl Repository<'_> {
 
         let old_chains = match self.newest_intact_chain(oldest)? {
             Some(intact) => self.superseded_by(intact, old_chains),
-            // No chain is known to restore, so none may go.
+            // No chain has passed verification, so none is deleted.
             None => Vec::new(),
         };
         let old_chains = self.without_last_copies(old_chains, &find_absent()?, out)?;
@@ -138,8 +138,9 @@ impl Repository<'_> {
         Ok(None)
     }
 
-    /// Returns those of `chains` that come before the chain `intact` both by number and by time. The number alone is not
-    /// enough, because `intact` may be a copy of an earlier backup.
+    /// Returns those of `chains` that are older than the chain `intact`, both by their number and by the time of their
+    /// backups. A lower number alone is not enough, because `intact` may be an earlier backup that was copied to a
+    /// higher number.
     fn superseded_by(&self, intact: u32, mut chains: Vec<u32>) -> Vec<u32> {
         chains.retain(|&chain| chain < intact && self.last_time_ms(chain) <= self.last_time_ms(intact));
         chains
@@ -231,7 +232,8 @@ impl Repository<'_> {
     /// The files that the newest export could not read, each with the newest chain that holds it.
     fn last_holders(&self) -> Result<Vec<LastHolder>, Failure> {
         let mut holders = Vec::new();
-        // The files whose holder is still to be found. The newest label that can be read says which they are.
+        // The unreadable files for which no archive with a copy has been found yet. The list is initialised from the
+        // newest label that can be read.
         let mut wanted: Option<Vec<String>> = None;
         for &number in self.archives.keys().rev() {
             let Verdict::Usable(label) = Verdict::of(self.label(number))? else {
@@ -296,7 +298,8 @@ impl Repository<'_> {
         }
     }
 
-    /// Why this chain may have the last copy of an absent object, if it may.
+    /// Returns a reason to keep this chain if it may hold the last copy of an object that the object store lacks, and
+    /// otherwise `None`.
     fn reason_to_keep(&self, chain: u32, absent: &Absent) -> Result<Option<String>, Failure> {
         for number in self.chain(chain) {
             let at = self.location(number);

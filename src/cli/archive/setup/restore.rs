@@ -213,8 +213,9 @@ fn is_second_store(config: &Config, environment: &Environment) -> bool {
     !is_same && Embedded::is_in(&usual.store_dir())
 }
 
-/// Returns the settings for a machine that takes over the archive's. They are `serving`, with the paths of `files`
-/// moved into the data folder, and overridden by this machine's `own` settings.
+/// Builds the settings for a machine that takes over the archive's settings. `serving` holds the archive's settings,
+/// without those that say where the data is. The settings that name `files` are changed to point into the data folder.
+/// This machine's `own` settings override the result.
 fn adopt(config: &Config, serving: &SavedSettings, own: SavedSettings, files: &[File]) -> SavedSettings {
     let mut settings = serving.clone();
 
@@ -250,7 +251,8 @@ struct Restorer<'a> {
 
 impl Restorer<'_> {
     fn restore_file(&mut self, file: &File, settings: &SavedSettings) {
-        // A relay whose settings state its TrueSeal key needs no file, and may be unable to write one.
+        // Skip the TrueSeal key file if a setting holds the same key. The relay then needs no file, and the file's path
+        // may not be writable.
         let stated_key = settings.get(Key::TrueSealKeypairHex).map(str::as_bytes);
         if file.setting == Some(Key::TrueSealKeypairPath) && stated_key == Some(file.content.trim_ascii()) {
             return;
@@ -299,7 +301,8 @@ impl Restorer<'_> {
         }
     }
 
-    /// Writes the adopted settings, and returns their file.
+    /// Writes the settings that this machine has taken over from the archive to a settings file, and returns that
+    /// file's path. `places` holds the archive's settings that say where the data is.
     fn write_settings(&mut self, settings: &SavedSettings, places: &SavedSettings) -> Option<PathBuf> {
         let text = settings_text(settings, places);
         for key in [Key::DatabaseUrl, Key::StorageUrl] {
@@ -338,9 +341,11 @@ impl Restorer<'_> {
         None
     }
 
-    /// Warns that another relay might read the settings `file` too, if environment variables chose this import's store
-    /// and the file is outside the data folder. A stopped relay whose store is named only by a variable cannot be
-    /// detected, so its machine is taken for a new one.
+    /// Warns that another relay on this machine might read the settings `file` too. The warning is given if environment
+    /// variables chose this import's store and the file is outside the data folder.
+    ///
+    /// The import cannot rule such a relay out. If that relay is stopped and only its own environment names its store,
+    /// the machine looks like a new one.
     fn warn_if_shared(&self, file: &Path) {
         let is_variable = |key| self.config.source(key) == Source::Environment;
         let folder = file.parent().and_then(|folder| folder.canonicalize().ok());
@@ -395,8 +400,8 @@ fn settings_text(settings: &SavedSettings, places: &SavedSettings) -> String {
     )
 }
 
-/// Writes a file, and returns a line about that unless it was there already. A file with other content is kept under
-/// another name.
+/// Writes `content` to `path`, and returns a line for the report. The line is empty if the file already had this
+/// content. An existing file with other content is saved under another name first.
 fn put(what: &str, path: &Path, content: &[u8]) -> io::Result<String> {
     let mut line = format!("restored the {what} {}", path.display());
     match fs::read(path) {
