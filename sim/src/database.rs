@@ -44,7 +44,7 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// The statement's name in the store.
+    /// The name that the CQL store gives this prepared statement.
     pub(crate) fn name(&self) -> &'static str {
         &SCHEMA.prepared[self.number].name
     }
@@ -152,7 +152,8 @@ impl Database {
         )
     }
 
-    /// Runs a valid statement that is not one of the store's, and returns its rows.
+    /// Parses and runs the CQL statement `text`, and returns its rows. This is for statements other than the store's
+    /// prepared ones. Panics if the statement is invalid.
     pub(crate) fn run(&mut self, text: &str, values: &[Value], timestamp: Option<i64>) -> Vec<Vec<Value>> {
         let statement = Statement::parse(text, &SCHEMA.tables);
         let outcome = self.apply(&[Bound(&statement, values)], timestamp);

@@ -110,9 +110,9 @@ impl World {
         }
     }
 
-    /// Has the edge `client` send a burst of messages to a random edge, or of pings to the hub if it draws itself. The
-    /// pings produce gaps in the sequence numbers of deliveries, because a pong replaces an older one that the hub
-    /// still holds for the edge.
+    /// Has the edge `client` send a burst of messages to a random edge. If that random edge is `client` itself, it
+    /// sends pings to the hub instead. The pings produce gaps in the sequence numbers of deliveries, because a new pong
+    /// replaces an older pong that the hub still holds for the edge.
     fn send(&mut self, client: usize, host: &mut Host) {
         let target = host.rng.below(NAMES.len());
         for _ in 0..host.rng.skewed(1, 5) {
@@ -291,8 +291,9 @@ impl Scenario for World {
 
     fn outbound(&mut self, line: Line, message: Bytes, host: &mut Host) -> Vec<Bytes> {
         let message = match Frame::parse(&message) {
-            // The saboteur has turned the hub's signature check off, so the forgery's id has entered the set of seen
-            // ids. Turning the acknowledgement into a refusal imitates a hub that checks the signature too late.
+            // The saboteur has turned the hub's signature check off. The hub has therefore accepted the forged
+            // envelope, and remembers its id for detecting duplicates. Replacing the acknowledgement with a refusal
+            // imitates a hub that records the id before it checks the signature.
             Ok(Frame::SubmitAck { id, .. }) if id == FORGED && host.sabotaged("poisoned-seen-set") => {
                 let code = Code::BadSignature.as_str().into();
                 Frame::SubmitErr {

@@ -64,8 +64,10 @@ impl Simulation {
     }
 }
 
-/// A protocol's clients and model. The methods with defaults sit on the engine's boundaries, where a model observes
-/// and a saboteur interferes.
+/// One protocol's simulated clients, and the model that checks the relay's behaviour.
+///
+/// The methods with default bodies are hooks. The harness calls them when something enters or leaves the engine, so
+/// that the model can observe it and a saboteur (a deliberate fault) can change it.
 #[allow(unused_variables)]
 pub trait Scenario {
     /// Called each time the simulated relay process starts. Returns the protocol's engine, its `Rules`, for each shard.

@@ -219,7 +219,8 @@ pub struct Plan {
     pub members: usize,
     /// Devices in each workspace that join by invite.
     pub joiners: usize,
-    /// The number of actions of each client. Skald adds 20, and the federation takes at most 20.
+    /// The number of actions of each client. The Skald simulation uses 20 more than this, and the federation's caps the
+    /// number at 20.
     pub actions: u32,
     /// The size of a socket's buffer.
     pub socket_bytes: usize,

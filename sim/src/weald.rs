@@ -115,7 +115,7 @@ impl Weald {
         (clients, Environment { host, model, state })
     }
 
-    /// Borrows everything outside the shards, except the clients.
+    /// Borrows the host, the model and the clients' shared state as an `Environment`.
     fn outside<'a>(&'a mut self, host: &'a mut Host) -> Environment<'a> {
         let (_, environment) = self.split(host);
         environment

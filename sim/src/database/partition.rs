@@ -26,7 +26,8 @@ impl Row {
     }
 
     fn set(&mut self, column: usize, timestamp: i64, value: &Value) {
-        // The higher timestamp wins, then a deletion, then the greater value.
+        // The write with the higher timestamp wins. If the timestamps are equal, a deletion wins over a value, and of
+        // two values the greater wins.
         let wins_over = |old: &Cell| {
             (timestamp, *value == Value::Null, value) > (old.timestamp, old.value == Value::Null, &old.value)
         };

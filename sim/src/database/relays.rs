@@ -41,8 +41,8 @@ pub(super) struct Ledger {
     pub(super) slowest_ms: u64,
 }
 
-/// Stands in for a node's shards towards the membership. Each write holds the read lock, so `publish` can wait for the
-/// writes in flight by taking the write lock.
+/// A stand-in for a node's shards, which the cluster's membership code drives through the trait `Host`. Each write
+/// holds the read lock, so `publish` can wait for the writes in flight by taking the write lock.
 #[derive(Default)]
 struct Shards(Arc<RwLock<()>>);
 

@@ -43,8 +43,9 @@ pub(super) struct Site {
     halves: Option<[(Database, bool); 2]>,
     pub(super) silent: Option<usize>,
     pub(super) saboteur: Option<String>,
-    /// Used by the saboteur `no-home`: the value with which each place has claimed to be the keyspace's home, where
-    /// conditional writes are decided. Each place reads back its own claim, so all believe that they have won.
+    /// Used only by the saboteur `no-home`. Normally just one `Place` wins the claim to be the keyspace's *home*, where
+    /// conditional writes are decided. With the saboteur, each place's claim is kept here separately. Each place then
+    /// reads back its own claim, and believes that it has won.
     claims: BTreeMap<Place, Value>,
     pub(super) rng: Rng,
     pub(super) coverage: Coverage,
@@ -83,8 +84,8 @@ impl Shared {
         sleep(Duration::from_millis(ms)).await;
     }
 
-    /// Delays a message to or from a coordinator by the network's latency, and for as long as that coordinator is
-    /// silent.
+    /// Delays a message to or from a coordinator (the database node that handles a request) by the network's latency.
+    /// If that node is currently made unresponsive, the message also waits until it responds again.
     async fn cross(&self, coordinator: usize) {
         self.pause(1, 4).await;
         while self.lock().silent == Some(coordinator) {

@@ -38,8 +38,8 @@ impl Bucket {
         self.lengths.values().sum()
     }
 
-    /// Uploads to a random part of the unexpired URLs, even if the relay no longer has space reserved for those
-    /// objects.
+    /// Uploads an object to some of the unexpired upload URLs, chosen at random. It does so even if the relay no longer
+    /// has space reserved for the object.
     pub(super) fn upload(&mut self, host: &mut Host) {
         for UploadUrl { name, bytes, .. } in &self.urls {
             if host.rng.chance(0.3) {

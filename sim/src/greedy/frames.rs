@@ -385,10 +385,11 @@ impl Founder {
         self.publish(&draft)
     }
 
-    /// Returns a DROP whose checkpoint, the envelope below which it deletes, has not been sent yet. Plans the SEND of
-    /// that checkpoint, and sometimes the same DROP again after it.
+    /// Returns a DROP, which asks the relay to delete the envelopes before a *checkpoint* envelope. That checkpoint has
+    /// not been sent yet. Plans its SEND as the next frame, and sometimes a repetition of the DROP after that.
     fn drop_history(&mut self, host: &mut Host) -> Bytes {
-        // Only a repeated DROP finds its checkpoint stored, so most of these actions add an envelope and free nothing.
+        // The first DROP deletes nothing, because its checkpoint is not stored yet. Only the occasional repetition can.
+        // So most of these actions add an envelope and free no space.
         let (send, checkpoint) = send(host);
         let request = drop::Request {
             group: GROUP,
@@ -418,7 +419,8 @@ impl Founder {
         })
     }
 
-    /// A frame that creates an invite. Hashing a code is slow, so only the invites that the founder redeems have a real one.
+    /// Returns a frame that creates an invite. Hashing an invite code is slow, so the invite gets a real code only with
+    /// `has_code`. That is set for the invites that the founder will redeem.
     fn create_invite(&self, token: Token, has_code: bool, host: &mut Host) -> Bytes {
         let wall_ms = host.now().wall_ms;
         let code_hash = has_code.then(|| codes::hash(&token)).flatten();

@@ -57,8 +57,8 @@ impl Host {
             self.note(&format!("{verdict:?}: write of shard"), shard, &[]);
             self.store.write(shard, verdict);
 
-            // Remove the empty streams (Skald's queues and TrueSeal's inboxes) after only some writes, so that a
-            // restart sometimes finds one.
+            // Streams that have become empty, such as Skald's queues and TrueSeal's inboxes, are removed from the disk.
+            // That is done after only some of the writes, so that a restarted relay sometimes finds an empty stream.
             if self.faults.chance(0.3) {
                 self.store.tamper(|disk| disk.remove_empty_streams());
             }

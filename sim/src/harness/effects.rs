@@ -169,7 +169,8 @@ impl Effects for ShardEffects<'_> {
             .scenario
             .request((self.shard, ticket), &mut request, self.host);
 
-        // The store gets the request in any case, but the engine must be answered only once.
+        // The request goes to the store even if the scenario has already answered it. In that case it goes without a
+        // ticket, so that the store's answer is dropped and the engine gets only one.
         let store_ticket = early_answer.is_none().then_some(ticket);
         self.host.ask_store(self.shard, store_ticket, request);
         if let Some(answer) = early_answer {

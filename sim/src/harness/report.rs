@@ -37,8 +37,8 @@ pub struct Summary {
 /// Runs one seed of any protocol, with or without the text of its trace.
 pub type Runner<'a> = &'a (dyn Fn(&Seed, bool) -> Summary + Sync);
 
-/// How many seeds `shrink` tries with a further restriction before it concludes that the failure does not occur under
-/// it.
+/// How many seeds `shrink` tries for each way of making a run smaller. If none of them reproduces the failure, that way
+/// is given up.
 const TRIES: u64 = 12;
 
 /// Calls `run` with its log lines captured, and reports a panic as a broken rule.

@@ -23,9 +23,9 @@ struct Connection {
     /// Whether the connection's last `Authorize` left the guest out.
     revokes: bool,
     has_authorized: bool,
-    /// Set if the connection's last `Authorize` also rejects the guest, should that have paired and be waiting for
-    /// authorization. Holds the guest's `Peer::pairings` at that time, to tell whether it has tried to pair again
-    /// since.
+    /// Set if the connection's last `Authorize` rejects a pairing of the guest that may be waiting for authorization.
+    /// The value is the guest's `Peer::pairings` at that time. A later change of that count shows that the guest has
+    /// tried to pair again.
     rejects: Option<usize>,
     last_delivered: Option<usize>,
     offline: BTreeSet<usize>,
@@ -65,8 +65,8 @@ pub(super) struct Model {
     /// All messages, in order of arrival.
     messages: Vec<Message>,
     by_nonce: BTreeMap<Vec<u8>, usize>,
-    /// The messages that must still be delivered: those that are not `live`, and whose sender has had the answer to a
-    /// later presence request.
+    /// The messages that the relay must still deliver. A message is added when the relay answers a later presence
+    /// request of its sender, which shows that the message was handled. Messages with the flag `live` are never added.
     owed: BTreeSet<usize>,
     used_tokens: BTreeSet<Vec<u8>>,
 }

@@ -32,9 +32,11 @@ struct Push {
     is_misaddressed: bool,
     seq: u64,
     expires_ms: u64,
-    /// The inbox's usage on disk when this push was sent, minus the total of the pushes answered by then. Adding the
-    /// later value of `Inbox::sent` counts every push that may have been stored since, and so gives an upper bound on
-    /// the usage including this push.
+    /// Used to check a refusal of this push for a full inbox. It is the inbox's usage on disk when the push was sent,
+    /// minus `Inbox::answered` at that time.
+    ///
+    /// Adding the current `Inbox::sent` to it gives the most that the inbox can hold with this push: what was on disk,
+    /// plus every push that was unanswered then or has been sent since.
     base: Usage,
     is_refused: bool,
     is_handled: bool,
@@ -294,9 +296,9 @@ impl Model {
         push.is_handled
     }
 
-    /// Checks an inbox at the end of the run. Every accepted blob must be on disk until it expires or its device
-    /// acknowledges it, and be deleted after that. `session`, if given, holds the blobs that one receive session got,
-    /// which must include all that remain.
+    /// Checks an inbox at the end of the run. Every accepted blob must stay on disk until it expires or its device
+    /// acknowledges it, and must be deleted after that. `session`, if given, holds the blobs that the device received
+    /// on one connection. It must include every blob that is still in the inbox.
     pub(super) fn settled(
         &self,
         device: usize,

@@ -104,7 +104,8 @@ pub trait Kind {
         false
     }
 
-    /// Called when faults have stopped. The behaviour should resolve the outcomes that it does not know.
+    /// Called when the simulation has stopped injecting faults. If the behaviour does not know whether an earlier
+    /// request took effect, it should now find out.
     fn heal(&mut self) {}
 
     /// Called when every client has reconciled. The behaviour may now leave its calls.

@@ -18,7 +18,8 @@ use ed25519_dalek::SigningKey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Everything outside the shards, except the clients.
+/// What a simulated client can reach besides its own state: the simulated machine, the model, and the state that the
+/// clients share.
 pub struct Environment<'a> {
     /// The network, store and clock.
     pub host: &'a mut Host,

@@ -140,9 +140,10 @@ impl Model {
         self.store.on_disk(look)
     }
 
-    /// A client was told this record's sequence number. Checks that the record is durable, and that neither the record
-    /// nor the number was paired otherwise before, and that an allowed device sent it. A record that a DROP covers may
-    /// be gone, or have a new number.
+    /// Called when a client is told that the record `id` has the sequence number `seq`. Checks that the record is
+    /// durable and came from an allowed device. Also checks that no client was told another number for this record, or
+    /// another record for this number. A record that a DROP may have deleted is allowed to be gone, or to have a new
+    /// number.
     pub fn number(&mut self, stream: Stream, seq: u64, id: Hash) {
         let durable = self.on_disk(|disk| disk.record(stream, seq).map(|r| r.id));
         let droppable = self
@@ -210,7 +211,8 @@ impl Model {
         }
     }
 
-    /// A frame with this tag is queued for a device. Checks that a removed device gets only what needs no access.
+    /// Called when a frame of the type `tag` is queued for a device. Checks that a removed device gets only the frames
+    /// that anyone may get, such as ERROR or those of the login.
     pub fn leaves(&mut self, workspace: usize, device: &PublicKey, tag: u8) {
         if matches!(tag, tag::ERROR | tag::JOIN) {
             self.access[workspace].seat_answered(device);

@@ -277,7 +277,8 @@ impl Environment<'_> {
             return;
         };
 
-        // The body is either the digest of the accepted set, or the state with the head's version and digest.
+        // The answer to a publication holds just the digest of the accepted set. The answer to a query holds an
+        // `AccessState`, whose `head` is the version and digest of the current set.
         let sent = match Hash::from_slice(body) {
             Some(digest) => Some(digest),
             None => AccessState::decode(body)

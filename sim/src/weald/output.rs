@@ -21,7 +21,8 @@ impl Environment<'_> {
             return self.queue(line, run);
         };
 
-        // The engine learns only whether the messages for its own connection fit.
+        // The saboteur may redirect messages to other connections. The result that the engine gets says only whether
+        // the messages for `line` fit into that connection's outbox.
         let mut taken = true;
         for (to, run) in saboteur.sends(line, run, &mut self.state.sabotage) {
             let fits = self.queue(to, run);

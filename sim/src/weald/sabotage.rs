@@ -115,9 +115,9 @@ pub const ALL: &[(&str, NewSaboteur)] = &[
     ("new-number", || {
         Box::<renumbered_duplicate::RenumberedDuplicate>::default()
     }),
-    // An engine that leaves a PUSH out without a notice.
+    // An engine that drops a PUSH without telling the subscriber that it has missed an envelope.
     ("dropped-push", || Box::<dropped_push::DroppedPush>::default()),
-    // An engine that leaves out the notice of a gap.
+    // An engine that drops the frame which tells a subscriber that it has missed envelopes.
     ("lost-notice", || Box::<lost_notice::LostNotice>::default()),
     // An engine that skips an item of a RECON answer.
     ("skipped-item", || Box::<skipped_item::SkippedItem>::default()),

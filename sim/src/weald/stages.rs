@@ -16,10 +16,11 @@ const FAULTY_US: u64 = 7_200_000_000;
 pub(super) enum Stage {
     /// Faults strike.
     Faulty,
-    /// Clients finish what they began.
+    /// Faults have stopped, and clients finish the operations that they have begun.
     Healed,
-    /// Each member sends one more envelope in each group. If a subscriber has missed envelopes, the relay must tell it
-    /// so before it delivers this one, so no such notice remains outstanding.
+    /// Each member sends one more envelope in each group. Before the relay delivers it to a subscriber that has missed
+    /// envelopes, it must tell that subscriber of the gap. After this stage, every subscriber therefore knows of its
+    /// gaps.
     FinalSend,
     /// Each client reconciles.
     Reconciling,
@@ -108,9 +109,9 @@ impl Weald {
             }
             Stage::FinalSend => {
                 for &at in &readers {
-                    // The relay may hold back the notice of a gap until it has the next envelope for the subscriber,
-                    // and a client's own are not pushed to it. So the subscriptions are checked only if the workspace
-                    // has another member, which has just sent one.
+                    // The relay may delay telling a subscriber of a gap until it has another envelope to push to that
+                    // subscriber. It never pushes a client's own envelopes. So a client's subscriptions are checked
+                    // only if the workspace has another member, since that member has just sent an envelope.
                     let workspace = clients[at].session.workspace;
                     if readers
                         .iter()

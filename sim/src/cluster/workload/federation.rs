@@ -16,7 +16,7 @@ const AGENT: &str = "agent";
 
 struct Edge {
     machine: Machine,
-    /// The envelopes that were sent to this edge and are not applied yet, in order.
+    /// The envelopes that were sent to this edge and that it has not yet stored as received, in order.
     owed: VecDeque<Uuid>,
     /// The envelopes that the hub has delivered to this edge, by number.
     delivered: BTreeMap<u64, Uuid>,

@@ -227,8 +227,9 @@ impl Space {
         let device = &mut self.devices[own];
         let proposal = self.proposal.as_ref();
         let is_justified = match own {
-            // The admin may be refused when it repeats an access set, because an earlier copy may already have been
-            // accepted.
+            // A refusal of the admin is justified if it has sent the same access set more than once, because an earlier
+            // copy may already have been accepted. It is also justified while a node that has just resumed after a
+            // freeze may be giving outdated answers.
             ADMIN => device.is_admitted && proposal.is_some_and(|it| it.attempts > 1) || io.may_be_stale(),
             _ => device.removed_ms.is_some() || proposal.is_some_and(|it| it.removes == Some(own)),
         };

@@ -73,7 +73,7 @@ impl Founder {
         }
     }
 
-    /// Signs the genesis set, which the next action publishes.
+    /// Builds and signs the workspace's first access set, the *genesis set*. The client's next action publishes it.
     fn draft_genesis(&mut self, salt: Salt, me: &Session, out: &mut Environment) {
         let mut draft = SetDraft::genesis(salt, me.groups[0]);
         draft
@@ -140,8 +140,9 @@ impl Kind for Founder {
                 me.retry_at_us = out.host.now_us();
             }
             Notice::Refused(Ask::Reserve(_), _) => {
-                // The reservation can be refused after too many attempts whose answers were lost, or because such an
-                // attempt holds the seat until it is released. So try again after five minutes, with a new nonce.
+                // Earlier attempts whose answers were lost can cause this refusal. There may have been too many of
+                // them, or one of them may have reserved the seat, which stays taken until it is released. So try again
+                // after five minutes, with a new nonce.
                 self.asked = false;
                 self.tries += 1;
                 self.nonce[0] = self.nonce[0].wrapping_add(1);

@@ -20,7 +20,8 @@ pub struct KeyPackageUser {
 }
 
 impl KeyPackageUser {
-    /// Fetches the packages of a random device, or in a final fetch the client's own.
+    /// Fetches the key packages of a random device. In the final check after faults have stopped, the client fetches
+    /// its own instead.
     fn fetch(&mut self, me: &mut Session, out: &mut Environment) {
         let all = &out.model.access[me.workspace].devices;
         let device = match self.last {

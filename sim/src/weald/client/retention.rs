@@ -32,7 +32,7 @@ pub struct RetentionAdmin {
 }
 
 impl RetentionAdmin {
-    /// Publishes the group's first retention control.
+    /// Publishes the group's first retention control record, which names `key` as the key that signs DROPs.
     fn begin(me: &mut Session, group: GroupId, key: &SigningKey, out: &mut Environment) {
         let control = Control {
             group,

@@ -336,8 +336,10 @@ impl Session {
         }
     }
 
-    /// Sends SUB, then a WAKE query whose answer marks the end of the replay. Does nothing before admission, during the
-    /// group's previous SUB or replay, or in the map form if it is subscribed already.
+    /// Sends SUB, followed by a WAKE query. Answers come in order, so the query's answer marks the end of the replay.
+    ///
+    /// Does nothing before the session is admitted, or while an earlier SUB or replay of this group is unfinished. A
+    /// session that uses the map form also does nothing if it is already subscribed.
     pub fn subscribe(&mut self, group: GroupId, from: u64, out: &mut Environment) {
         let asked = self
             .due

@@ -11,7 +11,7 @@ use drover_wire::id::{GroupId, Hash, WrapTag};
 use drover_wire::weald::frame::Frame;
 use drover_wire::weald::wrap::Wrap;
 
-/// The number of tags in each group.
+/// The number of different tags (the keys under which the relay stores recovery wraps) that are used in each group.
 const TAGS: u8 = 2;
 
 /// Stores recovery wraps.

@@ -108,8 +108,9 @@ impl Access {
 
         let Some(salt) = self.salt else { return Ok(()) };
         if let Some(before) = before.filter(|b| b.version < set.version) {
-            // Unacknowledged sets between the two may have added and removed devices. A device that the older set lists
-            // and the newer does not is removed in any case.
+            // Other sets may have been accepted between `before` and `set` without an acknowledgement, and may have
+            // added or removed devices. Whatever they did, a device that `before` lists and `set` does not is now
+            // removed.
             let listed =
                 |set: &AccessSet, d: &PublicKey| set.entries.binary_search(&EntryHash::of(d, &salt)).is_ok();
             for device in &self.devices {

@@ -79,7 +79,8 @@ struct Handling {
     message: Vec<u8>,
     /// The relay's counters before the frame.
     before: Counts,
-    /// The value of [`Calls::is_sure`] before the frame.
+    /// Whether the model, before this frame, had observed the end of every connection that the relay had ended. See
+    /// [`Calls::is_sure`].
     is_sure: bool,
     /// The connections for which the relay has queued the frame so far.
     reached: Vec<Line>,
@@ -245,8 +246,9 @@ impl Calls {
     pub(crate) fn ends(&mut self, after: Counts, groups: &BTreeMap<GroupId, usize>) -> Option<(usize, u64)> {
         let handling = self.handling.take()?;
         if after.frames == handling.before.frames {
-            // The relay did not count the frame, so it had already ended the session. That is allowed only if the model
-            // knew that it had missed the end of some session.
+            // The relay did not count the frame, so it must have ended the sender's session earlier. That is plausible
+            // only if the relay counts another number of sessions than the model. If the numbers agreed (`is_sure`),
+            // the relay has wrongly ignored the frame.
             if handling.is_sure {
                 let line = handling.line;
                 self.fail("an admitted device's call frames are handled", || {
@@ -373,9 +375,9 @@ impl Calls {
         }
     }
 
-    /// Checks a MEDIA frame that the relay must drop without an ERROR, because the connection got one less than a
-    /// second ago. `denied` says whether the relay counted the sender as not in the call, and `is_denied` whether it
-    /// should have.
+    /// Checks a refused MEDIA frame for which the relay must send no ERROR, because it sent this connection an ERROR
+    /// less than a second ago. `denied` says whether the relay counted the sender as not being in the call, and
+    /// `is_denied` whether it should have.
     fn silent(&mut self, h: &Handling, refusal: Option<Code>, denied: bool, is_denied: bool) {
         if refusal.is_some() || denied != is_denied {
             let line = h.line;

@@ -29,7 +29,7 @@ enum PendingRequest {
     Fetch {
         shelf: Shelf,
         count: u64,
-        /// The packages that the shelf certainly held when the request arrived.
+        /// The key packages that the relay certainly held for the device when the request arrived.
         there: Vec<Vec<u8>>,
     },
 }
@@ -126,8 +126,8 @@ impl Shelves {
             }
         }
 
-        // The relay puts back fetched packages that it could not deliver, even if the device already has the maximum.
-        // So the bound allows for one fetch per pending request, and one more.
+        // If the relay cannot deliver fetched packages, it puts them back, even if the device already has the maximum.
+        // So the limit is raised by the size of one fetch for each pending request, and by that of one further fetch.
         if remaining > SHELF_MAX + FETCH_MAX * self.asked.len() as u32 + FETCH_MAX {
             return broken("a shelf holds a hundred key packages", &remaining.to_string());
         }

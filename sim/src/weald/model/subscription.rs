@@ -63,7 +63,8 @@ impl Subscription {
         }
     }
 
-    /// The relay announced a gap, with a SUB_ACK of head 0 or an ERROR during the replay.
+    /// Called when the relay tells the client that the subscription has skipped envelopes. The relay does that with a
+    /// SUB_ACK whose head is 0, or with an ERROR during the replay.
     pub fn notice(&mut self) {
         self.excused = true;
         self.behind = true;
@@ -97,7 +98,9 @@ impl Subscription {
         }
 
         if !std::mem::take(&mut self.excused) && self.headless != Some(true) {
-            // A replay may stop anywhere, but nothing committed after the head may be skipped.
+            // The replay of stored envelopes, those up to `head`, may stop early. Envelopes committed after the
+            // subscription began must never be skipped. `lower` is the number above which this PUSH must have left none
+            // out.
             let lower = if seq <= self.head && self.headless.is_none() {
                 self.last
             } else {
@@ -154,8 +157,9 @@ impl Subscription {
         self.next_handshake = seq + 1;
     }
 
-    /// The final check: unless the client knows that it is behind, it got every envelope after the head and the last
-    /// PUSH, and every handshake, except its own.
+    /// Checks at the end of the run that the subscription has missed nothing. The client must have received every
+    /// envelope that is numbered above both `head` and the last PUSH, and every handshake. The records in `own`, which
+    /// it sent itself, are exempt. Nothing is checked if the client knows that it has to reconcile.
     pub fn settled(&self, who: &str, own: &BTreeSet<Hash>, model: &mut Model) {
         if self.behind {
             return;

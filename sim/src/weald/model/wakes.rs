@@ -35,7 +35,8 @@ struct Sleeper {
     awake: BTreeMap<Line, u64>,
     /// The monotonic time of the oldest ping that the device has not answered.
     pinged_ms: Option<u64>,
-    /// When the device last answered a ping that was overdue. A wake of the same turn may have been decided before that.
+    /// When the device last answered a ping after the deadline. In that same turn the relay may already have decided to
+    /// wake the device, so the model allows a wake at this time.
     late_pong_ms: Option<u64>,
     /// The device's requests to register for wakes or to clear the registration that are not acknowledged yet, by
     /// connection.
@@ -55,7 +56,8 @@ impl Sleeper {
 struct PendingRequest {
     /// The new registration, or `None` to clear it.
     row: Option<Row>,
-    /// Whether the request's connection has ended. The change then takes effect before any later one, or never.
+    /// Whether the connection that sent the request has ended. The relay then either applies the change before any
+    /// later change, or never applies it.
     is_gone: bool,
 }
 
@@ -117,7 +119,8 @@ impl Wakes {
         }
     }
 
-    /// The gateway does not know this handle, so no registration with it is certain any more.
+    /// Called when the push gateway reports that it does not know this handle. The relay may then delete the
+    /// registrations with that handle, so the model no longer relies on them.
     pub fn forgets(&mut self, handle: &[u8; 16]) {
         self.forgotten.insert(*handle);
         for sleeper in self.sleepers.values_mut() {
@@ -145,8 +148,9 @@ impl Wakes {
         let sleeper = self.of(workspace, device);
         sleeper.awake.insert(line, now_us);
 
-        // An admission shows that the workspace has been reloaded, so the wakes that waited for that are now required.
-        // This device's own are not, since it may have been connected by the time of the reload.
+        // An admission shows that the relay has reloaded the workspace. The wakes that were waiting for the reload are
+        // therefore required now. Wakes of this device are exempt, since it may already have been connected when the
+        // reload ended.
         let own: Vec<_> = sleeper.may.iter().map(|row| row.handle).collect();
         let in_force = self.sleepers.values().filter_map(|sleeper| sleeper.sure);
         let waiting = in_force.filter(|row| waiting.contains(&row.handle));
@@ -160,7 +164,8 @@ impl Wakes {
         self.of(workspace, device).pinged_ms.get_or_insert(mono_ms);
     }
 
-    /// The relay reads a pong of this device. It counts only on a connection that certainly still has its session.
+    /// Called when the relay reads a pong from this device. The model counts the pong only if `line` is the device's
+    /// only admitted connection, which then certainly still has its session.
     pub fn ponged(&mut self, workspace: usize, device: &PublicKey, line: Line, mono_ms: u64) {
         let sleeper = self.of(workspace, device);
         if sleeper.awake.len() != 1 || !sleeper.awake.contains_key(&line) {
@@ -213,7 +218,8 @@ impl Wakes {
         }
     }
 
-    /// A commit of this category completed on this shard. Notes who must be woken.
+    /// Called when this shard has stored a record of this workspace. `category` is the kind of push notification that
+    /// the record causes. Notes which devices must be woken.
     pub fn stored(&mut self, shard: usize, workspace: usize, category: Category, now: Now, access: &Access) {
         let mut unread = self.unread.get_mut(&workspace);
         for ((of, device), sleeper) in &self.sleepers {
@@ -284,7 +290,9 @@ impl Wakes {
             return fail("it did not ask for that, or no longer");
         }
 
-        // A connection admitted in this turn may have come after the decision to wake.
+        // Waking a connected device is an error, with three exceptions. The model may have missed the end of a
+        // connection (`is_sure` is false). The device may be late with a pong, and so count as absent. Or it was
+        // admitted in this very turn, perhaps after the relay had decided to wake it.
         if is_sure
             && !sleeper.is_pong_overdue(now.mono_ms)
             && let Some((line, _)) = sleeper.awake.iter().find(|(_, since_us)| **since_us < now_us)

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 struct Entry {
-    /// The epochs that the relay has received.
+    /// The epochs of all WRAP frames with this tag that the relay has received, acknowledged or not.
     handed: BTreeSet<u64>,
     /// The highest acknowledged epoch, and its group.
     acknowledged: Option<(u64, GroupId)>,

@@ -103,7 +103,8 @@ impl Log {
         self.stretches.last_mut().expect("a subscription").seqs.push(seq);
     }
 
-    /// Checks that the current subscription's replay has reached what was acknowledged before it began.
+    /// Checks that the current subscription's replay has reached the highest sequence number that was acknowledged
+    /// before the subscription began.
     pub(super) fn replayed(&self, io: &mut Io) {
         let stretch = self.stretches.last().expect("a subscription");
         let holds = stretch.seqs.last().copied() >= stretch.floor || io.may_be_stale();

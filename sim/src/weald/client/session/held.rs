@@ -39,7 +39,8 @@ pub struct Held {
     /// Whether the client must reconcile: a subscription ended with its connection or left a gap, or a SUB or RECON was
     /// refused.
     pub behind: bool,
-    /// Whether a reconciliation has completed since this flag was last reset.
+    /// Whether a reconciliation of the group has completed. The flag is cleared before the run's final reconciliation,
+    /// so that every group is reconciled once more.
     pub whole: bool,
 }
 

@@ -219,7 +219,8 @@ impl Session {
         };
 
         match &mut held.subscription {
-            // In the map form, a PUSH of the client's own envelope is a late acknowledgement.
+            // The order of a PUSH is not checked in two cases. During a reconciliation, it may be part of the relay's
+            // answer. In the map form, a PUSH of an envelope that this connection sent is a late acknowledgement.
             Some(subscription) if reconciling || (self.map && self.sent_here.contains(&id)) => {
                 subscription.pushed_meanwhile(seq);
             }
@@ -263,7 +264,8 @@ impl Session {
                 subscription.notice();
             }
             (Some(Due::Sub { group: g, from }), subscription) if *g == group => {
-                // The old subscription ends here, but a gap that it left remains.
+                // The new subscription replaces the old one. If the old one skipped envelopes, the client still has to
+                // reconcile.
                 held.behind |= subscription.as_ref().is_some_and(|s| s.behind);
                 *subscription = Some(Subscription::new(group, *from, head, out.model));
                 self.due.pop_front();
@@ -342,8 +344,8 @@ impl Session {
             held.recon = Some((Reconciling::Lists(round + 1), owed));
             self.ask_by_list(group, mine, out);
         } else {
-            // The remaining differences may be envelopes that a DROP deleted and the client still holds. A list does
-            // not say which they are, so switch to RECON payloads, which do.
+            // The remaining differences may be envelopes that a DROP deleted and the client still holds. Comparing
+            // lists of ranges does not identify single envelopes. So switch to ordinary RECON payloads, which do.
             self.ask_by_payload(group, owed, out);
         }
     }

@@ -56,8 +56,9 @@ impl Calls {
         let agrees = match (&expected, refusal) {
             (Ok(()), None) => true,
             (Err(codes), Some(code)) => codes.contains(&code) || (*codes == OTHER_GROUP && finds_no_place),
-            // The relay accepted a CALL that the model would refuse. That is allowed if the participant that seemed to
-            // block it may have left without the model noticing, perhaps ending the call.
+            // The relay accepted a CALL that the model would refuse, for a limit or because the call id belongs to
+            // another group. That is allowed if the model has missed the end of some connection. A participant may then
+            // have left, which frees a place in the call or ends the call.
             (Err(codes), None) => {
                 !h.is_sure && (*codes == OTHER_GROUP || (frame.is_join() && *codes == LIMITED))
             }
