@@ -76,7 +76,8 @@ pub enum Item<'a> {
         budget_bytes: u32,
         bytes: &'a [u8],
     },
-    /// The highest number of a stream whose newest record is deleted.
+    /// The highest sequence number that a stream has used. It is archived only if the record with that number has been
+    /// deleted.
     Head(Stream, u64),
     /// A realm's name, and the bytes that it holds in its streams ([`crate::Store::usage`]).
     Usage(&'a str, u64),

@@ -159,8 +159,9 @@ impl View {
 /// The load on a node's shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Survey {
-    /// The slots that have a connection, from a client of this node or forwarded by another node. A slot also counts as
-    /// busy while its owner has not yet confirmed usage figures that this node has sent to it.
+    /// The slots that are in use. A slot is in use if one of its realms has a connection, whether from this node's own
+    /// client or forwarded by another node. It is also in use if this node has sent usage figures to the slot's owner,
+    /// and the owner has not confirmed them yet.
     pub busy: SlotSet,
     /// The clients that this node has accepted.
     pub connections: u64,

@@ -362,7 +362,7 @@ impl AsStore for Embedded {
     }
 }
 
-/// The earlier names of [`crate::wake_queue`].
+/// Re-exports [`crate::wake_queue`] under its former name, and `WakeQueue` as `Handoff`, so that older code still builds.
 pub mod handoff {
     pub use crate::wake_queue::{WakeQueue as Handoff, *};
 }

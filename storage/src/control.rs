@@ -33,8 +33,9 @@ pub struct ControlBatch {
     pub checks: Vec<Check>,
     /// Changes applied if the checks hold.
     pub writes: Vec<Write>,
-    /// Changes to directory entries the partition already owns or claims in the same step: (entry, new value; `None`
-    /// removes it). An entry with another owner fails the whole commit as a failed check does.
+    /// Changes to directory entries, each as the entry's key and its new value. A value of `None` removes the entry.
+    /// Setting an entry that has no owner claims it for this partition. If any entry has another owner, the whole commit
+    /// is refused, as if a check had failed.
     pub directory: Vec<(DirectoryKey, Option<Bytes>)>,
 }
 

@@ -21,13 +21,14 @@ type Work = Box<dyn FnOnce(Option<&mut Image>, Option<StoreError>) -> Reply + Se
 
 /// A request that has not run yet.
 pub struct Job {
-    /// Whether the request changes the image. One caller's writes must run in order.
+    /// Whether the request changes the store's content, the [`Image`]. One caller's writes must run in order.
     pub is_write: bool,
     work: Work,
 }
 
 impl Job {
-    /// Applies the request to `image`, if given. The caller is told `failure`, if given, in place of the result.
+    /// Applies the request to `image`, or to nothing if that is `None`. Returns a closure that answers the request. If
+    /// `failure` is set, the answer is that error, even if the request was applied.
     pub fn run(self, image: Option<&mut Image>, failure: Option<StoreError>) -> Reply {
         (self.work)(image, failure)
     }

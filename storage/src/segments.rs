@@ -268,7 +268,7 @@ impl Core {
 
         match file.reserve(reserved + step) {
             Ok(()) => Ok(reserved + step),
-            // A quota or file size limit may still allow the minimum.
+            // The larger step may have hit a quota or a file size limit, so try again with only the `needed` bytes.
             Err(_) if needed < step => file.reserve(reserved + needed).map(|()| reserved + needed),
             Err(error) => Err(error),
         }
@@ -480,12 +480,14 @@ impl SegmentLog {
             return Some("a commit is stuck");
         }
         if !core.has_room(Purpose::Records) {
-            // An unready relay gets no traffic that would trigger a compaction, so request one here.
+            // This fault fails the relay's readiness check, so it gets no traffic that would trigger a compaction.
+            // Request a compaction here instead.
             core.maintenance.request(Task::Compact);
             return Some("too little free space on its disk");
         }
         if is(&core.is_down) {
-            // An unready relay gets no commits that would show recovery, so probe by creating a segment.
+            // This fault fails the relay's readiness check, so it gets no commits that would show that writes work
+            // again. Test the disk by creating a segment instead.
             core.maintenance.request(Task::NextSegment(0));
             return Some("a write failed: writes are refused until one succeeds");
         }

@@ -17,7 +17,7 @@ pub(super) fn wait_all<I, T: Send + 'static>(
     // Nothing is sent on this channel. It closes with the last callback, so this thread wakes up only once.
     let (open, closed) = mpsc::channel::<()>();
     for (at, item) in items.into_iter().enumerate() {
-        // This answer stands if the store drops the callback.
+        // The callback overwrites this placeholder. It remains the answer if the store drops the callback uncalled.
         lock().push(Err(StoreError::Unknown));
         let answers = answers.clone();
         let open = open.clone();

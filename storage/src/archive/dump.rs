@@ -141,8 +141,9 @@ pub fn dump(
     dump_with(store, source, |_| &[], sink)
 }
 
-/// As [`dump`], but the `independent` records of a live store are read once, after the rest of their realm. However many
-/// they are and however often they change, they do not keep the realm from being read at one moment.
+/// As [`dump`], but treats the control records that `independent` selects differently. In a live store, a realm's other
+/// control records are read repeatedly, until two readings agree. The selected records are read only once, afterwards.
+/// So they cannot keep the readings from agreeing, however many they are and however often they change.
 ///
 /// # Errors
 /// Those of the store and of `sink`.
@@ -486,8 +487,8 @@ fn write_rest_of_stream(
 ) -> io::Result<u64> {
     let mut written = archived.last;
     let mut budget = archived.budget_bytes;
-    // The stream may have grown since it was listed. Records up to the listed head are enough, because the listing came
-    // after the control records were read, and so covers all that they rely on.
+    // The stream may have grown since it was listed, but the records up to the listed `head` are enough. The streams
+    // were listed after the control records were read, so no archived control record depends on a later stream record.
     if written >= Some(head) {
         return Ok(budget);
     }
@@ -504,7 +505,8 @@ fn write_rest_of_stream(
         let mut is_end = last.seq >= head && page.len() < PAGE_ITEMS && page_bytes < PAGE_BYTES;
         for record in &page {
             let Ok(at) = index.binary_search_by_key(&record.seq, |entry| entry.seq) else {
-                // The record was deleted just now, perhaps in favour of a newer one, so read on.
+                // The record was deleted between the read of the page and the read of the index. A newer record may
+                // have replaced it, so read another page.
                 is_end = false;
                 continue;
             };

@@ -8,9 +8,9 @@ use crate::stream::{Kind, Listed, Stream};
 use std::collections::BTreeMap;
 use std::io;
 
-/// Returns whether a stream is left out of the archive. An empty queue or inbox is left out, and its head raises its
-/// kind's entry in `floors`. The streams in which the store keeps its own floors are left out too, since [`items`]
-/// writes them.
+/// Returns whether a stream is left out of the archive. An empty queue or inbox is left out. For each of these two
+/// kinds, `floors` collects the highest number that such an empty stream has used. The internal streams in which the
+/// store keeps the same kind of number are left out too, since [`items`] writes them.
 pub(super) fn absorb(floors: &mut BTreeMap<Stream, u64>, listed: &Listed) -> bool {
     if listed.is_empty
         && let Some(floor) = listed.stream.kind.floor()

@@ -177,8 +177,8 @@ fn note_piece(previous: &State, pieces: &mut Vec<u8>, hash: u64, piece: &[u8], o
     pieces.extend(hash.to_le_bytes());
     if previous.archives > 0 && !previous.pieces.contains(&hash) {
         out.extend_from_slice(piece);
-        // `FirstSeq(0)` serves as a separator, at which a merge ends the piece. The next piece in `out` need not have
-        // been this one's neighbour in the store.
+        // Unchanged pieces are omitted, so the next piece in `out` may not have followed this one in the store. An item
+        // `FirstSeq(0)` is therefore written as a separator, which tells `Merge` where this piece ends.
         Item::FirstSeq(0).write(out);
     }
 }
@@ -190,7 +190,7 @@ pub struct Merge {
     /// the merge finds them, so those that remain are still missing.
     last: State,
     cutter: Cutter,
-    /// The position in the chain of the archive that is being read.
+    /// The index of the archive that is being read: 0 for the full archive, 1 for the first increment, and so on.
     position: u32,
     /// The stream of the last record, and the hash of that stream's name.
     current: Option<(Stream, u64)>,
@@ -255,8 +255,8 @@ impl Merge {
         is_wanted
     }
 
-    /// Whether the last state lists the media object with this name and length. Returns `true` only the first time that
-    /// the object is offered.
+    /// Whether the media object with this name and length belongs in the merged result. It does if the state after the
+    /// last archive lists it. A second call for the same object returns `false`.
     pub fn object(&mut self, name: &str, bytes: u64) -> bool {
         let hash = self.last.object(name, bytes);
         self.last.objects.remove(&hash)

@@ -26,7 +26,8 @@ pub struct State {
     pub(super) objects: HashSet<u64>,
 }
 
-/// The secret key of a chain's 64-bit hashes.
+/// The secret key of the 64-bit hashes by which a [`State`] identifies what it lists. A full archive and its increments
+/// share one key.
 #[derive(Clone, Copy)]
 pub(super) struct Key(pub(super) [u8; 32]);
 
@@ -213,7 +214,7 @@ pub(super) struct Cutter {
     piece: Vec<u8>,
     partition: String,
     prefixes: &'static [&'static [u8]],
-    /// The section that the open piece lies in.
+    /// The range of keys, or the kind of directory entry, to which the items collected in `piece` belong.
     section: Section,
 }
 

@@ -32,13 +32,13 @@ pub(super) fn open<S: Subject>(subject: &S) -> Handle<S::Store> {
     Handle(Joined(store.clone(), store))
 }
 
-/// Opens the store under test while `run` runs, for a rule that needs a real [`Store`] and not an adapter around the
-/// earlier traits.
+/// Opens the store under test, calls `run` with it, and closes it. This is for a contract test that needs a real
+/// [`Store`], and not an adapter around [`LogStore`] and [`ControlStore`].
 pub(super) fn opened(subject: &impl Subject, run: impl FnOnce(&dyn Store)) {
     run(LogStore::backing_store(&subject.open()).expect("implements Store"));
 }
 
-/// A stream for tests, as the earlier traits name it. New code uses [`stream_of`](super::stream_of).
+/// A stream id for tests of [`LogStore`], which [`Store`] has replaced. New code uses [`stream_of`](super::stream_of).
 pub fn stream(kind: StreamKind, group: u8) -> StreamId {
     StreamId {
         kind,
@@ -46,7 +46,8 @@ pub fn stream(kind: StreamKind, group: u8) -> StreamId {
     }
 }
 
-/// A record for the earlier traits, whose address and bytes follow from its stream and number. New code uses [`sample`].
+/// A record for tests of [`LogStore`], which [`Store`] has replaced. The record's id and payload are derived from its
+/// stream and number. New code uses [`sample`].
 pub fn record(stream: StreamId, seq: u64, length: usize) -> Append {
     let new = sample(stream.into(), seq, length);
     Append {
@@ -58,7 +59,8 @@ pub fn record(stream: StreamId, seq: u64, length: usize) -> Append {
     }
 }
 
-/// Runs the rules on a store that has only the earlier traits. Each request crosses the bridges in both directions.
+/// Runs the contract tests on a store that exposes only `LogStore` and `ControlStore`. Each request is converted from
+/// `Store` to these two traits, and then back to `Store`.
 #[cfg(test)]
 mod tests {
     use crate::compat::split;

@@ -44,7 +44,7 @@ pub fn checks_see_the_commits_before_them(subject: &impl Subject) {
             0 => vec![absent("n")],
             // Every tenth check fails.
             _ if n % 10 == 9 => vec![equals("n", "never")],
-            // The commit before this one was refused, so the value is still that of the one before it.
+            // Commit `n - 1` was refused, so the value is still the one that commit `n - 2` wrote.
             _ if n % 10 == 0 => vec![equals("n", &(n - 2).to_string())],
             _ => vec![equals("n", &(n - 1).to_string())],
         };

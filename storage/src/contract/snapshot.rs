@@ -151,7 +151,8 @@ pub fn a_snapshot_is_one_moment<S: Subject>(subject: &S) {
 
             go_on(1);
             let copy = Embedded::open(&to).expect("opens");
-            // The original keeps running, and clients have seen the numbers that it assigns.
+            // The original store has kept assigning sequence numbers since the snapshot, and clients have seen them. The
+            // copy must therefore start far above them.
             let given = now().into_iter().max().unwrap_or_default();
             assert!(
                 copy.first_seq() > given + 1_000_000,

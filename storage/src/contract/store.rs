@@ -75,7 +75,8 @@ fn write(store: &dyn Store, partition: &Partition, writes: Vec<Write>) {
     assert_eq!(outcome, Ok(Outcome::Applied));
 }
 
-/// A stream can be emptied, and a deletion above the head raises it.
+/// A stream keeps its head (the highest number that it has used) when all its records are deleted. Deleting a number
+/// above the head raises the head to that number.
 pub fn a_head_outlives_its_records(subject: &impl Subject) {
     let check = |store: &dyn Store| {
         for (key, head) in [(1, Some(4)), (2, Some(1 << 50)), (3, None)] {
@@ -388,8 +389,8 @@ pub fn empty_transient_streams_are_removed(subject: &impl Subject) {
             1
         );
 
-        // A caller that still remembers a removed stream's highest number may continue from there, even though that is
-        // below the floor that the store now reports as the head.
+        // The store now reports one shared head for all removed queues, which is higher than this queue's own last
+        // number. A caller that still remembers that last number may nevertheless continue from there.
         let next = sample(queue(1), used[&queue(1)] + 1, 9);
         assert_eq!(
             outcomes(store, vec![part("a", vec![next.clone()], vec![])]),

@@ -131,7 +131,7 @@ pub(super) fn cut_at_damage(folder: &Path, store: &[u8; 16]) -> Result<Option<Cu
         let scan = scan(&bytes, store, u64::MAX, &mut seqno);
         last_kept = scan.last_group.or(last_kept);
 
-        // Only the newest journal is cut, so each journal overwrites the result of the one before. Damage in an older
+        // Only the newest journal may be truncated, so each pass of the loop overwrites `cut`. Damage in an older
         // journal is left as it is, and makes the database fail to open.
         cut = scan.broken_at.map(|at| Cut {
             journal,
@@ -208,7 +208,7 @@ fn journals(db: &Path) -> Result<Vec<(u64, PathBuf)>, OpenError> {
     }
 
     if journals.is_empty() {
-        // fjall would silently start a new one.
+        // Report this as damage, because fjall would silently start a new, empty journal.
         return Err(damaged(db.to_owned(), "its journals (*.jnl) are missing"));
     }
     journals.sort();
@@ -265,7 +265,8 @@ fn scan(bytes: &[u8], store: &[u8; 16], synced: u64, seqno: &mut Option<u64>) ->
 
     let mut at = 0;
     while at < bytes.len() {
-        // No checksum covers sequence numbers, so one that does not rise counts as damage.
+        // No checksum covers a batch's sequence number. A batch therefore counts as damaged unless its number is higher
+        // than that of the batch before it.
         let batch =
             Batch::parse(&bytes[at..], store).filter(|batch| seqno.is_none_or(|last| last < batch.seqno));
         let Some(batch) = batch else {

@@ -294,7 +294,7 @@ impl Committer<'_> {
         let store = self.store;
         let is_probe = requests.is_empty();
 
-        // `Some(Ok(_))` tells whether the group had anything to write.
+        // `written` is `Some(Ok(true))` if the commit group was written, and `Some(Ok(false))` if it had nothing to write.
         let written = self.database.with(|tables| {
             let tables = tables?;
             let mut group = Group::new(tables, number, &store, requests.len());
@@ -302,8 +302,9 @@ impl Committer<'_> {
                 decided.push(group.decide(request));
             }
 
-            // A rewrite of the database may be copying a snapshot, and needs the keys that change afterwards. This lock
-            // is held until the group is visible, so the group is either in that snapshot or among the changed keys.
+            // Another thread may be rewriting the database by copying a snapshot of it. That thread needs to know which
+            // keys change after its snapshot. This lock is held until the commit group is visible to readers, so the
+            // group's writes are either in the snapshot or listed in `changed`.
             let mut changed = tables.changed();
             if let Some(changed) = &mut *changed {
                 changed.extend(group.overlay.keys().cloned());

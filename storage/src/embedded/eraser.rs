@@ -82,8 +82,8 @@ impl Drop for Eraser {
 
 /// The thread's main loop. It erases deleted data at each interval, and watches the disk's free space in between.
 fn run(parts: &Mutex<Parts>, intervals: &mpsc::Receiver<Duration>) {
-    // The first erasure pass comes as soon as a retry would, because the store may have been closed for a long time, or
-    // be restarted more often than the interval.
+    // The first erasure pass waits at most `ERASE_RETRY` instead of a whole interval. The store may have been closed
+    // for a long time, or it may be restarted so often that an interval never ends.
     let mut is_overdue = true;
     let mut interval = ERASE_INTERVAL;
     let mut last_pass = Instant::now();

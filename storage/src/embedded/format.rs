@@ -232,7 +232,8 @@ fn enter_for(folder: &Path, purpose: &str) -> Result<Folder, OpenError> {
     })
 }
 
-/// Removes what an interrupted creation has left in a locked folder without a [`FORMAT`], and durably writes [`CREATING`].
+/// Prepares a folder for a new store. The folder must be locked and have no [`FORMAT`] file. This removes whatever an
+/// interrupted earlier attempt has left there, and durably writes the marker file [`CREATING`].
 fn begin_creation(folder: &Path, purpose: &str) -> Result<(), OpenError> {
     let creating = folder.join(CREATING);
     match fs::read(&creating) {
@@ -265,7 +266,8 @@ pub(super) fn finish(folder: &Path, format: &Format) -> Result<(), OpenError> {
     remove_creating(folder)
 }
 
-/// Turns a store into an interrupted copy, which does not open until [`finish`].
+/// Marks a store as unfinished, in the same way as a copy that is still being written. The store then cannot be opened
+/// until [`finish`] is called.
 pub(super) fn mark_unfinished(folder: &Path) -> Result<(), OpenError> {
     let creating = folder.join(CREATING);
     fs::write(&creating, COPY)

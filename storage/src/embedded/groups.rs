@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 #[derive(Default)]
 pub(super) struct Groups {
     by_owner: Mutex<HashMap<RealmId, Vec<Box<[u8]>>>>,
-    /// Whether the ids from before the store's opening have been noted.
+    /// Whether `fill` has added the group ids that the directory already held when the store was opened.
     is_filled: AtomicBool,
 }
 
@@ -39,7 +39,8 @@ impl Groups {
         }
     }
 
-    /// The groups that a realm may own. `None` before [`Self::fill`].
+    /// The group ids that were recorded for `owner`. Some may not belong to it, so the caller must look each one up in
+    /// the directory. Returns `None` before [`Self::fill`].
     pub(super) fn candidates(&self, owner: &RealmId) -> Option<Vec<DirectoryKey>> {
         if !self.is_filled.load(Ordering::Acquire) {
             return None;

@@ -21,8 +21,8 @@ const OPENING: &str = "opening";
 /// The name to which [`OPENING`] is renamed once its hard links are no longer needed, while it is being removed.
 const OPENED: &str = "opened";
 
-/// What to do, when the database's files are restored from their hard links, with files that were created after the
-/// links.
+/// Says whether restoring the database from its hard links keeps or removes the new files. A file is new if it was
+/// created after the links were made.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum NewFiles {
     Keep,
@@ -46,7 +46,8 @@ impl Guard {
         let db = folder.join(DB);
         match link_all(&db, &folder.join(OPENING)) {
             Ok(()) => Ok(guard),
-            // Without hard links or free space, open unprotected.
+            // The file system does not allow hard links, or has no space for them. Open the database anyway, although a
+            // failed open then cannot be undone.
             Err(error)
                 if matches!(
                     error.kind(),

@@ -101,14 +101,15 @@ impl Committer<'_> {
         self.open_into(&mut opened)
     }
 
-    /// Opens the closed database into `opened`. Returns `Ok` if the last commit group that was attempted turns out to
-    /// be durable, and otherwise the error for its callers.
+    /// Opens the closed database, and puts it into `opened`. Returns the result for the requests of the last commit
+    /// group that was attempted: `Ok` if that group turns out to be durable, and otherwise an error.
     pub(super) fn open_into(&mut self, opened: &mut Option<Tables>) -> Result<(), StoreError> {
         match open_checked(&self.folder, &self.store, self.synced.group()) {
             Ok((tables, group)) => {
                 *opened = Some(tables);
                 if group >= self.group {
-                    // Closing wrote the group after all, and opening synced it.
+                    // The database has the commit group although its write had failed: fjall wrote it while closing,
+                    // and it was synced when the database was opened again.
                     self.synced.advance(group)
                 } else {
                     Err(StoreError::NotCommitted)

@@ -82,7 +82,8 @@ fn save(
         )?;
     }
 
-    // The old manifest is not copied, because the import has written the new log's.
+    // Copy the control records, except the old log's manifest (its list of segments). The import above has already
+    // written a manifest for the new log.
     {
         let new = fjall_control::open_tables(&control_folder)?;
         let manifest = RealmId(segments::PARTITION.into());
@@ -97,9 +98,9 @@ fn save(
     format::remove_folder(&old_control)?;
 
     let store = Embedded::open_parts(to, new, committer::RESERVE_BYTES, SEGMENT_BYTES)?;
-    // Opening the new store cleared its mark as a copy, which makes the next opening skip the sequence numbers that the
-    // original may have used. Set the mark again, because the old store may keep running until the new one's first real
-    // start.
+    // A store that is marked as a copy skips, at its next opening, the sequence numbers that the original may have used.
+    // Opening the new store above has cleared that mark. Set it again, because the old store may keep running, and
+    // assigning numbers, until a relay first starts on the new one.
     let completed = complete(&store, lost_commits.is_some())
         .and_then(|()| mark_copied(store.first_seq(), &*store.inner.control));
     completed.map_err(|error| format::io(to, io::Error::other(error.explain(&store))))?;

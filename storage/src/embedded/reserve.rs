@@ -23,11 +23,13 @@ const OPERATOR_KEYS: [&[u8]; 3] = [b"terms", b"quota", b"retiring"];
 /// How urgent a request is on a disk that is nearly full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Urgency {
-    /// Large records that clients choose freely. They are refused before the log refuses anybody's messages.
+    /// Writes of recovery wraps, key packages and invites, which are large records that clients can add at will. As the
+    /// disk fills, these writes are refused first, while the log still accepts messages.
     Bulk,
     /// Any other request. It may use half of the space that the log keeps free.
     Ordinary,
-    /// The operator's changes, and whatever leads to free space. They are the last to be refused.
+    /// The operator's changes, the store's own records, and requests that help to free space, such as deletions. They
+    /// are the last to be refused.
     Relief,
 }
 

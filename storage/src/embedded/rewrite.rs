@@ -73,8 +73,9 @@ impl FjallControl {
         })
     }
 
-    /// Frees the space of deleted records, if the disk is too full for some commits and that is worth a rewrite. Blocks, and
-    /// must not run at the same time as another rewrite.
+    /// Frees the space of deleted records by rewriting the database. It does so only if the disk is so full that
+    /// `Urgency::Bulk` commits are refused, and if the rewrite would free enough (see `DEAD_BYTES_MIN`). Blocks, and must
+    /// not run at the same time as another rewrite.
     pub(super) fn reclaim(&self) -> io::Result<()> {
         let health = self.health();
         let bytes = self.with_tables(|tables| tables.map_or(0, Tables::bytes));
@@ -110,7 +111,8 @@ impl FjallControl {
     ) -> io::Result<u64> {
         let rewritten = self.copy_and_switch(rewritten_at, needs);
 
-        // Also after a failure, stop recording changed keys and remove the database that is not in use.
+        // Whether or not the rewrite has succeeded, stop recording changed keys, and remove the replaced database or
+        // the unfinished copy.
         let cleaned = self.with_tables(|tables| {
             let tables = self.open_in_place(tables)?;
             *tables.changed() = None;

@@ -47,7 +47,8 @@ pub(super) struct Tables {
     // The fields' order is their drop order: keyspaces keep the database alive.
     pub(super) control: Keyspace,
     pub(super) db: Database,
-    /// Identifies this opening of the database. Each store snapshot holds a clone, and is valid only for this opening.
+    /// A token that is created anew each time the database is opened. Each store snapshot holds a clone of it, and is
+    /// no longer valid once the database has been reopened with another token.
     pub(super) opening: Arc<()>,
     changed: Mutex<Option<HashSet<Vec<u8>>>>,
 }

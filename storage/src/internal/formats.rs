@@ -19,8 +19,9 @@ pub use crate::version::Version;
 pub const PLAIN_COUNTS: u32 = 4;
 
 impl Version {
-    /// What a rise to the newest version would bring, as the end of a sentence for operators. A version that only admits new
-    /// records brings nothing, since the request that writes one raises it anyway.
+    /// The benefit of upgrading the store to the newest version, worded as the end of a sentence for operators. Returns
+    /// `None` if the newer versions only allow new kinds of record. The store is upgraded automatically when such a
+    /// record is first written, so upgrading earlier gains nothing.
     pub fn gain(self) -> Option<&'static str> {
         let gets_plain_counts = self.current < PLAIN_COUNTS && self.newest >= PLAIN_COUNTS;
         gets_plain_counts.then_some("halves the database's writes and keeps usage exact in a failover")
@@ -53,8 +54,8 @@ pub struct Formats(pub &'static [Introduced]);
 impl Formats {
     /// This release's table of the kinds of control record that need a certain format version.
     pub const RELEASE: Self = Self(&[
-        // A hosted workspace's state and limits, the mark of an unfinished import, and the lowest number for its new
-        // envelopes.
+        // `terms` holds a hosted workspace's state and limits. `importing` marks a workspace whose import is unfinished.
+        // `first-seq` holds the lowest sequence number for the workspace's new envelopes.
         Introduced::new(3, workspaces::PREFIX, b"terms"),
         Introduced::new(3, workspaces::PREFIX, b"importing"),
         Introduced::new(3, workspaces::PREFIX, b"first-seq"),

@@ -57,7 +57,8 @@ impl Pace {
     }
 }
 
-/// A file that is synced in steps as it is written. Other syncs would wait while the kernel writes back a large file at once.
+/// A file that is synced in small steps as it is written. If the kernel wrote a large file to the disk all at once, the
+/// syncs of other files would have to wait for it.
 pub struct PacedFile {
     /// The file.
     pub file: File,
