@@ -9,8 +9,8 @@ static GLOBAL: MiMalloc = MiMalloc;
 /// How often freed memory is returned to the system. It is slightly shorter than mimalloc's own purge delay.
 const PURGE_EVERY: std::time::Duration = std::time::Duration::from_millis(900);
 
-/// The value for mimalloc's option `page_max_reclaim`. When a thread frees a block in an abandoned page, it adopts that
-/// page only while it has fewer than this many pages of that block size.
+/// The value for mimalloc's option `page_max_reclaim`. In mimalloc, a thread that frees a block in a page that no thread
+/// owns may take that page over. It does so only while it owns fewer than this many pages of that block size.
 const RECLAIMED_PAGES_MAX: std::ffi::c_long = 64;
 
 /// Bounds the lists of partly used pages, which mimalloc walks now and then in the middle of an allocation. When ten

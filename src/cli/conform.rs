@@ -144,7 +144,8 @@ fn list(out: &mut Output<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Keeps the last two invites that the relay still knows, since a log may hold used ones. If it knows none, keeps all.
+/// Reduces `options.invites` to the last two that the relay still knows. Invites that were read from a log may have been
+/// used already. If the relay knows none of the invites, the list is left unchanged.
 async fn keep_live_invites(options: &mut Options) -> Result<(), drover_client::Error> {
     let mut connection = Connection::open(&options.target.endpoint).await?;
     let mut live = Vec::new();
@@ -201,7 +202,8 @@ fn options(args: &ConformArgs) -> Result<Options, Failure> {
         None => None,
     };
 
-    // A link's code is the word after it, unless that is another link. Then it is the next `--code`.
+    // An invite's code normally follows its link in the values of `--invite`. If another link or nothing follows, the
+    // next unused `--code` is taken instead.
     let mut invites = Vec::new();
     let mut words = args.invite.iter().peekable();
     let mut codes = args.code.iter();

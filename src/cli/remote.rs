@@ -62,8 +62,8 @@ pub(crate) fn refuse_a_stray_store(config: &Config) -> Result<(), Failure> {
 /// Like [`refuse_a_stray_store`], but only if the settings leave the store at its default location. A store that they
 /// name explicitly is accepted, so that an operator can prepare a second one beside a running relay.
 ///
-/// With the default location, this also fails if the working directory is a relay's data folder, and warns if the
-/// default store is missing while the working directory or the systemd service's folder has one.
+/// With the default location there are two more checks. This fails if the working directory is a relay's data folder.
+/// It warns if the default store is missing, but the working directory or the systemd service's folder has a store.
 pub(crate) fn refuse_a_stray_default_store(config: &Config) -> Result<(), Failure> {
     if config.names_store() {
         return Ok(());

@@ -77,7 +77,8 @@ pub(crate) fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(),
     let mut deleted = 0;
     let mut advice = "";
     let saved = Embedded::internal_repair(&config.store_dir(), to, |new, has_lost_control_commits| {
-        // The lost commits may include deletions, so apply those again.
+        // Commits that the damage has destroyed may have deleted envelopes, so repeat the deletions of all recorded
+        // DROP requests.
         deleted = drover_engine::weald::repeat_drops(new)?;
         if has_lost_control_commits {
             // The control records are now older than they were, as after a restore, so mark the store as restored.

@@ -134,12 +134,14 @@ fn frame(relay: &Listener<'_>, sort: &str, earlier: &mut Value, height: usize) -
         shards.into_iter().map(|(_, row)| row),
     );
 
-    // While a node is unreachable there may be no list of connections, but the shards show which node it is.
+    // The request for the connections may fail while a node is unreachable. Its error then replaces only the tables of
+    // workspaces and connections. The table of shards is still printed, and shows which node is unreachable.
     let lists = listed.map_or_else(
         |failure| format!("{failure}\n"),
         |listed| {
             let connections = elements(&listed["connections"]);
-            // A node of an earlier release cannot sort the workspaces.
+            // The request for the busiest workspaces fails on a node of an earlier release, which cannot sort them. All
+            // figures of a workspace are then summed from the listed connections.
             let (busiest, summed) = match &busiest {
                 Ok(page) => (elements(&page["workspaces"]), "backlogs summed"),
                 Err(_) => (&[][..], "summed"),

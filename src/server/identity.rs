@@ -29,7 +29,8 @@ pub(crate) struct Identity {
     /// Whether the store or workspace has had this identity since it was created. If so, an archive that has no
     /// identity cannot have been taken from it.
     pub(crate) is_original: bool,
-    /// The store that has the data now. `None` if the identity was reported by a relay of an earlier release.
+    /// Which store holds the data now: the original, or one of its copies. `None` if the identity was reported by a
+    /// relay of an earlier release.
     pub(crate) instance: Option<Instance>,
 }
 

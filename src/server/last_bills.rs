@@ -18,7 +18,8 @@ use serde_json::Value;
 
 /// How long a document is kept: 35 days, so that a monthly job finds it.
 const KEPT_MS: u64 = 35 * 86_400_000;
-/// The most bytes of stored bills that are scanned for expired ones when a new bill is written.
+/// When the document of a deleted workspace is stored, up to this many bytes of earlier documents are scanned, and the
+/// expired ones are removed.
 const PRUNED_BYTES: usize = 64 << 10;
 
 #[derive(Serialize, Deserialize)]
@@ -63,7 +64,7 @@ pub(super) fn keep(store: &dyn Store, tenant: &Tenant) -> Result<Value, StoreErr
     };
     bill.document["name"] = Value::Null;
 
-    // The same commit removes the expired bills that it finds.
+    // Look for expired documents of other deleted workspaces, and remove them in the commit that stores this one.
     let key = realm_key(realm).name;
     let mut batch = ControlBatch::default();
     for (other, record) in wait(|done| store.scan(partition(realm), Vec::new(), PRUNED_BYTES, done))? {

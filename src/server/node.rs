@@ -74,8 +74,8 @@ pub(super) fn open(
     Ok((store, Member { node, link }))
 }
 
-/// Advice that is appended to the refusal when nodes disagree on one of these settings. Their text may be the same on
-/// two nodes that still disagree, such as one path that holds different keys.
+/// Advice that is appended to the error message when nodes disagree on one of these settings. Two nodes can disagree
+/// even if they are configured with the same value. For example, the same path may hold a different key on each.
 #[rustfmt::skip]
 fn advice() -> [(&'static str, &'static str); 4] {
     [
@@ -117,8 +117,8 @@ fn common_settings(config: &Config, alone: Option<Key>) -> Result<Vec<(&'static 
             bucket => bucket.to_string(),
         };
         settings.push((Key::StorageUrl.name(), store));
-        // This setting is also part of the policy, but is listed here so that it is compared with nodes that report no
-        // policy too.
+        // Nodes also compare this setting through the `policy` module. It is listed here as well, so that it is
+        // compared even with a node that does not report that module's settings.
         settings.push((Key::AccessSet.name(), config.word(Key::AccessSet).to_owned()));
     }
     Ok(settings)

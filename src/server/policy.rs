@@ -5,11 +5,11 @@
 use crate::base::config::{Config, Key, Value};
 use drover_backends::internal::Policy;
 
-/// The settings of one protocol.
+/// Lists which settings of one protocol the nodes of a cluster compare with each other.
 struct Compared {
     /// The setting that turns the protocol on. `None` for Weald.
     switch: Option<Key>,
-    /// The settings that are either strict or lax, each with its stricter value.
+    /// The settings that choose between a strict and a permissive behaviour, each with the value that is the strict one.
     rules: &'static [(Key, &'static str)],
     limits: &'static [Key],
 }

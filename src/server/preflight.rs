@@ -35,7 +35,8 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
     warnings.extend(federation::gateway_faults(config));
     warnings.extend(unbindable(config));
 
-    // If the folder belongs to neither root nor us, its owner is probably the service's user, so only warn.
+    // If the data folder belongs to neither root nor the current user, the relay probably runs as the folder's owner.
+    // Files that the current user cannot access then cause only a warning.
     let owner = config
         .data_dir()
         .metadata()

@@ -11,7 +11,8 @@ use tokio::time::timeout;
 /// The most rows that are handled in one batch. A shard fills in that many in well under a millisecond.
 pub(super) const ROWS_MAX: usize = 512;
 
-/// Has the shards fill in what they know. The rows come back in another order.
+/// Sends each row of a workspace list to that workspace's shard, which fills in the figures that it has in memory. The
+/// rows come back in another order.
 ///
 /// # Errors
 /// If this node does not serve one of the workspaces, or is stopping.

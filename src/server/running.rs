@@ -177,7 +177,8 @@ impl Running {
         self.stopping.store(true, Ordering::Release);
     }
 
-    /// Takes the relay out for draining. Readiness fails from now on.
+    /// Removes the `Relay` from this struct and returns it, so that the caller can shut its shards down. Readiness checks
+    /// fail from now on.
     pub(crate) fn stop(&self) -> Option<Relay> {
         self.begin_stopping();
         self.relay.write().unwrap_or_else(PoisonError::into_inner).take()
@@ -348,7 +349,8 @@ impl Running {
             .unwrap_or(Err(Refused::Unavailable))
     }
 
-    /// Posts mail to a shard, and waits for its reply.
+    /// Sends a message to a shard, and waits up to `patience` for the reply. The closure `mail` is given the reply
+    /// callback, and returns the shard's index and the message.
     pub(super) async fn post<T: Send + 'static>(
         &self,
         patience: Duration,
@@ -402,9 +404,11 @@ impl Running {
         self.with_relay(|relay| relay.post(shard, message));
     }
 
-    /// The groups that are frozen by a retention conflict, each as the first twelve hex digits of its id. If `may_read`
-    /// is set, the frozen groups of workspaces that are not loaded are read from the store, once. A workspace that
-    /// cannot be read is left out, since the database's health check reports that failure.
+    /// The frozen groups, each as the first twelve hex digits of its id. A group is frozen when its clients have sent
+    /// conflicting control records for the retention of its media objects.
+    ///
+    /// If `may_read` is set, the frozen groups of workspaces that are not loaded are read from the store, once. A
+    /// workspace that cannot be read is left out, since the database's health check reports that failure.
     ///
     /// A node of a cluster never reads the store for this. It reports only the groups of its own workspaces that it has
     /// served or garbage-collected.

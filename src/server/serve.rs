@@ -48,8 +48,9 @@ const DRAIN: Duration = Duration::from_secs(5);
 /// How long after the start of the drain the last push notifications may be sent. The whole shutdown still fits into
 /// the 10 s that container runtimes allow by default.
 const LAST_PUSHES: Duration = Duration::from_secs(7);
-/// The least time that the last push notifications get during shutdown, even after a long drain. The same time is then
-/// allowed for the background task to end, and again for the private listener's requests and other users of the store.
+/// The time allowed for each of the last three steps of a shutdown. First, the remaining push notifications get at least
+/// this long, even if the shards were slow to drain. Then the `Upkeep` task gets this long to end. Finally, the private
+/// listener's requests and other users of the store get this long.
 const LAST_REQUESTS: Duration = Duration::from_secs(1);
 /// How long a stopping node waits for its workspaces' usage totals to be saved before it hands its slots to other
 /// nodes.
@@ -338,7 +339,8 @@ impl Server {
         self.stop_and_close(LAST_REQUESTS).await;
     }
 
-    /// As [`Server::stop`], where `close_within` is how long the last users of the store may take.
+    /// As [`Server::stop`], but at the end waits up to `close_within` for the tasks that still use the store, so that
+    /// the store can be closed.
     pub(crate) async fn stop_and_close(self, close_within: Duration) {
         self.running.begin_stopping();
         self.sockets.leave(&self.running).await;
@@ -349,8 +351,8 @@ impl Server {
         if let Some(node) = node
             && self.running.failure().is_none()
         {
-            // Usage totals that are unsaved at the handover pass to the slot's next owner, which may be stopping too,
-            // so save them now.
+            // Save the usage totals now. Unsaved totals would be passed to the slot's next owner, and that node may be
+            // stopping too.
             self.running.save_totals_within(LAST_SAVE).await;
             node.drain().await;
         }
@@ -393,7 +395,7 @@ impl Server {
     }
 }
 
-/// Takes `operator.key`, and warns if another relay runs on the same data folder.
+/// Creates or reads `operator.key`, and locks the file. Warns if another relay runs on the same data folder.
 fn hold_operator_key(config: &Config) -> Result<operator_key::Held, Failure> {
     let key = operator_key::hold(&config.data_dir()).map_err(|error| {
         Failure::unavailable(format!("operator.key in DROVER_DATA_DIR: {error}")).writing(&error)

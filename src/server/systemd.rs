@@ -76,7 +76,8 @@ impl Sockets {
         }
     }
 
-    /// Refuses a socket that no listener has taken, since its clients would wait forever.
+    /// Fails if systemd has passed a socket that none of the relay's listeners uses. Clients that connect to such a
+    /// socket would wait forever.
     pub(super) fn check_used(&self) -> Result<(), Failure> {
         self.refuse(|_| true)
     }

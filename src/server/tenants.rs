@@ -283,8 +283,8 @@ fn clear(running: &Running, realm: &RealmId, generation: Generation) -> anyhow::
         deletes_ranges: running.config.is_embedded(),
     };
     removal.clear()?;
-    // Finding directory entries that none of the workspace's records led to means reading the whole directory. That is
-    // too slow on a database, so it is done only on the embedded store.
+    // The workspace may still own directory entries that none of its records mention. Finding them means reading the
+    // whole directory. That is too slow on a database, so it is done only on the embedded store.
     if !running.directory.is_shared() {
         removal.release_strays()?;
     }

@@ -212,8 +212,8 @@ impl Device {
         SigningKey::from_bytes(&self.identity.seed())
     }
 
-    /// The signed retention control record that makes this device's key the one with which the group's manifests, its
-    /// lists of objects to keep, are signed.
+    /// Builds a signed retention control record. It names this device's key as the key that signs the group's
+    /// manifests. A manifest is a list of the objects that the relay must keep.
     fn control(&self) -> Control {
         let verifier = self.identity.public();
         Control {

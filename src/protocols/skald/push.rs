@@ -62,7 +62,7 @@ pub(super) fn check_files(config: &Config) -> Result<(), ConfigError> {
 }
 
 impl Backend {
-    /// The configured services. A notification goes to the first that takes it.
+    /// The configured push services. A notification goes to the first one that handles its device's platform.
     fn configured(config: &Config) -> Result<Vec<Self>, ConfigError> {
         let mode = push_mode(config);
         let mut all = Vec::new();
@@ -233,8 +233,8 @@ impl Pusher {
             let notification = Notification::new(&push, pusher.content_max);
             if let Some(lane) = pusher.lanes.iter().find(|lane| lane.backend.takes(&notification)) {
                 lane.queue().push(notification, Instant::now());
-                // Start the request now instead of leaving it to the lane's timer task. Otherwise a newer notification
-                // for the same phone could replace this one in the queue, although it had no reason to wait.
+                // Start the request now instead of leaving that to the push service's timer task. Otherwise this
+                // notification would wait in the queue needlessly, and a newer one for the same phone could replace it.
                 lane.start_due();
             }
         })
@@ -332,8 +332,8 @@ impl Lane {
         queue.next_due()
     }
 
-    /// The lane's timer task. It starts queued notifications when they become due, or when a finished request makes
-    /// room for them.
+    /// This push service's timer task. It starts queued notifications when they become due, or when a finished request
+    /// makes room for them.
     async fn run(self: Arc<Self>) {
         loop {
             match self.start_due() {

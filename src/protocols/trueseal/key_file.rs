@@ -50,8 +50,8 @@ pub(crate) fn overridden(config: &Config, used: &Keypair) -> Option<String> {
     })
 }
 
-/// Returns the relay's key, after creating it if there is none. Unless the settings state the key, it is in the file
-/// durably when this returns.
+/// Returns the relay's key, after creating it if there is none. When this returns, the key file is synced to the disk,
+/// unless the key itself is given in the settings.
 pub(crate) fn read_or_create(config: &Config) -> Result<Keypair, ConfigError> {
     if read(config)?.is_none() {
         tracing::warn!(file = %path(config).display(),

@@ -82,7 +82,8 @@ pub(crate) enum Notice {
 }
 
 impl Notice {
-    /// The shard, out of `shards`, that the notice is for, and the mail to post there.
+    /// Converts the notice to a message for the workspace's shard. Returns that shard's index and the message. `shards`
+    /// is the number of shards.
     pub(crate) fn mail(self, shards: usize) -> (usize, Mail) {
         match self {
             Self::UnknownHandle { realm, handle } => Mail::forget_handle(realm, handle, shards),

@@ -114,9 +114,11 @@ pub(super) fn document(running: &Running, realm: &RealmId, tenant: &Tenant) -> V
 /// Each member of the cluster, with the version of its list of workspace names.
 type Versions = Vec<(NodeId, Bytes)>;
 
-/// When the workspace names were last read from the database, and every node's version of its list of names at that
-/// time. The database keeps the names in no useful order, so each page would otherwise have to read them all. Every
-/// creation or removal changes some node's version, and versions are cheap to ask for, so they show when to read again.
+/// Decides when the cached workspace names must be read from the database again. The database keeps the names in no
+/// useful order, so without the cache each page of a listing would have to read them all.
+///
+/// Each node has a version for its list of names. Creating or removing a workspace changes the version on some node,
+/// and versions are cheap to ask for. This struct holds the time of the last read, and all nodes' versions at that time.
 #[derive(Default)]
 pub(super) struct Names(tokio::sync::Mutex<Option<(Instant, Versions)>>);
 
@@ -153,8 +155,8 @@ async fn version_of(link: &Link, node: NodeId) -> Option<(NodeId, Bytes)> {
     (response.status() == StatusCode::OK).then(|| (node, response.into_body()))
 }
 
-/// This node's version of the list of names. It includes the map's version, since a node that has come and gone may have
-/// created a workspace.
+/// A text that changes whenever this node's list of workspace names does. It also includes the version of the cluster's
+/// map, because another node may have joined, created a workspace, and left again.
 fn own_version(running: &Running) -> String {
     format!(
         "{:?} {}",

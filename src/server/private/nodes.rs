@@ -91,7 +91,7 @@ fn default_limits(config: &Config) -> Value {
     })
 }
 
-/// Answers at [`PATH`].
+/// The handler of [`PATH`]: returns this node's figures to another node, as JSON.
 pub(super) async fn for_peer(State(surface): State<Arc<Surface>>) -> Json<Value> {
     Json(local(surface).await)
 }

@@ -48,7 +48,7 @@ const SORTS: [(&str, Sort); 5] = [
 /// A workspace's sort key: the value that is sorted by, highest first, and then its realm id.
 type Place = (Reverse<u64>, RealmId);
 
-/// The parameters of a page.
+/// The query parameters that select one page of `GET /workspaces`: the order, the filters, the cursor and the page size.
 pub(super) struct Selection {
     pub(super) sort: Sort,
     state: Option<State>,
@@ -63,7 +63,7 @@ pub(super) struct Selection {
 pub(super) struct Ranking {
     /// The number of workspaces that match, on all pages together.
     pub(super) total: usize,
-    /// The first workspaces in order: one more than the page has, if another page follows.
+    /// The workspaces of the page, in sort order. If another page follows, its first workspace is included too.
     pub(super) first: Vec<Ranked>,
 }
 
@@ -239,7 +239,7 @@ fn ranked(((Reverse(figure), realm), rates): (Place, [u64; 2])) -> Ranked {
 }
 
 impl Ranking {
-    /// Adds the ranking of other workspaces.
+    /// Merges `other`, which ranks a different set of workspaces, into this ranking, and sorts the result again.
     pub(super) fn merge(&mut self, other: Self) {
         self.total += other.total;
         self.first.extend(other.first);

@@ -10,8 +10,8 @@ use crate::server::running::{self, Health, Running};
 use drover_engine::weald::metrics::{Counter, Metrics as EngineMetrics};
 use serde_json::{Value, json};
 
-/// Whether a balancer should send clients here. A relay that cannot write, or whose bucket is down, still serves them.
-/// The check waits for no dependency, so a slow one cannot make the probe time out.
+/// Whether a load balancer should send clients here. It stays true if the relay cannot write or its bucket is down. The
+/// check does not contact the store or the bucket, so the balancer's probe cannot time out when they are slow.
 pub(super) fn is_serving(running: &Running) -> bool {
     !running.is_stopping() && running.member.as_ref().is_none_or(Member::is_ready)
 }

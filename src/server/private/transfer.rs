@@ -280,8 +280,8 @@ fn with_receiver<T: Send + 'static>(
     })
 }
 
-/// Runs a step on this node. An `Add` or `Abandon` that outlasts [`PATIENCE`] goes on and gives `None`; a `Wait` with
-/// the same id then picks up its outcome.
+/// Runs an import step on this node. If an `Add` or `Abandon` takes longer than [`PATIENCE`], this returns `None`, and
+/// the step continues in the background. A later `Wait` step with the same id fetches its outcome.
 async fn here(running: Arc<Running>, adding: Arc<Adding>, step: Step) -> Ended {
     if !matches!(step.action, Action::Add | Action::Wait | Action::Abandon) {
         let ended = with_receiver(running, adding, move |receiver| receiver.run(&step)).await;

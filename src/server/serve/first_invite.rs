@@ -53,7 +53,8 @@ pub(super) async fn first_workspace(running: &Running, out: &mut dyn Write) -> b
     match &banner {
         Err(error) => tracing::warn!(%error, "the genesis key could not be minted"),
         Ok(Some(banner)) if let Err(error) = write!(out, "{banner}").and_then(|()| out.flush()) => {
-            // The log shares the failed stdout, so use stderr. Keep serving: traffic must not depend on stdout.
+            // Writing to stdout has failed, and the log goes there too, so report this on stderr. The relay keeps
+            // serving, because traffic must not depend on stdout.
             logging::complain(format_args!(
                 "the invite could not be printed ({error}); drover workspace invite makes another"
             ));

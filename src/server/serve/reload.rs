@@ -15,7 +15,8 @@ use tokio::signal::unix::SignalKind;
 /// How often the certificate's files and expiry are checked, whether or not clients connect.
 const CHECK: Duration = Duration::from_secs(3);
 
-/// Starts the task that reloads. The returned service adds the certificate's days left to `/metrics`.
+/// Starts a task that checks the TLS certificate's files every few seconds, and reloads the settings on SIGHUP. The
+/// returned service reports on `/metrics` how many days the certificate is still valid.
 pub(super) fn start(
     config: &Config,
     certificates: Option<Arc<Certificates>>,

@@ -171,8 +171,8 @@ impl Acme {
         self.force(host)?;
 
         while Instant::now() < deadline {
-            // `issued` is incremented last, once the new certificate is being served, so it is checked as well as the
-            // flag.
+            // The plan's `is_forced` flag is cleared before the new certificate is served. So also wait for the counter
+            // `issued`, which is incremented only once the certificate is being served.
             if !self.plans.read(host, Plan::is_forced) && self.issued.load(Relaxed) > issued_before {
                 return Ok(true);
             }

@@ -40,7 +40,7 @@ pub(super) struct Coverage {
 }
 
 impl Coverage {
-    /// The standing of the certificate that is served for `host`, and its expiry in Unix seconds.
+    /// Whether the certificate for `host` is valid, missing, expired or not yet valid, and its expiry in Unix seconds.
     fn standing(&self, host: &str) -> (Standing, Option<u64>) {
         #[cfg(feature = "acme")]
         if self.acme.as_ref().is_some_and(|acme| acme.serves_stand_in(host)) {

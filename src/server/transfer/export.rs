@@ -43,9 +43,9 @@ pub(crate) fn previous_state(bytes: &[u8]) -> io::Result<State> {
     state.ok_or_else(|| frames::invalid("the state in its manifest is malformed"))
 }
 
-/// Writes to `sink` whatever the store, or one workspace, holds and the backup described by `previous` lacks. Returns
-/// the encoded `State` for the next increment, which lists no media objects yet, or `None` if there is no such
-/// workspace.
+/// Exports the whole store, or one workspace, to `sink`. `previous` describes the last backup, and whatever that backup
+/// already holds is left out. Returns the encoded `State` for the next incremental backup, or `None` if there is no
+/// such workspace. That `State` lists no media objects yet.
 pub(crate) fn read(
     store: &dyn Store,
     source: Source,
@@ -111,7 +111,7 @@ pub(in crate::server) fn read_running(
     Ok(Some(lacks_objects))
 }
 
-/// The number of claims in each page but the last.
+/// The page size of `claims`, which lists the media objects that are in use. Only the last page may be shorter.
 pub(crate) const CLAIMS_PAGE: usize = 20_000;
 
 /// A media object that a workspace claims, that is, has recorded as in use. A relay of an earlier release sends only

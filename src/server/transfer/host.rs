@@ -25,13 +25,13 @@ const DATABASE_PACE: Pace = Pace::pausing(1);
 pub(super) struct Process<'a> {
     /// The running relay. `None` in a command that has the store to itself.
     pub(super) running: Option<&'a Running>,
-    /// Whether the process writes at full speed even if it has clients.
+    /// Whether the import writes without pauses even while the relay has clients.
     pub(super) is_hurried: bool,
 }
 
 impl Process<'_> {
-    /// The relay, and the shard and the protocol that serve the realm in it. `None` without a relay, or if the realm is
-    /// no tenant.
+    /// Returns the running relay, the index of the realm's shard, and the realm's protocol. Returns `None` if no relay
+    /// runs in this process, or if the realm is not a workspace, a Skald namespace or a TrueSeal inbox.
     fn place(&self, realm: &RealmId) -> Option<(&Running, usize, Protocol)> {
         let running = self.running?;
         let shards = running.config.shards();

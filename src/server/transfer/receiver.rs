@@ -44,7 +44,8 @@ pub(crate) struct Receiver<'a> {
     store: &'a dyn Store,
     process: Process<'a>,
     folder: PathBuf,
-    /// Runs a step on the owner of its realm. `None` if that is always this process.
+    /// A function that runs an import step on the node that owns the step's realm. `None` if this process owns every
+    /// realm.
     to_owner: Option<&'a dyn Fn(Step) -> Result<(), Problem>>,
 }
 
@@ -111,7 +112,8 @@ impl<'a> Receiver<'a> {
             }
             (Action::Receive, Some(_)) => Ok(self.receive(step, &data).map(drop)?),
             (Action::Add, Some(Tenant::Workspace)) => {
-                // The file must be durable before the first write, so that a restart can finish the workspace.
+                // The file with the workspace's data must be durable before anything is written to the store, so that
+                // the relay can finish the import after a restart.
                 let whole = self
                     .folder
                     .join(format!("{}.whole", blake3::hash(step.realm.as_bytes())));

@@ -23,18 +23,19 @@ const STEP_HEAD: u8 = 0x86;
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Action {
-    /// Only checks that the tenant could be added. The step's data holds some of the tenant's directory names and, if
-    /// the import is a repeat, the records that show that it has added this tenant before.
+    /// Only checks that the tenant could be added. The step's data holds some of the tenant's directory names. If the
+    /// same import is run again, the data also holds records that show that an earlier run has added this tenant.
     Check,
     /// Takes the next part of the tenant's data.
     Receive,
-    /// Takes the last part of the tenant's data, and adds the tenant. If the realm is instead the one that tracks the
-    /// progress of this `drover import --add`, stores a progress [note](runs::Note).
+    /// Takes the last part of the tenant's data, and adds the tenant. `drover import --add` also tracks its own progress
+    /// in a special realm. An `Add` for that realm stores a progress [note](runs::Note) instead.
     Add,
     /// Waits for an `Add` that was still running.
     Wait,
-    /// Makes a placeholder, the realm that keeps a deleted workspace's group ids, release the ids in the step's data.
-    /// The owner of the workspace that is being imported sends this to the placeholder's owner.
+    /// Releases the group ids in the step's data, so that the imported workspace can use them. The ids of a deleted
+    /// workspace's groups are held by a *placeholder* realm. The node that imports the workspace sends this step to the
+    /// node that owns the placeholder.
     Reclaim,
     /// Gives up a workspace whose import is unfinished. Only the route that deletes a workspace uses this.
     #[serde(skip)]
@@ -54,14 +55,15 @@ impl Action {
         }
     }
 
-    /// The action of this name, if a body may ask for it.
+    /// Parses an action's name in a request body. Returns `None` for an unknown name, and for `abandon`, which a request
+    /// may not ask for.
     fn named(name: &str) -> Option<Self> {
         let sent = [Self::Check, Self::Receive, Self::Add, Self::Wait, Self::Reclaim];
         sent.into_iter().find(|action| action.name() == name)
     }
 }
 
-/// One step.
+/// One step of an import: an action on one tenant, with a part of that tenant's data.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Step {
@@ -72,7 +74,8 @@ pub(crate) struct Step {
     /// The position of `data` within the tenant's data: the number of bytes that earlier steps have brought, or that
     /// the command has appended to the tenant's file itself.
     pub(crate) offset: u64,
-    /// A part of the tenant's [frames](drover_storage::internal::frames).
+    /// A part of the tenant's data, which is a series of length-prefixed archive chunks
+    /// ([frames](drover_storage::internal::frames)).
     #[serde(with = "in_base64")]
     pub(crate) data: Bytes,
     /// Whether a workspace of this name may be replaced.

@@ -323,7 +323,8 @@ impl Api {
         self.events.send_modify(|events| events.ended = true);
     }
 
-    /// Adds an event to the latest ones, and drops the oldest beyond [`EVENTS_BYTES_MAX`].
+    /// Appends an event to the buffer of recent events. If the buffer then exceeds [`EVENTS_BYTES_MAX`], its oldest
+    /// events are dropped.
     pub(super) fn record(&self, event: &Event) {
         let (name, mut fields) = match event {
             Event::Connected => ("connected", Vec::new()),

@@ -68,7 +68,7 @@ impl Fault {
     }
 }
 
-/// Any error of the request itself means that there was no response.
+/// Converts an error from sending the request, such as a failed connection, to a fault of the kind `NoResponse`.
 impl<E: std::error::Error> From<E> for Fault {
     fn from(error: E) -> Self {
         Self {

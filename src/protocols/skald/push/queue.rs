@@ -128,8 +128,8 @@ impl Queue {
         let (&last, _) = self.waiting.line(&largest)?.last_key_value()?;
 
         let holds_more = self.waiting.len_of(&largest) > self.waiting.len_of(arriving) + 1;
-        // A job that waits for a retry always gives way, so that a queue full of retries does not keep new jobs from a
-        // service that has recovered.
+        // If the candidate is waiting for a retry, it is dropped however few jobs its namespace has. Otherwise a queue
+        // full of retries would keep new jobs out, even after the push service has recovered.
         let is_retry = self.is_patient && last.due > now;
         if holds_more || is_retry {
             self.waiting.remove(&largest, &last)

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 const BRIEF_PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2)];
 /// The longest `Retry-After` that is honoured if the failure does not look like an outage.
 const BRIEF_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// A notification that fails at this age is given up, as Google advises. It is also the longest `Retry-After`.
+/// A notification is no longer retried once it is this old, as Google advises. This is also the longest `Retry-After`
+/// that is honoured.
 const PATIENCE: Duration = Duration::from_secs(3600);
 /// The pause between retries doubles only up to this length, so that a phone is woken soon after a long outage has
 /// ended.
@@ -19,7 +20,7 @@ const JITTER: f64 = 0.2;
 
 /// The first pause after each kind of outage, as a service asks for it.
 pub(super) struct Pauses {
-    /// The pause after no response, and the shortest pause after a `Retry-After`.
+    /// The pause after a request got no response. It also applies if a `Retry-After` header asks for a shorter pause.
     pub(super) least: Duration,
     /// The pause after 429.
     pub(super) throttled: Duration,

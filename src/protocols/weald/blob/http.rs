@@ -27,8 +27,9 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-/// The most concurrent transfers. A sixteenth of the open-file limit applies instead if that is lower. Transfers also
-/// count against the transport's limit on half-open connections, and this is half of that limit's smallest value.
+/// The most concurrent uploads and downloads. A sixteenth of the open-file limit applies instead if that is lower.
+/// Each transfer also counts against the transport's limit on half-open connections. That limit is at least twice this
+/// value, so transfers can use at most half of it.
 const TRANSFERS_MAX: u64 = 512;
 /// The most bytes of an upload that are held in memory.
 const BUFFER_BYTES: usize = 256 << 10;
@@ -280,8 +281,8 @@ impl Endpoints {
     }
 }
 
-/// Whether the workspace can be read from the object's name. It has to be looked up in the store only for a part of a
-/// multipart upload, and for a name that contains a hash in place of the workspace's name.
+/// Whether the object's name contains the name of its workspace. It does not for a part of a multipart upload, or if it
+/// has a hash in place of the workspace's name. In those two cases the workspace has to be looked up in the store.
 fn spells_out_workspace(name: &ObjectName) -> bool {
     name.split()
         .is_some_and(|(prefix, ..)| ObjectName::realm_hash(prefix).is_none())

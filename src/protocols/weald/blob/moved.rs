@@ -27,7 +27,8 @@ pub(super) struct Moved<'a> {
 }
 
 impl<'a> Moved<'a> {
-    /// If the object's `realm` is not known yet, it is looked up for the first report.
+    /// Starts counting the bytes of a transfer of the object `name`. `realm` is the object's workspace. If it is `None`,
+    /// the workspace is looked up when the count is first reported to a shard.
     pub(super) fn new(media: &'a Media, name: &'a ObjectName, realm: Option<RealmId>) -> Self {
         Self {
             media,

@@ -51,17 +51,17 @@ impl Concurrency {
             self.quickest = took.min(self.deadline);
         }
 
-        // An answer counts as prompt if its delay beyond the baseline is at most a third of the time that is left until
-        // the deadline. The limit may have doubled by the time an answer shows its effect, and twice the delay must
-        // still be within the deadline.
+        // An answer counts as prompt if it uses at most a third of the margin between `quickest` and `deadline`. Answers
+        // lag behind changes of the limit, so the limit may already have doubled when a slow answer arrives. Twice the
+        // delay must then still fit into that margin.
         let is_prompt = took <= self.quickest + (self.deadline - self.quickest) / 3;
 
         if is_prompt && self.limit < LIMIT_MAX && may_rise() {
             self.limit += 1;
         } else if !is_prompt || in_flight < self.limit / 4 {
-            // The limit falls if answers are slow. It also falls if it is mostly unused, since it then says nothing
-            // about what the gateway can take now. Only every second answer lowers it, so that one round trip halves
-            // the limit and does not leave the gateway idle.
+            // The limit falls if answers are slow. It also falls if less than a quarter of it is in use, since nothing
+            // then shows that the gateway could still take that many requests. Only every second answer lowers the
+            // limit. A full round of slow answers therefore only halves it, which does not leave the gateway idle.
             if self.owes_lowering {
                 self.lower_by(1);
             }

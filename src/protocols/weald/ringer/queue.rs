@@ -32,9 +32,9 @@ pub(super) struct Queued {
 struct Position {
     realm: RealmId,
     place: Place<u64>,
-    /// When the coalescing window of the last wake that was merged into the queued one ends, or 0 if none was merged. A
-    /// shard requests no further wake for the device before then. If the queued wake is sent earlier, another is
-    /// therefore queued for this time, so that the device misses no event.
+    /// Later wakes for the device are merged into the queued one. This is the time at which the last merged wake would
+    /// have been due, or 0 if none was merged. A shard requests no further wake for the device before then. If the
+    /// queued wake is sent earlier, another is therefore queued for this time, so that the device misses no event.
     covers_until_ms: u64,
 }
 
@@ -119,10 +119,11 @@ impl Queue {
         }
     }
 
-    /// Discards a wake of the workspace that has most: its oldest that is not a call, or else its oldest call.
+    /// Discards one wake of the workspace that has the most wakes queued. Wakes for calls are spared as long as that
+    /// workspace has other wakes. Among the candidates, the oldest is discarded.
     fn drop_one(&mut self, arriving: &RealmId) -> Option<()> {
-        // If the arriving wake's workspace has as many wakes as the largest, it is the one that loses a wake. Otherwise
-        // many small workspaces would keep displacing each other's wakes.
+        // In a tie for the most wakes, the workspace `arriving` is the one that loses a wake. Without this rule, many
+        // small workspaces would keep displacing each other's wakes.
         let mut loser = self.waiting.largest()?.clone();
         if self.waiting.len_of(arriving) == self.waiting.len_of(&loser) {
             loser = arriving.clone();

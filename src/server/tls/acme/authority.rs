@@ -198,7 +198,8 @@ impl Authority {
         self.account = None;
     }
 
-    /// Begins an order. Naming the certificate that it replaces exempts it from most rate limits.
+    /// Begins an order for `host`. `replaces` identifies the certificate that is being renewed. An order that names
+    /// such a certificate is exempt from most rate limits.
     pub(super) async fn begin(
         &self,
         account: &Account,

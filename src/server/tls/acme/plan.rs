@@ -26,15 +26,16 @@ const VALIDATION_REFILL_S: u64 = HOUR_S / 5;
 /// A restart retries a failed validation at once only if at most this many failures still count against the authority's
 /// limit of five an hour. Even a crash loop therefore leaves one attempt spare.
 const RESTART_VALIDATIONS_MAX: u64 = 3;
-/// The pauses after the first, the second and any further order that the authority no longer knows. Each such order may
-/// have counted against the weekly limit of certificates.
+/// The pause before a new order, if the authority no longer knows the previous one. The three values apply to the first
+/// lost order, the second, and any further one. Each lost order may have counted against the weekly limit of
+/// certificates.
 const LOST_PAUSE_S: [u64; 3] = [1, HOUR_S, REFILL_S];
 /// The shortest, the usual and the longest time between two requests for renewal information.
 const INQUIRY_S: [u64; 3] = [60, 6 * HOUR_S, 24 * HOUR_S];
 /// The longest time between two checks of a host name's certificate files.
 const REST_S: u64 = HOUR_S;
-/// If the clock is set back to more than this before the start of a pause, the pause counts as over. It could otherwise
-/// last for years.
+/// A pause counts as over if its start lies more than this many seconds in the future. That happens when the clock is
+/// set back, and the pause could otherwise last for years.
 const CLOCK_SLACK_S: u64 = 60;
 
 /// Counts a failure, and returns a pause that doubles with each.
@@ -112,7 +113,8 @@ pub(super) struct Plan {
     lost_orders: usize,
     /// Whether the current back-off was caused by a failed validation, in which case a restart may end it early.
     has_failed_validation: bool,
-    /// The period until no failed validation counts against the authority's hourly limit any more.
+    /// The authority limits the failed validations per hour. This period ends when none of this host name's failures
+    /// counts against that limit any more.
     unforgiven: Pause,
     /// When the last [`ISSUED_MAX`] certificates were obtained.
     issued_s: Vec<u64>,
@@ -213,8 +215,8 @@ impl Plan {
         self.rest.end_s(now_s) > 0
     }
 
-    /// Returns whether an attempt to obtain a certificate is due now. If not, has the renewer skip this host name until
-    /// the next attempt or request for renewal information, at most for [`REST_S`].
+    /// Returns whether an attempt to obtain a certificate is due now. If not, the renewer will skip this host name until
+    /// the next attempt or the next request for renewal information is due. It skips the name for at most [`REST_S`].
     pub(super) fn rest_unless_due(&mut self, issued: Option<&Issued>, now_s: u64) -> bool {
         let attempt_s = self.attempt_s(issued, now_s);
         if !self.is_forced && self.order.is_none() && attempt_s > self.pause_end_s(now_s).max(now_s) {
@@ -230,8 +232,8 @@ impl Plan {
         attempt_s <= now_s
     }
 
-    /// Has the renewer skip, for `length_s`, a host name that needs no certificate for now. Its last failure and any
-    /// forced renewal are forgotten.
+    /// Makes the renewer skip this host name for `length_s` seconds, because the name needs no certificate for now. The
+    /// last failure, and any operator's request to renew, are forgotten.
     pub(super) fn suspend(&mut self, length_s: u64, now_s: u64) {
         self.reason = None;
         self.is_forced = false;
@@ -297,8 +299,8 @@ impl Plan {
 
         self.order.take_if(|order| match fault.kind {
             Kind::Invalid | Kind::Interrupted | Kind::Lost => true,
-            // The refused order is dropped once it is this old. The rate limit has refilled by then, so a new order is
-            // affordable even if a certificate was issued for this one.
+            // After a refusal the order is kept until it is `REFILL_S` old. By then the authority's rate limit allows
+            // one more certificate, so a new order does no harm even if the old one did produce a certificate.
             Kind::Refused => order.begun_s.abs_diff(now_s) >= REFILL_S,
             Kind::Unavailable | Kind::Waiting | Kind::Limited => false,
         });

@@ -27,8 +27,9 @@ pub(super) fn follow(files: &Files, own: &str) -> anyhow::Result<bool> {
         tracing::info!(host = %Safe(earlier), "the relay has a new name; its earlier one keeps its key");
     }
 
-    // The top-level files stay if this host name's folder has no key, or if only they have a certificate for the name.
-    // If both places have one, the folder's wins, because it is the one that clients were shown.
+    // The top-level files stay in two cases. Either this host name's folder has no key, or the top-level certificate is
+    // for this host name and the folder's is not. If both certificates are for this host name, the folder's is used,
+    // because it is the one that clients were shown.
     if !exists(&stored.key)? || (is_named && !stored.is_for(own)) {
         return Ok(false);
     }

@@ -31,7 +31,8 @@ pub(super) struct Renewer {
     acme: Arc<Acme>,
     authority: Authority,
     certificates: Arc<Certificates>,
-    /// The hosts that may have a certificate on disk, with the Unix time before which it is not removed.
+    /// The host names that may have a certificate on disk. Each has a Unix time until which its certificate is kept,
+    /// even if no workspace has that host name any more.
     stored: HashMap<String, u64>,
     /// The open orders that this process has worked on, with the answers to their challenges.
     open: HashMap<String, Option<ChallengeAnswer>>,
