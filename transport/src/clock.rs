@@ -89,7 +89,8 @@ const HIGH_LOAD_PER_S: u64 = 50_000;
 /// Sampling interval of the message rate.
 const WINDOW: Duration = Duration::from_millis(20);
 
-/// Chooses the length of a turn: zero at low load, up to a maximum at high load. Batching makes a busy shard cheap, since
+/// Chooses how long a turn of the shard loop should last at least, so that input accumulates and is handled as one
+/// batch. That time is zero at low load, and grows to a maximum at high load. Batching saves a busy shard work, since
 /// one write and one sync cover a whole turn's messages.
 #[derive(Debug)]
 pub(crate) struct Batching {

@@ -72,9 +72,12 @@ pub type WakeSink = Arc<dyn Fn(Vec<Wake>) + Send + Sync>;
 /// Default of [`RelayOptions::turn_us_max`].
 pub const TURN_US_MAX: u64 = 500;
 
-/// Default of [`RelayOptions::copy_below`]. Every MEDIA frame is below it. Measured time in ns for one write of several
-/// messages, vectored / copied first: 4 of 200 B 1102/907, 4 of 1540 B 1188/1032, 16 of 200 B
-/// 1737/1054, 16 of 1540 B 2236/1913, 64 of 200 B 4425/1750; but 4 of 4096 B 1548/1626, 16 of 4096 B 4326/5400.
+/// Default of [`RelayOptions::copy_below`]. Every MEDIA frame is smaller.
+///
+/// Copying messages into one buffer was measured to be faster than a vectored write for sizes up to 1540 B, and slower
+/// at 4096 B. One write took these times in ns, given as vectored/copied: 1102/907 for 4 messages of 200 B, 1737/1054
+/// for 16, and 4425/1750 for 64. With 1540 B, it took 1188/1032 for 4 messages and 2236/1913 for 16. With 4096 B, it
+/// took 1548/1626 for 4 messages and 4326/5400 for 16.
 pub const COPY_BELOW: usize = 2048;
 
 /// Where the certificate comes from.

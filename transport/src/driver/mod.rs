@@ -125,7 +125,8 @@ pub(crate) trait Driver: Sized {
     /// Takes over a socket that another shard's driver released.
     fn adopt(&mut self, stream: TcpStream) -> io::Result<Self::Socket>;
 
-    /// Takes over a non-blocking socket that was accepted elsewhere and may still be released.
+    /// Takes over a non-blocking socket that was accepted outside this driver. Unlike a socket given to
+    /// [`Driver::adopt`], it may still move to another shard through [`Driver::release`].
     fn adopt_new(&mut self, stream: TcpStream) -> io::Result<Self::Socket> {
         self.adopt(stream)
     }
@@ -150,8 +151,8 @@ pub(crate) trait Driver: Sized {
     /// Deregisters the socket, and returns it with the bytes not yet reported.
     fn release(&mut self, socket: Self::Socket) -> io::Result<(TcpStream, BytesMut)>;
 
-    /// Marks the socket's peer as authenticated. The socket will not be released any more, and may be read in larger
-    /// amounts.
+    /// Marks the socket's peer as authenticated. From now on the socket stays on this shard, so [`Driver::release`] is
+    /// not called for it. The driver may also read it in larger amounts.
     fn mark_authenticated(&mut self, socket: Self::Socket);
 
     /// Stops receiving, to apply backpressure. Bytes that were already received may still be reported.
@@ -176,8 +177,9 @@ pub(crate) trait Driver: Sized {
         }
     }
 
-    /// Makes the socket take a write only when it has sent the previous one. That needs `TCP_NOTSENT_LOWAT`, and `MSG_EOR` on
-    /// each write: the kernel appends up to 64 KiB to an unsent segment without looking at that limit.
+    /// Makes the socket accept a write only when it has sent the previous one. That needs the `TCP_NOTSENT_LOWAT`
+    /// limit, and also `MSG_EOR` on each write. Without that flag, the kernel appends up to 64 KiB to an unsent TCP
+    /// segment and ignores the limit.
     fn keep_unsent_short(&mut self, socket: Self::Socket);
 
     /// Sends a delayed acknowledgement now (`TCP_QUICKACK`).

@@ -219,7 +219,7 @@ impl Driver for TokioUring {
     fn adopt(&mut self, stream: TcpStream) -> io::Result<u32> {
         let key = self.insert(stream)?;
         if let Some(socket) = self.socket(key) {
-            // A connection migrates at most once.
+            // A connection migrates at most once, and this one just has. So its socket can switch to io_uring.
             socket.switch_to_ring.set(true);
         }
         Ok(key)
@@ -305,7 +305,8 @@ impl Driver for TokioUring {
         };
         let offered: usize = slices.iter().map(|slice| slice.len()).sum();
 
-        // A socket that is polled or carries MEDIA is written directly.
+        // A socket that has not switched to io_uring yet, or that carries MEDIA, is written here with a plain system
+        // call instead of by its send task.
         let written = match (&*socket.stage.borrow(), socket.writes_apart.get()) {
             (Stage::Polled(stream), false) => Some((&**stream).write_vectored(slices)),
             (Stage::Polled(stream), true) => Some(tcp_state::write_apart(stream.as_raw_fd(), slices)),

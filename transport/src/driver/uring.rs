@@ -562,7 +562,8 @@ impl Driver for Uring {
     }
 
     fn end_write(&mut self, key: u32) {
-        // If no descriptor is free, the peer sees EOF when the socket is closed. Other errors mean that the peer is gone.
+        // A failure is ignored. The shutdown needs a temporary file descriptor. If none is free, the peer sees EOF
+        // later, when the socket is closed. Any other error means that the peer is gone.
         let _ = self.ring.end_write(self.entries[key as usize].file);
     }
 

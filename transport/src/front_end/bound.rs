@@ -266,7 +266,8 @@ impl Bound {
         }
     }
 
-    /// Registers limits whose connections hold file descriptors.
+    /// Adds connection limits to the relay's list, skipping any that it has already. The relay sizes its socket tables
+    /// from that list, so pass the limits of listeners whose connections each hold a file descriptor.
     pub(super) fn add_limits<'a>(&mut self, limits: impl IntoIterator<Item = &'a Arc<ConnectionLimit>>) {
         for limit in limits {
             if !self.limits.iter().any(|existing| Arc::ptr_eq(existing, limit)) {

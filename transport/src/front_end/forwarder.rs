@@ -101,9 +101,10 @@ pub(crate) trait Clients: Effects {
     /// Queues messages regardless of the outbox's limits.
     fn force(&mut self, conn: ConnId, out: Outbound);
 
-    /// Like [`Effects::send_on`], but first writes what it can if there is no room. Returns `false`, and has no effect,
-    /// if the messages were not taken. Only a multiplexer's channel has streams, so any other connection returns
-    /// `false`, except when its peer is gone.
+    /// Like [`Effects::send_on`], but if the stream's queue is full, first writes what it can to make room. Returns
+    /// `false`, and has no effect, if the messages were not taken. A connection that is not a multiplexer's channel has
+    /// no extra streams, so it takes nothing. If the peer is gone, any connection discards the messages and returns
+    /// `true`.
     fn offer(&mut self, conn: ConnId, stream: StreamNumber, lane: Lane, out: &Outbound) -> bool;
 
     /// Asks for [`Forwarder::flushed`] as soon as the socket can be written to.

@@ -296,8 +296,8 @@ pub(crate) fn target<'a>(request: &httparse::Request<'_, 'a>) -> &'a str {
     }
 }
 
-/// Like [`source`], for a port that may not be behind the public listener's proxies: without enough forwarded entries,
-/// the source is the peer.
+/// Like [`source`], for a port that clients may also reach without passing the public listener's proxies. If
+/// `X-Forwarded-For` has fewer than `hops` entries, the socket's peer counts as the client's address.
 pub(crate) fn source_or_peer(
     headers: &[httparse::Header<'_>],
     peer: SocketAddr,

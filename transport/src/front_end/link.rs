@@ -208,8 +208,8 @@ impl Transport for LinkListener {
         let _ = socket2::SockRef::from(&socket).set_send_buffer_size(SOCKET_BUFFER_BYTES);
         let address = socket.local_addr()?;
 
-        // The longest time for which forwarded messages are held to form a batch. By default it is 1.6 ms, the most
-        // with which forwarding still adds less than 2 ms to a frame's latency.
+        // The longest time for which forwarded messages are held to form a batch. The default is 1.6 ms. With any
+        // longer time, forwarding would add 2 ms or more to a frame's latency.
         let period_max = Duration::from_micros(relay.options.turn_us_max) * 16 / 5;
         let batch = Arc::new(batch::Batch::new(period_max));
         let mut multiplexer = 0;

@@ -20,8 +20,8 @@ pub(crate) const BACK_OFF_MS: u64 = 100;
 /// accepting pauses.
 const REJECTED_MAX: usize = 64;
 
-/// How often binding is retried for a port that is in use. A killed relay holds its port until the kernel has torn
-/// down its io_uring, which outlasts the process's exit: by 6 to 9 ms with 50 connections.
+/// How many times binding is retried for a port that is in use. A killed relay holds its port until the kernel has torn
+/// down its io_uring. With 50 connections, that happens 6 to 9 ms after the process has exited.
 const IN_USE_RETRIES: u32 = 100;
 /// The pause between two attempts to bind a port that is in use.
 const IN_USE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -152,8 +152,8 @@ impl SpareDescriptor {
         Self(File::open("/dev/null").ok())
     }
 
-    /// Uses the reserve to close up to [`REJECTED_MAX`] waiting connections. `reject_pending` accepts and closes one.
-    /// Returns how many were closed, and whether the backlog is empty.
+    /// Frees the spare descriptor for a moment, to accept and close up to [`REJECTED_MAX`] waiting connections. Each
+    /// call of `reject_pending` accepts and closes one. Returns how many were closed, and whether the backlog is empty.
     pub(crate) fn reject_pending(
         &mut self,
         mut reject_pending: impl FnMut() -> io::Result<Option<()>>,

@@ -19,7 +19,8 @@ use std::any::Any;
 use std::io;
 use std::os::fd::OwnedFd;
 
-/// Names a channel within its multiplexer, on every shard. Only the multiplexer interprets it.
+/// Identifies a channel, which is one client connection that a multiplexer carries. The id is the same on every shard,
+/// and only that multiplexer interprets it.
 #[derive(Clone, Copy)]
 pub(crate) struct ChannelId(pub(super) [u32; 2]);
 
@@ -112,7 +113,8 @@ pub(crate) trait Multiplexer: Any + Send {
     /// Sends the output that its channels have accepted. Called at least once per turn.
     fn transmit(&mut self, context: &Context<'_>);
 
-    /// [`Self::transmit`], which may use the driver's batched sends.
+    /// Like [`Self::transmit`], but the multiplexer may send its packets in batches through the driver's
+    /// `PacketSender`.
     fn transmit_through(&mut self, context: &Context<'_>, _sender: &mut dyn PacketSender) {
         self.transmit(context);
     }
@@ -132,7 +134,7 @@ pub(crate) trait Multiplexer: Any + Send {
     /// Called when the shard exits: tells every peer to reconnect.
     fn shut_down(&mut self, context: &Context<'_>);
 
-    /// Gives a new channel its connection.
+    /// Tells the multiplexer that the shard loop has taken a new channel, and knows it as the connection `conn`.
     fn attach(&mut self, channel: ChannelId, conn: ConnId);
 
     /// Called when the framing's handshake on the channel is complete.

@@ -88,8 +88,8 @@ impl Framing for Noise {
     fn write(&mut self, message: &[u8], wire: &mut Vec<u8>) {
         if let Self::Open(channel, port) = self {
             channel.seal(wire, |wire| wire.extend_from_slice(message));
-            // A message that is only a frame header carries no blob, so a connection to the receive port frees its
-            // cipher contexts again at once.
+            // Connections to TrueSeal's receive port keep their cipher contexts in memory only while they are sent
+            // blobs. A message that is only a frame header carries no blob, so the contexts are freed again at once.
             if *port == Port::Receive && message.len() == frame::HEADER_BYTES {
                 channel.shrink();
             }

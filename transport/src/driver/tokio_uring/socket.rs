@@ -255,7 +255,8 @@ async fn receive_polled(socket: &Rc<Socket>, events: &Events) {
             guard = stream.readable(), if wants_read => {
                 let Ok(mut guard) = guard else { return };
                 if socket.closed.get() {
-                    // The socket's index may have been reused, and its unread bytes may belong to another shard now.
+                    // The socket was closed, or released to another shard, during the wait. Do not read it: its
+                    // connection index may have been reused, and its unread bytes may belong to that other shard now.
                     return;
                 }
                 match read_piece(guard.get_inner()) {
@@ -324,7 +325,8 @@ async fn send(socket: Rc<Socket>, events: Rc<Events>) {
         if written.is_err() {
             socket.writing.set(false);
             socket.failed.set(true);
-            // The receive task reports the loss, after the bytes that are still unread.
+            // The failure is not reported here. The receive task reports the lost connection once it has delivered the
+            // unread input. Only wake the shard loop if that is waiting to write.
             if !socket.closed.get() && socket.blocked.replace(false) {
                 events.report(Ready::Writable {
                     conn_index: socket.conn_index.get(),

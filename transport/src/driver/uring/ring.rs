@@ -36,8 +36,8 @@ const POOL: u16 = 0;
 const BUFFER_BYTES: usize = 16_384;
 /// After a receive, the unused rest of its buffer is provided to the kernel again if it has at least this many bytes.
 const SPACE_BYTES_MIN: usize = 4_096;
-/// The pool of receive buffers can grow to one buffer for every so many registered files. To exhaust the pool, as many
-/// sockets as it has buffers would have to receive in one turn.
+/// The pool of receive buffers can grow to the number of registered files that the ring has room for, divided by this.
+/// The pool runs out only if as many sockets as it has buffers receive data in the same turn.
 const FILES_PER_BUFFER: usize = 8;
 /// With these flags a send completes at once, or fails.
 const SEND_FLAGS: i32 = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
@@ -227,8 +227,8 @@ impl Ring {
         }
     }
 
-    /// Submits the queued entries and collects completions for `gather`. If there are none by then, waits up to `timeout`
-    /// for one.
+    /// Submits the queued entries, and collects completions for up to the duration `gather`. If no completion has
+    /// arrived by then, waits up to `timeout` for one.
     pub(super) fn wait(&mut self, gather: Duration, timeout: Option<Duration>) -> io::Result<()> {
         for pool in &mut self.pools {
             pool.provide_spent();

@@ -26,8 +26,8 @@ use std::time::Instant;
 const WINDOW_BYTES: u64 = 1 << 20;
 /// Replaces [`WINDOW_BYTES`] while outbound memory is short.
 const LOW_MEMORY_WINDOW_BYTES: u64 = 32 << 10;
-/// The owner is told how much of an extra outbound stream, such as a group's QUIC stream, has been passed on to the
-/// client only once this many bytes have accumulated.
+/// The owning node is told how many bytes of an extra outbound stream, such as a group's QUIC stream, have been passed
+/// on to the client. A report is sent only once this many unreported bytes have accumulated.
 const STREAM_STEP_BYTES: u64 = 8 << 10;
 /// Reports of a client's activity do not count against the flow-control window, so each kind is sent to the owner at
 /// most this often.
@@ -49,8 +49,9 @@ enum Queued {
     /// Opens the stream with this name and first message.
     Open([u8; 32], Outbound),
     Send(Lane, Outbound),
-    /// The first message of a restarted stream, queued because the client's transport stream could not be restarted.
-    /// Its bytes are not reported to the owner, which does not count them against the stream's window.
+    /// The first message after a restart of the stream. It is queued here if essential messages must go first, or if
+    /// the client's own stream could not be restarted. The owning node does not count this message against the stream's
+    /// flow-control window, so its bytes are not reported back.
     Notice(Outbound),
 }
 
@@ -93,7 +94,7 @@ impl Stream {
     }
 }
 
-/// How far a window must have moved before the owner is told.
+/// How much the flow-control window for a client's output must have changed before the owning node is told.
 #[derive(Clone, Copy)]
 enum WindowStep {
     AnyChange,
@@ -246,7 +247,8 @@ pub(super) struct Accepting {
     callers: HashMap<Caller, (Writer, u64)>,
     /// The number of calls that have arrived, which makes each [`Caller`] unique.
     calls: u64,
-    /// Batches and calls that have arrived since the last [`Forwarder::take_work`].
+    /// How many batches of notices, and how many calls, have arrived from other nodes since the last
+    /// [`Forwarder::take_work`].
     work: u64,
 }
 

@@ -36,9 +36,9 @@ impl Batch {
 
     /// Adds a shard's commands, which carry `messages` messages, and sends the batch if it is due.
     ///
-    /// If the batch is still held, the shard that added its first commands is returned the time at which to call again.
-    /// The other shards get `None`, so that only one shard wakes for the batch. `has_begun` says that the calling shard
-    /// got such a time from its last call.
+    /// If the batch is not sent yet, one shard has to call again when it is due: the shard that added the batch's first
+    /// commands. That shard gets the due time as the result. The other shards get `None`, so that they need not wake.
+    /// `has_begun` must be `true` if the calling shard got a due time from its last call.
     pub(super) fn add(
         &self,
         state: &State,

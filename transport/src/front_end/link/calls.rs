@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 
 /// A call without a reply after this long has an unknown outcome. It leaves the callee time for a slow database.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The limit on the total size of one protocol's unanswered calls, where each counts as its request plus [`CALL_COST`].
-/// Calls beyond it fail as not delivered. Each protocol has its own limit, so that a flood of anonymous pushes in one
-/// cannot keep the clients of another from logging in.
+/// The limit on the total size of one protocol's unanswered calls to other nodes. Each call counts as the size of its
+/// request plus [`CALL_COST`]. Calls beyond the limit fail as not delivered. Each protocol has its own limit, so that a
+/// flood of anonymous pushes in one protocol cannot keep the clients of another from logging in.
 ///
-/// One client cannot use up the limit. The frames of a workspace's member need no calls, since its connection is
-/// forwarded. A connection that is logging in or joining waits for its calls before it causes more, and each client
-/// address may have only a fraction of such connections.
+/// One client cannot use up the limit. Once a workspace's member has logged in, its connection is forwarded, so its
+/// frames need no calls. A connection that is still logging in or joining waits for the answers to its calls before it
+/// causes more. And one client address may hold only a fraction of the connections that are allowed in that state.
 const BYTES_MAX: usize = 128 << 20;
 const CALL_COST: usize = 512;
 

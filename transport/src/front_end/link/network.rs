@@ -505,7 +505,9 @@ impl Network {
         };
         self.state.note_version(version);
 
-        // A map that is older than the dialler's may not list the dialler yet, so it is no ground for a refusal.
+        // Returns the close code if a view gives a reason to refuse the link: either the dialling node meant to reach
+        // another node, or it is not a member. Membership is judged only by a map that is at least as new as the
+        // dialling node's, since an older map may not list that node yet.
         let objection = |view: &Option<Arc<View>>| match view.as_ref()? {
             view if view.me != to => Some(OTHER_NODE),
             view if view.map.version >= version && !is_member(view, from) => Some(NOT_A_MEMBER),

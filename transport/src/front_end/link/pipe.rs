@@ -21,7 +21,8 @@ pub(super) const INDEX_BYTES: usize = 8;
 /// Records that may be lost, such as media, are dropped while this many bytes of the connection wait to be sent on the
 /// link, or to be read by the shard.
 const BACKLOG_BYTES_MAX: usize = 2 << 20;
-/// After a record that was too large for a datagram, the next ones follow it on the stream for this long, to keep their order.
+/// A record that is too large for a datagram is sent on the ordered stream. For this long afterwards, the records that
+/// could be datagrams are sent on the stream too, so that they do not overtake it.
 const STREAM_FOR_MS: u64 = 1_000;
 /// A link counts as behind, and media for it is dropped, once data has waited this long to be sent. This is half of the
 /// age at which a MEDIA frame is discarded.
@@ -55,7 +56,8 @@ impl Datagrams {
         }
     }
 
-    /// Follows the path's MTU, which grows after the handshake and can shrink at any time.
+    /// Updates `bytes_max` to the largest datagram that fits now. That depends on the path's MTU, which grows after the
+    /// handshake and can shrink at any time.
     pub(super) fn measure(&self) {
         let bytes_max = self.connection.max_datagram_size().unwrap_or(0);
         self.bytes_max.store(bytes_max, Relaxed);
@@ -167,8 +169,8 @@ pub(super) struct Pipe {
     out: Vec<u8>,
     /// Until this time, records that may be lost are sent on the ordered stream instead of as datagrams.
     stream_until_ms: u64,
-    /// Until this time, writes are [`Tracked`] to detect that the link is behind, because records that may be lost have
-    /// been sent on the stream. 0 while nothing is tracked.
+    /// Until this time, writes to the stream are [`Tracked`], which shows whether the link is falling behind. Tracking
+    /// starts when a record that may be dropped, such as media, is sent on the stream. 0 while nothing is tracked.
     track_until_ms: u64,
     /// The time and token of each [`Tracked`] write, oldest first.
     tracked: VecDeque<(u64, Arc<()>)>,
@@ -206,8 +208,8 @@ impl Pipe {
         (mem::take(&mut received.records), received.is_ended)
     }
 
-    /// Has new records announced to `shard`, to which the connection migrates. That shard must call [`Self::receive`]
-    /// once without being notified, since a notice may already have gone to the old shard.
+    /// Makes `shard` the one that is notified of new records, because the connection migrates there. That shard must
+    /// call [`Self::receive`] once without being notified, since a notice may already have gone to the old shard.
     pub(super) fn move_to(&self, shard: usize) {
         lock(&self.inbox.received).shard = shard;
     }
@@ -217,8 +219,8 @@ impl Pipe {
         record.put(&mut self.out)
     }
 
-    /// Sends records that may be lost on the ordered stream until `at_ms`, so that no datagram overtakes what was just
-    /// queued.
+    /// Until `at_ms`, records that would normally be datagrams are sent on the ordered stream instead. They then cannot
+    /// overtake what was just queued on that stream.
     pub(super) fn use_stream_until(&mut self, at_ms: u64) {
         self.stream_until_ms = self.stream_until_ms.max(at_ms);
     }
@@ -307,7 +309,7 @@ impl Pipe {
         records.into()
     }
 
-    /// Turns the queued records into a command.
+    /// Moves the queued records into a [`Command::Write`] for the link's thread, and appends that to `commands`.
     pub(super) fn transmit(&mut self, commands: &mut Vec<Command>) {
         if !self.out.is_empty() {
             self.inbox.unsent.fetch_add(self.out.len(), Relaxed);

@@ -82,7 +82,8 @@ impl<'a> Field<'a> for Frames<'a> {
     }
 
     fn get(input: &mut &'a [u8]) -> Option<Self> {
-        // The frames are the rest of the body. Their heads are only checked, so that an outbox can split them.
+        // The WebSocket frames take up the rest of the body. Their headers are checked but not removed. The check
+        // ensures that each length is valid, because an outbox later splits the frames by those lengths.
         let all = *input;
         loop {
             let length = match <[u8; 2]>::get(input)? {

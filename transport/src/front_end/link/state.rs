@@ -150,8 +150,8 @@ pub(super) struct State {
     pub(super) threads: AtomicUsize,
     pub(super) view: watch::Sender<Option<Arc<View>>>,
     /// The working links that this node has dialled, by the dialled node and the link thread. A node also has a link to
-    /// itself, so that no special case is needed if it becomes a slot's owner while it retries a call or a forwarding
-    /// for that slot.
+    /// itself. It may become a slot's owner while it retries a call or a forwarded connection for that slot, and with
+    /// this link the retry needs no special case.
     pub(super) peers: Mutex<HashMap<(NodeId, usize), Arc<Peer>>>,
     pub(super) membership: Mutex<Option<Arc<dyn Membership>>>,
     pub(super) handler: Mutex<Option<Handler>>,
@@ -227,7 +227,8 @@ impl State {
     }
 
     /// Asks the membership to read the cluster's map again. `version` is a version that the map is known to have
-    /// reached, or 0. Unless it is higher than any before, requests are at least [`REFRESH_PAUSE`] apart.
+    /// reached, or 0. A request within [`REFRESH_PAUSE`] of the previous one is dropped, unless its `version` is higher
+    /// than that of every earlier request.
     pub(super) fn refresh(&self, version: u64) {
         let mut last = lock(&self.refreshed);
         let now = Instant::now();

@@ -229,7 +229,8 @@ async fn open<'a>(
     Err(CallError::NotDelivered)
 }
 
-/// Finds the owner of a client of this node, and carries the connection.
+/// Forwards the connection of a client that this node has accepted. Opens a stream to the node that owns the client's
+/// realm, and then passes records in both directions.
 pub(super) async fn forward(
     network: Arc<Network>,
     forwarding: Box<Forwarding>,

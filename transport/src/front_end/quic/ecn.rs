@@ -6,17 +6,18 @@
 use quinn_proto::Connection;
 use std::time::{Duration, Instant};
 
-/// How long an ACK may take before marking stops. It is below the first probe timeout of a handshake, so the first
-/// retransmission is unmarked. Stopping needlessly costs the connection only ECN.
+/// If an expected ACK takes this long, the connection stops marking its packets for ECN. The time is below a
+/// handshake's first probe timeout, so the first retransmission is unmarked. If marking stops needlessly, the
+/// connection only loses the benefit of ECN.
 const ACK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Decides whether one connection's packets are marked.
+/// Decides whether one connection's packets are marked for ECN (Explicit Congestion Notification).
 pub(super) struct EcnFallback {
     /// When the connection's statistics are read next. That happens at most once per [`ACK_TIMEOUT`].
     next_sample: Instant,
     /// The ACK frames that had been received at the last sample.
     acks: u64,
-    /// The frames that call for an ACK and had been sent at the last sample.
+    /// How many frames that call for an ACK had been sent when the statistics were last read.
     ack_eliciting: u64,
     /// An ACK was outstanding at the last sample.
     awaits_ack: bool,
@@ -34,7 +35,8 @@ impl EcnFallback {
         }
     }
 
-    /// Whether the packets that `quic` has just built keep their mark.
+    /// Whether the packets that `quic` has just built keep their ECN mark. Once an expected ACK has failed to arrive,
+    /// the answer stays `false`.
     pub(super) fn may_mark(&mut self, quic: &Connection, now: Instant) -> bool {
         if now >= self.next_sample && !self.has_stopped {
             let stats = quic.stats();

@@ -21,22 +21,25 @@ use std::collections::VecDeque;
 use std::mem;
 use std::time::{Duration, Instant};
 
-/// The most bytes of datagrams that quinn-proto holds at a time. It is more than one packet, and less than the two
-/// probe packets that one probe timeout sends.
+/// The most bytes of datagrams that quinn-proto holds at a time. They fill more than one packet, but fit in the two
+/// probe packets that QUIC sends after a probe timeout.
 const HANDED_BYTES_MAX: usize = 2000;
-/// Streams of higher priority cannot reduce a lower class's send allowance below one portion divided by this number, so
-/// that media cannot starve the other streams.
+/// What higher-priority streams send is also deducted from the allowance of each lower [`Class`]. So that media cannot
+/// starve the other streams, that deduction leaves at least 1/`RESERVED_SHARE` of a full allowance. A full allowance,
+/// or *portion*, is what the path carries in a short time.
 const RESERVED_SHARE: usize = 8;
-/// A download that has used up the limit on bytes that the peer has not confirmed must not silence the call. So streams
-/// of a higher [`Class`] than the download may exceed that limit by as much as the download has sent, up to this many
-/// bytes.
+/// Output is held back while too many sent bytes still await the peer's confirmation. A download can use up that limit
+/// alone, which must not silence a voice call. Streams of a higher [`Class`] than the download may therefore exceed the
+/// limit by as much as the download has sent, but by no more than this.
 const CREDIT_BYTES_MAX: usize = 4096;
 
-/// The rate below which a path can count as slow, so that the bytes in flight are bounded. Such a path holds so few
-/// packets that a congestion controller, which counts in full-sized ones, keeps overflowing it. Media on a stream would
-/// then wait for one retransmission after another. The rate includes the packets that are lost.
+/// A path can count as slow only if it carries less than this rate, lost packets included. The gate bounds the bytes in
+/// flight on a slow path. Such a path holds very few packets, and a congestion controller counts in full-sized packets,
+/// so it would keep overflowing the path's queue. Media on a stream would then wait for one retransmission after
+/// another.
 const SLOW_BYTES_PER_S: u64 = 40_000;
-/// A slow path has overflowed if two losses come within this time, while packets queue for [`SLOW_QUEUE_MS`].
+/// Two packet losses within this time show that a slow path's queue has overflowed. A loss counts only if the queueing
+/// delay is at least [`SLOW_QUEUE_MS`].
 const OVERFLOW_MS: u64 = 500;
 /// How long a path counts as slow after its queue has overflowed. Meanwhile streams hand quinn-proto only small
 /// portions, and the bytes in flight are bounded. The bound is what the path carries in a round trip plus
@@ -73,7 +76,8 @@ pub(super) struct Gate {
     /// The datagrams that wait, each with the time at which it was queued.
     datagrams: VecDeque<(u64, Bytes)>,
     datagram_bytes: usize,
-    /// The room of the library's buffer for datagrams when it is empty. It bounds `datagram_bytes` too.
+    /// The free space in quinn-proto's datagram buffer when that buffer is empty. It is also the limit on
+    /// `datagram_bytes`.
     buffer_bytes: usize,
     /// The number of datagrams that were dropped since the last [`Self::take_shed`].
     shed: usize,
@@ -82,9 +86,10 @@ pub(super) struct Gate {
     allowances: Option<[usize; 3]>,
     /// Media travels on a stream, where a lost packet delays the frames behind it.
     pub(super) has_stream_media: bool,
-    /// quinn-proto may still hold much of a download from before the streams were limited. Until that is sent, this
-    /// many of the highest classes get their allowances renewed as packets leave, and so overtake it. `None` once
-    /// quinn-proto has sent everything.
+    /// The number of highest-priority classes that may overtake an earlier download. When the limit on the streams
+    /// begins, quinn-proto may still hold much of a download. Allowances are normally renewed only after it has sent
+    /// everything, but these classes get theirs renewed whenever packets leave. `None` once quinn-proto has sent
+    /// everything.
     overtaking: Option<usize>,
     /// Set when stream data was passed to quinn-proto, until it has built the next packet.
     awaits_packet: bool,
@@ -201,8 +206,8 @@ impl Gate {
             .min(self.unconfirmed_allowance(class))
     }
 
-    /// The bytes that this class may send under the limit on output that the peer has not confirmed. Once that limit is
-    /// used up, a class above the downloads may still use `credit_bytes`.
+    /// The bytes that this class may send under the limit on output whose arrival the peer has not confirmed. Once that
+    /// limit is used up, a class with a higher priority than `downloads` may still send `credit_bytes`.
     fn unconfirmed_allowance(&self, class: Class) -> usize {
         match self.limit.unconfirmed.allowance() {
             0 if class < self.downloads => self.credit_bytes,
@@ -210,8 +215,9 @@ impl Gate {
         }
     }
 
-    /// Counts bytes that were passed to quinn-proto as not yet confirmed by the peer. Those of a download add to
-    /// `credit_bytes`, and those that a higher class sends beyond the limit use it up.
+    /// Counts bytes that were passed to quinn-proto as not yet confirmed by the peer. If `class` may carry a download,
+    /// the bytes are added to `credit_bytes`. If it has a higher priority and the limit on unconfirmed output is
+    /// reached, they are deducted from `credit_bytes`.
     fn note_unconfirmed(&mut self, class: Class, bytes: usize) {
         if class >= self.downloads {
             self.credit_bytes = (self.credit_bytes + bytes).min(CREDIT_BYTES_MAX);
@@ -248,8 +254,8 @@ impl Gate {
         self.probe_if_silent(quic);
     }
 
-    /// Queues a PING if the peer has not answered since a probe timeout. New output is held back then, and the PING
-    /// takes its place, so that a path that works again is noticed just as early.
+    /// Queues a PING if the peer has not answered since a probe timeout. The gate holds back new output in that state.
+    /// The PING is sent instead of that output, so that the relay notices just as early when the path works again.
     pub(super) fn probe_if_silent(&self, quic: &mut Connection) {
         if self.is_silent {
             quic.ping();
@@ -336,7 +342,8 @@ impl Gate {
         self.was_holding = is_holding;
     }
 
-    /// [`Connection::poll_transmit`], with the datagrams that are due.
+    /// Passes waiting datagrams to quinn-proto if it may take them, and then calls [`Connection::poll_transmit`].
+    /// Renews the streams' allowances once quinn-proto has sent everything.
     pub(super) fn transmit(
         &mut self,
         quic: &mut Connection,
@@ -348,7 +355,9 @@ impl Gate {
         self.ask_for_confirmation(quic, now_ms);
 
         // Streams get a new allowance only when quinn-proto has sent everything, which a steady supply of datagrams
-        // would prevent for ever. So pass on no datagrams while streams are waiting.
+        // would prevent for ever. So pass on no datagrams while streams wait for an allowance. There are two
+        // exceptions: quinn-proto is still sending an earlier download (`overtaking`), or output is held back because
+        // the peer has not confirmed enough of it (`was_holding`).
         let do_streams_wait = self.is_spent() && self.overtaking.is_none() && !self.was_holding;
         if !self.is_silent && !do_streams_wait {
             self.hand_over(quic, now_ms);
@@ -370,7 +379,7 @@ impl Gate {
                 return None;
             }
 
-            // The library has sent everything, so every class gets a new portion.
+            // quinn-proto has sent everything, so every class of streams gets its full allowance again.
             self.overtaking = None;
             self.renew(usize::MAX, usize::MAX);
             if !self.hand_over(quic, now_ms) {
@@ -412,8 +421,8 @@ impl Gate {
         }
 
         if is_slow && self.limit.bytes_per_s() < SLOW_BYTES_PER_S {
-            // Packets still queue on the path, so it would overflow as soon as the bound on its window ended. Keep
-            // treating it as slow.
+            // Packets still wait in the path's queue, which would overflow as soon as the congestion window was no
+            // longer bounded. So keep treating the path as slow.
             self.slow_until_ms = now_ms + SLOW_FOR_MS;
         }
         if packets == 0 {
@@ -440,8 +449,9 @@ impl Gate {
     fn note_packets(&mut self, quic: &Connection, bytes: usize, has_asked_window: bool, now_ms: u64) {
         let before = mem::replace(&mut self.counts, Counts::of(quic));
 
-        // Detect a probe timeout. Only a probe carries ack-eliciting frames without quinn-proto consulting the
-        // congestion window. MTU probes do so too, and are excluded.
+        // Detect a probe timeout. quinn-proto consults the congestion window before it sends frames that call for an
+        // ACK, except in a probe packet. So such frames without that check show a probe. Probes of the path's MTU skip
+        // the check too, but are no sign of a timeout, and are excluded.
         self.is_silent |= !has_asked_window
             && self.counts.eliciting_frames > before.eliciting_frames
             && self.counts.mtu_probes == before.mtu_probes;
@@ -462,7 +472,8 @@ impl Gate {
         }
     }
 
-    /// Adds `bytes` to the allowance of each of the `classes` highest-priority classes, up to one portion.
+    /// Adds `bytes` to the allowance of each of the `classes` highest-priority classes. No allowance grows beyond one
+    /// *portion*, which is what the path carries in a short time.
     fn renew(&mut self, classes: usize, bytes: usize) {
         for allowance in self.allowances.iter_mut().flatten().take(classes) {
             self.is_renewed |= *allowance == 0;

@@ -86,8 +86,8 @@ impl ConnectionIdGenerator for ShardIds {
     }
 }
 
-/// A client TLS configuration for the dummy connection of [`stand_in`]. It starts a server's session, which only waits
-/// for a ClientHello, and so costs no key exchange.
+/// A client TLS configuration for the dummy connection of [`stand_in`]. Instead of a client's TLS session, it starts a
+/// server's. That session only waits for a ClientHello, so the dummy connection costs no key exchange.
 struct Silent(Arc<dyn crypto::ServerConfig>);
 
 impl crypto::ClientConfig for Silent {

@@ -320,7 +320,8 @@ impl Link {
     /// Takes the most urgent of the inputs that carry no data.
     fn take_due(&mut self) -> Option<Input> {
         let due = &mut self.due;
-        // What has arrived is served before the end is reported. After a violation nothing more is read.
+        // The end or loss of the connection is reported only after the data that has arrived was read. After a protocol
+        // violation nothing more is read, so the report does not wait.
         let is_read = !due.data || due.violation;
 
         if mem::take(&mut due.unknown_path) {

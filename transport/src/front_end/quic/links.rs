@@ -27,10 +27,10 @@ use std::time::{Duration, Instant};
 const FORWARDED_MAX: usize = 4096;
 /// The most UDP sends, each of one or more packets, that one connection makes in one turn.
 const SENDS_MAX: usize = 8;
-/// The least time per turn for sending on the queued connections, whose output [may
-/// wait](super::output::Output::may_wait). It is short so that a large fan-out is spread over many turns.
-/// Acknowledgements then arrive while their connection is still in the CPU cache, and newly committed messages join the
-/// output of the connections that still wait.
+/// The least time per turn that is spent on sending for the connections in `Links::queue`, whose output [may
+/// wait](super::output::Output::may_wait). The time is short so that a large fan-out is spread over many turns. That
+/// has two benefits. Acknowledgements arrive while their connection is still in the CPU cache. And a connection that is
+/// still waiting can send newly committed messages together with its earlier ones.
 const QUEUE_TIME_MIN: Duration = Duration::from_micros(100);
 /// The most time per turn for the links whose output may wait.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(2);
@@ -82,7 +82,8 @@ pub(crate) enum ShardMessage {
     /// An event for a connection, sent to the shard that the connection lives on. The flag says whether the
     /// acknowledgement may be delayed.
     ForConnection(LinkId, ConnectionEvent, bool),
-    /// An event of a connection, sent to the shard whose endpoint issues that connection's ids.
+    /// An event that a connection has produced for its quinn-proto endpoint. It is sent to the shard whose endpoint
+    /// issues that connection's ids.
     ForEndpoint(LinkId, EndpointEvent),
     /// Tells the shard whose endpoint routes a connection's packets that the connection has moved to the shard with
     /// this index.
@@ -264,7 +265,8 @@ impl Links {
         Some(entry.link)
     }
 
-    /// Has the packets of a connection that [`Self::release`] took off this shard routed to `shard`.
+    /// Reports that a connection has moved to `shard`, after [`Self::release`] has taken it off this one. The report
+    /// goes to each shard whose endpoint routes the connection's packets.
     pub(crate) fn moved(&mut self, id: LinkId, link: &Link, shard: usize) {
         for id in link.stand_in.into_iter().chain([id]) {
             self.send_to_shard(id.home.into(), ShardMessage::Moved(id, shard as u16));
@@ -470,7 +472,9 @@ impl Links {
         }
     }
 
-    /// Lets the postponed and the dirty links send, or puts them off. An id whose link has sent since it was listed is skipped.
+    /// Lets the connections that may have packets send them: first those in `postponed`, and then those in `dirty`. A
+    /// connection whose output may wait is moved to `queue` instead. Once [`SEND_TIME`] has passed, a connection with
+    /// little output is postponed to the next turn. A connection that has sent since it was listed is skipped.
     fn transmit_dirty(&mut self, mut sender: Option<&mut (dyn PacketSender + '_)>) {
         let until = Instant::now() + SEND_TIME;
         while Instant::now() < until
@@ -501,8 +505,9 @@ impl Links {
         }
     }
 
-    /// Lets the connections in `queue` send for as long as the shard's other work took since the last time, so that
-    /// they get about half of a busy shard's time.
+    /// Lets the connections in `queue` send. They get as much time as the shard has spent on other work since the
+    /// previous call, which comes to about half of a busy shard's time. That time is kept between [`QUEUE_TIME_MIN`]
+    /// and [`QUEUE_TIME_MAX`].
     fn transmit_queued(&mut self, mut sender: Option<&mut (dyn PacketSender + '_)>) {
         let began = Instant::now();
         let time = (began - self.queue_left_at.unwrap_or(began)).clamp(QUEUE_TIME_MIN, QUEUE_TIME_MAX);

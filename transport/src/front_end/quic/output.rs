@@ -26,7 +26,7 @@ const CHUNK_BYTES: usize = 4096;
 /// The most bytes of `Lane::Live` messages, sent together, that may bypass an idle group's queue and be passed to
 /// quinn-proto in one piece. Larger batches go through the queue.
 const RUN_BYTES_MAX: usize = 64 << 10;
-/// What the library may buffer beyond what is in flight.
+/// How many bytes of stream data quinn-proto may buffer in addition to twice the congestion window.
 const BURST_BYTES: u64 = 1 << 20;
 /// Takes the place of [`BURST_BYTES`] while outbound memory is short.
 const SHORT_MEMORY_BURST_BYTES: u64 = 32 << 10;
@@ -128,8 +128,9 @@ impl Sender {
     }
 }
 
-/// Keeps a group's new stream from overtaking the group's messages on the control stream. The chunks with those messages
-/// hold a clone, and the library drops a chunk when it is acknowledged.
+/// A reference count that keeps a group's new stream from overtaking the group's earlier messages on the control
+/// stream. Each chunk of those messages holds a clone, and quinn-proto drops a chunk when the peer has acknowledged it.
+/// The group's stream sends nothing while a clone exists.
 type Fence = Arc<()>;
 
 /// A chunk of stream data that holds clones of [`Fence`]s. quinn-proto drops the chunk when the peer has acknowledged
@@ -218,9 +219,9 @@ impl Group {
         })
     }
 
-    /// Whether essential messages, which the peer could not recover, are unacknowledged or next in the queue, as while
-    /// stored handshake messages are replayed. The stream must not be reset then, since that would lose or overtake
-    /// them.
+    /// Whether essential messages are unacknowledged or next in the queue. A message is essential if the peer could not
+    /// recover it, such as a stored handshake message that is being replayed. The stream must not be reset meanwhile,
+    /// since a reset would lose those messages or let later ones overtake them.
     fn is_sending_essentials(&self) -> bool {
         Arc::strong_count(&self.essentials_sent) > 1
             || matches!(self.queue.front(), Some((_, Lane::Essential)))
@@ -547,7 +548,8 @@ impl Output {
         framed: &mut Framed,
         is_memory_short: bool,
     ) -> usize {
-        // Like a TCP send buffer, the send window grows with the path: a peer that acknowledges nothing holds little.
+        // quinn-proto's send buffer grows with the congestion window, as a TCP send buffer does. A peer that
+        // acknowledges nothing therefore ties up little memory.
         let in_flight = quic.congestion_state().window().min(self.send_window);
         let burst_bytes = if is_memory_short {
             SHORT_MEMORY_BURST_BYTES

@@ -24,7 +24,8 @@ thread_local! {
     static IS_HOLDING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether the connection that this thread is polling has to wait for its rate. Its [window](super::window_floor) is then zero.
+/// Whether the connection that this thread is polling must wait because it has sent faster than its pacing rate.
+/// quinn-proto is then shown a [congestion window](super::window_floor) of zero.
 pub(super) fn is_holding() -> bool {
     IS_HOLDING.get()
 }
@@ -47,10 +48,11 @@ fn holding<R>(call: impl FnOnce() -> R) -> R {
 /// Keeps one connection to its controller's rate.
 #[derive(Default)]
 pub struct Pacer {
-    /// The bytes that the rate allowed at `counted_at` and that were not sent. It is negative while the connection is ahead.
+    /// How many more bytes the pacing rate allowed the connection to send, as of `counted_at`. It is negative while the
+    /// connection has sent more than the rate allows.
     credit_bytes: f64,
     counted_at: Option<Instant>,
-    /// While the connection is ahead, when it may send again.
+    /// When the connection may send again, if it has sent more than its pacing rate allows.
     resume_at: Option<Instant>,
     /// The number of ACK frames sent.
     acks_sent: u64,
@@ -66,7 +68,8 @@ fn frames_to_acknowledge(received: &FrameStats) -> u64 {
     received.stream + received.datagram + received.ping + received.immediate_ack
 }
 
-/// The controller's rate in bytes per second, if it applies.
+/// The congestion controller's pacing rate in bytes per second. `None` if the controller states no rate, or the
+/// connection is in its handshake or closed.
 fn bytes_per_s(quic: &Connection) -> Option<f64> {
     // The packets that open and close a connection have deadlines of their own.
     if quic.is_handshaking() || quic.is_closed() {
@@ -77,8 +80,9 @@ fn bytes_per_s(quic: &Connection) -> Option<f64> {
 }
 
 impl Pacer {
-    /// The pacer of a connection with this controller. The built-in controllers get none: CUBIC and NewReno state no rate,
-    /// and that of quinn's BBR rests on [a wrong estimate](super::bbr).
+    /// Creates a pacer for a connection that uses this congestion controller, or returns `None` for a built-in
+    /// controller. CUBIC and NewReno state no pacing rate, and the rate of quinn's BBR rests on [a wrong
+    /// estimate](super::bbr).
     pub fn for_controller(congestion: Congestion) -> Option<Box<Self>> {
         congestion.is_registered().then(Box::default)
     }
@@ -110,8 +114,9 @@ impl Pacer {
             self.credit_bytes -= transmit.as_ref().map_or(0.0, |transmit| transmit.size as f64);
             transmit
         } else {
-            // The connection is ahead of its rate, so only acknowledgements and probes can leave. They are not charged,
-            // or the acknowledgements of a fast incoming transfer could use up a low rate.
+            // The connection has sent more than its rate allows, so only acknowledgements and probes can leave. They
+            // are not deducted from the credit. Otherwise the acknowledgements of a fast incoming transfer could use up
+            // a low rate.
             holding(|| poll(quic, 1))
         };
 

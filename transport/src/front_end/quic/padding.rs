@@ -89,7 +89,8 @@ pub(super) fn skip_frame(bytes: &[u8]) -> Option<&[u8]> {
         ACK | ACK_ECN => {
             let ranges = varints(3)?;
             let ecn_counts = if kind == ACK_ECN { 3 } else { 0 };
-            // The first range has one number, and each further one a gap and a length.
+            // The first range of acknowledged packets is encoded as one varint, and each further range as two: a gap
+            // and a length.
             varints(1 + 2 * ranges + ecn_counts).map(|_| 0)?
         }
         CRYPTO | FIRST_STREAM => varints(2)?,

@@ -24,8 +24,9 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// With this many handshakes in progress, every new client must first prove its address with a Retry. It is half the
-/// smallest per-source limit, so packets that spoof an address cannot use up that address's limit.
+/// With this many handshakes in progress, every new client must first prove its address with a QUIC Retry. The number
+/// is half of the lowest limit that can apply to one client address. Packets that spoof an address therefore cannot use
+/// up that address's limit.
 const UNVALIDATED_MAX: u64 = 128;
 /// The most bytes that are buffered for a handshake that has not been started yet. A post-quantum ClientHello takes two
 /// packets.

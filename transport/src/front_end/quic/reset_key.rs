@@ -10,8 +10,8 @@ use std::{fs, io};
 /// The name of the file that holds the secret, in the relay's state folder.
 const FILE: &str = "quic-reset.key";
 
-/// The key of the port with this address. It differs by host and address, because another holder of the key could hand out
-/// resets for our live connections.
+/// The stateless reset key for the UDP port at `address`. The key depends on the machine's hostname and on the address.
+/// If another server had the same key, it could send valid resets for this port's live connections.
 pub(super) fn of(address: SocketAddr, tls: &TlsSource, state_dir: Option<&Path>) -> io::Result<[u8; 32]> {
     let mut material = secret(tls, state_dir)?.to_vec();
     material.extend(fs::read("/proc/sys/kernel/hostname").unwrap_or_default());
@@ -19,8 +19,9 @@ pub(super) fn of(address: SocketAddr, tls: &TlsSource, state_dir: Option<&Path>)
     Ok(blake3::derive_key("drover QUIC stateless reset", &material))
 }
 
-/// The stored secret, which outlives renewals of the TLS key. The first one is derived from that key, so that a relay that
-/// loses its state folder at each restart still finds the same secret.
+/// Returns the secret from which the reset keys are derived. It is stored in `state_dir`, so it survives renewals of
+/// the TLS key. If none is stored yet, it is derived from the TLS key. A relay that loses its state folder at each
+/// restart therefore still gets the same secret.
 fn secret(tls: &TlsSource, state_dir: Option<&Path>) -> io::Result<[u8; 32]> {
     let path = state_dir.map(|dir| dir.join(FILE));
     if let Some(stored) = path

@@ -30,7 +30,8 @@ use std::{io, mem, vec};
 
 /// The most packets that are read from one port in one turn. The last batch is read whole, and may exceed this.
 const PACKETS_MAX: usize = 256;
-/// Time per port and turn for handling packets. A packet of a handshake costs twenty times as much as others.
+/// The most time that one turn spends on handling the packets of one port. A time limit is needed besides
+/// [`PACKETS_MAX`], because a handshake's packet costs twenty times as much as other packets.
 const READ_TIME: Duration = Duration::from_micros(1500);
 /// When the shard derives its batching delay from its load, a sent datagram counts as this many messages. It costs
 /// about twice a TCP write.
@@ -57,7 +58,7 @@ struct Reading {
     packets: usize,
     /// When the last batch was read.
     at: Instant,
-    /// When the current port's remaining packets are left for the next turn.
+    /// The deadline for handling the current port's packets. Any that remain then are left for the next turn.
     until: Instant,
 }
 
@@ -140,8 +141,9 @@ impl Quic {
         }
     }
 
-    /// Takes one step through the turn's input: a packet, a port's new handshakes, or at last the timers. `false` when all
-    /// is done.
+    /// Does the next step of this turn's input work. For each port in order, the steps receive and route packets, and
+    /// then start the waiting handshakes. After the last port, one more step runs the timers. Returns `false` if no
+    /// step was left.
     fn read(&mut self, now_ms: u64) -> bool {
         let links = &mut self.links;
         let Some(reading) = &mut self.reading else {

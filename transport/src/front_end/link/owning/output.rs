@@ -11,8 +11,9 @@ use drover_engine::core::streams::{Lane, SHARED_COST_MAX, StreamNumber, StreamQu
 use hashbrown::HashMap;
 use std::collections::VecDeque;
 
-/// Sets a stream's flow-control window: the part of [`SHARED_COST_MAX`] that all the connection's streams together do
-/// not have in flight, divided by this number. That comes to 700 KiB for a stream that is alone.
+/// The divisor that sets the flow-control window of each extra stream. The bytes in flight on all of the connection's
+/// streams are subtracted from [`SHARED_COST_MAX`], and the rest is divided by this number. If only one stream is
+/// sending, its window comes to 700 KiB.
 const STREAM_SHARE: u64 = 16;
 
 /// How much of the waiting output is sent.
@@ -81,13 +82,14 @@ pub(super) struct Outgoing {
     pub(super) limit: u64,
     /// The part of `sent` that the client's socket is known to have taken.
     pub(super) written: u64,
-    /// The value that `written` must reach before the protocol, which has called `watch_written`, is told that its
-    /// output was written. `None` until the outbox has been sent to the accepting node.
+    /// The value that `written` must reach before the protocol is told that its output was written. The protocol asks
+    /// for that report with `watch_written`. `None` until the outbox has been sent to the accepting node.
     pub(super) awaited: Option<u64>,
     streams: HashMap<StreamNumber, Stream>,
     totals: Totals,
-    /// Set when a stream is opened, until the outbox is empty. The streams send nothing meanwhile: if the client allows
-    /// no new QUIC stream, it gets their messages on the same stream as the outbox's, which they must not overtake.
+    /// Set from the opening of an extra stream until the outbox is empty. The extra streams send nothing meanwhile. If
+    /// the client allows no new QUIC stream, their messages share one stream with the outbox's messages, and must not
+    /// overtake those.
     is_behind_outbox: bool,
     /// Bytes that [`Self::room`] has sent since the last flush. The next flush includes them in its count.
     unreported: usize,
@@ -147,8 +149,9 @@ impl Outgoing {
         self.totals.queued > 0 || !outbox.is_empty()
     }
 
-    /// Whether the client's socket has taken the output that the protocol waits for. The first call after `awaited` was
-    /// reset fixes that output as everything sent so far, and asks the accepting node to report when it is written.
+    /// Whether the client's socket has taken the output that the protocol waits for. If `awaited` is `None`, it is set
+    /// to the number of bytes sent so far. If some of those are not written yet, the accepting node is also asked to
+    /// report when they are.
     pub(super) fn is_written(&mut self, pipe: &mut Pipe) -> bool {
         if self.awaited.is_none() && self.written < self.sent {
             pipe.put(Record::WatchWritten);
