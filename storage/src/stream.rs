@@ -70,7 +70,7 @@ pub struct Append {
 /// raises the head.
 #[derive(Clone, Debug)]
 pub enum Delete {
-    /// These records, as the index lists them.
+    /// The records with these index entries, as [`crate::Store::index`] has returned them.
     Entries(Stream, Vec<IndexEntry>),
     /// Every record with a number in the range. `0..=seq` trims a queue and is the cheapest form.
     Range(Stream, RangeInclusive<u64>),
@@ -135,7 +135,8 @@ impl Part {
 pub struct Listed {
     /// The stream's name.
     pub stream: Stream,
-    /// The highest number that the stream has used. It need not include the [floor](Kind::floor) of its kind.
+    /// The highest number that the stream has used. Unlike the result of [`crate::Store::head`], it may be lower than
+    /// the [floor](Kind::floor) of the stream's kind.
     pub head: u64,
     /// Whether all records of the stream were deleted.
     pub is_empty: bool,

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 /// Nothing is read ahead after a read of fewer record bytes than this, because the kernel's own read-ahead covers it.
 const PAGE_BYTES_MIN: u64 = 64 << 10;
-/// The kernel shortens a request to what the disk takes at once, so a range is requested in parts.
+/// The size of one read-ahead request to the kernel. A range is requested in parts of this size, because the kernel
+/// shortens a request to what the disk takes at once.
 const REQUEST_BYTES: u64 = 256 << 10;
 /// The most bytes that are read ahead after one read.
 const AHEAD_BYTES_MAX: u64 = 4 << 20;

@@ -105,8 +105,9 @@ impl Committer {
         let mut batches = Vec::with_capacity(requests.len());
         let mut answers = Vec::with_capacity(requests.len());
 
-        // Free space is checked before each commit, so no write has to fail to show that the disk is full, or succeed
-        // to show that it has room again. Deletions may still use most of the reserved space.
+        // Free space is checked before each commit. The log thus learns that the disk is full, or has room again,
+        // without having to try a write. Even on a disk that is too full for new records, deletions may use most of the
+        // reserved space.
         let is_full = !self.core.has_room(Purpose::Records);
         let mut commit_bytes = COMMIT_OVERHEAD;
         for Request {
@@ -302,7 +303,8 @@ impl Committer {
         let needed = SEGMENT_HEAD as u64 + bytes;
         let last_number = self.open.as_ref().map_or(0, |open| open.of.number);
         let new = match core.maintenance.take_next_segment(self.writer) {
-            // Segment numbers must rise in the order of writing.
+            // The spare segment is used only if the commit fits, and if its number is above that of the writer's
+            // current segment. Segment numbers must rise in the order of writing.
             Some(spare) if needed <= spare.room && last_number < spare.of.number => spare,
             unfit => {
                 let room = needed.max(core.options.segment_bytes);

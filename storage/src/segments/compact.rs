@@ -56,8 +56,9 @@ pub(super) enum Stopped {
     Io(#[from] io::Error),
 }
 
-/// The most bytes of live records that one compaction may copy. It is half of the free space above what even deletions
-/// must leave free, because the indexes need space too.
+/// The most bytes of live records that one compaction may copy. The usable space is the disk's free space minus the
+/// reserve that no write may use, not even a deletion. The result is half of that, because the new indexes need space
+/// too.
 pub(super) fn room(core: &Core) -> u64 {
     // If free space is unknown, attempt the write.
     let free = core.files.disk.free_bytes(&core.files.folder);
@@ -338,9 +339,12 @@ fn copy(
     }
 }
 
-/// Carries over the stream's deletions that are still needed: those whose records are in a segment outside `inputs`,
-/// and the one that records the highest number the stream has used. Queues and inboxes do not need the latter, since
-/// the caller raises their kind's floor. Returns the highest number among the deletions that are dropped.
+/// Copies the stream's deletions that are still needed to the compaction's output, and drops the others. Returns the
+/// highest sequence number among the dropped ones.
+///
+/// A deletion is needed if a segment outside `inputs` holds its records. It is also needed if it covers the highest
+/// number that the stream has used, so that this number is remembered. That second rule does not apply to queues and
+/// inboxes: for those, the caller remembers the returned number by raising their kind's floor.
 fn keep_deletions(
     core: &Core,
     stream: Stream,

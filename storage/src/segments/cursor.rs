@@ -70,7 +70,8 @@ impl Source {
             } => match entries.get(*at) {
                 Some(entry) => Some(entry.seq),
                 None if *next_block == 0 => Some(row.first),
-                // A lower bound: the caller reads the next block when this source has the lowest number.
+                // The next block is not loaded yet, so return a lower bound: one above the last loaded number. The
+                // caller loads the block once no other source has a lower number.
                 None if *next_block < row.blocks() => entries.last().map(|e| e.seq.saturating_add(1)),
                 None => None,
             },

@@ -160,7 +160,8 @@ pub(super) fn skip(buffer: &[u8], at: u64) -> usize {
     (at as usize).wrapping_sub(buffer.as_ptr().addr()) % MEMORY_ALIGN
 }
 
-/// Moves the bytes within their buffer, so that they can be written directly at the start of a file.
+/// Moves the bytes within their buffer to the memory alignment that direct I/O needs for a write at offset 0 of a file.
+/// Returns them at their new place.
 pub(super) fn align(buffer: &mut Vec<u8>) -> &[u8] {
     let length = buffer.len();
     buffer.reserve_exact(MEMORY_ALIGN);

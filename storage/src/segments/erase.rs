@@ -35,9 +35,11 @@ impl LogEraser {
     pub(crate) fn erase(&self) -> Result<(), StoreError> {
         let core = &self.0;
 
-        // Find the unsealed segments that may hold deleted records. If only one writer was ever used, a deleted record
-        // in an unsealed segment has its deletion in an unsealed segment too. With several, the deletion may be sealed
-        // already, so every unsealed segment with records must end.
+        // Find the unsealed segments that may hold deleted records. They must be ended and sealed before they can be
+        // rewritten. If only one writer was ever used, segments are sealed in order. A deleted record in an unsealed
+        // segment then has its deletion in an unsealed segment too, so it is enough to end the segments with deletions.
+        // With several writers (`has_spilled`), the deletion may be in a sealed segment, so every unsealed segment with
+        // records must end.
         let has_spilled = core.has_spilled.load(Ordering::Relaxed);
         let ends = |hot: &&Hot| !hot.held.deletes.is_empty() || (has_spilled && hot.held.entries > 0);
         let ending: Vec<(u64, usize)> = {
@@ -47,8 +49,8 @@ impl LogEraser {
         };
 
         for &(number, writer) in &ending {
-            // If the log had more writers before a restart, the extra writers' segments were queued for sealing when it
-            // was opened.
+            // This writer may not exist, if the log had more writers before a restart. Its segments need no request,
+            // because they were queued for sealing when the log was opened.
             let Some(writer) = core.writers.get(writer) else {
                 continue;
             };

@@ -277,7 +277,9 @@ impl Encoder {
         out.clear();
         out.resize(start + COMMIT_HEAD, 0);
 
-        // The metadata begins with the runs of records. Until its end is known, offsets count from the first record.
+        // The metadata begins with the runs, each of which describes consecutive records of one stream. The payloads
+        // follow the metadata, whose length is not known yet. So for now, `payload` counts from the start of the first
+        // record's payload.
         let mut payload = 0;
         for batch in batches {
             let mut appends = &batch.appends[..];
@@ -501,7 +503,8 @@ impl Commit {
                 let crc = head.u32()?;
                 let id_at = head.u32()?;
 
-                // Both positions advance before the record is checked, so that those after a damaged one are found.
+                // Advance in the payloads and in the metadata before this record is checked, so that the records after
+                // a damaged one are still found.
                 let begin = payload;
                 payload = begin.checked_add(length as usize)?;
                 let separate_id = match id_at {

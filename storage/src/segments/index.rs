@@ -447,7 +447,8 @@ impl Summary {
         self.fences.len()
     }
 
-    /// The first page that may hold a row with this key: the last that begins before it.
+    /// The first page that may hold a row with this key. It is the last page whose first key sorts before `key`, judged
+    /// by their first eight bytes, or page 0 if there is no such page.
     pub(super) fn first_page(&self, key: &[u8; 32]) -> usize {
         self.fences.partition_point(|f| *f < fence(key)).saturating_sub(1)
     }

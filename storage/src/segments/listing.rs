@@ -15,8 +15,9 @@ use std::sync::Arc;
 impl Reader {
     /// [`crate::Store::head`].
     pub(super) fn head(&self, stream: Stream) -> Result<Option<u64>, StoreError> {
-        // The stream's own head is read before its kind's floor. A compaction that removes an empty stream raises the
-        // floor in the same step, so in this order at least one of the two reads sees the number.
+        // Read the stream's own highest number before the floor of its kind. A compaction may remove the empty stream
+        // in between, but it raises the floor to that number in the same step. In this order, at least one of the two
+        // reads therefore sees the number.
         let own = self.own_head(stream)?;
         let floor = stream
             .kind
@@ -114,7 +115,8 @@ struct Rows {
 }
 
 impl Rows {
-    /// Takes the rows up to `last`, and reads on until a later one is in memory or none is left.
+    /// Takes the rows of all streams up to and including `last`. Reads further index pages until a row of a later
+    /// stream is in memory, or the index ends.
     fn take_through(&mut self, last: Option<Position>) -> Result<Vec<Row>, StoreError> {
         let summary = &self.segment.summary;
         let mut taken = Vec::new();
@@ -155,7 +157,8 @@ impl Merge {
         self.next.peek().map(|Reverse((position, _))| *position)
     }
 
-    /// Takes the rows of one stream, which must not come after [`Self::peek`].
+    /// Takes the rows of the stream at `position` from all sealed segments. `position` must not be greater than what
+    /// [`Self::peek`] returns.
     fn take(&mut self, position: Position) -> Result<Vec<(Arc<Sealed>, Row)>, StoreError> {
         let mut rows = Vec::new();
         while self.peek() == Some(position)

@@ -102,7 +102,8 @@ impl super::SegmentLog {
 impl Maintenance {
     pub(super) fn new(writers: usize) -> Self {
         Self {
-            // A writer has about one spare segment and one sealing requested at a time; `Compact` is queued only once.
+            // The queue needs little room. Each writer has about two tasks in it at a time, one to create a spare
+            // segment and one to seal a segment. `Compact` is queued only once.
             tasks: WakeQueue::new(64 + 16 * writers, [Parked::default()]),
             next_segments: Mutex::default(),
             next_segment_wanted: (0..writers).map(|_| AtomicBool::new(false)).collect(),
@@ -153,7 +154,8 @@ impl Maintenance {
         self.request(Task::Compact);
     }
 
-    /// After a failed write, allows spare segments to be requested again, as a probe of whether writes work.
+    /// Lets each writer request a spare segment again. Called after a failed write, because creating a spare segment
+    /// tests whether writes work again.
     pub(super) fn retry_next_segments(&self) {
         for flag in &self.next_segment_wanted {
             flag.store(false, Ordering::Relaxed);
@@ -502,9 +504,9 @@ fn throttle(core: &Core, began: Instant) {
     }
 }
 
-/// The bytes of the segment's records that were deleted before it was sealed. This counts only the deletions in
-/// unsealed segments. A deletion in a segment that another writer has already had sealed is counted only by the next
-/// start or erasure pass.
+/// The bytes of the segment's records that were deleted before it was sealed. Only deletions that are stored in
+/// unsealed segments are counted here. If a deletion is in another writer's segment that is already sealed, it is
+/// counted later, at the next start or erasure pass.
 fn dead_bytes(core: &Core, sealed: &Sealed, held: &MemoryIndex) -> u64 {
     let view = core.view.read();
     let deletes = view.hot.iter().flat_map(|hot| &hot.held.deletes);

@@ -14,18 +14,18 @@ pub(crate) const PARTITION: &str = "drover:log";
 const SEGMENT: &[u8] = b"segment/";
 const USAGE: &[u8] = b"usage/";
 const WRITER: &[u8] = b"writer/";
-/// Key of a migration's resume cursor.
+/// Key of the cursor from which an interrupted import into this log resumes.
 const MIGRATED: &[u8] = b"migrated";
 /// Key of the lowest sequence number for new envelopes, set after a repair or in a copy.
 const FIRST_SEQ: &[u8] = b"first-seq";
 /// Key that marks a repaired or copied store until it is first opened.
 const COPIED: &[u8] = b"copied";
 
-/// How many sequence numbers a repaired or copied store skips if the clock cannot be used to pick its first number. It
-/// is more records than a log can have held.
+/// How many sequence numbers a repaired or copied store skips if the clock cannot be used to pick its first number. No
+/// log can have held this many records, so the skip passes every number that the original has used.
 const SKIPPED_SEQS: u64 = 1 << 32;
-/// The factor that turns the Unix time in milliseconds into a copied store's first sequence number. It is more numbers
-/// than a stream can use in a millisecond.
+/// The factor that turns the Unix time in milliseconds into a copied store's first sequence number. No stream can use
+/// this many numbers in one millisecond.
 const SEQS_PER_MS: u64 = 1 << 10;
 
 /// The first sequence number for new envelopes in a repaired or copied store that is first opened at `now`.
@@ -178,7 +178,7 @@ impl Change {
         });
     }
 
-    /// Records a migration's resume cursor.
+    /// Records the cursor from which an import into this log resumes if it is interrupted.
     pub(super) fn migrated(&mut self, cursor: Bytes) {
         self.0.push(Write {
             key: MIGRATED.to_vec(),
@@ -243,12 +243,12 @@ pub(super) struct Manifest {
     pub(super) writers: HashMap<u32, (u64, u64)>,
     /// Each realm's usage at the last sealing.
     pub(super) usage: HashMap<RealmId, Usage>,
-    /// A migration's resume cursor.
+    /// The cursor from which an interrupted import into this log resumes.
     pub(super) migrated: Option<Bytes>,
     /// See [`super::SegmentLog::first_seq`]; 0 if nothing ever set it.
     pub(super) first_seq: u64,
-    /// Whether the store is a copy or a repair that has not been opened yet, and so must still pick its first number.
-    /// See [`Change::copied`].
+    /// Whether the store was copied or repaired and has not been opened since. It must then still pick the lowest
+    /// sequence number for new envelopes. See [`Change::copied`].
     pub(super) is_copied: bool,
 }
 
@@ -309,7 +309,7 @@ pub(super) fn usages(
     after: Option<&RealmId>,
     max: usize,
 ) -> Result<Vec<(RealmId, u64)>, StoreError> {
-    /// A little more than the key and value of a usage commonly take.
+    /// An estimate of the size of one usage record, key and value together. It is a little above the common size.
     const USAGE_BYTES: usize = 64;
 
     let mut all = recent;

@@ -436,7 +436,8 @@ fn add_hot(
         deleted.add_all(ranges);
     }
 
-    // If one sealed segment covers the whole request, the hot entries need not be copied.
+    // The entries of the unsealed segments need not be copied if one sealed segment can answer the whole request. That
+    // is so if it holds all the wanted numbers without a gap, and no number from `from` on is deleted.
     if let Selection::From(from, count) = wanted
         && deleted.last() < Some(from)
     {

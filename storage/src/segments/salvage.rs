@@ -30,8 +30,9 @@ pub(crate) enum UnlistedRewrites {
     /// Ignore the segment. The manifest is complete, so the compaction was interrupted, and its inputs still have the
     /// records.
     Skip,
-    /// Search the segment for records. The manifest has lost commits, and one of them may have listed the segment,
-    /// after which the compaction's inputs were deleted.
+    /// Search the segment for records. The manifest has lost commits, so the compaction may have finished: a lost
+    /// commit may have listed the segment. The compaction's inputs were then deleted, and only this segment has the
+    /// records.
     Search,
 }
 
@@ -86,7 +87,8 @@ impl Salvage {
             let listed = listed.get(&number);
             let salt = match (SegmentHead::decode(&bytes), listed) {
                 (Some(head), Some(State::Sealed { .. })) if head.store == *store => head.salt,
-                // An unsealed segment. Unlisted output of an interrupted compaction is skipped below.
+                // A segment that a writer wrote and that was not sealed yet. The next arm handles a compaction's output
+                // that the manifest does not list, which is searched only if `unlisted` says so.
                 (Some(head), None) if head.store == *store && head.kind == SegmentKind::Written => head.salt,
                 (Some(head), None) if head.store == *store && unlisted == UnlistedRewrites::Search => {
                     head.salt

@@ -229,7 +229,8 @@ impl Scanned {
             let bytes = read_all(&*file).map_err(|e| io_error(&path, e))?;
 
             let Some(head) = head_of(&path, &bytes, &self.store, number)? else {
-                // The header is synced first, so data after a bad header means damage.
+                // A segment's header is synced before any commit is written. So if data follows an invalid header, the
+                // header was damaged later. If nothing follows, the segment's creation may only have been interrupted.
                 if bytes
                     .get(SEGMENT_HEAD..)
                     .is_some_and(|rest| rest.iter().any(|b| *b != 0))

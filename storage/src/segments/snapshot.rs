@@ -135,7 +135,8 @@ impl LogSnapshot {
             });
             copy_index(number, index.map_err(store_failed)?)?;
             if !is_sealed(number) {
-                // A sealed segment is never appended to, so its writer does not matter.
+                // The copy's manifest does not list this segment as sealed yet, so add it. `REWRITTEN` stands in for
+                // the writer's number, which does not matter because a sealed segment is never appended to.
                 let state = State::Sealed {
                     writer: REWRITTEN,
                     salt: segment.of.salt,

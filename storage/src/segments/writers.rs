@@ -105,8 +105,8 @@ struct Assignment {
 #[derive(Default)]
 pub(super) struct Assignments {
     realms: HashMap<RealmId, Assignment>,
-    /// The batches that are held back, in order: one whose realms have unanswered batches at different writers, and
-    /// those that came after it.
+    /// The batches that cannot go to a writer yet, in order. A batch is held back if its realms have unanswered batches
+    /// at different writers. Every batch that arrives after it is held back too.
     held: VecDeque<Request>,
     held_bytes: usize,
 }
