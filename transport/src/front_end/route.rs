@@ -162,7 +162,9 @@ pub(crate) struct Site {
 }
 
 impl Site {
-    /// Like [`http::ask`], but also returns an upgrade's route. `Err` is a request that the bulk service takes over.
+    /// Parses an HTTP request and decides how to answer it, like [`http::ask`]. For a WebSocket upgrade, it also
+    /// returns the route. `Err` is not a failure: it means that a bulk transfer service serves the path, and takes the
+    /// socket over.
     pub(crate) fn ask(
         &self,
         bytes: &[u8],

@@ -33,7 +33,7 @@ fn greeting(bytes: &[u8]) -> Option<Greeting> {
     Some(*greeting)
 }
 
-/// The mistake of a client that sent these bytes where TLS was expected, if they show one.
+/// Diagnoses a client that sent `bytes` to a TLS listener. Returns a cause if they look like another known protocol.
 pub(crate) fn instead_of_tls(bytes: &[u8]) -> Option<Cause> {
     match greeting(bytes)? {
         Greeting::Http | Greeting::Http2 => Some(Cause::PlainHttpOnTlsPort),
@@ -43,7 +43,8 @@ pub(crate) fn instead_of_tls(bytes: &[u8]) -> Option<Cause> {
     }
 }
 
-/// The mistake of a client that sent these bytes where HTTP/1.1 was expected, if they show one.
+/// Diagnoses a client that sent `bytes` to an HTTP/1.1 listener. Returns a cause if they look like another known
+/// protocol.
 pub(crate) fn instead_of_http(bytes: &[u8]) -> Option<Cause> {
     match greeting(bytes)? {
         Greeting::Tls => Some(Cause::TlsOnPlainPort),
@@ -54,7 +55,8 @@ pub(crate) fn instead_of_http(bytes: &[u8]) -> Option<Cause> {
     }
 }
 
-/// The mistake of a client that sent these bytes to a listener with a framing of its own, if they show one.
+/// Diagnoses a client that sent `bytes` to a listener that uses neither HTTP nor TLS, such as TrueSeal's. Returns a
+/// cause if they look like HTTP, TLS or a PROXY protocol header.
 pub(crate) fn instead_of_framing(bytes: &[u8]) -> Option<Cause> {
     match greeting(bytes)? {
         Greeting::Http | Greeting::Http2 | Greeting::Tls => Some(Cause::WrongProtocolForPort),

@@ -31,7 +31,8 @@ const PERMITS_MAX: u64 = 4_096;
 pub(crate) enum Refusal {
     /// Too many sockets are half-open, in total or from this address.
     HalfOpen,
-    /// The remaining descriptors are reserved.
+    /// The process is near its limit on open files. The remaining file descriptors are reserved for other uses, such as
+    /// the store.
     Descriptors,
 }
 
@@ -47,8 +48,9 @@ pub(crate) struct HalfOpenLimit {
 }
 
 impl HalfOpenLimit {
-    /// `max_connections` is the sum of the connection limits. If one is unlimited (`None`), the number of permits is
-    /// [`PERMITS_MAX`].
+    /// Creates the limit on half-open sockets, which are those that have not completed their handshake.
+    /// `max_connections` is the sum of the relay's connection limits, or `None` if any of them is unlimited. In that
+    /// case [`PERMITS_MAX`] half-open sockets are allowed.
     pub(crate) fn new(max_connections: Option<u64>, behind_proxy: bool, sockets_max: u64) -> Arc<Self> {
         let permits = max_connections.map_or(PERMITS_MAX, |ceiling| ceiling.clamp(PERMITS_MIN, PERMITS_MAX));
         Arc::new(Self {

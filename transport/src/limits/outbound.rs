@@ -16,8 +16,9 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// The largest *page*: the amount that a connection may read ahead from the store while memory is short. Once more than
-/// half of the limit is in use, a page is an equal share of that half, clamped between `PAGE_BYTES_MIN` and this value.
+/// The upper bound of a *page*, which is how much one connection may read ahead from the store while memory is short. A
+/// page normally has this size. Once more than half of the outbound limit is in use, half of the limit is divided
+/// equally among the connections instead, though a page is never smaller than `PAGE_BYTES_MIN` or larger than this.
 const PAGE_BYTES_MAX: usize = 512 << 10;
 const PAGE_BYTES_MIN: usize = 16 << 10;
 

@@ -18,8 +18,8 @@ const PORTION_MS: u64 = 25;
 /// The fewest bytes that are handed over at a time. With less, packet headers would take more than a tenth of a slow
 /// path's bandwidth.
 const PORTION_BYTES_MIN: u64 = 600;
-/// The bytes that are handed over at a time while the network path keeps up, unless its measured rate allows more. This
-/// is enough for the frames that any ordinary call produces in one turn.
+/// How many bytes are handed to the kernel or to QUIC at a time while the network path keeps up. A high measured rate
+/// can raise the amount further. This is enough for the frames that any ordinary call produces in one turn.
 const PORTION_BYTES_USUAL: u64 = 16 << 10;
 const PORTION_BYTES_MAX: u64 = 256 << 10;
 /// The payload bytes that fit in one TCP segment on most paths, allowing for the overhead of TLS.
@@ -32,8 +32,9 @@ const SAMPLE_MS: u64 = 250;
 /// If the outbox's durable (non-MEDIA) messages have made no progress for this long, the queued media is dropped to let
 /// them through. Media would otherwise take all the bandwidth of a slow path.
 const DURABLE_WAIT_MS: u64 = 500;
-/// Up to this many bytes of durable messages go before media after only [`ANSWER_WAIT_MS`]. A client measures its uplink by
-/// how soon its pings are answered, and would drop its own speech if the answers waited for its downlink.
+/// Once durable (non-MEDIA) messages have waited for [`ANSWER_WAIT_MS`], short ones of up to this many bytes are sent
+/// ahead of the queued media. This lets pongs through. A client judges its uplink by how soon its pings are answered,
+/// so pongs that are delayed on a slow downlink would make it drop its own speech.
 const ANSWER_BYTES_MAX: usize = 256;
 const ANSWER_WAIT_MS: u64 = 20;
 
@@ -45,8 +46,9 @@ pub(crate) struct UnsentLimit {
     /// How long bytes that are handed over now will probably wait before they reach the network.
     wait_ms: u64,
     bytes_per_s: u64,
-    /// The path's shortest round-trip time. It is set only for transports whose congestion window counts segments and
-    /// not bytes, where it keeps writes from becoming too small to use that window.
+    /// The path's shortest round-trip time. It is set only for transports whose congestion window counts segments
+    /// instead of bytes. Very small writes would waste such a window, so this time is used to compute a minimum size
+    /// for them.
     pub(crate) rtt_ms: Option<u64>,
     sample_began_ms: u64,
     sample_bytes: u64,
@@ -113,7 +115,8 @@ impl UnsentLimit {
         self.portion_bytes = self.portion_bytes.max(proven_bytes);
     }
 
-    /// Derives the rate, the portion and the expected wait from the sample that has just ended.
+    /// Ends a measuring interval. From the bytes that were sent in it, computes the path's rate, how many bytes to hand
+    /// over at a time, and how long new bytes will probably wait.
     fn end_sample(&mut self, elapsed_ms: u64) {
         // The rate at most halves, because one stall for a retransmission says little about the path.
         self.bytes_per_s = (mem::take(&mut self.sample_bytes) * 1000 / elapsed_ms).max(self.bytes_per_s / 2);

@@ -201,7 +201,8 @@ impl Meter {
     }
 }
 
-/// A shard's meters, by the connection's index. An index at which no connection has opened yet is ignored.
+/// The traffic meters of a shard's connections, by each connection's index. Updates for an index at which no connection
+/// has opened yet are ignored.
 #[derive(Default)]
 pub(crate) struct Meters(pub(crate) Vec<Meter>);
 

@@ -55,8 +55,8 @@ impl<D: Driver> Turn<D> {
             Input::Alive => conn.liveness.on_receive(now.mono_ms),
             Input::Activity if is_open => _ = self.deliver(id, ClientEvent::Activity),
             Input::Progress if is_open => _ = self.deliver(id, ClientEvent::Progress),
-            // Report the violation as a text message, so that the protocol answers it as it does any message of the
-            // wrong kind.
+            // The peer has broken the framing rules of Weald over QUIC. The protocol is told that a text message has
+            // arrived, so that it answers as it does to any message of the wrong kind.
             Input::Violation if is_open => {
                 self.io.report_end(id, Cause::QuicMappingViolated);
                 self.deliver(id, ClientEvent::Text);

@@ -21,11 +21,12 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 /// What the cluster's membership and the links to other nodes post to a shard.
 pub(crate) enum ClusterEvent {
-    /// A new view of which node owns each slot. The shard answers once nothing is left of the realms that the view
-    /// makes it stop.
+    /// A new view of which node owns each slot. The shard may have to stop some of its realms as a result. It answers
+    /// once they have stopped completely.
     View(Arc<View>, Arc<Answers>),
-    /// The node's lease now lasts until this time on the boot clock; see [`Host::renew`]. Renewals pass through the
-    /// same mailbox as views and so stay in order with them: a new lease never makes a shard serve an outdated view.
+    /// The node's lease now lasts until this time on the boot clock; see [`Host::renew`]. Renewals and views (of which
+    /// node owns each slot) pass through the same mailbox, and so stay in order. A renewed lease therefore never makes
+    /// a shard serve by an outdated view.
     Renew(u64),
     /// Asks for the slots that are in use on this shard, for example because one of their realms has a connection.
     Survey(Arc<Answers>),
@@ -125,8 +126,8 @@ pub(crate) struct ClusterState {
     /// Set once the node has had a lease. Until then, new sockets wait in the listeners' backlog instead of being answered
     /// with errors.
     pub(crate) has_joined: bool,
-    /// The pending answers to new views. Each is given once nothing is left on this shard of the realms that it had to
-    /// stop.
+    /// The answers that this shard still owes for new views of the slots' owners. A view may make the shard stop some
+    /// realms, and it is answered only once they have stopped completely.
     unsettled: Vec<Arc<Answers>>,
 }
 
@@ -202,8 +203,9 @@ impl<D: Driver> Turn<D> {
 
                 if self.io.refuses_clients {
                     self.run_deferred();
-                    // Tell this node's own clients to reconnect. They are the connections with a permit: one that
-                    // another node has forwarded here has its permit on that node.
+                    // Tell the clients that are connected directly to this node to reconnect. Only their connections
+                    // hold a permit from a connection limit here. A connection that another node has forwarded holds
+                    // its permit on that node.
                     self.strand_all(|conn| conn.permit.is_some());
                 }
             }
@@ -224,8 +226,8 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Answers the pending views once nothing is left on this shard of the realms that they made it stop. Called at the
-    /// end of a turn.
+    /// Confirms that this shard has applied the new views of the slots' owners. If a view has made the shard stop
+    /// realms, this waits until they have stopped completely. Called at the end of a turn.
     #[inline]
     pub(crate) fn report_settled(&mut self) {
         if let Some(cluster) = &mut self.cluster

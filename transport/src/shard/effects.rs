@@ -50,7 +50,9 @@ impl<D: Driver> Effects for ShardIo<D> {
         };
 
         if conn.is_output_postponed() && !fits(&out, conn.outbox.room()) {
-            // The flush leaves the outbox empty or the socket blocked, so this call does not get here again.
+            // The message does not fit, because the outbox is waiting for its turn to be written. Write it now and try
+            // again. The flush leaves the outbox empty or the socket blocked, so the recursive call cannot reach this
+            // branch.
             self.flush(id);
             return self.send(id, out);
         }

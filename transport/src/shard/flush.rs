@@ -36,7 +36,8 @@ impl<D: Driver> ShardIo<D> {
         let mut flushes = mem::take(&mut self.flushes);
         let mut dirty = mem::take(&mut self.dirty);
         for id in dirty.drain(..) {
-            // Media is released while the connection is still marked dirty, so that it is not listed again.
+            // Queue the MEDIA frames that were held back for this connection. That marks it dirty, so do it before the
+            // flag is cleared, or the connection would be put in the dirty list again.
             self.release_media(id);
             if let Some(conn) = self.conns.get_mut(id) {
                 conn.dirty = false;
@@ -46,7 +47,7 @@ impl<D: Driver> ShardIo<D> {
             }
         }
 
-        // The list is put back first: a flush may mark connections dirty again, for the next turn.
+        // Put the emptied list back before flushing, because a flush may add connections to it for the next turn.
         self.dirty = dirty;
         self.flush_each(&mut flushes);
         self.flushes = flushes;

@@ -44,16 +44,17 @@ pub(crate) struct MediaHold {
 #[derive(Default)]
 struct Recipient {
     last_frame_ms: Option<u64>,
-    /// Frames for this recipient are held only until this time, which is extended whenever two frames arrive within
-    /// `budget_ms` of each other. In a call with two participants they never do, and holding a frame would gain
-    /// nothing.
+    /// Frames for this recipient are held back only until this time. It is extended whenever two frames arrive within
+    /// `budget_ms` of each other, since those could share a write. In a call with two participants, frames never arrive
+    /// that close together, so holding one would gain nothing.
     gains_until_ms: u64,
     due_ms: u64,
     frames: Vec<Bytes>,
 }
 
 impl MediaHold {
-    /// Holds a frame for at most `budget_ms`, from a rate of `from_per_s` on. A budget of 0 holds nothing.
+    /// Creates a hold that delays a frame by at most `budget_ms`. It delays frames only once the shard sends
+    /// `from_per_s` or more of them per second. With a `budget_ms` of 0, no frame is delayed.
     pub(crate) fn new(budget_ms: u64, from_per_s: u64) -> Self {
         Self {
             budget_ms,

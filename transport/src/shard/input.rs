@@ -28,7 +28,7 @@ const DISCARD_AFTER_UPGRADE_BYTES_MAX: usize = 2 << 20;
 const PREVIEWED_MIN: usize = 4;
 const PREVIEWED_MAX: usize = drover_wire::weald::envelope_hashes::LANES;
 
-/// Where the plaintext that [`Turn::messages`] is given comes from.
+/// The origin of the plaintext that is passed to [`Turn::messages`].
 #[derive(Clone, Copy)]
 enum Plaintext {
     /// It has just been received or decrypted.
@@ -95,8 +95,9 @@ impl<D: Driver> Turn<D> {
             }
         }
 
-        // In the middle of a long message, pause the socket. The rest is read only when the connection's turn comes in
-        // the queue of `Class::Long`.
+        // If the connection has buffered much of an incomplete message, stop reading its socket and put it in the fair
+        // queue of `Class::Long`. The rest is read when that queue gets to it. This applies only to a connection that
+        // is open, is not paused by the engine, and is not in a queue already.
         if let Some(conn) = self.io.conns.get_mut(id)
             && conn.is_open()
             && !conn.paused
@@ -109,7 +110,8 @@ impl<D: Driver> Turn<D> {
             Class::Long.deferred(&self.io.metrics).add(1);
         }
 
-        // Part of a message counts as progress, although the engine has not seen it yet.
+        // If only part of a message has arrived, report the connection to the engine as active, although the engine has
+        // no message to see yet. Connections that are unauthenticated or paused are not reported.
         if self
             .io
             .conns
@@ -148,7 +150,8 @@ impl<D: Driver> Turn<D> {
 
         let has_more = conn.account.backlogged || !(conn.accepts_input() || conn.discards_input());
         if has_more || matches!(conn.phase, Phase::Closing) {
-            // Earlier input is still pending, or the peer may still be reading its queued output.
+            // The connection must not end yet. Either some of its input has not been handled, or it is closing and the
+            // peer may still be reading the queued output.
             return;
         }
 
@@ -159,8 +162,9 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Tells the engine that the peer sends no more. The peer may still read, so outstanding replies are sent before the
-    /// close, unless it is gone.
+    /// Tells the engine that the peer will send nothing more. Such a peer may still be reading, so outstanding replies
+    /// are sent before the connection closes. If the peer is known to be gone, the connection is closed at once
+    /// instead.
     fn left(&mut self, id: ConnId) {
         let Some(conn) = self.io.conns.get_mut(id).filter(|conn| !conn.lost) else {
             self.io.end_after_peer(id);
@@ -287,7 +291,7 @@ impl<D: Driver> Turn<D> {
         let data = conn.framer.take_buffered();
         self.messages(id, data, Plaintext::Buffered);
 
-        // Buffered TLS records are newer than the buffered plaintext.
+        // The buffered TLS records come second, because they arrived after the buffered plaintext.
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
@@ -494,8 +498,9 @@ impl<D: Driver> Turn<D> {
                 Item::Pong => {
                     if let Some(number) = conn.framer.take_pong_number() {
                         self.io.confirm_media(id, number);
-                        // A numbered ping overtakes the queued messages, so its pong does not prove that the peer has
-                        // read them. It is reported only as progress.
+                        // A numbered ping, which checks that output has arrived during a call, is sent ahead of the
+                        // queued messages. Its pong therefore does not prove that the peer has read those messages, and
+                        // the engine gets `Progress` instead of `Activity`.
                         self.deliver(id, ClientEvent::Progress);
                     } else if !std::mem::take(&mut conn.liveness.own_ping) {
                         self.deliver(id, ClientEvent::Activity);

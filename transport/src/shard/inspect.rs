@@ -73,7 +73,8 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// The meter of the connection at this index, if that is served here and speaks one of `protocols`.
+    /// The traffic meter of the connection at this index. Returns `None` unless the connection is open, is served by
+    /// this shard, and speaks one of `protocols`.
     #[inline]
     fn meter(&self, index: u32, protocols: &[Protocol]) -> Option<&Meter> {
         let meter = self.io.meters.0.get(index as usize)?;

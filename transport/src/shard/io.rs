@@ -53,7 +53,8 @@ pub(crate) struct ShardIo<D: Driver> {
     pub(crate) refuses_clients: bool,
     /// Effects that concern other nodes, and are not carried out yet.
     pub(crate) peer_effects: VecDeque<PeerEffect>,
-    /// Forwarded connections that were flushed since the forwarder was last told.
+    /// Connections that another node serves and that have been flushed here. The forwarder, which carries their traffic
+    /// to and from that node, has not been told of these flushes yet.
     pub(crate) flushed_forwarded: Vec<ConnId>,
     /// Connections to flush at the end of the turn.
     pub(crate) dirty: Vec<ConnId>,
@@ -66,7 +67,7 @@ pub(crate) struct ShardIo<D: Driver> {
     pub(crate) written: VecDeque<ConnId>,
     /// Connections to report to the engine as active, because a transfer is making progress.
     pub(crate) active: VecDeque<ConnId>,
-    /// The index in `conns` from which [`ShardIo::probe`] looks next.
+    /// The index in `conns` at which [`ShardIo::probe`] begins its next search for silent connections to ping.
     pub(crate) next_probed_index: u32,
     /// Connections that the engine has resumed.
     pub(crate) resumed: VecDeque<ConnId>,
@@ -122,7 +123,8 @@ impl<D: Driver> ShardIo<D> {
         }
     }
 
-    /// Splits the borrow into a front end's context, the sockets and the connection table.
+    /// Returns the context that is passed to front ends, the sockets and the connection table. Getting them from one
+    /// call lets the caller borrow all three at once.
     #[inline]
     pub(crate) fn split(&mut self) -> (Context<'_>, &mut Sockets<D>, &mut Slab<Conn<D::Socket>>) {
         let context = Context {

@@ -25,13 +25,16 @@ const PROBE_CANDIDATES_MAX: usize = 4096;
 const KEEP_ALIVE_STEPS: u64 = 256;
 /// How long a peer has to answer a probe, which is a ping that tests whether it is alive, before it is dropped.
 const PROBE_MS: u64 = 2_500;
-/// A connection is probed at most this often, and not this soon after its socket was full.
+/// The shortest time between two probes (pings that test whether the peer is alive) of one connection. A connection is
+/// also spared for this long after its full socket has accepted bytes again, since that shows that the peer is reading.
 const PROBE_AGAIN_MS: u64 = 10_000;
-/// How often an authenticated connection's full socket is written to anyway. The kernel reports it writable only once a
-/// third of its buffer is free, which takes a slow reader longer than the protocols' timeouts.
+/// How often a write is retried on an authenticated connection whose socket is full. The kernel reports a socket as
+/// writable only once a third of its buffer is free. A slow reader needs longer for that than the protocols' timeouts
+/// allow.
 const RETRY_WRITE_MS: u64 = 500;
-/// The fewest possibly unsent bytes in the kernel for which the send buffer is sampled while a ping waits behind them.
-/// Fewer bytes delay the ping too little to be worth a system call.
+/// A ping may have to wait behind other bytes in the kernel's send buffer. The shard then watches whether that buffer
+/// drains, but only if it may hold at least this many bytes. Fewer bytes delay the ping too little to be worth a system
+/// call.
 const BACKLOG_BYTES_MIN: usize = 16 << 10;
 
 /// The times and flags that track whether a connection's peer is alive.
@@ -49,7 +52,8 @@ pub(crate) struct Liveness {
     sampling: bool,
     /// The time by which the peer must answer a probe. `None` if no probe is outstanding.
     probe_deadline_ms: Option<NonZeroU64>,
-    /// A [`Deadline::Silence`] is pending for a TCP write.
+    /// A [`Deadline::Silence`] is pending, to check whether the peer acknowledges the data that was written to its TCP
+    /// socket.
     watching: bool,
     /// The last write filled the socket.
     was_blocked: bool,
@@ -64,8 +68,9 @@ impl Liveness {
         self.unsent = self.unsent.saturating_add(bytes);
     }
 
-    /// When to check for unacknowledged data: once the peer may be dead, and before the kernel gives up on a closed
-    /// window.
+    /// The time of the next check for unacknowledged TCP data. It is normally when the peer will have been silent for
+    /// `dead_after_ms`, but at least a sixth of that time from now. It is at most half of that time from now, so that
+    /// the check comes before the kernel drops a live peer whose receive window stays closed.
     fn next_check_ms(&self, now_ms: u64, dead_after_ms: u64) -> u64 {
         (self.received_ms.max(self.acked_ms) + dead_after_ms)
             .clamp(now_ms + dead_after_ms / 6, now_ms + dead_after_ms / 2)
@@ -119,8 +124,9 @@ impl<D: Driver> ShardIo<D> {
             return;
         };
         conn.liveness.retrying = false;
-        // A connection that carries MEDIA may be waiting for a pong to confirm its output. That wait also ends on a
-        // timeout, or when its input is paused, so try it again too.
+        // Flush again if the socket was full, or if the connection carries MEDIA and has output. Such output may be
+        // held back until a pong confirms that earlier output has arrived. That wait can also end without a pong, on a
+        // timeout or when the connection's input is paused.
         if mem::take(&mut conn.blocked) || (conn.unsent_limit.is_some() && conn.has_output()) {
             self.mark_dirty(id);
         }
@@ -180,9 +186,10 @@ impl<D: Driver> ShardIo<D> {
         }
     }
 
-    /// Monitors a TCP socket until all written data is acknowledged. The kernel's user timeout cannot do this: it
-    /// restarts at a write, and it drops a live reader whose window stays closed, as happens behind a proxy's large
-    /// buffer.
+    /// Drops the connection if its TCP peer has left data unacknowledged and has been silent for too long. Returns when
+    /// to check again, or `None` if no further check is needed. The kernel's `TCP_USER_TIMEOUT` cannot do this job,
+    /// because that timeout restarts at a write. It also drops a live reader whose receive window stays closed, as
+    /// happens behind a proxy with a large buffer.
     fn check_tcp(&mut self, id: ConnId, socket: D::Socket) -> Option<u64> {
         let now_ms = self.now.mono_ms;
         let dead_after_ms = self.shared.policy.dead_after_ms;
@@ -206,8 +213,9 @@ impl<D: Driver> ShardIo<D> {
         life.watching.then(|| life.next_check_ms(now_ms, dead_after_ms))
     }
 
-    /// Pings a channel that has been silent for half of the allowed time, and returns when to check again. A channel has no
-    /// keep-alive in the kernel, so it is watched from authentication on.
+    /// Checks a channel, which is one connection of a multiplexer such as QUIC. Pings the peer if it has been silent
+    /// for half of the allowed time, and returns when to check again. The kernel sends no keep-alives for a channel, so
+    /// these checks begin as soon as it has authenticated.
     fn check_channel(&mut self, id: ConnId) -> Option<u64> {
         let now_ms = self.now.mono_ms;
         let half_ms = self.shared.policy.dead_after_ms / 2;
@@ -280,8 +288,9 @@ impl<D: Driver> ShardIo<D> {
         self.schedule_keep_alive(id, now_ms);
     }
 
-    /// Pings up to [`PROBES_MAX`] authenticated connections that count against `limit`: those silent longest among the next
-    /// [`PROBE_CANDIDATES_MAX`] of the shard.
+    /// Looks for dead connections among those that count against `limit`. Examines the shard's next
+    /// [`PROBE_CANDIDATES_MAX`] connections, and pings up to [`PROBES_MAX`] authenticated ones that have been silent
+    /// the longest.
     pub(crate) fn probe(&mut self, limit: &Arc<ConnectionLimit>) {
         let now_ms = self.now.mono_ms;
         let examined = self
@@ -291,7 +300,8 @@ impl<D: Driver> ShardIo<D> {
         let candidate = |id| {
             let conn = self.conns.get(id)?;
             let can_ping = matches!(conn.socket, Socket::Channel(_)) || conn.framer.ping_frame().is_some();
-            // A ping would wait behind queued output, so a connection with output is probed only if it has stalled.
+            // A ping would wait behind queued output. A connection with output is therefore probed only if its peer has
+            // shown no sign of life for `dead_after_ms`.
             let is_stalled = conn.liveness.received_ms + self.shared.policy.dead_after_ms <= now_ms;
             let can_answer = can_ping && conn.accepts_input() && (!conn.has_output() || is_stalled);
             let is_due = conn.authenticated && conn.liveness.probe_from_ms <= now_ms;

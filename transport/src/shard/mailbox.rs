@@ -95,7 +95,8 @@ impl Mailbox {
     /// Moves queued events to `into`, oldest first, until it holds `max`. If the queue runs empty before that, the
     /// overflow list follows, so `into` may end up with more than `max`.
     pub(crate) fn take(&self, max: usize, into: &mut Vec<ShardEvent>) {
-        // Read before the queue is emptied, so that no spilled event overtakes a queued one.
+        // Count the events in the overflow list before emptying the queue, and take only that many from the list below.
+        // Otherwise an event in the list could overtake an earlier one in the queue.
         let spilled = self.spilled.load(Ordering::Acquire);
         while into.len() < max
             && let Some(event) = self.queue.pop()

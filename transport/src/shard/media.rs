@@ -18,8 +18,8 @@ impl<D: Driver> ShardIo<D> {
         };
         self.turn_media += 1;
 
-        // A connection without a permit was forwarded by another node. That node holds its frames back, so this one
-        // does not.
+        // A connection without a permit from a connection limit was forwarded here by another node. That node holds the
+        // frames back to batch them, so this node does not. A frame is also queued at once if `hold` declines it.
         if conn.permit.is_none() || !self.hold.offer(id, message, self.now.mono_ms) {
             self.release_media(id);
             self.queue_media(id, message.clone());
@@ -62,7 +62,8 @@ impl<D: Driver> ShardIo<D> {
         }
     }
 
-    /// Gives a frame to the connection's channel if that takes it, and otherwise to the media lane of its outbox.
+    /// Queues a MEDIA frame. A multiplexer such as QUIC may send it outside the outbox, for example as a datagram.
+    /// Otherwise it goes into the media lane of the connection's outbox.
     fn queue_media(&mut self, id: ConnId, mut message: Bytes) {
         if let Some(channel) = self.channel(id)
             && let Some(shed) = self.channel_media(channel, id, &message)

@@ -5,8 +5,9 @@ use crossbeam::channel::{Sender, bounded};
 use std::io;
 use std::thread;
 
-/// Capacity of the job queue. With one thread and its running job, eight devices can redeem an invite at once, the last
-/// after about 150 ms. A hash takes about 20 ms and 19 MiB. When the queue is full, clients are told to retry.
+/// The most invite codes that may wait to be hashed. One hash takes about 20 ms and 19 MiB. A single thread works on
+/// one code while seven wait, so eight devices can redeem an invite at once, and the last is answered after about 150
+/// ms. When the queue is full, clients are told to retry.
 ///
 /// The engine submits only one invite code per workspace at a time, so no workspace can take more of the queue than
 /// another.

@@ -13,8 +13,8 @@ use crate::driver::Driver;
 use drover_engine::ConnId;
 use drover_storage::internal::shares::Shares;
 
-/// The most queued bytes with which a connection is always written at the end of the turn, without waiting in the queue
-/// of large outputs. It equals the input bytes that a connection may have handled per turn.
+/// A connection with at most this many queued bytes is always written at the end of the turn. With more, it may have to
+/// wait in the queue of large outputs. The value equals the limit on one connection's input per turn.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 /// The budget for large outputs: a turn begins no further large write after this many bytes, and no single write is
 /// longer. Writing this much takes some 300 µs.
@@ -23,7 +23,8 @@ const TURN_BYTES: usize = 512 << 10;
 /// The connections of a shard that have much output queued, and wait for their turn to write it.
 #[derive(Default)]
 pub(crate) struct LargeOutputs {
-    /// The connections that were postponed in this turn, whose tenants have yet to be looked up.
+    /// The connections whose output was postponed in this turn. They move to `waiting` once their workspaces have been
+    /// looked up.
     new: Vec<ConnId>,
     waiting: Shares<Tenant, ConnId>,
 }
@@ -63,7 +64,8 @@ impl<S> Conn<S> {
             && matches!(self.socket, Socket::Stream(_))
     }
 
-    /// Whether the connection's outbox holds output only because other connections go first.
+    /// Whether the connection's output is waiting in the queue of large outputs. It then waits only because other
+    /// connections are written first, and not because the peer reads slowly.
     #[inline]
     pub(crate) fn is_output_postponed(&self) -> bool {
         self.account.awaits_write && self.has_large_output()

@@ -43,21 +43,25 @@ const UNPRODUCTIVE_FRAMES: usize = 32;
 /// A refused message counts as one more unproductive frame for every so many of its bytes. A connection that spends its
 /// turn's [`BYTES_MAX`] on a few large refused messages thus becomes unproductive too.
 const REFUSED_BYTES: usize = BYTES_MAX / UNPRODUCTIVE_FRAMES;
-/// The shortest fragment of a message that counts as productive. Clients that fragment do so by the KiB.
+/// The shortest fragment of a message that counts as useful input. A shorter one counts towards
+/// [`Class::Unproductive`]. Real clients that fragment their messages use pieces of a KiB or more.
 const FRAGMENT_BYTES: usize = 64;
 
-/// The workspace of a connection. All connections without one count as one tenant: those that have not authenticated,
-/// those that another node serves, and those of other protocols.
+/// The workspace of a connection, by which the shard's time is divided fairly. All connections without a workspace
+/// together count as one tenant, `None`. These are the unauthenticated connections, those that another node serves, and
+/// those of protocols other than Weald.
 pub(crate) type Tenant = Option<RealmId>;
 
 /// Why a connection is expensive to serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Class {
-    /// The connection is in its handshake, which costs hundreds of microseconds; all clients may reconnect at once.
+    /// The connection is in its handshake. A handshake costs hundreds of microseconds, which adds up when all clients
+    /// reconnect at once.
     Fresh,
     /// The connection's input was slow to handle several times in a row.
     Slow,
-    /// The connection is in the middle of a long message. Buffering is quick, but not for sixty connections at once.
+    /// The connection is in the middle of receiving a long message. Buffering one such message is quick, but doing so
+    /// for sixty connections at once would make the turn long.
     Long,
     /// The connection sends pings, pongs, tiny fragments, or messages that are refused or of the wrong kind.
     Unproductive,
@@ -139,7 +143,7 @@ pub(crate) struct Account {
     pub(crate) queued: bool,
     /// The connection is in the queue of [large outputs](super::output).
     pub(crate) awaits_write: bool,
-    /// The turn that `receives` and `used` are about.
+    /// The number of the turn in which `receives` and `used` were counted. Both are reset in a new turn.
     turn: u64,
     receives: u32,
     used: Share,
@@ -170,7 +174,8 @@ impl Account {
     pub(crate) fn charge(&mut self, used: Share, elapsed: Duration) {
         let before = mem::replace(&mut self.used, used);
 
-        // Only a completed frame reclassifies: a piece of a long frame says nothing about what the frame will cost.
+        // Decide anew whether the connection is slow or unproductive only if a frame was completed. A piece of a long
+        // frame says nothing about what the whole frame will cost.
         if used.frames > before.frames {
             self.unproductive = used.unproductive_frames >= UNPRODUCTIVE_FRAMES;
             let productive = used.frames.saturating_sub(used.unproductive_frames) as u32;
@@ -196,7 +201,8 @@ impl Account {
         }
     }
 
-    /// Whether the connection belongs in [`Class::Long`] with `buffered_bytes` of an incomplete message.
+    /// Whether the connection has to wait in the queue of [`Class::Long`]. It does if `buffered_bytes`, the part of an
+    /// incomplete message that has arrived, is large, unless its input is postponed already.
     pub(crate) fn is_long(&self, buffered_bytes: usize) -> bool {
         !self.backlogged && buffered_bytes >= LONG_BYTES
     }

@@ -79,7 +79,8 @@ impl<D: Driver> Sockets<D> {
         }
     }
 
-    /// Lets a stream socket take writes again while it has unsent bytes.
+    /// Lifts the tight limit on unsent bytes in the kernel (`TCP_NOTSENT_LOWAT`) that a stream socket gets when it
+    /// carries MEDIA. The socket then accepts writes even while earlier bytes are unsent.
     pub(crate) fn allow_unsent(&mut self, socket: Socket<D::Socket>) {
         if let Socket::Stream(socket) = socket {
             let allow = |socket| tcp_state::limit_unsent(socket, tcp_state::AMPLE_UNSENT);
@@ -107,7 +108,8 @@ impl<D: Driver> Sockets<D> {
         }
     }
 
-    /// Deregisters a socket that moves to `shard`, and returns it with the bytes not yet reported.
+    /// Deregisters a socket that moves to `shard`. Returns the socket, and any bytes that the driver has received from
+    /// it but has not passed to this shard yet.
     pub(crate) fn release(
         &mut self,
         socket: Socket<D::Socket>,

@@ -9,11 +9,13 @@ use std::collections::BinaryHeap;
 pub(crate) enum Deadline {
     /// The handshake must be complete by now, or the connection is closed.
     Handshake,
-    /// A closing connection must have written its queued output by now, or it is closed without that.
+    /// A closing connection must have written its queued output by now. Otherwise it is closed and the output is
+    /// dropped.
     Flush,
     /// The peer must have closed its side by now, after ours was shut down, or the socket is closed anyway.
     Linger,
-    /// The input of a peer that is gone must have been handled by now, or the connection is closed without that.
+    /// The peer is gone, and the input that it left must have been handled by now. Otherwise the connection is closed
+    /// and the remaining input is dropped.
     Lost,
     /// The peer must have answered a liveness probe by now, or it is dropped.
     Probe,

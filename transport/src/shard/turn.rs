@@ -33,9 +33,10 @@ use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// This many outgoing MEDIA frames count as one incoming message when the batching delay is computed. With that weight,
-/// 80 calls of five participants (20,000 frames in and 80,000 out per second) give turns of 0.3 ms, and 20 such calls
-/// give no delay. At low load, waiting for a batch costs more than it saves.
+/// This many outgoing MEDIA frames count as one incoming message when the batching delay is computed. That delay is a
+/// short wait before a turn, in which more input can collect. With this weight, 80 calls of five participants (20,000
+/// frames in and 80,000 out per second) give turns of 0.3 ms, and 20 such calls give no delay. At low load, waiting for
+/// a batch costs more than it saves.
 const MEDIA_PER_MESSAGE: u64 = 5;
 /// A long turn flushes after this many messages, so that the disk and the clients work while it handles the rest.
 const FLUSH_MESSAGES: u64 = 1024;
@@ -87,8 +88,9 @@ pub(crate) struct Turn<D: Driver> {
     /// Events that were taken from the mailbox and are not handled yet, the oldest last.
     events: Vec<ShardEvent>,
     batching: Batching,
-    /// Chooses the batching delay from the work of the multiplexers, such as QUIC. A multiplexer does in the shard loop
-    /// what the kernel does for TCP, so it gains from turns that are twice as long.
+    /// Computes a second batching delay (the wait before a turn, in which input collects) from the work of the
+    /// multiplexers, such as QUIC. The longer of the two delays applies. A multiplexer does in the shard loop what the
+    /// kernel does for TCP, so it gains from turns that are twice as long.
     multiplexer_batching: Batching,
     pub(crate) spare: SpareDescriptor,
     /// Accepting is suspended until this time, after an error.
@@ -163,7 +165,8 @@ impl<D: Driver> Turn<D> {
         Ok(())
     }
 
-    /// The work of the turn that has just ended, in messages, which sets the batching delay. Resets the counts.
+    /// Returns how much work the turn that has just ended did, as a number of messages, and resets the counts. The
+    /// result determines how long the shard lets input collect before its next turn.
     fn take_turn_messages(&mut self) -> u64 {
         let media = mem::take(&mut self.io.turn_media);
         let forwarded = match &mut self.forwarder {
@@ -186,7 +189,8 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Batches events for `delay`, then waits until there is work. `ended` is when the last turn ended.
+    /// Lets events collect for `delay`, so that one turn handles several, and then waits until there is work. `ended`
+    /// is when the last turn ended.
     fn wait(&mut self, ended: Instant, delay: Duration) -> io::Result<()> {
         if self.has_pending_work() {
             // Work is pending, so skip the batching delay.
@@ -279,7 +283,8 @@ impl<D: Driver> Turn<D> {
         while let Some(ready) = self.io.sockets.driver.next() {
             match ready {
                 Ready::Accept => {
-                    // The driver accepts for the listeners that have no acceptor of their own.
+                    // The driver has accepted a connection. It accepts for all listeners that have no acceptor of their
+                    // own, so each of those is marked as ready.
                     for listener in &mut self.listeners {
                         listener.ready |= listener.acceptor.is_none();
                     }

@@ -33,12 +33,14 @@ const REUSED_BYTES_MAX: usize = 16_384;
 /// A shard's reusable write buffers.
 #[derive(Default)]
 pub(crate) struct Scratch {
-    /// The ciphertext of one batch. It keeps its length, so that it is zeroed only once.
+    /// The ciphertext of one batch. The vector is not truncated between batches, so its memory has to be zeroed only
+    /// once.
     cipher: Vec<u8>,
     /// For each connection of a batch, its part of `cipher`.
     parts: Vec<Range<usize>>,
-    /// For each connection of a batch, the bytes that are written from neither its outbox nor `cipher`: unsent bytes, and
-    /// reframed or coalesced messages.
+    /// One buffer for each connection of a batch, for output that cannot be written straight from the outbox or from
+    /// `cipher`. That is the rest of an earlier short write, messages that were given another framing, and small
+    /// messages that were copied together.
     buffers: Vec<Vec<u8>>,
     outcomes: Vec<io::Result<usize>>,
 }

@@ -138,7 +138,8 @@ impl Stats {
         }
     }
 
-    /// Counts the last losses and the unread datagrams of a link that ends.
+    /// Takes the last sample of a QUIC connection that is ending. Counts the packets lost since the previous sample,
+    /// and the datagrams that were received but never read.
     pub(super) fn sample_last(&self, link: &mut Link) {
         self.count_losses(link);
         let datagrams_received = link.quic.stats().frame_rx.datagram;

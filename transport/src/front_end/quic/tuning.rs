@@ -115,19 +115,21 @@ pub struct Tuning {
     pub congestion: Congestion,
     /// The initial congestion window.
     pub initial_window_bytes: u32,
-    /// The smallest congestion window, capped at the initial one. It sinks when packets queue on the path for more than
-    /// 25 ms. 0 leaves it to the controller.
+    /// The minimum of the congestion window, which is capped at the initial window. The minimum is lowered while
+    /// packets queue on the path for more than 25 ms. With 0, only the congestion controller's own minimum applies.
     pub min_window_bytes: u32,
-    /// A packet is lost once one that was sent so many packets later is acknowledged. RFC 9002 recommends 3, and no less.
+    /// A packet counts as lost when the peer acknowledges one that was sent at least this many packets later. RFC 9002
+    /// recommends 3, and no less.
     pub packet_threshold: u32,
-    /// A packet is also lost once any later one is acknowledged and it is this old, in thousandths of the round-trip time.
-    /// RFC 9002 recommends 1125.
+    /// A packet also counts as lost when it reaches this age and the peer has acknowledged any later packet. The age is
+    /// in thousandths of the round-trip time. RFC 9002 recommends 1125.
     pub time_threshold_permille: u32,
     /// Whether to probe for packets larger than 1200 bytes.
     pub mtu_discovery: bool,
     /// The largest packet that discovery tries, as UDP payload. It is capped at [`Tuning::MTU_LIMIT`].
     pub mtu_max: u16,
-    /// Asks peers to acknowledge every so many packets. 0 does not use the extension.
+    /// Asks peers to send one acknowledgement for about this many packets, through QUIC's ACK frequency extension. With
+    /// 0, the extension is not used.
     pub ack_frequency: u32,
     /// Outgoing datagrams buffered per connection.
     pub datagram_send_bytes: u32,
@@ -168,7 +170,8 @@ impl Tuning {
     /// The UDP payload of a jumbo frame of 9000 bytes over IPv6.
     pub const MTU_LIMIT: u16 = 8952;
 
-    /// The largest packet that either end may send: `mtu_max`, and at least what fits an Ethernet frame.
+    /// The largest packet that either end may send. It is `mtu_max`, but at least the 1472 bytes that fit an Ethernet
+    /// frame, and at most [`Self::MTU_LIMIT`].
     pub(super) fn packet_bytes_max(&self) -> u16 {
         self.mtu_max.clamp(1472, Self::MTU_LIMIT)
     }

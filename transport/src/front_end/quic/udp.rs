@@ -17,8 +17,8 @@ const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 const BATCH: usize = 16;
 /// The most that GRO puts in one receive.
 const RECEIVE_BYTES: usize = 64 << 10;
-/// Packets up to this size are accepted even if peers were told to send smaller ones. A packet that exceeds both sizes
-/// is dropped.
+/// Received packets up to this size are accepted, even if the size limit that was announced to peers is lower. A packet
+/// that exceeds both this size and the announced limit is dropped.
 const TOLERATED_BYTES: usize = 2048;
 /// A packet of at least this size is taken to be part of a bulk transfer or a probe of the path, so its acknowledgement
 /// is not delayed.
@@ -32,7 +32,8 @@ pub(crate) struct Packet {
     pub(super) to: Option<IpAddr>,
     pub(super) ecn: Option<EcnCodepoint>,
     pub(super) data: BytesMut,
-    /// More packets follow in the burst that GRO joined this one into.
+    /// The kernel delivered this packet together with others in one receive (generic receive offload, GRO), and more of
+    /// them follow.
     pub(super) more: bool,
 }
 
@@ -42,7 +43,8 @@ pub(super) struct Udp {
     state: UdpSocketState,
     /// The socket is bound to all addresses, so a send must name its source.
     is_wildcard: bool,
-    /// The kernel chooses among the shards' sockets by connection id. Otherwise it does by the client's address.
+    /// Whether the kernel chooses the shard's socket for an incoming packet by its QUIC connection id. If not, the
+    /// kernel chooses by the client's address.
     pub(super) is_steered: bool,
     /// The largest packet that is sent, and that peers are told to send.
     packet_bytes_max: usize,
@@ -114,7 +116,8 @@ impl Udp {
         count == BATCH.min(quinn_udp::BATCH_SIZE)
     }
 
-    /// Appends the packets of one receive. They are copied, so that one that is kept pins only itself.
+    /// Splits the data of one receive into its packets, and appends them to `packets`. They are copied, so that a
+    /// packet that is kept for long does not keep the whole receive buffer alive.
     pub(super) fn split(&self, meta: &RecvMeta, data: &[u8], packets: &mut VecDeque<Packet>) {
         if (1..=self.packet_bytes_max.max(TOLERATED_BYTES)).contains(&meta.stride) {
             packets.extend(

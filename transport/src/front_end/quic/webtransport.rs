@@ -101,7 +101,9 @@ impl WebTransport {
         }
 
         loop {
-            // A close capsule is always followed by the end of the stream, so capsules need no parsing.
+            // Discard what arrives on the session's CONNECT stream, and only watch for its end. A client closes the
+            // session with a message on that stream (a close capsule), but always ends the stream after it, so nothing
+            // needs parsing.
             if let Some(session) = self.session
                 && read(quic, session, usize::MAX, |_| {})
             {

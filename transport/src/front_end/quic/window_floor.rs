@@ -17,14 +17,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// The window of a handshake that has lost a packet: more than the longest chain that clients accept, and its retransmissions.
+/// The minimum congestion window during a handshake that has lost a packet. It has room for the longest certificate
+/// chain that clients accept, and for that chain's retransmissions.
 const HANDSHAKE_BYTES: u64 = 256 << 10;
 
 /// What quinn-proto has asked of, or told, the congestion controller during one [`observe`] call.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Observed {
-    /// The library has asked for the window. While it builds packets, it does so exactly if it has something to send that the
-    /// window or pacing may hold back.
+    /// quinn-proto has asked for the size of the congestion window. While building packets, it asks if and only if it
+    /// has data to send that the window or pacing could delay.
     pub(super) has_asked_window: bool,
     /// A packet was newly acknowledged.
     pub(super) has_acknowledged: bool,
@@ -46,8 +47,8 @@ thread_local! {
     static HAS_ACKNOWLEDGED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Makes a call into the library and reports what it asked of the controller. The library has no other way to tell whether
-/// it holds unsent data.
+/// Runs `call`, which calls into quinn-proto, and reports what quinn-proto asked of the congestion controller
+/// meanwhile. This is the only way to find out whether quinn-proto holds unsent data.
 pub(super) fn observe<R>(call: impl FnOnce() -> R) -> (R, Observed) {
     HAS_ASKED_WINDOW.set(false);
     HAS_ACKNOWLEDGED.set(false);
@@ -61,9 +62,10 @@ pub(super) fn observe<R>(call: impl FnOnce() -> R) -> (R, Observed) {
     (result, observed)
 }
 
-/// Makes a call into the library with a window of at most `bytes_max`, whatever the controller says.
+/// Runs `call`, which calls into quinn-proto, with the congestion window capped at `bytes_max`. The cap overrides the
+/// congestion controller.
 pub(super) fn with_window_max<R>(bytes_max: u64, call: impl FnOnce() -> R) -> R {
-    /// Lifts the bound even if the library panics.
+    /// A guard that removes the cap on the window when it is dropped, even if `call` panics.
     struct Lift;
     impl Drop for Lift {
         fn drop(&mut self) {
@@ -105,7 +107,8 @@ struct Floored {
     /// The minimum window that applies now: `bytes`, reduced if the queueing delay exceeds `delay_max`.
     floor_bytes: u64,
     has_lost: bool,
-    /// Whether the handshake is in progress. It is shared with clones, since a connection gives out only a clone of its controller.
+    /// Whether the handshake is in progress. Clones of the controller share this flag. A QUIC connection gives out only
+    /// a clone of its controller, so the flag has to be set through one.
     is_handshaking: Arc<AtomicBool>,
 }
 

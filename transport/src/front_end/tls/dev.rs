@@ -17,7 +17,8 @@ pub(crate) const KEY_FILE: &str = "dev-key.pem";
 /// recognised and reissued.
 const NAMES_FILE: &str = "dev-cert.names";
 
-/// The validity period, a day below the browsers' limit.
+/// The validity period. It is one day shorter than the 14 days that browsers allow for a pinned WebTransport
+/// certificate.
 const LIFETIME_S: u64 = 13 * DAY_S;
 /// The validity period begins this long before the certificate is issued, for clients whose clock is behind.
 const BACKDATED_S: u64 = DAY_S;

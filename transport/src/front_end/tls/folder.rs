@@ -125,7 +125,7 @@ struct Entry {
     warnings: Vec<String>,
 }
 
-/// What a scan has found that the scans before it had not.
+/// The changes that one scan of a certificate folder has found since the previous scan.
 #[derive(Default)]
 pub(super) struct News {
     /// Certificates that were added or replaced.

@@ -236,7 +236,8 @@ enum Progress {
 /// A handshake in progress.
 struct Handshake {
     rustls: UnbufferedServerConnection,
-    /// The length of the whole records at the front of the input that rustls has seen and still needs.
+    /// How many bytes at the front of the input rustls has seen already but needs to be given again. They are always
+    /// whole TLS records.
     whole_bytes: usize,
     /// The peer has sent something.
     has_input: bool,

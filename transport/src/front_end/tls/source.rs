@@ -54,7 +54,8 @@ struct Files {
 #[derive(Default)]
 struct State {
     stamps: FileStamps,
-    /// The monotonic time at which a new connection last had the files checked.
+    /// The monotonic time at which the certificate files were last checked for a new connection. It limits those checks
+    /// to one per millisecond.
     stamped_ms: u64,
     /// The development certificate is not reissued before this Unix time.
     next_issue_s: u64,
@@ -385,8 +386,9 @@ impl Certificates {
     }
 }
 
-/// aws-lc-rs with TLS 1.3 suites only, AES-128-GCM first: the cheapest with AES hardware, and as strong as the key
-/// exchange. The hybrid X25519MLKEM768 comes first among the groups.
+/// Builds the aws-lc-rs crypto provider, with TLS 1.3 cipher suites only. AES-128-GCM is preferred, because it is the
+/// cheapest on hardware with AES instructions and is as strong as the key exchange. The preferred key exchange is the
+/// hybrid X25519MLKEM768.
 fn provider() -> CryptoProvider {
     use aws_lc_rs::{cipher_suite as suite, kx_group as group};
     CryptoProvider {

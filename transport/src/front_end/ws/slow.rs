@@ -107,8 +107,8 @@ fn close_code_is_allowed(head: Head, frame: &[u8]) -> bool {
     CloseCode::from(code).is_allowed()
 }
 
-/// Presents one frame as a stream that blocks after it. What tungstenite writes (its pongs) is discarded, since the shard
-/// loop sends the replies.
+/// An in-memory stream through which tungstenite reads one frame. After the frame, reads return `WouldBlock`. The pongs
+/// that tungstenite writes are discarded, since the shard loop sends the replies itself.
 struct Frame<'a> {
     bytes: &'a [u8],
 }

@@ -36,8 +36,9 @@ impl FairQueue {
         self.waiting.len()
     }
 
-    /// Starts this turn's round, or returns `None` if the queue is idle or paused. `has_other_work` says that work besides
-    /// the waiting connections is pending, and uses this queue's budget.
+    /// Starts this turn's round of serving the queue. Returns `None` if there is nothing to do, or if the pause after
+    /// the last round is not over. `has_other_work` says that the caller has further work to do within this queue's
+    /// time budget, so that a round starts even if no connection waits.
     pub(crate) fn open(&self, has_other_work: bool) -> Option<Round> {
         if self.waiting.is_empty() && !has_other_work {
             return None;
@@ -53,8 +54,9 @@ impl FairQueue {
         })
     }
 
-    /// Whether the round's time budget allows another piece of the other work that was announced to [`Self::open`]. The
-    /// first piece of a round is always allowed. Call [`Self::next`] afterwards, since only that starts the pause.
+    /// Whether the round has time for another piece of the caller's own work (`has_other_work` in [`Self::open`]). The
+    /// first piece of a round is always allowed. Call [`Self::next`] afterwards, because only that method ends the
+    /// round and starts the pause that follows it.
     pub(crate) fn has_time(&self, round: &mut Round) -> bool {
         let is_first = !std::mem::replace(&mut round.served, true);
         is_first || round.began.elapsed() < self.turn
@@ -75,7 +77,8 @@ impl FairQueue {
         None
     }
 
-    /// The remaining pause, or `None` if the queue is idle. For `has_other_work`, see [`Self::open`].
+    /// The time until the next round may start, or `None` if there is nothing to do. For `has_other_work`, see
+    /// [`Self::open`].
     pub(crate) fn opens_in(&self, has_other_work: bool) -> Option<Duration> {
         let has_work = has_other_work || !self.waiting.is_empty();
         has_work.then(|| self.from.saturating_duration_since(Instant::now()))
