@@ -72,7 +72,7 @@ struct Kind {
     from_relay: bool,
     array: Option<Shape>,
     map: Option<Shape>,
-    /// Whether the frame is sent as an array in the map form too.
+    /// Whether the frame is always encoded as a CBOR array, even on a connection that encodes its other frames as maps.
     array_only: bool,
     default: Map<String, Json>,
     content_hash: Vec<String>,
@@ -247,7 +247,8 @@ impl Schema {
                 && matches!(self.shape(name, form), Ok(Some(_)))
                 && matches!(self.matches(name, &Map::new(), form, got, &mut scope), Ok(Ok(())))
         };
-        // A bare byte string matches many frames, so choose the most specific shape.
+        // Several frame types may match, because a field accepts any value. Name the type whose layout fixes the most
+        // structure.
         let weight = |name: &&str| match self.shape(name, form) {
             Ok(Some(shape)) => shape.specificity(),
             _ => 0,
@@ -258,7 +259,8 @@ impl Schema {
         }
     }
 
-    /// For a PUSH, the computed content address of its envelope and the one that it claims.
+    /// If `got` is a PUSH, returns two hashes of its envelope: the one computed from its contents, and the one that the
+    /// envelope states.
     pub fn address(&self, form: Form, got: &Item) -> Option<(Vec<u8>, Vec<u8>)> {
         let document;
         let values: Vec<&Item> = match (form, got) {
@@ -339,8 +341,8 @@ fn signature_of(sign: &Sign, given: Option<&Json>, fields: &Fields, scope: &Scop
     }
 }
 
-/// The value of a field. The name `quorum_unsigned` stands for `quorum` with its signatures taken out, which is what a
-/// set's signature covers.
+/// Looks up a field's value. The special name `quorum_unsigned` gives the field `quorum` with an empty list of
+/// signatures. An access set's own signature covers the quorum in that form.
 fn field(fields: &Fields, name: &str) -> Result<Item, Bad> {
     if name != "quorum_unsigned" {
         return get(fields, name).cloned();

@@ -327,7 +327,8 @@ impl<'r> Interpreter<'r> {
             return fail(format!("{refusal}: retry_after is {mismatch}"));
         }
 
-        // The map form omits every detail but a state hash, so there may be nothing to compare.
+        // An object is a pattern for the detail. An ERROR that is encoded as a CBOR map has a detail only if that is a
+        // state hash, so the pattern is not checked if such an ERROR has none.
         if let Json::Object(_) = detail {
             let lost = refusal.form == Form::Map && refusal.detail.is_empty();
             if !lost
@@ -381,8 +382,8 @@ impl<'r> Interpreter<'r> {
             return Ok(());
         }
 
-        // If the script used up the rate limit of the fence request, the refusal serves as the answer: it also comes in
-        // order.
+        // The script may have used up the rate limit that applies to the request above. The relay's refusal then serves
+        // as the answer, because it too comes after everything that was pending.
         match Form::ALL.into_iter().find_map(|form| Refusal::of(&item, form)) {
             Some(refusal) if refusal.code == "quota/rate_limited" && refusal.retry_after_s == 60 => Ok(()),
             _ => fail(format!(

@@ -95,7 +95,8 @@ struct Label {
 }
 
 impl Report {
-    /// The protocol that was tested, and its name for `form`. Skald has one wire form, filed under [`Form::Array`].
+    /// The names under which the report shows the tested protocol and the wire form `form`. Skald has only one wire
+    /// form, and its results are recorded as [`Form::Array`].
     fn label(&self, form: Form) -> Label {
         let is_skald = self
             .lines

@@ -69,7 +69,8 @@ impl Run {
         blake3(&[b"weald conformance ", label.as_bytes(), b" v1", &self.id, name])
     }
 
-    /// Derives the public key for this fully qualified name, and remembers the private key for [`Self::sign`].
+    /// Derives the key pair of an actor (a simulated device) and returns the public key. The private key is kept for
+    /// [`Self::sign`]. `name` includes the script's prefix, unless all scripts share the actor.
     pub fn key(&self, name: &str) -> [u8; 32] {
         let key = SigningKey::from_bytes(&self.derive("key", name.as_bytes()));
         let public = key.verifying_key().to_bytes();

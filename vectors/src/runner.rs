@@ -31,7 +31,8 @@ const RETRY_DELAY: [Duration; 2] = [Duration::from_millis(300), Duration::from_s
 pub struct Options {
     /// The relay.
     pub target: Target,
-    /// A bootstrap invite, and a second one for the rules about foreign workspaces.
+    /// The invites with which the run founds its workspaces. The first is for the workspace that all scripts share. The
+    /// optional second one is for the rules that need a device of another workspace.
     pub invites: Vec<Invite>,
     /// Rule names, prefixes of rule names, or case ids such as `W02.13`. Empty selects all rules.
     pub only: Vec<String>,
@@ -134,8 +135,8 @@ struct Check {
     form: Form,
 }
 
-/// Why a check cannot run, if it cannot. `missing` has the capabilities whose probes failed, and `founded` is the number
-/// of the run's workspaces.
+/// The reason to skip a check, or `None` if it can run. `missing` lists the capabilities that the relay was found to
+/// lack, and `founded` is the number of workspaces that the run has founded.
 fn why_skipped(
     check: &Check,
     options: &Options,
@@ -186,7 +187,8 @@ impl Runner {
         let (alone, others): (Vec<_>, Vec<_>) = checks.into_iter().partition(|check| check.script.alone);
         let mut lines = Vec::new();
 
-        // The array form runs first, because the map form needs the limits that only array errors report.
+        // All scripts run with frames as CBOR arrays first, and then with frames as maps. Only an ERROR that is an
+        // array states the limit that was exceeded, and the runs with maps need to know those limits.
         for form in Form::ALL {
             let of_form = others.iter().filter(|check| check.form == form).cloned();
             // Scripts that close a connection run one at a time, so that a crash of the relay can be attributed to one.
@@ -233,8 +235,8 @@ impl Runner {
         Link::open(&self.target, Form::Array).await.is_ok() || !self.is_gone().await
     }
 
-    /// The verdict for a rule after which the relay accepts no new connection, although it closed the script's
-    /// connection as expected. That counts as a crash and fails the rule, unless the relay is merely at its connection
+    /// The verdict for a script that expected the relay to close its connection, if the relay did so but then accepted
+    /// no new connection. That counts as a crash and fails the rule, unless the relay is merely at its connection
     /// limit.
     async fn crashed(&self, rule: &str) -> Verdict {
         let mut gone = self.gone.lock().await;

@@ -31,8 +31,8 @@ const FILES: &[(&str, &str)] = &[
 pub enum Level {
     /// The protocol requires the rule of every relay.
     Required,
-    /// Drover's choice where the protocol is open or was amended. A failure is reported, but is not a fault in another
-    /// relay.
+    /// The rule states Drover's own choice, where the protocol leaves the behaviour open or was amended. A failure is
+    /// reported, but does not mean that another relay is faulty.
     Drover,
 }
 
@@ -49,15 +49,16 @@ pub struct Script {
     pub level: Level,
     /// The wire forms that the rule applies to.
     pub forms: Vec<Form>,
-    /// The capabilities that a relay needs for the script.
+    /// The capabilities (optional features) that the relay must have. If it lacks one, the script is skipped.
     pub needs: Vec<String>,
     /// Whether the script waits for a real timeout.
     pub slow: bool,
     /// Whether the script changes shared state. Such scripts run last, one at a time, in file order.
     pub alone: bool,
-    /// Whether the script is a capability probe rather than a rule.
+    /// Whether the script only finds out if the relay has a capability (an optional feature), instead of checking a
+    /// rule. If it fails, the scripts that need the capability are skipped.
     pub probe: bool,
-    /// Actors who are in no access set.
+    /// The actors (simulated devices) that are in no workspace's access set.
     pub strangers: Vec<String>,
     /// Actors who belong to a second workspace, not to the one that all scripts share.
     pub outsiders: Vec<String>,
@@ -127,7 +128,7 @@ pub enum What {
 /// A rate limit test, which repeats one frame until the relay refuses it.
 #[derive(Clone, Debug)]
 pub struct Exhausts {
-    /// What is sent; `$n` counts from 0.
+    /// The message that is sent repeatedly. In its fields, `$n` stands for the number of the repetition, from 0.
     pub message: Message,
     /// The response to each accepted frame; `None` for frames without one.
     pub answer: Option<Frame>,
@@ -228,7 +229,8 @@ fn read(folder: &Path) -> std::io::Result<Vec<(String, String)>> {
     Ok(files)
 }
 
-/// Parses one file: its `scripts`, and one script for each of its `rows`.
+/// Parses one file of scripts. The member `scripts` has them in full. The member `rows` has them in a short form, which
+/// is expanded here.
 pub fn parse(file: &Json) -> Result<Vec<Script>, Bad> {
     let mut scripts = Vec::new();
     for json in array(&file["scripts"]) {
@@ -337,7 +339,8 @@ fn script(json: &Json) -> Result<Script, Bad> {
 }
 
 impl Script {
-    /// The prefix that makes the script's actor and group names unique in this form.
+    /// The prefix for the names of the script's actors (simulated devices) and groups. It differs for each rule and
+    /// wire form, so that scripts do not share devices or groups by accident.
     pub fn scope_name(&self, form: Form) -> String {
         format!("{}/{}", form.name(), self.rule)
     }

@@ -187,7 +187,8 @@ impl Player<'_> {
     }
 }
 
-/// Carries out one verb of a step, with the frame of this name.
+/// Carries out one action of the script, such as `login` or `send`. `name` selects the test vector of the frame to send
+/// or to expect, and is empty if the action needs none.
 async fn act(connection: &mut RawConnection, verb: &str, name: &str) -> Checked {
     let mut frame = if name.is_empty() {
         Vec::new()

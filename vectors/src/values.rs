@@ -25,7 +25,7 @@ const SHARED: &[&str] = &[
     "founder", "founder2", "recovery", "quorum1", "quorum2", "quorum3", "root", "root2",
 ];
 
-/// The names of one script: its actors, groups and saved values.
+/// Resolves the names that one script uses: those of its actors (simulated devices), its groups and its saved values.
 pub struct Scope<'r> {
     /// The state that all scripts share.
     pub run: &'r Run,
@@ -150,7 +150,8 @@ impl<'r> Scope<'r> {
         })
     }
 
-    /// Evaluates `of` `count` times, with `$i` counting from 0.
+    /// Evaluates the expression `of` repeatedly, `count` times. In the expression, `$i` stands for the number of the
+    /// repetition, from 0.
     fn counted(&self, count: u64, of: &Json) -> Result<Vec<Item>, Bad> {
         let mut scope = Scope {
             run: self.run,
