@@ -108,7 +108,7 @@ bytes_id!(
 );
 bytes_id!(
     /// The key under which the relay stores a *wrap*, which is a group's secret encrypted for recovery. Clients compute
-    /// and blind the tag; the relay treats it as opaque.
+    /// this key in a blinded form, and the relay treats it as opaque bytes.
     WrapTag, 32
 );
 bytes_id!(

@@ -61,8 +61,9 @@ impl PublicKey {
 
     /// Strict verification: an unreduced `S` and a non-canonical or small-order `R` are refused.
     pub fn verifies(&self, message: &[u8], signature: &[u8; 64]) -> bool {
-        // Equivalent to `verify_strict`, without decompressing `R`: `verify` compares it with a canonical encoding, and the
-        // key was checked when it was read.
+        // This accepts the same signatures as `verify_strict`, but saves decompressing the signature's point `R`.
+        // `verify` refuses a non-canonical `R`, because it compares `R` with a canonical encoding. An `R` of small
+        // order is refused below, and the public key was checked when it was parsed.
         let signature = Signature::from_bytes(signature);
         !has_small_order(signature.r_bytes()) && self.0.verify(message, &signature).is_ok()
     }

@@ -361,7 +361,8 @@ impl<'a> Scanner<'a> {
             return Some(());
         }
 
-        // If the syntax alone admits the value, it has broken the strict rule for its type.
+        // Read the value again, checking only JSON's syntax. If that succeeds, the value must have broken this module's
+        // stricter rule for strings or for numbers.
         self.at = start;
         fault.rule = match self.scalar(Rules::Syntax)? {
             Value::String(_) => "must not contain half of a surrogate pair",

@@ -126,7 +126,8 @@ pub enum Verdict {
     NoAuthorization,
     /// The authorizing policy or destruction has not taken effect yet.
     AuthorizationNotDue,
-    /// The relay lacks this many of the checkpoint and snapshot envelopes.
+    /// The request names envelopes as its checkpoint or snapshots that the relay does not have. The value is the number
+    /// of missing envelopes.
     IncompleteManifest(u64),
 }
 

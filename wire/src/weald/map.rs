@@ -151,7 +151,9 @@ impl<'a> MapFrame<'a> {
                 return Err(Code::MalformedHeader.into());
             }
 
-            // `{0: tag, 1: envelope}` is read directly, so that only the envelope takes two passes.
+            // A PUSH or SEND has the form `{0: tag, 1: envelope}`, and is read here directly. The general path below
+            // reads a map twice, to find its keys and then to decode the values. This way, only the envelope's own map
+            // is read twice.
             if matches!(tag, tag::PUSH | tag::SEND) && count == 2 && r.uint() == Ok(1) {
                 let envelope = envelope::read_last(r)?;
                 return Ok(match tag {

@@ -337,8 +337,9 @@ impl Reply {
                 return Some(bounds);
             }
 
-            // A range that cannot be split is listed if the list fits. Otherwise it keeps its fingerprint, which the caller
-            // has to compute unless it is known.
+            // The range cannot be split, so send the list of its ids if that stays within the limits for one range and
+            // for the whole message. Otherwise send its fingerprint. If the fingerprint is not known yet, the caller
+            // has to compute it.
             let fits = count <= IDS_MAX && self.long_list_ids + count <= LONG_LIST_IDS_MAX;
             if !fits {
                 let Some(own) = own else {

@@ -153,8 +153,8 @@ impl<'a> Frame<'a> {
                 }
                 Frame::Wake(wake(&mut r).map_err(|WakeError(code)| code)?)
             }
-            // The tag is checked before the body, so that a frame of a later protocol version gets a different code than
-            // a corrupt one.
+            // An unknown tag is refused without reading the body. A frame of a later protocol version thus gets a
+            // different error code than a corrupt frame.
             _ => return Err(Code::MalformedHeader.into()),
         };
 

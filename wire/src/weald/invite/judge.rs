@@ -174,7 +174,8 @@ fn holds(kept: bool, fault: Fault) -> Result<(), Fault> {
     if kept { Ok(()) } else { Err(fault) }
 }
 
-/// Whether `cap` is one of [`CAPABILITIES`], or names a ticket transition between two states.
+/// Whether `cap` is a valid capability name. It must be one of [`CAPABILITIES`], or be [`TRANSITION`] followed by
+/// `FROM->TO`, which allows moving a ticket of the client application between those two states.
 fn is_capability(cap: &[u8]) -> bool {
     if CAPABILITIES.contains(&cap) {
         return true;

@@ -5,7 +5,8 @@ use crate::weald::recon::{
     IDLIST_ITEMS, Item, Items, RANGES_MAX, SPLIT_FACTOR, ScanBudget, bucket_bounds, copy, item_seq,
 };
 
-/// The relay's answer to one list: the list to send back, and the items owed to the peer (those it may lack).
+/// The relay's answer to a RECON that carries a list of fingerprints. It has the list to send back, and the items to
+/// push because the peer may lack them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListAnswer {
     /// Ranges that differ, with the relay's fingerprints. Empty when all agree.
@@ -125,7 +126,8 @@ impl ListAnswering {
                     self.answer.owed.extend(owed);
                 }
 
-                // The split leaves room in the answer for one span of each later range.
+                // The answer may have at most `RANGES_MAX` spans. Split this range into so few parts that each of the
+                // remaining incoming ranges can still have one.
                 let ranges_left = self.incoming.len() - self.place - 1;
                 let parts = RANGES_MAX
                     .saturating_sub(self.answer.spans.len() + ranges_left)

@@ -22,18 +22,20 @@ pub struct Response {
 #[derive(Debug)]
 struct OwingRange {
     upper: u64,
-    /// The index in `Response::ranges` of the last range that answers this incoming range.
+    /// One incoming range may be answered with several ranges. This is the index of the last of them in
+    /// `Response::ranges`.
     range: usize,
-    /// The fingerprint of the relay's own items in the answer's range at the index `range`.
+    /// The fingerprint of the relay's items in `Response::ranges[range]`. [`Response::reopen`] puts it there if the
+    /// client has to ask again.
     own: Hash,
     /// Whether the peer lacks items in this range that are not pushed in this round.
     is_truncated: bool,
 }
 
 impl Response {
-    /// Adjusts the answer for the case that only the first `sent` items of `owed` are pushed. For each incoming range
-    /// in which the peer will still lack items, the last range that answers it is set to the relay's fingerprint. The
-    /// client then sees a difference and asks again.
+    /// Adjusts the answer when only the first `sent` items of `owed` can be pushed. The peer will then still lack items
+    /// in some of the ranges that it asked about. For each of those, the last part of the answer is replaced with the
+    /// relay's fingerprint, so that the client sees a difference and asks again.
     pub fn reopen(&mut self, sent: usize) {
         for item in self.owed.get(sent..).unwrap_or_default() {
             mark_truncated(&mut self.open, item);
@@ -212,7 +214,8 @@ impl Answering {
                 Stage::Done(Some(own))
             }
             Stage::Done(own) => {
-                // If some owed items cannot be sent, `Response::reopen` replaces the last range with this fingerprint.
+                // If the peer lacks items in this range, record the relay's fingerprint. `Response::reopen` puts it
+                // into the answer if some of those items cannot be pushed.
                 if self.has_missing
                     && let Some(span) = self.missing.open.last_mut()
                 {
@@ -244,15 +247,17 @@ impl Answering {
     }
 }
 
-/// Of the items that the peer lacks, collects the `sends` with the smallest ids, in bounded memory.
+/// Collects the items that the peer lacks, in bounded memory. At most `sends` items can be pushed, so only that many
+/// are kept: those with the smallest ids.
 #[derive(Debug, Default)]
 struct Missing {
     /// The most items to keep.
     sends: usize,
-    /// The items that may still be among the `sends` with the smallest ids, in no order. There are at most twice
-    /// `sends`.
+    /// The candidates for being pushed, in no order. When the list has grown to twice `sends` items, it is trimmed to
+    /// the `sends` items with the smallest ids.
     items: Vec<Item>,
-    /// The largest id kept by the last trim. Larger ids cannot be among the first `sends`.
+    /// The largest id that remained when `items` was last trimmed. An item with a larger id will not be pushed, because
+    /// enough items with smaller ids are known.
     last: Option<Hash>,
     open: Vec<OwingRange>,
 }
@@ -268,8 +273,8 @@ impl Missing {
         });
     }
 
-    /// Adds an item that the peer lacks. If its id is too large to be among the `sends` smallest, the item is not kept
-    /// and its range is marked as truncated.
+    /// Adds an item that the peer lacks. If `sends` items with smaller ids are known to exist, this one will not be
+    /// pushed. It is then dropped, and its range is marked as truncated.
     fn add(&mut self, item: &Item) {
         if self.sends == 0 || self.last.is_some_and(|last| last < item_id(item)) {
             mark_truncated(&mut self.open, item);

@@ -5,8 +5,8 @@ use crate::id::Hash;
 use blake3::Hasher;
 use std::ops::Range;
 
-/// How much of a step's budget of items each range uses up, whatever its size. It stands for a short hash and the
-/// search for the range's end.
+/// The fixed cost of starting a range, counted in items against the number that one step may read. It accounts for
+/// computing a short hash and for finding the range's end.
 const RANGE_ITEMS: usize = 8;
 
 /// Items in ascending order, addressed by position. Their sequence numbers are always in memory; their ids may not be.
