@@ -1,4 +1,4 @@
-//! Connects the shard loop to *multiplexers*: front ends, such as QUIC, that carry many connections over sockets of
+//! Connects the shard loop to *multiplexers*: front ends that carry many connections over sockets of
 //! their own. Each connection has a *channel* there in place of a socket. This module passes the multiplexers' events
 //! to the connections, and the connections' output to their channels.
 
@@ -55,7 +55,7 @@ impl<D: Driver> Turn<D> {
             Input::Alive => conn.liveness.on_receive(now.mono_ms),
             Input::Activity if is_open => _ = self.deliver(id, ClientEvent::Activity),
             Input::Progress if is_open => _ = self.deliver(id, ClientEvent::Progress),
-            // The peer has broken the framing rules of Weald over QUIC. The protocol is told that a text message has
+            // The peer has broken the framing rules of its multiplexer. The protocol is told that a text message has
             // arrived, so that it answers as it does to any message of the wrong kind.
             Input::Violation if is_open => {
                 self.io.report_end(id, Cause::QuicMappingViolated);

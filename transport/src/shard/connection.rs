@@ -203,7 +203,7 @@ impl<S> Conn<S> {
         }
     }
 
-    /// On a WebSocket that carries MEDIA, puts a numbered ping ahead of the next write if one is due. Its pong confirms
+    /// On a byte stream that carries MEDIA, puts a numbered ping ahead of the next write if one is due. Its pong confirms
     /// that the bytes before the ping have arrived.
     #[inline]
     pub(crate) fn ask_for_confirmation(&mut self, now_ms: u64) {

@@ -213,7 +213,7 @@ impl<D: Driver> ShardIo<D> {
         life.watching.then(|| life.next_check_ms(now_ms, dead_after_ms))
     }
 
-    /// Checks a channel, which is one connection of a multiplexer such as QUIC. Pings the peer if it has been silent
+    /// Checks a channel, which is one connection of a multiplexer. Pings the peer if it has been silent
     /// for half of the allowed time, and returns when to check again. The kernel sends no keep-alives for a channel, so
     /// these checks begin as soon as it has authenticated.
     fn check_channel(&mut self, id: ConnId) -> Option<u64> {

@@ -62,7 +62,7 @@ impl<D: Driver> ShardIo<D> {
         }
     }
 
-    /// Queues a MEDIA frame. A multiplexer such as QUIC may send it outside the outbox, for example as a datagram.
+    /// Queues a MEDIA frame. A multiplexer may send it outside the outbox, for example as a datagram.
     /// Otherwise it goes into the media lane of the connection's outbox.
     fn queue_media(&mut self, id: ConnId, mut message: Bytes) {
         if let Some(channel) = self.channel(id)

@@ -34,7 +34,7 @@ pub(crate) struct MigratingConn {
     session: Box<Migration>,
     /// A paused connection stays paused on the new shard, until the engine resumes it.
     paused: bool,
-    /// Whether the peer's input has ended. A multiplexer such as QUIC reports that only once, so the new shard can
+    /// Whether the peer's input has ended. A multiplexer reports that only once, so the new shard can
     /// learn it only from this flag.
     ended: bool,
 }

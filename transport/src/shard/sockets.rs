@@ -1,5 +1,5 @@
 //! What carries a connection's bytes: a stream socket of the driver, or a *channel*, which is one connection of a
-//! multiplexer such as QUIC.
+//! multiplexer.
 
 use crate::driver::{Driver, tcp_state};
 use crate::front_end::framing::Framer;
@@ -17,7 +17,7 @@ pub(crate) enum Socket<S> {
     Channel(Channel),
 }
 
-/// One connection of a multiplexer such as QUIC, with the index of that multiplexer.
+/// One connection of a multiplexer, with the index of that multiplexer.
 #[derive(Clone, Copy)]
 pub(crate) struct Channel {
     pub(crate) multiplexer: u8,

@@ -89,7 +89,7 @@ pub(crate) struct Turn<D: Driver> {
     events: Vec<ShardEvent>,
     batching: Batching,
     /// Computes a second batching delay (the wait before a turn, in which input collects) from the work of the
-    /// multiplexers, such as QUIC. The longer of the two delays applies. A multiplexer does in the shard loop what the
+    /// multiplexers. The longer of the two delays applies. A multiplexer does in the shard loop what the
     /// kernel does for TCP, so it gains from turns that are twice as long.
     multiplexer_batching: Batching,
     pub(crate) spare: SpareDescriptor,
