@@ -224,7 +224,7 @@ pub(crate) fn is_missing(config: &Config) -> bool {
     config.is_embedded() && !config.store_dir().exists()
 }
 
-/// Where the store is, for messages.
+/// The store's folder or keyspace, as text to show to the operator.
 pub(crate) fn location(config: &Config) -> String {
     match config.keyspace() {
         Some((_, keyspace)) => format!("keyspace {keyspace}"),

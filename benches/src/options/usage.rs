@@ -16,8 +16,8 @@ pub(crate) struct Usage {
     pub(crate) example: &'static str,
     /// The headings whose flags the scenario takes, besides [`REPORT`].
     pub(crate) headings: &'static [&'static str],
-    /// The further flags that the scenario takes, by the name of their field, and what each means there. An empty text
-    /// keeps the flag's own help.
+    /// The flags that the scenario takes besides those under `headings`. Each pair has the name of the flag's field, and
+    /// its help text for this scenario. An empty text keeps the flag's own help.
     pub(crate) flags: &'static [(&'static str, &'static str)],
 }
 

@@ -138,7 +138,7 @@ impl<D: Driver> ShardIo<D> {
     }
 
     /// Counts the bytes of an incomplete message that a connection buffers before authentication, beyond its allowance.
-    /// Closes it if there are any and the shard's total exceeds [`PREAUTH_BYTES_MAX`].
+    /// Closes the connection if it is over its allowance and the shard's total exceeds [`PREAUTH_BYTES_MAX`].
     pub(crate) fn count_preauth_bytes(&mut self, id: ConnId) {
         let Some(conn) = self.conns.get_mut(id) else {
             return;

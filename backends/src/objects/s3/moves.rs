@@ -212,7 +212,8 @@ impl Bucket {
         progress
     }
 
-    /// Copies the upload unless the object is stored already, and then deletes it unless a download needs it.
+    /// Copies an uploaded file from its temporary key to the object's own key, unless the object is stored already. Then
+    /// deletes the temporary key, unless a download still needs it.
     async fn move_upload(
         &self,
         name: &ObjectName,

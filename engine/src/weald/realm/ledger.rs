@@ -289,7 +289,7 @@ impl Ledger {
         more == 0 || self.bytes() + more <= limit
     }
 
-    /// The object's record, unless it is claimed.
+    /// The object's record, if no retention manifest has claimed the object yet.
     pub(crate) fn reservation(&self, key: Key) -> Option<Object> {
         self.objects
             .get(&key)

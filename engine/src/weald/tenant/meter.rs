@@ -66,8 +66,8 @@ impl Tenants {
 
         let request = Request::Get(totals_partition(&self.accounts[realm_idx].id), TOTALS.to_vec());
         cx.ask(request, move |tenants, answer, cx| {
-            // Keep the totals of an earlier read, if one has finished meanwhile. This answer may already include a save
-            // of what was counted, which would then be counted twice.
+            // If another read has finished first, its totals stay. This answer may include usage that was saved since
+            // then, which the meter would add a second time.
             if let Answer::Get(Ok(record)) = answer
                 && let Ok(stored) = Totals::stored(record)
                 && cx.serving(&tenants.accounts[realm_idx].id) == Some(generation)

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 /// the node holds nothing back up to about 600 messages a second, and reaches the full period at about 3000.
 const MESSAGE_WEIGHT: u64 = 16;
 
-/// The commands that a node holds back. All its shards share one batch.
+/// Commands for a link's thread, which are collected from all shards of the node and then sent together.
 pub(super) struct Batch(Mutex<Held>);
 
 struct Held {
