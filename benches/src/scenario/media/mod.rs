@@ -15,7 +15,7 @@
 //! | [`crew`] | the threads, and one measured run |
 //! | [`room`] | the participants' connections to a relay or a forwarder |
 //! | [`spread`] | the workspaces that share the calls |
-//! | [`saturate`] | the search for the most calls within a bound |
+//! | [`mod@saturate`] | the search for the most calls within a bound |
 //! | [`others`] | the same calls through forwarders and coturn |
 //! | [`far`] | the process that echoes frames |
 //! | [`replay`] | a participant that reads a log during its call |

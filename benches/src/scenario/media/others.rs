@@ -96,7 +96,7 @@ pub(crate) fn coturn(args: &Options) -> Result<Vec<Row>, Error> {
     Ok(rows)
 }
 
-/// Measures coturn like [`coturn`], but only if the relay is on this machine too. A comparison with another machine
+/// Measures coturn like [`coturn()`], but only if the relay is on this machine too. A comparison with another machine
 /// would say nothing.
 pub(crate) fn coturn_capacity(args: &Options) -> Result<Vec<Row>, Error> {
     if args.is_spawned() {
