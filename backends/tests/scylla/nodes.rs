@@ -78,7 +78,9 @@ impl Host for Recorder {
         let before = self.with(|shards| shards.owned());
         let after = self.with(|shards| {
             if !view.has_clients {
+                // The connections end, and with them the reason why their slots were busy.
                 shards.survey.connections = 0;
+                shards.survey.busy = Default::default();
             }
             shards.view = Some(view);
             shards.owned()
