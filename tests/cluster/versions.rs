@@ -174,6 +174,26 @@ async fn a_cluster_goes_back_to_the_last_release_one_node_at_a_time() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs DROVER_TEST_CQL"]
+async fn a_crashed_node_of_an_earlier_release_does_not_block_a_migration() {
+    let mut cluster = Cluster::new(&[]).await;
+    cluster.add(&[]).command(&["migrate"]);
+    let keyspace = Keyspace::of(&cluster).await;
+    keyspace
+        .run("UPDATE $.meta SET version = 3 WHERE id = 0 IF EXISTS")
+        .await;
+    cluster[0].start();
+    let row = u64::from_str_radix(&cluster.id(0), 16).unwrap() as i64;
+    cluster[0].kill();
+    let knows_only_3 = format!("UPDATE $.nodes SET schema_version = 3 WHERE id = {row} IF EXISTS");
+    keyspace.run(&knows_only_3).await;
+
+    assert!(cluster[0].command(&["migrate"]).contains("from version 3 to 4"));
+    cluster[0].start();
+    assert_eq!(cluster[0].metric("drover_store_version"), 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
 async fn a_keyspace_rises_on_migrate_beside_its_nodes_unless_one_does_not_know_the_version() {
     let mut cluster = Cluster::new(&[]).await;
     cluster.add(&[]).command(&["migrate"]);

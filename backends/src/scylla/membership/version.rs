@@ -38,7 +38,11 @@ pub(crate) async fn migrate(cql: &Cql) -> Result<(), ConnectError> {
     let deadline = Instant::now() + MIGRATION_PATIENCE;
     loop {
         match raise_version(cql, newest).await {
-            Ok(Some(obstacle)) => return Err(ConnectError::Unavailable(obstacle)),
+            Ok(Some(obstacle)) => {
+                if !matches!(fence_outdated_members(cql, newest).await, Ok(true)) {
+                    return Err(ConnectError::Unavailable(obstacle));
+                }
+            }
             Ok(None) if cql.is_known_to_have(newest) => return Ok(()),
             // After an unknown outcome, the next attempt reads whether the version has risen.
             _ if Instant::now() < deadline => sleep(RETRY_EVERY).await,
@@ -50,6 +54,34 @@ pub(crate) async fn migrate(cql: &Cql) -> Result<(), ConnectError> {
             }
         }
     }
+}
+
+/// Fences the members that do not know `version` and have crashed. In a stopped cluster no node is left to do that, and
+/// they would block the migration. Returns `false` as soon as one of them turns out to be running.
+async fn fence_outdated_members(cql: &Cql, version: i32) -> Result<bool> {
+    let map = rows::read_map(cql, None).await?;
+    let first_seen = rows::read_rows(cql, map.ids().collect()).await?;
+    let since = Instant::now();
+
+    for (id, row) in &first_seen.0 {
+        if row.fenced || row.schema_version >= version {
+            continue;
+        }
+
+        // A member may serve until a whole lease has passed since its last beat.
+        while since.elapsed() < Duration::from_millis(row.lease_ms as u64) {
+            sleep(RETRY_EVERY).await;
+            let current = rows::read_rows(cql, vec![*id]).await?;
+            if current.unfenced(*id).is_some_and(|now| now.beat != row.beat) {
+                return Ok(false);
+            }
+        }
+
+        // The write does not apply if the member has beaten after all.
+        let fence = Query::FenceNode.with((id.0 as i64, row.stored_beat()));
+        cql.conditional(&[fence]).await?;
+    }
+    Ok(true)
 }
 
 /// Returns when the keyspace has at least this version. Fails as not committed while a member does not know it.
