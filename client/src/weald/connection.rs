@@ -381,6 +381,7 @@ impl Connection {
             return Ok(None);
         };
         if let Some(uplink) = &mut self.uplink
+            && uplink.unconfirmed.awaits_answer()
             && let Ok(frame) = incoming.frame()
             && uplink.take_answer(&frame)
         {
