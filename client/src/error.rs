@@ -48,9 +48,9 @@ impl Refusal {
     }
 
     /// Whether the refusal names the limit on groups per connection. Waiting does not help against that limit, so such
-    /// a request is not retried.
+    /// a request is not retried. A rate limit that the operator has set to the same number differs by its retry time.
     pub(crate) fn names_group_limit(&self) -> bool {
-        self.limit() == Some(CONNECT_GROUPS_MAX as u64)
+        self.limit() == Some(CONNECT_GROUPS_MAX as u64) && self.retry_after_s == 0
     }
 }
 
@@ -330,5 +330,16 @@ mod tests {
             }
             .is_transient()
         );
+    }
+
+    #[test]
+    fn a_rate_of_256_is_not_the_limit_on_groups() {
+        let refusal = |retry_after_s| Refusal {
+            code: Code::RateLimited,
+            retry_after_s,
+            detail: 256_u64.to_be_bytes().to_vec().into(),
+        };
+        assert!(refusal(0).names_group_limit());
+        assert!(!refusal(60).names_group_limit());
     }
 }
