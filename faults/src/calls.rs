@@ -13,6 +13,7 @@
 use crate::control::{Call, Fault, bytes_of, fail, fault, path_of};
 use libc::{c_char, c_int, c_long, c_uint, c_void, iovec, mode_t, off64_t, size_t, ssize_t};
 use std::ffi::OsStr;
+use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
@@ -126,21 +127,15 @@ pub unsafe extern "C" fn pwritev64v2(
 
     // With these flags the call both writes and syncs. If a sync fault is configured, the data is still written,
     // without the flags, and the call then fails.
-    if flags & (libc::RWF_DSYNC | libc::RWF_SYNC) != 0
-        && let Some(failed) = sync("pwritev2", fd)
-    {
+    if flags & (libc::RWF_DSYNC | libc::RWF_SYNC) != 0 && sync("pwritev2", fd).is_some() {
+        // The write may overwrite the `errno` that `sync` has set for the fault.
+        let errno = io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO);
         unsafe { system_pwritev2(fd, pieces, count, at, 0) };
-        return fail_again(failed);
+        return fail(errno) as ssize_t;
     }
 
     write_fault("pwritev2", fd, half)
         .unwrap_or_else(|| unsafe { system_pwritev2(fd, pieces, count, at, flags) })
-}
-
-/// Sets `errno` to `EIO` after a failed sync, since the write that followed may have changed it, and returns `failed`.
-fn fail_again(failed: c_int) -> ssize_t {
-    fail(libc::EIO);
-    failed as ssize_t
 }
 
 #[unsafe(no_mangle)]
