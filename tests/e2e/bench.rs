@@ -324,13 +324,11 @@ fn hosted_measures_what_operating_it_costs() {
 }
 
 #[test]
-fn peers_are_measured_where_they_are_installed() {
+#[ignore = "needs redis-server, turnserver"]
+fn peers_are_measured() {
     let report = measured("peers --spawn --connections 2 --window 2 --rate 50 --calls 2");
-    for (program, row) in [("redis-server", "redis-pubsub-paced"), ("turnserver", "coturn")] {
-        match Command::new(program).arg("--version").output() {
-            Ok(_) => assert!(figure(rows(&report, row)[0], "ops") > 0.0),
-            Err(_) => eprintln!("skipped: {program} is not installed"),
-        }
+    for row in ["redis-pubsub-paced", "coturn"] {
+        assert!(figure(rows(&report, row)[0], "ops") > 0.0, "{row}");
     }
 }
 

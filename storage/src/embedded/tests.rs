@@ -358,6 +358,7 @@ fn an_answer_that_panics_or_closes_the_store_does_no_harm() {
 
 /// An independent reader, written from docs/reference/storage-format.md alone, finds what was written.
 #[test]
+#[ignore = "needs python3"]
 fn the_files_match_the_documented_format() {
     let folder = tempfile::tempdir().expect("temporary folder");
     let streams = [stream_of(Kind::ENVELOPES, 1), stream_of(Kind::HANDSHAKES, 2)];
@@ -421,19 +422,11 @@ fn the_files_match_the_documented_format() {
         lines
     };
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../vectors/storage/segments.py");
-    let output = match std::process::Command::new("python3")
+    let output = std::process::Command::new("python3")
         .arg(script)
         .arg(folder.path().join("log"))
         .output()
-    {
-        Ok(output) => output,
-        Err(error) => {
-            println!(
-                "NOT RUN: python3 is not here ({error}), so nothing was compared with docs/reference/storage-format.md"
-            );
-            return;
-        }
-    };
+        .expect("python3 is installed");
     assert!(
         output.status.success(),
         "{}",
