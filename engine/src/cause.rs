@@ -229,6 +229,9 @@ causes! {
         /// The workspace has as many connections as it may have.
         WorkspaceConnectionLimit = "workspace_connection_limit",
             "Raise its `connections` limit, or `DROVER_WORKSPACE_CONNECTIONS`.";
+        /// The relay is nearly out of connections, and keeps the last ones for workspaces that have fewer than this one.
+        ConnectionShareTaken = "connection_share_taken",
+            "Raise `WEALD_RELAY_MAX_CONNECTIONS` or the limit on open files, or add a node.";
         /// The connection named or subscribed to more than 256 groups.
         TooManyGroups = "too_many_groups", "Spread the groups over several connections.";
         /// Connections that have not logged in ask the database for too many names at once.
@@ -394,6 +397,8 @@ causes! {
         LiveRate = "live_rate", "Raise `WEALD_RELAY_LIVE_FRAMES_PER_MINUTE`; clients that stream pointers need about 900.";
         /// Clients write faster than the store can commit.
         StoreOverloaded = "store_overloaded", "Look at `drover_commit_seconds`, and give the store a faster disk.";
+        /// The disk is nearly full, and the relay keeps the rest for workspaces that store less than this one.
+        DiskShareTaken = "disk_share_taken", "Free some space on the disk of the store or of the blob folder.";
         /// The store failed or did not answer, for example because the disk is full.
         StoreUnavailable = "store_unavailable", "Read the warnings in the log and the details of `/readyz`.";
         /// This node has lost its lease or its links, or takes no clients at present.
@@ -413,6 +418,8 @@ causes! {
         CallsOff = "calls_off", "Set `WEALD_RELAY_CALLS` to `on`, together with `WEALD_RELAY_MAX_CONCURRENT_CALLS`.";
         /// The relay carries as many calls as it may.
         RelayCallLimit = "relay_call_limit", "Raise `WEALD_RELAY_MAX_CONCURRENT_CALLS`.";
+        /// The relay is nearly out of calls, and keeps the last ones for workspaces that have fewer than this one.
+        CallShareTaken = "call_share_taken", "Raise `WEALD_RELAY_MAX_CONCURRENT_CALLS`.";
         /// The connection is already in a quarter of the calls that the relay may carry.
         ConnectionCallLimit = "connection_call_limit",
             "Have the client end its old calls, or raise `WEALD_RELAY_MAX_CONCURRENT_CALLS`.";

@@ -100,6 +100,16 @@ impl CallTable {
         self.calls().len()
     }
 
+    /// The number of open calls that are not idle. The others give up their place at the next join.
+    #[doc(hidden)]
+    pub fn internal_active(&self, mono_ms: u64) -> usize {
+        let calls = self.calls();
+        calls
+            .values()
+            .filter(|entry| !entry.life.is_idle(mono_ms))
+            .count()
+    }
+
     /// Does the part of joining a call that concerns all shards, under one lock: drops idle calls and looks up
     /// `call_id`. If the id is free, calls `may_open` with the number of open calls, and opens the call unless that
     /// returns an error.

@@ -3,6 +3,7 @@
 //! | Module | Purpose |
 //! | --- | --- |
 //! | [`blob`] | the object store, with its endpoints and operator routes |
+//! | [`disk`] | measuring the free space that workspaces share |
 //! | [`quic`] | the QUIC listeners, and plain WebSocket beside TLS |
 //! | [`ringer`] | push notifications |
 //! | [`workspace`] | creating workspaces, and the invite banner |
@@ -11,6 +12,7 @@
 //! | [`inspect`] | queries about workspaces |
 
 pub(crate) mod blob;
+pub(crate) mod disk;
 pub(crate) mod gap;
 pub(crate) mod handoff;
 pub(crate) mod inspect;

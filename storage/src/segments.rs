@@ -99,9 +99,7 @@ use std::thread::{self, JoinHandle};
 pub(crate) const REQUESTS_MAX: usize = 4096;
 /// Capacity of the read queue; further reads are refused.
 ///
-/// A shard has only a few reads of message history in this queue, and divides them between its workspaces. Every other
-/// read is short, and a connection waits for it before it asks again. So a workspace cannot fill the queue if its limit
-/// on connections is below this capacity.
+/// One workspace cannot fill the queue. Its shard keeps its reads waiting, and lets only a few dozen in at a time.
 const READS_MAX: usize = 4096;
 /// One preallocation takes at most 1/`PREALLOCATION_DIVISOR` of the free space above the reserve, unless the commit
 /// needs more.

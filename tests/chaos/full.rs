@@ -4,7 +4,8 @@
 use crate::keeper::Keeper;
 use crate::ledger::{Fate, Ledger, OPEN_BUDGETS};
 use drover_test_support::faults::{Faults, until};
-use drover_test_support::relay::Relay;
+use drover_test_support::http;
+use drover_test_support::relay::{Banner, Relay};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use std::process::Command;
 use std::time::Duration;
@@ -202,6 +203,41 @@ async fn a_drop_makes_room_on_a_full_disk() {
     ledger.check(&relay).await;
     relay.kill_and_restart();
     ledger.check(&relay).await;
+    drop((relay, mounted));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the right to mount"]
+async fn a_workspace_leaves_the_end_of_the_disk_to_its_neighbours() {
+    const TOKEN: &str = "operator-secret-0123456789abcdef";
+    let mounted = Mounted::tmpfs("400m");
+    let database = mounted.database();
+    let mut settings = OPEN_BUDGETS.to_vec();
+    settings.push(("WEALD_RELAY_OPERATOR_TOKEN", TOKEN));
+    settings.push(("WEALD_RELAY_DATABASE_URL", &database));
+    let relay = Relay::start(&settings);
+    let mut busy = Ledger::open(&relay).await;
+    let name = r#"{"name":"quiet.example"}"#;
+    let created = http::ask(
+        relay.private_address(),
+        "POST /workspaces",
+        &http::bearer(TOKEN),
+        name,
+    );
+    let created = created.unwrap().json();
+    let [link, code] = ["link", "code"].map(|key| created[key].as_str().unwrap().to_owned());
+    let (workspace, device) = relay.found_with(&Banner { link, code }, &[]).await;
+    let mut quiet = Ledger::of(workspace.root(), device);
+
+    assert_eq!(
+        send_until_refused(&mut busy, &relay, 100_000).await,
+        Fate::Backpressure
+    );
+    assert!(busy.acknowledged() > 500);
+    let document = relay.private_as(TOKEN, "/workspaces/relay.example");
+    assert!(document.contains(r#""disk_share":1"#), "{document}");
+    assert!(is_ready(&relay));
+    assert_eq!(quiet.send(&relay, 100_000).await, Fate::Acknowledged);
     drop((relay, mounted));
 }
 

@@ -38,6 +38,41 @@ async fn clients_on_three_nodes_see_one_relay() {
     the_manual_lists_the_metrics_of_a_node(&cluster[0]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs DROVER_TEST_CQL"]
+async fn a_forwarding_node_keeps_its_last_connections_for_other_workspaces() {
+    let cluster = Cluster::of_three(&[("WEALD_RELAY_MAX_CONNECTIONS", "16")]).await;
+    let busy = Team::found(cluster.any()).await;
+    let quiet = Team::found(cluster.any()).await;
+    let node = &cluster[(cluster.owner(&busy.name) + 1) % 3];
+    WAIT.until(|| {
+        (node.metric("weald_relay_sockets") == 0)
+            .then_some(())
+            .ok_or("connections are open")
+    });
+
+    let mut open = Vec::new();
+    for _ in 0..14 {
+        open.push(busy.session(&node.target, &busy.founder).await);
+    }
+    let error = busy.connect(&node.target, &busy.founder).await.err().unwrap();
+    assert_eq!(
+        error.refusal().map(|refusal| refusal.code),
+        Some(Code::RateLimited)
+    );
+    quiet.session(&node.target, &quiet.founder).await;
+
+    WAIT.until(|| {
+        let (_, body) = node
+            .operator("GET", &format!("/workspaces/{}", busy.name), "")
+            .unwrap();
+        let document: Value = body.parse().unwrap();
+        (document["refusals"]["connection_share"] == 1)
+            .then_some(())
+            .ok_or(body)
+    });
+}
+
 fn the_manual_lists_the_metrics_of_a_node(node: &Node) {
     let (_, page) = node.operator("GET", "/metrics", "").unwrap();
     let families = |mark| {

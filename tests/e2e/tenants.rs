@@ -347,3 +347,25 @@ async fn limits_and_suspension_hold_over_quic() {
     assert_eq!(next(&mut connection).await, Err(Code::RateLimited));
     assert_eq!(refusal(connect().await), (Code::RateLimited, 900));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_leaves_the_last_connections_to_its_neighbours() {
+    let relay = Relay::start(&[TOKEN, ("WEALD_RELAY_MAX_CONNECTIONS", "16")]);
+    let team = found(&relay).await;
+    let (workspace, device) = relay.found(&[]).await;
+    let neighbour = (workspace.root(), device);
+    let await_connections = |count| until(|| relay.metric("weald_relay_sockets") == count);
+    await_connections(0);
+
+    let mut open = Vec::new();
+    for _ in 0..14 {
+        open.push(connect(&relay, &team).await.unwrap());
+    }
+    assert_eq!(refusal(connect(&relay, &team).await), (Code::RateLimited, 5));
+    let neighbours = connect(&relay, &neighbour).await.unwrap();
+    until(|| show(&relay)["refusals"]["connection_share"] == 1);
+
+    drop((neighbours, open.pop()));
+    await_connections(13);
+    connect(&relay, &team).await.unwrap();
+}

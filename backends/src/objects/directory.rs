@@ -229,6 +229,13 @@ impl Directory {
         }))
     }
 
+    /// How many more bytes of objects the volume takes. `None` if its file system reports no size.
+    #[doc(hidden)]
+    pub fn internal_room_bytes(&self) -> Option<u64> {
+        let space = Space::of(&self.root)?;
+        Some(space.free_bytes.saturating_sub(reserve_bytes(space.total_bytes)))
+    }
+
     /// A new key in the staging directory, if the volume has room for `bytes` beside what is being written.
     fn staging_key(&self, bytes: u64) -> io::Result<(String, Room<'_>)> {
         self.probe()?;

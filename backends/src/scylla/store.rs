@@ -263,11 +263,11 @@ impl Store for Scylla {
         let db = self.db.clone();
         let count = parts.len();
         let lanes = parts.iter().map(|part| Lane::Log(part.realm.clone())).collect();
-        let bytes = parts
-            .iter()
-            .flat_map(|part| &part.appends)
-            .map(|it| it.bytes.len())
-            .sum();
+
+        // The batch's size does not count against the queue. A shard sends one batch at a time, which it has limited
+        // and divided between its workspaces. Refusing it would free no memory, and would fail the messages of all
+        // those workspaces for the sake of the largest.
+        let bytes = 0;
 
         let done: Done<_> =
             Box::new(move |result| done(result.unwrap_or_else(|error| vec![Err(error); count])));

@@ -167,6 +167,13 @@ pub trait Effects {
     #[doc(hidden)]
     fn internal_belongs_to(&mut self, _conn: ConnId, _tenant: &RealmId) {}
 
+    /// Counts a connection that is logging in as one of the tenant's on this node. Returns `false`, and does not count
+    /// it, if the node is nearly out of connections and the tenant holds too many of them to get another.
+    #[doc(hidden)]
+    fn internal_count_for(&mut self, _conn: ConnId, _tenant: &RealmId) -> bool {
+        true
+    }
+
     /// Asks for one [`crate::Rules::written`] once everything queued so far has been handed to the kernel. If the peer
     /// is gone and the connection only stays open for its remaining input, [`crate::Event::Room`] comes instead.
     fn watch_written(&mut self, _conn: ConnId) {}

@@ -366,6 +366,9 @@ pub(crate) struct AdmissionProgress {
     pub(crate) chosen: Option<(RealmId, EntryHash)>,
     /// Whether the groups named in CONNECT that had no owner have been claimed for the chosen realm.
     pub(crate) claimed: bool,
+    /// Whether the node that holds the socket is nearly out of connections, and the chosen realm has too many of them
+    /// to get another.
+    pub(crate) is_over_share: bool,
 }
 
 impl AdmissionProgress {
@@ -378,6 +381,7 @@ impl AdmissionProgress {
             load_failed: false,
             chosen: None,
             claimed: false,
+            is_over_share: false,
         }
     }
 }

@@ -121,6 +121,10 @@ pub(crate) const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
 /// How far the open batch may grow beyond [`UNCOMMITTED_BYTES_MAX`]. Only workspaces that have fewer bytes in the batch
 /// than the average may use this reserve. The limit is Drover's own.
 pub(crate) const UNCOMMITTED_RESERVE_BYTES: usize = 16 << 20;
+/// A disk is short of space once less than this can still be written to it. Only then are the workspaces that store
+/// most refused, so that a large workspace can use nearly all of a large disk. With the embedded store's own reserve,
+/// this is the 1 GiB of free space at which the alert `DroverDiskAlmostFull` fires. The limit is Drover's own.
+pub(crate) const DISK_SHORT_BYTES: u64 = 768 << 20;
 /// The most envelopes per group that are tracked as undelivered, that is, not yet sent to a subscriber other than their
 /// writer. Beyond this, the oldest no longer count against their writer's limit on undelivered bytes. The limit is
 /// Drover's own.

@@ -30,6 +30,8 @@ pub enum Limit {
     Transfers,
     ObjectJobs,
     Wakes,
+    ConnectionShare,
+    DiskShare,
 }
 
 impl Limit {
@@ -51,6 +53,8 @@ impl Limit {
         (Self::Transfers, "transfers"),
         (Self::ObjectJobs, "object_jobs"),
         (Self::Wakes, "wakes"),
+        (Self::ConnectionShare, "connection_share"),
+        (Self::DiskShare, "disk_share"),
     ];
 
     /// The setting that the operator changes to raise this limit.
@@ -71,6 +75,8 @@ impl Limit {
             Self::ControlBytes => "the workspace's log limit, or without one DROVER_WORKSPACE_CONTROL_BYTES",
             Self::UncommittedBytes | Self::InviteCodes | Self::Transfers | Self::ObjectJobs => FIXED,
             Self::Wakes => "WEALD_RELAY_PUSH_QUEUE or the push gateway's own limit",
+            Self::ConnectionShare => "WEALD_RELAY_MAX_CONNECTIONS or the limit on open files",
+            Self::DiskShare => "the size of the disk",
         }
     }
 }

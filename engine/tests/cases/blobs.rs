@@ -619,3 +619,19 @@ fn many_objects_are_loaded_and_collected_in_pages() {
     m.restart();
     m.uses(2, 0);
 }
+
+#[test]
+fn a_nearly_full_blob_folder_keeps_room_for_a_neighbour() {
+    let mut m = Media::new();
+    m.w.mint("ws:neighbour");
+    m.w.directory.internal_set_disk_room(None, Some(100 << 20));
+
+    // Uploads that have not arrived yet count as if they had.
+    m.expect(put(1, 45 << 20), "Upload");
+    m.expect(put(2, 45 << 20), "Upload");
+    m.refuses(put(3, 1 << 20), Backpressure);
+    m.expect(put(2, 45 << 20), "Upload");
+
+    m.w.directory.internal_set_disk_room(None, Some(200 << 20));
+    m.expect(put(3, 1 << 20), "Upload");
+}

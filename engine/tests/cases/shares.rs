@@ -5,6 +5,7 @@ use drover_engine::Config;
 use drover_engine::core::Mail;
 use drover_engine::weald::tenant::Order;
 use drover_storage::RealmId;
+use drover_wire::id::CallId;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::recon;
 use std::collections::BTreeSet;
@@ -242,4 +243,104 @@ fn a_workspace_with_large_indexes_does_not_evict_its_neighbours() {
     assert_eq!(w.store.calls(Kind::Index), reads);
     w.stored(busy, group(1), b"evicted instead");
     assert!(w.store.calls(Kind::Index) > reads);
+}
+
+#[test]
+fn a_neighbours_index_is_read_ahead_of_a_crowds() {
+    let mut n = Neighbours::new(|_| {});
+    let groups = Vec::from_iter((100..150).map(group));
+    let crowd = Vec::from_iter(groups.iter().map(|g| n.w.login(&n.busy.founder, &[group(1), *g])));
+    let quiet = n.quiet_device();
+    let w = &mut n.w;
+
+    w.hold(Kind::Index);
+    for (&c, &g) in crowd.iter().zip(&groups) {
+        w.say(c, send(g, b"needs an index"));
+    }
+    assert_eq!(w.waiting(Kind::Index), 32);
+    w.say(quiet, send(group(90), b"needs one too"));
+    assert_eq!(w.waiting(Kind::Index), 33);
+
+    // A read that fails frees its place like any other.
+    w.fail_one(Kind::Index, Fault::NotCommitted);
+    assert_eq!(w.waiting(Kind::Index), 33);
+    w.release(Kind::Index);
+    assert!(matches!(w.got(quiet)[..], [Got::Ack(..)]));
+    let acknowledged = crowd.iter().filter(|&&c| matches!(w.got(c)[..], [Got::Ack(..)]));
+    assert_eq!(acknowledged.count(), 49);
+}
+
+#[test]
+fn the_last_call_is_kept_for_a_workspace_that_has_none() {
+    const OFFER: u8 = 1;
+    let mut n = Neighbours::new(|c| c.max_concurrent_calls = Some(8));
+    let crowd = Vec::from_iter((0..8).map(|_| n.busy_device()));
+    let quiet = n.quiet_device();
+    let w = &mut n.w;
+    let offer = |number: u8, to| call(CallId([number; 16]), group(to), OFFER, b"");
+
+    for (number, &c) in (0..7).zip(&crowd) {
+        assert_eq!(w.ask(c, offer(number, 1)), []);
+    }
+    assert_eq!(w.ask1(crowd[7], offer(7, 1)), limited(Code::RateLimited, 5, 8));
+    assert_eq!(w.ask(crowd[7], offer(0, 1)), [], "an open call can be joined");
+    assert_eq!(w.ask(quiet, offer(8, 90)), []);
+
+    // Calls that have gone idle hold no place.
+    w.advance(drover_media::limits::IDLE_MS);
+    assert_eq!(w.ask(crowd[7], offer(7, 1)), []);
+    assert_eq!(w.ask(crowd[6], offer(9, 1)), []);
+    assert_eq!(n.refusals("ws:busy"), [("calls", 1)]);
+    assert_eq!(n.refusals("ws:quiet"), []);
+}
+
+#[test]
+fn a_nearly_full_disk_refuses_the_workspace_that_stores_most() {
+    let mut n = Neighbours::new(|_| {});
+    let (busy, quiet) = (n.busy_device(), n.quiet_device());
+    let w = &mut n.w;
+    let first = w.stored(busy, group(1), &ciphertext(0, 1_000_000));
+
+    w.directory.internal_set_disk_room(Some(100_000), None);
+    for write in [
+        send(group(1), b"more"),
+        handshake(group(1), b"more"),
+        keys_publish(&[b"more"]),
+    ] {
+        assert_retry(&w.ask1(busy, write), Code::Backpressure);
+    }
+    assert_eq!(
+        w.stored(busy, group(1), &ciphertext(0, 1_000_000)),
+        first,
+        "a duplicate takes no room"
+    );
+    w.stored(quiet, group(90), b"news");
+
+    w.directory.internal_set_disk_room(Some(200_000), None);
+    w.stored(busy, group(1), b"more");
+    assert_eq!(n.refusals("ws:busy"), [("disk_share", 3)]);
+    assert_eq!(n.refusals("ws:quiet"), []);
+}
+
+#[test]
+fn a_workspace_that_stores_most_of_a_disk_can_still_remove_a_device() {
+    let mut n = Neighbours::new(|_| {});
+    let busy = n.busy_device();
+    let (w, stolen) = (&mut n.w, Device::new(77));
+    let with_device = n.busy.adding(&[&stolen]).by(&n.busy.founder);
+    w.accept(busy, &mut n.busy, with_device);
+    w.stored(busy, group(1), &ciphertext(0, 1_000_000));
+
+    w.directory.internal_set_disk_room(Some(1_000), None);
+    let without_device = n.busy.removing(&[&stolen]).by(&n.busy.founder);
+    w.accept(busy, &mut n.busy, without_device);
+    w.shaken(busy, group(1), b"the new keys");
+}
+
+#[test]
+fn a_workspace_without_neighbours_may_fill_the_disk() {
+    let (mut w, _, c) = founded_with(&[]);
+    w.stored(c, group(1), &ciphertext(0, 1_000_000));
+    w.directory.internal_set_disk_room(Some(1_000), None);
+    w.stored(c, group(1), b"more");
 }

@@ -17,8 +17,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 pub(super) const READERS: usize = 2;
 /// Capacity of the read queue; further reads are refused.
 ///
-/// A connection has at most eight short reads in this queue, for the key packages of one fetch, and waits for them
-/// before it asks again. So a workspace's limit on connections also limits how much of the queue it can fill.
+/// One workspace cannot fill the queue. Its shard keeps its reads waiting, and lets only a few dozen in at a time.
 pub(super) const READS_MAX: usize = 4096;
 
 /// A queued read with its callback. If it is called with `None` for the database, it fails as not committed. Damage is

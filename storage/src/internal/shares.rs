@@ -1,7 +1,16 @@
-//! A fair queue for a resource that tenants share. The tenant that currently holds least of the resource is served
-//! first (docs/reference/shares.md).
+//! The two ways in which tenants share a resource (docs/reference/shares.md). Requests that can wait go through the
+//! fair queue [`Shares`]. Requests that must be granted or refused at once ask [`may_take_more`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// Whether a tenant that holds `held` of a resource may take more, if `left` would remain free afterwards.
+///
+/// A tenant may hold seven times as much as it leaves free. One tenant alone therefore gets seven eighths of the
+/// resource. As the rest fills, the tenants that hold most are refused first, and one that holds nothing never is.
+/// The answer does not depend on who holds the rest, so it needs no comparison between tenants.
+pub fn may_take_more(held: u64, left: u64) -> bool {
+    held <= left.saturating_mul(7)
+}
 
 /// How much of a shared resource may be in use before further requests wait. The last request that is let in may exceed
 /// either bound.
@@ -161,6 +170,24 @@ mod tests {
             shares.push(tenant, number);
         }
         shares
+    }
+
+    #[test]
+    fn each_greedy_tenant_leaves_an_eighth_of_what_it_finds() {
+        let taken_in_turn = |size: u64| {
+            let mut free = size;
+            [(); 4].map(|()| {
+                let mut held = 0;
+                while free > 0 && may_take_more(held, free - 1) {
+                    held += 1;
+                    free -= 1;
+                }
+                held
+            })
+        };
+        assert_eq!(taken_in_turn(256), [224, 28, 3, 1]);
+        assert_eq!(taken_in_turn(8), [7, 1, 0, 0]);
+        assert_eq!(taken_in_turn(1), [1, 0, 0, 0]);
     }
 
     #[test]

@@ -49,10 +49,10 @@ pub(crate) trait Shards {
     /// The limit on sockets whose handshake is not complete.
     fn half_open_limit(&self) -> &Arc<HalfOpenLimit>;
 
-    /// The number of admitted connections of all listeners.
-    fn connections(&self) -> u64;
+    /// The number of admitted connections, over all listeners, that use a file descriptor.
+    fn sockets(&self) -> u64;
 
-    /// Called when a client was refused. If `limit` is reached, makes every shard probe for dead connections, whose
+    /// Called when a client was refused. If `limit` is nearly reached, makes every shard probe for dead connections, whose
     /// permits new clients can then take. This happens at most four times a second.
     fn make_room(&self, limit: &Arc<ConnectionLimit>, now_ms: u64);
 

@@ -85,7 +85,7 @@ impl FramedService {
 impl Admission for FramedService {
     fn admit(self: Arc<Self>, peer: SocketAddr, _: bool, context: &Context<'_>) -> Result<Admitted, Cause> {
         let Context { shards, metrics, .. } = context;
-        if !shards.half_open_limit().has_descriptor(shards.connections()) {
+        if shards.half_open_limit().sockets_left(shards.sockets()) == 0 {
             return Err(metrics.refused_open_files(1, context.now_ms));
         }
 

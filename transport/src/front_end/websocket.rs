@@ -108,7 +108,7 @@ impl Admission for Site {
         let Context { shards, metrics, .. } = context;
         let half_open = shards
             .half_open_limit()
-            .enter_from((!is_proxy).then(|| peer.ip()), shards.connections())
+            .enter_from((!is_proxy).then(|| peer.ip()), shards.sockets())
             .map_err(|refusal| match refusal {
                 Refusal::HalfOpen => metrics.refused_half_open(context.now_ms),
                 Refusal::Descriptors => metrics.refused_open_files(1, context.now_ms),

@@ -3,9 +3,12 @@
 //! A connection holds a [`Permit`] for as long as it is open. Until it authenticates, the permit also counts against the
 //! *share* of its [source](super::source), so that one address cannot fill the relay with connections that prove nothing.
 //!
-//! A permit is taken before the connection's workspace is known, and is never revoked in favour of another client. One
-//! workspace is kept from holding all permits by that workspace's own limit on connections (docs/reference/hosting.md).
+//! A permit is taken before the connection's workspace is known, and is never revoked in favour of another client. When
+//! the connection logs in, its permit is counted for its workspace. That fails if few permits are left and the workspace
+//! holds many, so that the last ones remain for other workspaces (docs/reference/shares.md).
 
+use drover_storage::RealmId;
+use drover_storage::internal::shares::may_take_more;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -44,10 +47,15 @@ impl Shares {
     /// Takes a permit for this peer, unless it already holds `max` (at least 1). Returns the key for
     /// [`Self::release_permit`].
     pub(crate) fn take(&self, peer: impl Hash, max: u64) -> Option<u64> {
+        self.take_if(peer, |held| held < max)
+    }
+
+    /// Takes a permit for this peer if `may_take` allows it for the number that the peer holds. It must allow a first one.
+    fn take_if(&self, peer: impl Hash, may_take: impl FnOnce(u64) -> bool) -> Option<u64> {
         let hash = self.key.hash_one(peer);
         let mut held = self.part(hash).lock().unwrap_or_else(PoisonError::into_inner);
         let count = held.entry(hash).or_default();
-        if *count >= max {
+        if !may_take(*count) {
             return None;
         }
         *count += 1;
@@ -89,7 +97,13 @@ pub struct ConnectionLimit {
     is_share_fixed: bool,
     taken: AtomicU64,
     unauthenticated: AtomicU64,
+    /// How many of the permits taken belong to connections that use no file descriptor.
+    without_socket: AtomicU64,
     sources: Shares,
+    /// The permits that are counted for each workspace.
+    tenants: Shares,
+    /// The sum of the counts in `tenants`.
+    held_by_tenants: AtomicU64,
 }
 
 impl ConnectionLimit {
@@ -115,7 +129,10 @@ impl ConnectionLimit {
             share: share.unwrap_or(u64::MAX).max(1).into(),
             taken: AtomicU64::new(0),
             unauthenticated: AtomicU64::new(0),
+            without_socket: AtomicU64::new(0),
             sources: Shares::new(),
+            tenants: Shares::new(),
+            held_by_tenants: AtomicU64::new(0),
         })
     }
 
@@ -151,6 +168,8 @@ impl ConnectionLimit {
         let mut permit = Permit {
             limit: self.clone(),
             source: None,
+            tenant: None,
+            has_socket: true,
             admitted: false,
             unauthenticated: false,
         };
@@ -176,10 +195,13 @@ impl ConnectionLimit {
         Ok(permit)
     }
 
-    /// Whether to look for dead connections: true a few times a second while the limit is reached.
+    /// Whether to look for dead connections: true a few times a second while so few permits are left that a
+    /// workspace may be refused one.
     pub(crate) fn probe_due(&self, now_ms: u64) -> bool {
+        let taken = self.taken();
+        let left = self.ceiling.load(Ordering::Relaxed).saturating_sub(taken);
         let advance = |due_ms| (due_ms <= now_ms).then_some(now_ms + PROBE_INTERVAL_MS);
-        self.taken() >= self.ceiling.load(Ordering::Relaxed)
+        !may_take_more(taken, left)
             && self
                 .next_probe_ms
                 .fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance)
@@ -195,6 +217,12 @@ impl ConnectionLimit {
         self.unauthenticated.load(Ordering::Relaxed)
     }
 
+    /// The number of open connections that use a file descriptor.
+    pub(crate) fn sockets(&self) -> u64 {
+        self.taken()
+            .saturating_sub(self.without_socket.load(Ordering::Relaxed))
+    }
+
     /// Connections open now.
     pub fn taken(&self) -> u64 {
         self.taken.load(Ordering::Relaxed)
@@ -204,7 +232,11 @@ impl ConnectionLimit {
 /// One connection's permit, released on drop.
 pub(crate) struct Permit {
     limit: Arc<ConnectionLimit>,
+    /// The key under which the permit counts against its source, until the connection authenticates.
     source: Option<u64>,
+    /// The key under which the permit counts for its workspace, once that is known.
+    tenant: Option<u64>,
+    has_socket: bool,
     admitted: bool,
     unauthenticated: bool,
 }
@@ -212,6 +244,43 @@ pub(crate) struct Permit {
 impl Permit {
     pub(crate) fn belongs_to(&self, limit: &Arc<ConnectionLimit>) -> bool {
         Arc::ptr_eq(&self.limit, limit)
+    }
+
+    pub(crate) fn limit(&self) -> &Arc<ConnectionLimit> {
+        &self.limit
+    }
+
+    /// Marks the permit as that of a connection without a socket of its own, as over QUIC. Such a connection does not
+    /// count against the limit on open files.
+    #[must_use]
+    pub(crate) fn without_socket(mut self) -> Self {
+        self.has_socket = false;
+        self.limit.without_socket.fetch_add(1, Ordering::Relaxed);
+        self
+    }
+
+    /// Counts the permit for a workspace, unless that holds too many for the number that would be left. `sockets_left`
+    /// is how many more sockets the limit on open files allows. Returns whether the permit was counted.
+    pub(crate) fn count_for(&mut self, tenant: &RealmId, sockets_left: u64) -> bool {
+        debug_assert!(self.tenant.is_none(), "a connection logs in once");
+        let limit = &self.limit;
+
+        // The permits of connections that have not logged in count as free. They last only seconds, and a crowd that
+        // reconnects at once must not be refused because of its own.
+        let held_by_tenants = limit.held_by_tenants.load(Ordering::Relaxed);
+        let mut left = limit
+            .ceiling
+            .load(Ordering::Relaxed)
+            .saturating_sub(held_by_tenants + 1);
+        if self.has_socket {
+            left = left.min(sockets_left);
+        }
+
+        self.tenant = limit.tenants.take_if(tenant, |held| may_take_more(held, left));
+        if self.tenant.is_some() {
+            limit.held_by_tenants.fetch_add(1, Ordering::Relaxed);
+        }
+        self.tenant.is_some()
     }
 
     /// Notes that the connection has authenticated, so that it no longer counts against its source.
@@ -228,6 +297,13 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         self.authenticated();
+        if let Some(hash) = self.tenant {
+            self.limit.tenants.release_permit(hash);
+            self.limit.held_by_tenants.fetch_sub(1, Ordering::Relaxed);
+        }
+        if !self.has_socket {
+            self.limit.without_socket.fetch_sub(1, Ordering::Relaxed);
+        }
         if self.admitted {
             self.limit.taken.fetch_sub(1, Ordering::Relaxed);
         }
@@ -257,6 +333,47 @@ mod tests {
         drop((first, third, others));
         assert_eq!(limit.taken(), 0);
         assert!(limit.sources.is_empty());
+    }
+
+    /// Logs connections of a workspace in until one is refused.
+    fn fill(limit: &Arc<ConnectionLimit>, tenant: &str) -> Vec<Permit> {
+        let log_in = || {
+            let mut permit = limit.enter("a").ok()?;
+            permit.authenticated();
+            permit
+                .count_for(&RealmId(tenant.into()), u64::MAX)
+                .then_some(permit)
+        };
+        std::iter::from_fn(log_in).collect()
+    }
+
+    #[test]
+    fn a_workspace_leaves_the_last_permits_to_its_neighbours() {
+        let limit = ConnectionLimit::new(Some(64));
+        let busy = fill(&limit, "busy");
+        let quiet = fill(&limit, "quiet");
+        assert_eq!((busy.len(), quiet.len()), (56, 7));
+        assert!(limit.probe_due(0), "dead connections are searched for");
+
+        drop((busy, quiet));
+        assert!(limit.tenants.is_empty());
+        assert_eq!(fill(&limit, "quiet").len(), 56);
+    }
+
+    #[test]
+    fn only_connections_with_a_socket_depend_on_open_files() {
+        let (limit, tenant) = (ConnectionLimit::new(None), RealmId("busy".into()));
+        let mut permits = [(); 3].map(|()| limit.enter("a").ok().unwrap());
+        assert_eq!(
+            permits.each_mut().map(|permit| permit.count_for(&tenant, 0)),
+            [true, false, false]
+        );
+
+        let mut channel = limit.enter("a").ok().unwrap().without_socket();
+        assert!(channel.count_for(&tenant, 0));
+        assert_eq!((limit.taken(), limit.sockets()), (4, 3));
+        drop(channel);
+        assert_eq!((limit.taken(), limit.sockets()), (3, 3));
     }
 
     #[test]

@@ -64,10 +64,10 @@ impl HalfOpenLimit {
         })
     }
 
-    /// Whether the limit on client sockets leaves room for one more, given the half-open sockets and the `admitted`
-    /// ones that have completed their handshake.
-    pub(crate) fn has_descriptor(&self, admitted: u64) -> bool {
-        self.taken.load(Ordering::Relaxed) + admitted < self.sockets_max
+    /// How many more client sockets the limit on open files allows, beside the half-open ones and the `admitted` ones
+    /// that have completed their handshake.
+    pub(crate) fn sockets_left(&self, admitted: u64) -> u64 {
+        self.sockets_max.saturating_sub(self.taken() + admitted)
     }
 
     /// The number of half-open sockets, each of which holds a permit.

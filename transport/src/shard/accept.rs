@@ -183,7 +183,7 @@ impl<D: Driver> Turn<D> {
                     Some(proxy_permit) => {
                         drop(proxy_permit);
                         let limit = &shared.half_open_limit;
-                        limit.enter(pending.peer.ip(), shared.connections()).map(Some)
+                        limit.enter(pending.peer.ip(), shared.sockets()).map(Some)
                     }
                     None => Ok(None),
                 };

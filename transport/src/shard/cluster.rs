@@ -11,7 +11,6 @@ use super::shared::Shared;
 use super::turn::Turn;
 use crate::clock;
 use crate::driver::Driver;
-use crate::front_end::accept::Shards as _;
 use drover_engine::core::{CallError, Placement, Ticket};
 use drover_storage::Generation;
 use drover_storage::cluster::{Host, Map, NodeId, Owner, SLOTS, Slot, SlotSet, Survey, Tenure, View};

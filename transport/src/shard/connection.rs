@@ -10,7 +10,7 @@ use crate::limits::half_open::HalfOpenPermit;
 use crate::limits::outbound::OutboundUsage;
 use crate::limits::unsent::UnsentLimit;
 use crate::shard::liveness::Liveness;
-use crate::shard::schedule::Account;
+use crate::shard::schedule::{Account, Tenant};
 use crate::shard::sockets::Socket;
 use bytes::{Bytes, BytesMut};
 use drover_engine::core::Migration;
@@ -145,6 +145,16 @@ impl<S> Conn<S> {
             is_channel: matches!(self.socket, Socket::Channel(_)),
             has_variable_limit: self.framer.is_verbatim(),
             features: self.framer.features(),
+        }
+    }
+
+    /// The workspace that the connection has logged in to, whichever node serves it. The workspace that a connection
+    /// names before that does not count, because anybody can name one.
+    pub(crate) fn tenant(&self) -> Tenant {
+        if self.authenticated {
+            self.reporting.facts.tenant.clone()
+        } else {
+            None
         }
     }
 

@@ -11,6 +11,7 @@ use super::mailbox::ShardEvent;
 use super::sockets::Socket;
 use super::timers::Deadline;
 use crate::driver::Driver;
+use crate::front_end::accept::Shards as _;
 use bytes::Bytes;
 use drover_engine::ConnId;
 use drover_engine::core::effects::{CloseHow, CloseReason, CodeCheck, Effects};
@@ -196,6 +197,20 @@ impl<D: Driver> Effects for ShardIo<D> {
         }
     }
 
+    fn internal_count_for(&mut self, id: ConnId, tenant: &RealmId) -> bool {
+        let Some(permit) = self.conns.get_mut(id).and_then(|conn| conn.permit.as_mut()) else {
+            return true;
+        };
+
+        let sockets_left = self.shared.half_open_limit.sockets_left(self.shared.sockets());
+        let is_counted = permit.count_for(tenant, sockets_left);
+        if !is_counted {
+            // Some of the workspace's connections may be dead ones, in whose place this client can get in next time.
+            self.shared.make_room(permit.limit(), self.now.mono_ms);
+        }
+        is_counted
+    }
+
     fn ping(&mut self, id: ConnId) {
         self.watch_backlog(id);
 
@@ -229,10 +244,15 @@ impl<D: Driver> Effects for ShardIo<D> {
     }
 
     fn authenticated(&mut self, id: ConnId) {
-        let Some(conn) = self.open(id) else { return };
+        let Some(conn) = self.conns.get_mut(id).filter(|conn| conn.is_open()) else {
+            return;
+        };
         let is_new = !mem::replace(&mut conn.authenticated, true);
         if let Some(permit) = conn.permit.as_mut() {
             permit.authenticated();
+        }
+        if is_new && let Some(tenant) = conn.tenant() {
+            self.shared.outbound_limit.count_for(&mut conn.usage, tenant);
         }
 
         let socket = conn.socket;

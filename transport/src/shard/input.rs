@@ -104,7 +104,7 @@ impl<D: Driver> Turn<D> {
             && conn.account.is_long(conn.framer.buffered_bytes())
             && self
                 .schedule
-                .enqueue(Class::Long, self.shard.realm_of(id), id, &mut conn.account)
+                .enqueue(Class::Long, conn.tenant(), id, &mut conn.account)
         {
             self.io.sockets.pause(conn.socket);
             Class::Long.deferred(&self.io.metrics).add(1);
@@ -186,10 +186,7 @@ impl<D: Driver> Turn<D> {
             self.share(id);
             return;
         };
-        if self
-            .schedule
-            .enqueue(class, self.shard.realm_of(id), id, &mut conn.account)
-        {
+        if self.schedule.enqueue(class, conn.tenant(), id, &mut conn.account) {
             class.deferred(&self.io.metrics).add(1);
         }
     }

@@ -23,9 +23,6 @@ const TURN_BYTES: usize = 512 << 10;
 /// The connections of a shard that have much output queued, and wait for their turn to write it.
 #[derive(Default)]
 pub(crate) struct LargeOutputs {
-    /// The connections whose output was postponed in this turn. They move to `waiting` once their workspaces have been
-    /// looked up.
-    new: Vec<ConnId>,
     waiting: Shares<Tenant, ConnId>,
 }
 
@@ -40,7 +37,7 @@ impl LargeOutputs {
 
         if !conn.account.awaits_write {
             conn.account.awaits_write = true;
-            self.new.push(id);
+            self.waiting.push(conn.tenant(), id);
         }
         true
     }
@@ -75,11 +72,6 @@ impl<S> Conn<S> {
 impl<D: Driver> Turn<D> {
     /// Writes the large outputs whose turn it is.
     pub(crate) fn write_large_outputs(&mut self) {
-        let outputs = &mut self.io.large_outputs;
-        for id in outputs.new.drain(..) {
-            outputs.waiting.push(self.shard.realm_of(id), id);
-        }
-
         let mut flushes = Vec::new();
         let mut bytes = 0;
         while bytes < TURN_BYTES

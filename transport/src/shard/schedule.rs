@@ -48,8 +48,7 @@ const REFUSED_BYTES: usize = BYTES_MAX / UNPRODUCTIVE_FRAMES;
 const FRAGMENT_BYTES: usize = 64;
 
 /// The workspace of a connection, by which the shard's time is divided fairly. All connections without a workspace
-/// together count as one tenant, `None`. These are the unauthenticated connections, those that another node serves, and
-/// those of protocols other than Weald.
+/// together count as one tenant, `None`. These are the unauthenticated connections, and those of protocols other than Weald.
 pub(crate) type Tenant = Option<RealmId>;
 
 /// Why a connection is expensive to serve.

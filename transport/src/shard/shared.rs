@@ -43,6 +43,11 @@ impl Shared {
         queued
     }
 
+    /// The number of admitted connections of all listeners.
+    pub(crate) fn connections(&self) -> u64 {
+        self.limits.iter().map(|limit| limit.taken()).sum()
+    }
+
     /// The connections that share the outbound limit: this node's clients, and those that others have forwarded to it.
     pub(crate) fn senders(&self) -> u64 {
         self.connections() + self.peers.as_ref().map_or(0, |peers| peers.guests())
@@ -54,8 +59,8 @@ impl Shards for Shared {
         &self.half_open_limit
     }
 
-    fn connections(&self) -> u64 {
-        self.limits.iter().map(|limit| limit.taken()).sum()
+    fn sockets(&self) -> u64 {
+        self.limits.iter().map(|limit| limit.sockets()).sum()
     }
 
     fn make_room(&self, limit: &Arc<ConnectionLimit>, now_ms: u64) {

@@ -12,13 +12,11 @@ use tokio::sync::{Semaphore, watch};
 
 /// The most reads that may wait, and the most writes. Further requests are refused.
 ///
-/// One workspace cannot reach this bound within its limits on connections and ingress. A shard has only a few reads of
-/// history pages and one append batch of Weald in the queue, and shares both between its workspaces. Beyond that, a
-/// workspace has one control operation, and each of its connections waits for at most eight short reads. The queue
-/// fills only if the database is too slow for all workspaces together, and then the largest batches are refused first.
+/// One workspace cannot reach this bound. It has one control commit at a time, and its shard lets only a few dozen of
+/// its other requests into the queue. The shard's append batch has the messages of all its workspaces, and counts as one.
 const REQUESTS_MAX: u32 = 16_384;
-/// A write counts against `REQUESTS_MAX` as one request, plus one for every this many bytes of payload. That bounds
-/// waiting payloads at 256 MiB.
+/// A control commit counts against `REQUESTS_MAX` as one request, plus one for every this many bytes of payload. That
+/// bounds waiting payloads at 256 MiB.
 const REQUEST_BYTES: usize = 16 << 10;
 /// Reads that run at once. The rest of the session's capacity stays free for writes.
 ///

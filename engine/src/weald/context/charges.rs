@@ -1,13 +1,16 @@
-//! Checks what a client stores against its workspace's limits (docs/reference/hosting.md). Every commit of control
-//! records for a client is checked here, and so are the bytes per minute of HANDSHAKEs.
+//! Checks what a client stores against its workspace's limits (docs/reference/hosting.md), and against its share of a
+//! disk that is nearly full (docs/reference/shares.md). Every commit of control records for a client is checked here,
+//! and so are the bytes per minute of HANDSHAKEs.
 
 use super::env::Env;
 use crate::core::Cause;
+use crate::weald::limits::DISK_SHORT_BYTES;
 use crate::weald::metrics::Limit;
 use crate::weald::realm::Realm;
 use crate::weald::realm::allowance::Purpose;
 use crate::weald::realm::footprint::Sizes;
 use crate::weald::refusal::Refusal;
+use drover_storage::internal::shares::may_take_more;
 use drover_wire::weald::error::Code;
 
 /// The refusal at a limit on bytes. A request whose `bytes` alone exceed the limit gets no retry time, since waiting does
@@ -72,7 +75,54 @@ impl Env {
             ));
         }
 
+        if growth > 0 {
+            self.require_store_share(realm, purpose)?;
+        }
+
         self.require_ingress(realm, ingress_of(realm, commit), purpose)
+    }
+
+    /// Checks that the workspace may add to the embedded store, whose disk it shares with others. A write that serves
+    /// to delete data or to remove a device always passes.
+    #[inline]
+    pub(crate) fn require_store_share(&self, realm: &Realm, purpose: Purpose) -> Result<(), Refusal> {
+        let left_bytes = self.directory.disk_room.for_store();
+        if left_bytes >= DISK_SHORT_BYTES || purpose != Purpose::Ordinary {
+            return Ok(());
+        }
+
+        let control_bytes = realm.footprint.bytes(self.directory.group_count(&realm.id));
+        let held_bytes = realm.log_bytes + control_bytes.unwrap_or(0);
+        self.require_disk_share(realm, held_bytes, left_bytes)
+    }
+
+    /// Checks that the workspace may add an object of `bytes` to the blob folder, whose disk it shares with others.
+    pub(crate) fn require_object_share(&self, realm: &Realm, bytes: u64) -> Result<(), Refusal> {
+        let ledger = &realm.ledger;
+        let room_bytes = self.directory.disk_room.for_objects().saturating_sub(bytes);
+
+        // The workspace's uploads that are still under way will take some of that room too. Finding them takes a pass
+        // over its objects, which is not needed if the disk could hold all its reservations.
+        if room_bytes.saturating_sub(ledger.usage.reserved_bytes) >= DISK_SHORT_BYTES {
+            return Ok(());
+        }
+        let left_bytes = room_bytes.saturating_sub(ledger.uploadable_bytes(self.now.wall_ms));
+        if left_bytes >= DISK_SHORT_BYTES {
+            return Ok(());
+        }
+
+        self.require_disk_share(realm, ledger.bytes(), left_bytes)
+    }
+
+    /// Refuses a write to a disk that is short of space, if the workspace holds too much of it for what would be left.
+    #[cold]
+    fn require_disk_share(&self, realm: &Realm, held_bytes: u64, left_bytes: u64) -> Result<(), Refusal> {
+        if may_take_more(held_bytes, left_bytes) || !self.directory.has_neighbours(&realm.id) {
+            return Ok(());
+        }
+
+        self.reached(realm.index, Limit::DiskShare);
+        Err(Refusal::plain(Code::Backpressure, Cause::DiskShareTaken))
     }
 
     /// Counts a commit of control records against the workspace's incoming bytes in this minute.

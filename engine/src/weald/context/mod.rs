@@ -10,6 +10,7 @@ pub(crate) mod charges;
 pub(crate) mod env;
 pub(crate) mod operation;
 pub(crate) mod origin;
+pub(crate) mod store_queue;
 
 use crate::core::outbox::Outbound;
 use crate::core::{Answer, CallError, Cause, ConnId, Destination, Effects, Mail, Request, codec};

@@ -288,7 +288,8 @@ impl Log {
             abandoned: false,
         };
         self.drops.runs.insert(group, run);
-        fx.request(ticket, store::Request::Load(partition));
+        self.store_queue
+            .submit(member.realm.index, ticket, store::Request::Load(partition), fx);
         Ok(None)
     }
 
@@ -604,7 +605,8 @@ impl Log {
         run.stage = stage;
         run.ticket = ticket;
         self.drops.runs.insert(group, run);
-        fx.request(ticket, request);
+        self.store_queue
+            .submit(self.groups[group].realm, ticket, request, fx);
     }
 
     fn end_run(&mut self, group: GroupIdx, run: Run, result: Result<Response, Refusal>) {

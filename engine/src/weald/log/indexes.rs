@@ -263,7 +263,10 @@ impl Log {
             None if env.placement.is_shared() => Request::Take(realm.id.clone(), stream, realm.generation),
             None => Request::Head(stream),
         };
-        self.tickets.ask(Pending::Index { group }, request, fx)
+
+        let ticket = self.tickets.issue(Pending::Index { group });
+        self.store_queue.submit(realm.index, ticket, request, fx);
+        ticket
     }
 
     /// Takes the store's answer to an index read. If that ends the read, returns its waiters and whether it has succeeded.
@@ -331,7 +334,9 @@ impl Log {
                         from: last.seq + 1,
                         max: page_items,
                     };
-                    read.ticket = self.tickets.ask(Pending::Index { group }, request, fx);
+                    read.ticket = self.tickets.issue(Pending::Index { group });
+                    self.store_queue.submit(state.realm, read.ticket, request, fx);
+
                     index.load(entries, keeps_pages);
                     read.partial = Some(index);
                     state.reads.push(read);

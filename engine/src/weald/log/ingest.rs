@@ -209,6 +209,7 @@ impl Log {
         {
             allow_checkpoint(member, envelope, limit, env)?;
         }
+        env.require_store_share(member.realm, Purpose::Ordinary)?;
 
         // The envelope is accepted. If its commit fails, `roll_back` undoes these changes.
         member.realm.log_bytes += ct_bytes;
@@ -409,6 +410,7 @@ impl Log {
                 Cause::WorkspaceLogFull,
             ));
         }
+        env.require_store_share(realm, purpose)?;
         env.require_ingress(realm, bytes, purpose)?;
 
         realm.ingress.add(env.now.wall_ms, bytes);
@@ -462,15 +464,13 @@ impl Log {
             kind: Kind::ENVELOPES,
             key: self.groups[group_idx].id.0,
         };
-        self.tickets.ask(
-            Pending::Duplicate { conn: member.conn },
-            Request::ReadSeqs {
-                stream,
-                seqs: vec![seq],
-                bytes_max: 1,
-            },
-            fx,
-        );
+        let request = Request::ReadSeqs {
+            stream,
+            seqs: vec![seq],
+            bytes_max: 1,
+        };
+        let ticket = self.tickets.issue(Pending::Duplicate { conn: member.conn });
+        self.store_queue.submit(member.realm.index, ticket, request, fx);
         Acknowledge::Later
     }
 }

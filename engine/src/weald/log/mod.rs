@@ -12,6 +12,7 @@ pub(crate) mod replay;
 
 use crate::core::budget::LogThrottle;
 use crate::core::{Cause, ConnId, Tickets, invariant};
+use crate::weald::context::store_queue::StoreQueue;
 use crate::weald::ids::{GroupIdx, PROTOCOL, RealmIdx};
 use crate::weald::realm::tables::GroupTable;
 use crate::weald::refusal::Refusal;
@@ -33,6 +34,8 @@ pub(crate) struct Log {
     pub(crate) answering: Shares<RealmIdx, ConnId>,
     /// The queued store reads of replays and RECONs, and the bytes of such reads that each workspace has in flight.
     pub(crate) history: Shares<RealmIdx, PageRequest>,
+    /// The other store requests that connections cause. Most are the log's, but AUTH and control requests use it too.
+    pub(crate) store_queue: StoreQueue,
     /// Realms to unload after the current event, because their state in memory cannot be trusted.
     pub(crate) broken: Vec<RealmIdx>,
     /// Content hashes that `preview_sends` has computed ahead, for SENDs that are about to be handled.
@@ -68,6 +71,7 @@ impl Log {
             tickets: Tickets::second(PROTOCOL),
             answering: Shares::default(),
             history: Shares::default(),
+            store_queue: StoreQueue::default(),
             broken: Vec::new(),
             hashes: EnvelopeHashes::default(),
             index_memory: IndexMemory::default(),

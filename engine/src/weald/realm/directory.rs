@@ -12,6 +12,7 @@
 //! on such a store only while the workspace is loaded.
 
 use super::bootstrap::{FIRST_WORKSPACE, realm_key};
+use super::disk::DiskRoom;
 use super::figures::Cached;
 use super::names::{is_placeholder, placeholder};
 use super::object_store::Blobs;
@@ -109,6 +110,8 @@ pub struct Directory {
     calls: Arc<CallTable>,
     /// The bytes of memory that the stream indexes of all shards use.
     index_bytes: AtomicUsize,
+    /// How much the store and the blob folder can still write.
+    pub(crate) disk_room: DiskRoom,
     /// See [`Self::set_bare_refresh`].
     bare_refresh: AtomicBool,
     /// See [`Self::shared`].
@@ -329,6 +332,22 @@ impl Directory {
     /// Whether the workspace is among [`Self::realms`].
     pub(crate) fn has_realm(&self, realm: &RealmId) -> bool {
         self.read(|m| m.realms.contains_key(realm))
+    }
+
+    /// Whether the relay has a workspace other than `realm`. If not, nothing has to be kept free for others. On a
+    /// shared store, only the workspaces of which this node has seen the name or a group count.
+    pub(crate) fn has_neighbours(&self, realm: &RealmId) -> bool {
+        self.read(|m| {
+            let mut known = m.realms.keys().chain(m.group_counts.keys());
+            known.any(|other| other != realm && !is_placeholder(other))
+        })
+    }
+
+    /// Tells the shards how many more bytes the embedded store and the blob folder can write. `None` means that the
+    /// number is not known, as for a database or a bucket.
+    #[doc(hidden)]
+    pub fn internal_set_disk_room(&self, store_bytes: Option<u64>, object_bytes: Option<u64>) {
+        self.disk_room.set(store_bytes, object_bytes);
     }
 
     /// Gives the shards an object store. Without one, requests about objects get `retry/backpressure`.

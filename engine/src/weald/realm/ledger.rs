@@ -289,6 +289,16 @@ impl Ledger {
         more == 0 || self.bytes() + more <= limit
     }
 
+    /// The bytes of the unclaimed objects whose upload URL is still valid. Some of them may have arrived already.
+    pub(crate) fn uploadable_bytes(&self, wall_ms: u64) -> u64 {
+        let is_uploadable = |object: &&Object| object.claimed_ms.is_none() && wall_ms <= object.expires_ms;
+        self.objects
+            .values()
+            .filter(is_uploadable)
+            .map(|object| object.bytes)
+            .sum()
+    }
+
     /// The object's record, if no retention manifest has claimed the object yet.
     pub(crate) fn reservation(&self, key: Key) -> Option<Object> {
         self.objects

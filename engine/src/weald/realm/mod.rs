@@ -13,6 +13,7 @@ pub(crate) mod chain;
 pub mod code;
 pub(crate) mod collected;
 pub mod directory;
+pub(crate) mod disk;
 pub(crate) mod figures;
 pub(crate) mod footprint;
 pub(crate) mod group;

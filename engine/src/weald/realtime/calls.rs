@@ -25,6 +25,7 @@ use crate::weald::refusal::{FrameTag, Refusal};
 use bytes::Bytes;
 use drover_media::limits::{BODY_BYTES_MAX, CT_BYTES_MAX, JOIN_RETRY_S};
 use drover_media::{MediaFrame, Participant};
+use drover_storage::internal::shares::may_take_more;
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::error::Code;
 
@@ -85,7 +86,7 @@ impl Realtime {
         }
 
         debug_assert!(matches!(call.kind, OFFER | ANSWER));
-        self.require_room_for_call(member, call.call_id, env)?;
+        self.require_room_for_call(member, call.call_id, calls_max, env)?;
 
         member.session.media.get_or_insert_default();
         let who = Participant {
@@ -107,23 +108,43 @@ impl Realtime {
         Ok(())
     }
 
-    /// Refuses to open a call beyond the workspace's limit. An open one can always be joined.
-    ///
-    /// This limit is what keeps one workspace from holding all the calls of the relay, because an open call is never
-    /// ended to make room for another.
-    fn require_room_for_call(&self, member: &Member<'_>, call_id: CallId, env: &Env) -> Result<(), Refusal> {
-        let Some(limit) = member.realm.terms.calls.or(env.directory.defaults().calls) else {
-            return Ok(());
-        };
-
-        let open_calls = || member.meter.active_calls(&self.calls, env.now.mono_ms);
-        let has_room = (open_calls().count() as u64) < limit;
-        if has_room || open_calls().any(|open| open == call_id) {
+    /// Refuses to open a call beyond the workspace's own limit, or beyond its share of the relay's `calls_max`. A call
+    /// that is open can always be joined, and is never ended to make room for another.
+    fn require_room_for_call(
+        &self,
+        member: &Member<'_>,
+        call_id: CallId,
+        calls_max: usize,
+        env: &Env,
+    ) -> Result<(), Refusal> {
+        let realm = &*member.realm;
+        let mono_ms = env.now.mono_ms;
+        let own_calls = || member.meter.active_calls(&self.calls, mono_ms);
+        if own_calls().any(|open| open == call_id) {
             return Ok(());
         }
+        let held = own_calls().count() as u64;
 
-        env.reached(member.realm.index, Limit::WorkspaceCalls);
-        Err(Refusal::number(Code::RateLimited, limit, Cause::WorkspaceCallLimit).after(JOIN_RETRY_S))
+        if let Some(limit) = realm.terms.calls.or(env.directory.defaults().calls)
+            && held >= limit
+        {
+            env.reached(realm.index, Limit::WorkspaceCalls);
+            return Err(
+                Refusal::number(Code::RateLimited, limit, Cause::WorkspaceCallLimit).after(JOIN_RETRY_S),
+            );
+        }
+
+        // If the relay has no call left for anybody, `Calls::join` refuses this one, with a cause that says so.
+        let active = env.directory.calls().internal_active(mono_ms);
+        let Some(left) = calls_max.checked_sub(active + 1) else {
+            return Ok(());
+        };
+        if !may_take_more(held, left as u64) && env.directory.has_neighbours(&realm.id) {
+            env.reached(realm.index, Limit::Calls);
+            let refusal = Refusal::number(Code::RateLimited, calls_max as u64, Cause::CallShareTaken);
+            return Err(refusal.after(JOIN_RETRY_S));
+        }
+        Ok(())
     }
 
     /// Forwards a CALL to the group's other subscribers, whether or not they are in a call. An offer also wakes absent devices.

@@ -2,7 +2,7 @@
 
 use crate::core::{Answer, Effects, Request};
 use crate::weald::context::Values;
-use crate::weald::{Then, Weald};
+use crate::weald::{Pending, Then, Weald};
 use drover_storage::{Partition, StoreError};
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
@@ -68,13 +68,16 @@ impl Weald {
         };
         let id = self.multi_gets.begin(read);
 
+        let realm_idx = self.add_realm(&partition.realm);
         for (at, key) in keys.into_iter().enumerate() {
-            let request = Request::Get(partition.clone(), key);
-            self.pending.read(request, fx, move |weald, answer, fx| {
+            let on_answer: Then<Answer> = Box::new(move |weald, answer, fx| {
                 if let Some(read) = weald.multi_gets.record(id, at, answer) {
                     (read.then)(weald, read.values, fx);
                 }
             });
+            let ticket = self.pending.issue(Pending::Then(on_answer));
+            let request = Request::Get(partition.clone(), key);
+            self.log.store_queue.submit(realm_idx, ticket, request, fx);
         }
     }
 }

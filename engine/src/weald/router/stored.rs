@@ -45,6 +45,8 @@ impl Tickets<Pending> {
 impl Weald {
     /// Hands a store's answer to the code that asked.
     pub(crate) fn on_stored(&mut self, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
+        self.log.store_queue.answered(ticket, fx);
+
         // The log issues its tickets from a table of its own, and a ticket shows which table it is from.
         if ticket.is_of_second() {
             self.log_stored(ticket, answer, fx);

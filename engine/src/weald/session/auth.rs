@@ -34,6 +34,10 @@ use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, List32, PROTOCOL_VERSION};
 use drover_wire::weald::map::{AuthState, MapFrame, WriteMode};
 
+/// The refusal of an AUTH whose workspace has too many of the relay's last connections. The client is told to wait as
+/// long as when the relay has no connection left at all.
+const SHARE_TAKEN: Refusal = Refusal::plain(Code::RateLimited, Cause::ConnectionShareTaken).after(5);
+
 /// Whether a CONNECT is encoded as a CBOR array or a CBOR map. The session keeps that encoding
 /// (docs/reference/map-form.md).
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -298,6 +302,14 @@ impl Weald {
             return;
         }
 
+        // The connection takes a place on this node, whichever node serves it. So this node decides whether the
+        // workspace has too many. The refusal is left to the realm's shard, which can count it for the workspace.
+        fx.internal_belongs_to(conn, &realm);
+        let is_over_share = !fx.internal_count_for(conn, &realm) && self.env.directory.has_neighbours(&realm);
+        if let Some(admitting) = self.sessions.get_mut(conn).and_then(|s| s.admitting.as_mut()) {
+            admitting.is_over_share = is_over_share;
+        }
+
         if self.env.is_elsewhere(&realm) {
             if let Err(refusal) = self.sessions.forward(conn, &realm, entry, &self.env, fx) {
                 self.refuse_auth(conn, refusal, fx);
@@ -335,6 +347,7 @@ impl Weald {
         };
         let device = admitting.device;
         let claimed = admitting.claimed;
+        let is_over_share = admitting.is_over_share;
         let Some((id, first_entry)) = admitting.chosen.clone() else {
             return;
         };
@@ -355,6 +368,12 @@ impl Weald {
         if entry != first_entry || admission == Admission::Refused {
             let cause = realm.why_not_admitted(&entry);
             self.refuse_auth(conn, Refusal::denied(cause), fx);
+            return;
+        }
+
+        if is_over_share {
+            self.env.reached(realm_idx, metrics::Limit::ConnectionShare);
+            self.refuse_auth(conn, SHARE_TAKEN, fx);
             return;
         }
 
@@ -381,7 +400,8 @@ impl Weald {
                     conn,
                     groups: unknown,
                 });
-                fx.request(ticket, Request::Claim(Partition::main(id), keys));
+                let request = Request::Claim(Partition::main(id), keys);
+                self.log.store_queue.submit(realm_idx, ticket, request, fx);
                 return;
             }
         }

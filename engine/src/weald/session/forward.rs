@@ -51,6 +51,10 @@ struct Forwarded<'a> {
     /// is passed on.
     #[n(9)]
     joins: u32,
+    /// Set if the workspace has too many of the forwarding node's connections to get another. The owner then refuses the
+    /// AUTH. Releases before 0.3.0 neither send nor read this field.
+    #[n(10)]
+    is_over_share: Option<bool>,
 }
 
 impl Sessions {
@@ -76,6 +80,10 @@ impl Sessions {
         };
 
         let budgets = session.budgets.as_ref();
+        let is_over_share = session
+            .admitting
+            .as_ref()
+            .is_some_and(|admitting| admitting.is_over_share);
         let encoded = codec::encode(&Forwarded {
             realm: &realm.0,
             source: &session.peer.source,
@@ -87,6 +95,7 @@ impl Sessions {
             groups: encode_groups(&session.named)[..].into(),
             age_ms: env.now.mono_ms.saturating_sub(session.opened_ms),
             joins: budgets.map_or(0, |budgets| budgets.join.used(env.now.wall_ms)),
+            is_over_share: is_over_share.then_some(true),
         });
 
         if session.map {
@@ -110,6 +119,7 @@ pub(crate) fn forwarded_session(bytes: &[u8], env: &Env) -> Option<Session> {
     let device = PublicKey(*forwarded.device);
     session.admitting = Some(Box::new(AdmissionProgress {
         chosen: Some((env.own_realm(forwarded.realm)?, EntryHash(*forwarded.entry))),
+        is_over_share: forwarded.is_over_share == Some(true),
         ..AdmissionProgress::new(device)
     }));
     session.state = State::Admitting;

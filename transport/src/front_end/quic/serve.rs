@@ -260,9 +260,10 @@ impl Quic {
                 (CloseCode::AtCapacity, cause)
             }
             Ok(permit) => {
-                let admitted = service
-                    .clone()
-                    .admitted(link.peer, permit, clock::mono_ms(link.began));
+                let admitted =
+                    service
+                        .clone()
+                        .admitted(link.peer, permit.without_socket(), clock::mono_ms(link.began));
                 return Some(Event::Admitted(id.into(), admitted));
             }
         };

@@ -61,7 +61,12 @@ fn reserve(cx: Running<'_>, key: Key, bytes: u64) -> StepResult {
     }
     require_room(&cx, key, bytes)?;
 
+    // Renewing a reservation takes no further room, so an interrupted upload can be resumed on a nearly full disk.
     let new_bytes = if reserved.is_none() { bytes } else { 0 };
+    if new_bytes > 0 {
+        cx.env().require_object_share(cx.realm, new_bytes)?;
+    }
+
     let mut object = Object {
         bytes,
         last_put_ms: cx.wall_ms,

@@ -1,0 +1,51 @@
+//! Shares the store's queues between workspaces.
+//!
+//! Each connection can have a few small requests at the store: it reads an index or key packages, or claims its groups.
+//! The store refuses requests once its queues are full, so a workspace with thousands of connections could make those of
+//! its neighbours fail. Such requests therefore wait on the shard, and only a few of each workspace are at the store at
+//! a time. Nothing is refused here, and the queue cannot grow without bound, because a connection waits for its answers
+//! before it asks again.
+
+use crate::core::{Effects, Request, Ticket};
+use crate::weald::ids::RealmIdx;
+use drover_storage::internal::shares::{Bounds, Shares};
+use hashbrown::HashMap;
+
+/// The most requests that are at the store at once, for the whole shard and for one workspace. A database runs 32 reads
+/// at a time, so one workspace alone can still keep it busy.
+const IN_FLIGHT: Bounds = Bounds {
+    total: 128,
+    tenant: 32,
+};
+
+/// The store requests that a shard makes for single connections, from their submission until their answer.
+#[derive(Default)]
+pub(crate) struct StoreQueue {
+    shares: Shares<RealmIdx, (Ticket, Request)>,
+    /// The workspace of each request that is at the store.
+    in_flight: HashMap<Ticket, RealmIdx>,
+}
+
+impl StoreQueue {
+    /// Sends the request to the store, now or when it is the workspace's turn.
+    pub(crate) fn submit(&mut self, realm: RealmIdx, ticket: Ticket, request: Request, fx: &mut dyn Effects) {
+        self.shares.push(realm, (ticket, request));
+        self.send_next(fx);
+    }
+
+    /// Frees the place of a request that the store has answered. Does nothing if the request was not submitted here.
+    pub(crate) fn answered(&mut self, ticket: Ticket, fx: &mut dyn Effects) {
+        if let Some(realm) = self.in_flight.remove(&ticket) {
+            self.shares.release(&realm, 1);
+            self.send_next(fx);
+        }
+    }
+
+    fn send_next(&mut self, fx: &mut dyn Effects) {
+        while let Some((realm, (ticket, request))) = self.shares.pop_within(IN_FLIGHT) {
+            self.shares.take(&realm, 1);
+            self.in_flight.insert(ticket, realm);
+            fx.request(ticket, request);
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! Tells the shards how much room is left on the disks that workspaces share. When a disk is nearly full, they refuse
+//! the workspaces that store most first (docs/reference/shares.md).
+
+use crate::base::config::Config;
+use crate::base::failure::Failure;
+use drover_backends::objects::BlobStore;
+use drover_engine::Directory;
+use drover_storage::embedded::Embedded;
+use drover_storage::folder::Space;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+/// The pause between two measurements. A workspace can overrun its share by what it writes in this time.
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// Starts a thread that measures the disks of the embedded store and of the blob folder, for as long as the relay runs.
+/// A measurement can block, for example on a network file system, so no shard may make it.
+pub(crate) fn watch(
+    config: &Config,
+    objects: &Arc<BlobStore>,
+    directory: &Arc<Directory>,
+) -> Result<(), Failure> {
+    let store_folder = config.is_embedded().then(|| config.store_dir());
+    if store_folder.is_none() && objects.as_directory().is_none() {
+        return Ok(());
+    }
+
+    let objects = Arc::downgrade(objects);
+    let directory = Arc::downgrade(directory);
+    let measure = move || {
+        let store_space = store_folder.as_deref().and_then(Space::of);
+        let store_bytes = store_space.map(|space| space.free_bytes.saturating_sub(Embedded::RESERVE_BYTES));
+        let object_bytes = objects
+            .upgrade()?
+            .as_directory()
+            .and_then(|folder| folder.internal_room_bytes());
+
+        directory
+            .upgrade()?
+            .internal_set_disk_room(store_bytes, object_bytes);
+        Some(())
+    };
+
+    let repeat = move || {
+        while measure().is_some() {
+            thread::sleep(INTERVAL);
+        }
+    };
+    match thread::Builder::new().name("disk-room".into()).spawn(repeat) {
+        Ok(_) => Ok(()),
+        Err(error) => Err(Failure::unavailable(format!("cannot start a thread: {error}"))),
+    }
+}
