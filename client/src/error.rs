@@ -315,7 +315,6 @@ mod tests {
         };
         assert!(!Error::Refused(denied).is_transient());
         assert!(Error::Refused(refusal(&[])).is_transient());
-        assert!(!Error::Refused(refusal(&256u64.to_be_bytes())).is_transient());
         assert!(
             Error::Unavailable {
                 status: 503,
@@ -339,7 +338,7 @@ mod tests {
             retry_after_s,
             detail: 256_u64.to_be_bytes().to_vec().into(),
         };
-        assert!(refusal(0).names_group_limit());
-        assert!(!refusal(60).names_group_limit());
+        assert!(!Error::Refused(refusal(0)).is_transient());
+        assert!(Error::Refused(refusal(60)).is_transient());
     }
 }

@@ -351,7 +351,11 @@ async fn limits_and_suspension_hold_over_quic() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_leaves_the_last_connections_to_its_neighbours() {
     let relay = Relay::start(&[TOKEN, ("WEALD_RELAY_MAX_CONNECTIONS", "16")]);
-    let team = found(&relay).await;
+    let colleague = Identity::generate();
+    let (workspace, device) = relay
+        .found_with(&create(&relay, "team"), &[colleague.public()])
+        .await;
+    let team = (workspace.root(), device);
     let (workspace, device) = relay.found(&[]).await;
     let neighbour = (workspace.root(), device);
     let await_connections = |count| until(|| relay.metric("weald_relay_sockets") == count);
@@ -367,5 +371,9 @@ async fn a_tenant_leaves_the_last_connections_to_its_neighbours() {
 
     drop((neighbours, open.pop()));
     await_connections(13);
-    connect(&relay, &team).await.unwrap();
+    open.push(connect(&relay, &team).await.unwrap());
+
+    // Another device of the team gets in, in place of one of the first device's connections.
+    let _colleagues = connect(&relay, &(team.0, colleague)).await.unwrap();
+    assert_eq!(next(&mut open[0]).await, Err(Code::RateLimited));
 }

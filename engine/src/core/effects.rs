@@ -167,10 +167,10 @@ pub trait Effects {
     #[doc(hidden)]
     fn internal_belongs_to(&mut self, _conn: ConnId, _tenant: &RealmId) {}
 
-    /// Counts a connection that is logging in as one of the tenant's on this node. Returns `false`, and does not count
-    /// it, if the node is nearly out of connections and the tenant holds too many of them to get another.
+    /// Counts a connection that is logging in as one of the tenant's on this node. Returns `false` if the tenant now holds
+    /// too many, which can happen only if it `has_neighbours` and the node is nearly out of connections.
     #[doc(hidden)]
-    fn internal_count_for(&mut self, _conn: ConnId, _tenant: &RealmId) -> bool {
+    fn internal_count_for(&mut self, _conn: ConnId, _tenant: &RealmId, _has_neighbours: bool) -> bool {
         true
     }
 

@@ -125,6 +125,9 @@ pub(crate) const UNCOMMITTED_RESERVE_BYTES: usize = 16 << 20;
 /// most refused, so that a large workspace can use nearly all of a large disk. With the embedded store's own reserve,
 /// this is the 1 GiB of free space at which the alert `DroverDiskAlmostFull` fires. The limit is Drover's own.
 pub(crate) const DISK_SHORT_BYTES: u64 = 768 << 20;
+/// A workspace that is over its share of such a disk may still store this much in a minute in order to delete history
+/// or remove a device. A more important `Purpose` gets a multiple of it. The limit is Drover's own.
+pub(crate) const DISK_ALLOWANCE_BYTES: u64 = 2 << 20;
 /// The most envelopes per group that are tracked as undelivered, that is, not yet sent to a subscriber other than their
 /// writer. Beyond this, the oldest no longer count against their writer's limit on undelivered bytes. The limit is
 /// Drover's own.
@@ -137,6 +140,9 @@ pub(crate) const BACKLOG_MINUTES: u64 = 10;
 ///
 /// A workspace has at most one load running. Loads beyond the limit wait in the order they came.
 pub(crate) const LOADS_MAX: usize = 64;
+/// The most logins of one workspace that may be waiting for the store to give it new groups. Further such logins get
+/// `retry/backpressure`, so that one workspace cannot fill the store's queue of commits. The limit is Drover's own.
+pub(crate) const CLAIMS_MAX: usize = 512;
 /// The most directory lookups and questions to other nodes that a shard has in flight for connections that belong to no
 /// workspace yet. Beyond this, such connections get `retry/backpressure`. The limit is Drover's own.
 ///

@@ -32,6 +32,7 @@ pub enum Limit {
     Wakes,
     ConnectionShare,
     DiskShare,
+    StoreRequests,
 }
 
 impl Limit {
@@ -55,6 +56,7 @@ impl Limit {
         (Self::Wakes, "wakes"),
         (Self::ConnectionShare, "connection_share"),
         (Self::DiskShare, "disk_share"),
+        (Self::StoreRequests, "store_requests"),
     ];
 
     /// The setting that the operator changes to raise this limit.
@@ -73,10 +75,14 @@ impl Limit {
             Self::WorkspaceCalls => "DROVER_WORKSPACE_CALLS or the workspace's own limit",
             Self::WorkspaceConnections => "DROVER_WORKSPACE_CONNECTIONS or the workspace's own limit",
             Self::ControlBytes => "the workspace's log limit, or without one DROVER_WORKSPACE_CONTROL_BYTES",
-            Self::UncommittedBytes | Self::InviteCodes | Self::Transfers | Self::ObjectJobs => FIXED,
+            Self::UncommittedBytes
+            | Self::InviteCodes
+            | Self::Transfers
+            | Self::ObjectJobs
+            | Self::StoreRequests => FIXED,
             Self::Wakes => "WEALD_RELAY_PUSH_QUEUE or the push gateway's own limit",
             Self::ConnectionShare => "WEALD_RELAY_MAX_CONNECTIONS or the limit on open files",
-            Self::DiskShare => "the size of the disk",
+            Self::DiskShare => "the free space under DROVER_DATA_DIR or WEALD_RELAY_STORAGE_URL",
         }
     }
 }

@@ -306,7 +306,11 @@ pub(crate) enum Pending {
     Usage { realm: RealmIdx },
     /// A request to record a connection's workspace as the owner of the groups that it named in CONNECT and that had no
     /// owner.
-    Claim { conn: ConnId, groups: Vec<GroupId> },
+    Claim {
+        conn: ConnId,
+        realm: RealmIdx,
+        groups: Vec<GroupId>,
+    },
     /// A store request whose answer is passed to this callback.
     Then(Then<Answer>),
     /// A call to another node.

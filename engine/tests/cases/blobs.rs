@@ -626,12 +626,13 @@ fn a_nearly_full_blob_folder_keeps_room_for_a_neighbour() {
     m.w.mint("ws:neighbour");
     m.w.directory.internal_set_disk_room(None, Some(100 << 20));
 
-    // Uploads that have not arrived yet count as if they had.
-    m.expect(put(1, 45 << 20), "Upload");
-    m.expect(put(2, 45 << 20), "Upload");
-    m.refuses(put(3, 1 << 20), Backpressure);
-    m.expect(put(2, 45 << 20), "Upload");
+    // One object cannot take all the room, and uploads that have not arrived yet count as if they had.
+    m.refuses(put(9, 99 << 20), Backpressure);
+    m.expect(put(1, 43 << 20), "Upload");
+    m.expect(put(2, 43 << 20), "Upload");
+    m.refuses(put(3, 2 << 20), Backpressure);
+    m.expect(put(2, 43 << 20), "Upload");
 
     m.w.directory.internal_set_disk_room(None, Some(200 << 20));
-    m.expect(put(3, 1 << 20), "Upload");
+    m.expect(put(3, 2 << 20), "Upload");
 }

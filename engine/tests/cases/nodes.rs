@@ -367,8 +367,8 @@ fn malformed_calls_and_sessions_are_refused() {
         let c = w.forward_to_shard(shard, changed);
         w.hang_up(c);
     }
-    // A later release's session has one more field.
-    let later = [&[session[0], session[1] + 1], &session[2..], &[0x41, 7]].concat();
+    // A later release's session has one more field. It follows the optional one, which is then encoded as null.
+    let later = [&[session[0], session[1] + 2], &session[2..], &[0xf6, 0x41, 7]].concat();
     let c = w.forward_to_shard(shard, later.into());
     assert!(matches!(w.got(c)[..], [Got::AuthAck { .. }]));
 }

@@ -344,3 +344,78 @@ fn a_workspace_without_neighbours_may_fill_the_disk() {
     w.directory.internal_set_disk_room(Some(1_000), None);
     w.stored(c, group(1), b"more");
 }
+
+#[test]
+fn a_workspace_that_stores_most_of_a_disk_can_store_the_checkpoint_of_a_drop() {
+    let mut n = Neighbours::new(|_| {});
+    let busy = n.busy_device();
+    let w = &mut n.w;
+    let chain = w.begin_chain(busy, group(1), Device::new(50));
+    let due_s = w.now.wall_ms / 1000 + 8 * 86_400;
+    w.ask1(busy, policy(&a_policy(group(1), 1, due_s, &[&n.busy.founder])));
+    w.set_wall(due_s * 1000);
+    w.stored(busy, group(1), &ciphertext(0, 1_000_000));
+    w.directory.internal_set_disk_room(Some(1_000), None);
+
+    // The DROP names five snapshots of 1 MB, of which the allowance takes four in a minute.
+    let snapshots = Vec::from_iter((1..=5).map(|number| ciphertext(number, 1_000_000)));
+    let hashes = Vec::from_iter(snapshots.iter().map(|ct| envelope(group(1), ct).1));
+    assert_retry(&w.ask1(busy, send(group(1), &snapshots[0])), Code::Backpressure);
+    w.ask1(busy, drop_frame(&chain.drop(hashes[4], &hashes[..4])));
+    for snapshot in &snapshots[..4] {
+        w.stored(busy, group(1), snapshot);
+    }
+    assert_retry(&w.ask1(busy, send(group(1), &snapshots[4])), Code::Backpressure);
+    w.advance(60_000);
+    w.stored(busy, group(1), &snapshots[4]);
+}
+
+#[test]
+fn a_workspace_cannot_fill_the_store_with_claims_of_groups() {
+    let mut n = Neighbours::new(|_| {});
+    let w = &mut n.w;
+    w.hold(Kind::Claim);
+    let mut claim = |device: &Device, groups: &[_]| {
+        let c = w.open();
+        w.auth(c, device, groups)
+    };
+
+    for _ in 0..512 {
+        assert_eq!(claim(&n.busy.founder, &[group(1), group(100)]), []);
+    }
+    assert_retry(
+        &only(claim(&n.busy.founder, &[group(1), group(100)])),
+        Code::Backpressure,
+    );
+    assert_eq!(claim(&n.quiet.founder, &[group(90), group(91)]), []);
+
+    n.w.release(Kind::Claim);
+    assert_eq!(n.refusals("ws:busy"), [("store_requests", 1)]);
+    assert_eq!(n.refusals("ws:quiet"), []);
+}
+
+#[test]
+fn a_workspace_with_a_long_queue_of_reads_gets_no_new_connections() {
+    let mut n = Neighbours::new(|_| {});
+    let groups = Vec::from_iter((100..4300).map(group));
+    let w = &mut n.w;
+    w.hold(Kind::Index);
+
+    // Each client asks for another index, gives up, and leaves its read behind.
+    let mut answer = Vec::new();
+    for &g in &groups {
+        let c = w.open();
+        answer = w.auth(c, &n.busy.founder, &[group(1), g]);
+        if !w.is_open(c) {
+            break;
+        }
+        w.say(c, send(g, b"needs an index"));
+        w.hang_up(c);
+    }
+    assert_retry(&only(answer), Code::Backpressure);
+    n.quiet_device();
+
+    n.w.release(Kind::Index);
+    n.busy_device();
+    assert_eq!(n.refusals("ws:busy"), [("store_requests", 1)]);
+}

@@ -4,8 +4,8 @@
 //! *share* of its [source](super::source), so that one address cannot fill the relay with connections that prove nothing.
 //!
 //! A permit is taken before the connection's workspace is known, and is never revoked in favour of another client. When
-//! the connection logs in, its permit is counted for its workspace. That fails if few permits are left and the workspace
-//! holds many, so that the last ones remain for other workspaces (docs/reference/shares.md).
+//! the connection logs in, its permit is counted for its workspace. The login is refused if few permits are left and the
+//! workspace holds many, so that the last ones remain for other workspaces (docs/reference/shares.md).
 
 use drover_storage::RealmId;
 use drover_storage::internal::shares::may_take_more;
@@ -47,19 +47,22 @@ impl Shares {
     /// Takes a permit for this peer, unless it already holds `max` (at least 1). Returns the key for
     /// [`Self::release_permit`].
     pub(crate) fn take(&self, peer: impl Hash, max: u64) -> Option<u64> {
-        self.take_if(peer, |held| held < max)
+        let (hash, held_before) = self.add(peer);
+        if held_before >= max {
+            self.release_permit(hash);
+            return None;
+        }
+        Some(hash)
     }
 
-    /// Takes a permit for this peer if `may_take` allows it for the number that the peer holds. It must allow a first one.
-    fn take_if(&self, peer: impl Hash, may_take: impl FnOnce(u64) -> bool) -> Option<u64> {
+    /// Counts one more permit for this peer. Returns the key for [`Self::release_permit`], and how many permits the peer
+    /// held before.
+    fn add(&self, peer: impl Hash) -> (u64, u64) {
         let hash = self.key.hash_one(peer);
         let mut held = self.part(hash).lock().unwrap_or_else(PoisonError::into_inner);
         let count = held.entry(hash).or_default();
-        if !may_take(*count) {
-            return None;
-        }
         *count += 1;
-        Some(hash)
+        (hash, *count - 1)
     }
 
     /// Releases one permit.
@@ -259,28 +262,25 @@ impl Permit {
         self
     }
 
-    /// Counts the permit for a workspace, unless that holds too many for the number that would be left. `sockets_left`
-    /// is how many more sockets the limit on open files allows. Returns whether the permit was counted.
+    /// Counts the permit for a workspace. Returns `false` if the workspace already held too many for the number that
+    /// is now left. `sockets_left` is how many more sockets the limit on open files allows.
     pub(crate) fn count_for(&mut self, tenant: &RealmId, sockets_left: u64) -> bool {
         debug_assert!(self.tenant.is_none(), "a connection logs in once");
         let limit = &self.limit;
+        let (hash, held_before) = limit.tenants.add(tenant);
+        self.tenant = Some(hash);
 
         // The permits of connections that have not logged in count as free. They last only seconds, and a crowd that
         // reconnects at once must not be refused because of its own.
-        let held_by_tenants = limit.held_by_tenants.load(Ordering::Relaxed);
+        let held_by_tenants = limit.held_by_tenants.fetch_add(1, Ordering::Relaxed) + 1;
         let mut left = limit
             .ceiling
             .load(Ordering::Relaxed)
-            .saturating_sub(held_by_tenants + 1);
+            .saturating_sub(held_by_tenants);
         if self.has_socket {
             left = left.min(sockets_left);
         }
-
-        self.tenant = limit.tenants.take_if(tenant, |held| may_take_more(held, left));
-        if self.tenant.is_some() {
-            limit.held_by_tenants.fetch_add(1, Ordering::Relaxed);
-        }
-        self.tenant.is_some()
+        may_take_more(held_before, left)
     }
 
     /// Notes that the connection has authenticated, so that it no longer counts against its source.

@@ -197,18 +197,18 @@ impl<D: Driver> Effects for ShardIo<D> {
         }
     }
 
-    fn internal_count_for(&mut self, id: ConnId, tenant: &RealmId) -> bool {
+    fn internal_count_for(&mut self, id: ConnId, tenant: &RealmId, has_neighbours: bool) -> bool {
         let Some(permit) = self.conns.get_mut(id).and_then(|conn| conn.permit.as_mut()) else {
             return true;
         };
 
         let sockets_left = self.shared.half_open_limit.sockets_left(self.shared.sockets());
-        let is_counted = permit.count_for(tenant, sockets_left);
-        if !is_counted {
+        let is_within_share = permit.count_for(tenant, sockets_left) || !has_neighbours;
+        if !is_within_share {
             // Some of the workspace's connections may be dead ones, in whose place this client can get in next time.
             self.shared.make_room(permit.limit(), self.now.mono_ms);
         }
-        is_counted
+        is_within_share
     }
 
     fn ping(&mut self, id: ConnId) {

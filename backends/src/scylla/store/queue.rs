@@ -13,7 +13,7 @@ use tokio::sync::{Semaphore, watch};
 /// The most reads that may wait, and the most writes. Further requests are refused.
 ///
 /// One workspace cannot reach this bound. It has one control commit at a time, and its shard lets only a few dozen of
-/// its other requests into the queue. The shard's append batch has the messages of all its workspaces, and counts as one.
+/// its reads and a few hundred of its claims into the queue. A shard's append batch counts as one request.
 const REQUESTS_MAX: u32 = 16_384;
 /// A control commit counts against `REQUESTS_MAX` as one request, plus one for every this many bytes of payload. That
 /// bounds waiting payloads at 256 MiB.

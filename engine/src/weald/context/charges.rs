@@ -4,7 +4,7 @@
 
 use super::env::Env;
 use crate::core::Cause;
-use crate::weald::limits::DISK_SHORT_BYTES;
+use crate::weald::limits::{DISK_ALLOWANCE_BYTES, DISK_SHORT_BYTES};
 use crate::weald::metrics::Limit;
 use crate::weald::realm::Realm;
 use crate::weald::realm::allowance::Purpose;
@@ -76,24 +76,42 @@ impl Env {
         }
 
         if growth > 0 {
-            self.require_store_share(realm, purpose)?;
+            self.require_store_share(realm, growth, purpose)?;
         }
 
         self.require_ingress(realm, ingress_of(realm, commit), purpose)
     }
 
-    /// Checks that the workspace may add to the embedded store, whose disk it shares with others. A write that serves
-    /// to delete data or to remove a device always passes.
+    /// Whether the embedded store's disk is so full that workspaces are held to their shares of it.
     #[inline]
-    pub(crate) fn require_store_share(&self, realm: &Realm, purpose: Purpose) -> Result<(), Refusal> {
-        let left_bytes = self.directory.disk_room.for_store();
-        if left_bytes >= DISK_SHORT_BYTES || purpose != Purpose::Ordinary {
+    pub(crate) fn is_store_short(&self) -> bool {
+        self.directory.disk_room.for_store() < DISK_SHORT_BYTES
+    }
+
+    /// Checks that the workspace may add `bytes` to the embedded store, whose disk it shares with others. Beyond its
+    /// share, it can still store a little in each minute for a purpose other than the ordinary one.
+    pub(crate) fn require_store_share(
+        &self,
+        realm: &mut Realm,
+        bytes: u64,
+        purpose: Purpose,
+    ) -> Result<(), Refusal> {
+        if !self.is_store_short() {
             return Ok(());
         }
 
         let control_bytes = realm.footprint.bytes(self.directory.group_count(&realm.id));
         let held_bytes = realm.log_bytes + control_bytes.unwrap_or(0);
-        self.require_disk_share(realm, held_bytes, left_bytes)
+        if self.is_within_disk_share(realm, held_bytes, self.directory.disk_room.for_store()) {
+            return Ok(());
+        }
+
+        let allowance = DISK_ALLOWANCE_BYTES * purpose as u64;
+        if purpose != Purpose::Ordinary && realm.allowances.disk.fits(self.now.wall_ms, bytes, allowance) {
+            realm.allowances.disk.add(self.now.wall_ms, bytes);
+            return Ok(());
+        }
+        Err(self.disk_share_taken(realm))
     }
 
     /// Checks that the workspace may add an object of `bytes` to the blob folder, whose disk it shares with others.
@@ -107,22 +125,24 @@ impl Env {
             return Ok(());
         }
         let left_bytes = room_bytes.saturating_sub(ledger.uploadable_bytes(self.now.wall_ms));
-        if left_bytes >= DISK_SHORT_BYTES {
+
+        // The new object counts as held, because a single one can be larger than all the room that is kept for others.
+        if left_bytes >= DISK_SHORT_BYTES
+            || self.is_within_disk_share(realm, ledger.bytes() + bytes, left_bytes)
+        {
             return Ok(());
         }
-
-        self.require_disk_share(realm, ledger.bytes(), left_bytes)
+        Err(self.disk_share_taken(realm))
     }
 
-    /// Refuses a write to a disk that is short of space, if the workspace holds too much of it for what would be left.
-    #[cold]
-    fn require_disk_share(&self, realm: &Realm, held_bytes: u64, left_bytes: u64) -> Result<(), Refusal> {
-        if may_take_more(held_bytes, left_bytes) || !self.directory.has_neighbours(&realm.id) {
-            return Ok(());
-        }
+    fn is_within_disk_share(&self, realm: &Realm, held_bytes: u64, left_bytes: u64) -> bool {
+        may_take_more(held_bytes, left_bytes) || !self.directory.has_neighbours(&realm.id)
+    }
 
+    /// Counts and returns the refusal of a write that exceeds the workspace's share of a disk.
+    fn disk_share_taken(&self, realm: &Realm) -> Refusal {
         self.reached(realm.index, Limit::DiskShare);
-        Err(Refusal::plain(Code::Backpressure, Cause::DiskShareTaken))
+        Refusal::plain(Code::Backpressure, Cause::DiskShareTaken)
     }
 
     /// Counts a commit of control records against the workspace's incoming bytes in this minute.

@@ -1,10 +1,9 @@
 //! Shares the store's queues between workspaces.
 //!
-//! Each connection can have a few small requests at the store: it reads an index or key packages, or claims its groups.
-//! The store refuses requests once its queues are full, so a workspace with thousands of connections could make those of
-//! its neighbours fail. Such requests therefore wait on the shard, and only a few of each workspace are at the store at
-//! a time. Nothing is refused here, and the queue cannot grow without bound, because a connection waits for its answers
-//! before it asks again.
+//! Each connection can have a few small reads at the store, such as those of an index, of key packages or of a group's
+//! owner. The store refuses requests once its queues are full, so a workspace with thousands of connections could make
+//! those of its neighbours fail. Such reads therefore wait on the shard, and only a few of each workspace are at the store
+//! at a time. No read is refused here, but a workspace whose queue is long gets no new connections.
 
 use crate::core::{Effects, Request, Ticket};
 use crate::weald::ids::RealmIdx;
@@ -17,6 +16,9 @@ const IN_FLIGHT: Bounds = Bounds {
     total: 128,
     tenant: 32,
 };
+
+/// A workspace's queue counts as long from this many waiting requests on.
+const LONG_QUEUE: usize = 4096;
 
 /// The store requests that a shard makes for single connections, from their submission until their answer.
 #[derive(Default)]
@@ -39,6 +41,11 @@ impl StoreQueue {
             self.shares.release(&realm, 1);
             self.send_next(fx);
         }
+    }
+
+    /// Whether so many of the workspace's requests wait that its clients should not add to them.
+    pub(crate) fn is_long_for(&self, realm: RealmIdx) -> bool {
+        self.shares.len_of(&realm) >= LONG_QUEUE
     }
 
     fn send_next(&mut self, fx: &mut dyn Effects) {

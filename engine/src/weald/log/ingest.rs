@@ -34,7 +34,7 @@ use crate::weald::refusal::Refusal;
 use batch::charge;
 use bytes::Bytes;
 use drover_storage::stream::{Kind, Stream};
-use drover_wire::id::Hash;
+use drover_wire::id::{Hash, PublicKey};
 use drover_wire::weald::envelope::{CT_BYTES_MAX, Envelope};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
@@ -43,41 +43,62 @@ use drover_wire::weald::map::MapFrame;
 /// The batch number for a reply that waits for no commit.
 const ALREADY_DURABLE: u64 = 0;
 
-/// Decides whether to accept an envelope that exceeds the workspace's log limit. A DROP can shrink a full log only
-/// after a checkpoint envelope has been stored, and the relay cannot tell a checkpoint from other envelopes. So an
-/// envelope may exceed the limit by a margin in two cases. Either a DROP has named its hash, or its sender is an
-/// authorizer that this limit has refused before and deleting is allowed in the group.
-#[cold]
-fn allow_checkpoint(
-    member: &mut Member<'_>,
-    envelope: &Envelope<'_>,
-    limit: u64,
-    env: &Env,
-) -> Result<(), Refusal> {
-    let realm = &mut *member.realm;
-    let authorizer = member.session.device.filter(|device| realm.is_authorizer(device));
-    let purpose = if realm.allowances.announced.contains(&envelope.hash) {
-        Purpose::Drop
-    } else if authorizer.is_some_and(|device| realm.allowances.refused.contains(&device))
-        && realm.may_delete_in(&envelope.group, env.now_s())
-    {
+/// The purpose of an envelope for which the workspace has no ordinary room. A DROP can shrink a full log only after a
+/// checkpoint envelope has been stored, and the relay cannot tell a checkpoint from other envelopes. So an envelope may
+/// use an allowance in two cases. Either a DROP has named its hash, or its sender is an authorizer that has been refused
+/// before and deleting is allowed in the group.
+fn purpose_of(member: &Member<'_>, envelope: &Envelope<'_>, env: &Env) -> Purpose {
+    let realm = &*member.realm;
+    if realm.allowances.announced.contains(&envelope.hash) {
+        return Purpose::Drop;
+    }
+
+    let was_refused = authorizer(member).is_some_and(|device| realm.allowances.refused.contains(&device));
+    if was_refused && realm.may_delete_in(&envelope.group, env.now_s()) {
         Purpose::Retention
     } else {
         Purpose::Ordinary
+    }
+}
+
+/// The member's device, if it is one of the workspace's authorizers.
+fn authorizer(member: &Member<'_>) -> Option<PublicKey> {
+    member
+        .session
+        .device
+        .filter(|device| member.realm.is_authorizer(device))
+}
+
+/// Checks an envelope that exceeds the workspace's log limit, or arrives while the disk is nearly full. `exceeded_limit`
+/// is the log limit in the first case.
+#[cold]
+fn require_scarce_room(
+    member: &mut Member<'_>,
+    envelope: &Envelope<'_>,
+    exceeded_limit: Option<u64>,
+    env: &Env,
+) -> Result<(), Refusal> {
+    let purpose = purpose_of(member, envelope, env);
+    let authorizer = authorizer(member);
+    let realm = &mut *member.realm;
+    let bytes = envelope.ct.len() as u64;
+
+    let checked = match exceeded_limit {
+        Some(limit) if !realm.allowances.log.fits(realm.log_bytes, bytes, limit, purpose) => {
+            env.reached(realm.index, Limit::LogBytes);
+            Err(Refusal::number(
+                Code::LogBudgetExhausted,
+                limit,
+                Cause::WorkspaceLogFull,
+            ))
+        }
+        _ => env.require_store_share(realm, bytes, purpose),
     };
 
-    let bytes = envelope.ct.len() as u64;
-    if realm.allowances.log.fits(realm.log_bytes, bytes, limit, purpose) {
-        return Ok(());
+    if checked.is_err() {
+        realm.allowances.refused.extend(authorizer);
     }
-
-    realm.allowances.refused.extend(authorizer);
-    env.reached(realm.index, Limit::LogBytes);
-    Err(Refusal::number(
-        Code::LogBudgetExhausted,
-        limit,
-        Cause::WorkspaceLogFull,
-    ))
+    checked
 }
 
 impl Device {
@@ -204,12 +225,12 @@ impl Log {
             env.reached(member.realm.index, Limit::UncommittedBytes);
             return Err(Refusal::plain(Code::Backpressure, Cause::StoreOverloaded));
         }
-        if let Some(limit) = member.realm.terms.log_bytes.or(env.config.max_log_bytes)
-            && member.realm.log_bytes.saturating_add(ct_bytes) > limit
-        {
-            allow_checkpoint(member, envelope, limit, env)?;
+        let log_limit = member.realm.terms.log_bytes.or(env.config.max_log_bytes);
+        let exceeded_limit =
+            log_limit.filter(|limit| member.realm.log_bytes.saturating_add(ct_bytes) > *limit);
+        if exceeded_limit.is_some() || env.is_store_short() {
+            require_scarce_room(member, envelope, exceeded_limit, env)?;
         }
-        env.require_store_share(member.realm, Purpose::Ordinary)?;
 
         // The envelope is accepted. If its commit fails, `roll_back` undoes these changes.
         member.realm.log_bytes += ct_bytes;
@@ -410,7 +431,7 @@ impl Log {
                 Cause::WorkspaceLogFull,
             ));
         }
-        env.require_store_share(realm, purpose)?;
+        env.require_store_share(realm, bytes, purpose)?;
         env.require_ingress(realm, bytes, purpose)?;
 
         realm.ingress.add(env.now.wall_ms, bytes);

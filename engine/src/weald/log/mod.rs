@@ -34,7 +34,7 @@ pub(crate) struct Log {
     pub(crate) answering: Shares<RealmIdx, ConnId>,
     /// The queued store reads of replays and RECONs, and the bytes of such reads that each workspace has in flight.
     pub(crate) history: Shares<RealmIdx, PageRequest>,
-    /// The other store requests that connections cause. Most are the log's, but AUTH and control requests use it too.
+    /// The other store reads that connections cause. Most are the log's, but lookups and control requests use it too.
     pub(crate) store_queue: StoreQueue,
     /// Realms to unload after the current event, because their state in memory cannot be trusted.
     pub(crate) broken: Vec<RealmIdx>,

@@ -5,6 +5,7 @@
 //! one before it. So less important writes can never take the room that removing a device needs, and a workspace never
 //! has more than three allowances beyond a limit.
 
+use crate::core::budget::Minute;
 use drover_wire::id::{Hash, PublicKey};
 use hashbrown::HashSet;
 
@@ -75,8 +76,10 @@ impl Baseline {
 pub(crate) struct Allowances {
     pub(crate) log: Baseline,
     pub(crate) control: Baseline,
-    /// The authorizers that had an envelope refused at the log limit since a DROP last freed something. In a group that
-    /// allows deletion, their further envelopes count as [`Purpose::Retention`], and so may exceed that limit.
+    /// The bytes that the workspace has stored in this minute beyond its share of a nearly full disk.
+    pub(crate) disk: Minute,
+    /// The authorizers that had an envelope refused for lack of room since a DROP last freed something. In a group that
+    /// allows deletion, their further envelopes count as [`Purpose::Retention`], and so may use an allowance.
     pub(crate) refused: HashSet<PublicKey>,
     /// A DROP is refused if it names envelopes that are not stored yet. These are the ids that the last such DROP
     /// named. Those envelopes may be stored beyond the log limit, so that the client can send them and repeat the DROP.

@@ -134,9 +134,12 @@ impl Realtime {
             );
         }
 
-        // If the relay has no call left for anybody, `Calls::join` refuses this one, with a cause that says so.
-        let active = env.directory.calls().internal_active(mono_ms);
-        let Some(left) = calls_max.checked_sub(active + 1) else {
+        // If nobody could open this call, `Calls::join` refuses it, with a cause that says why.
+        let Some(left) = env
+            .directory
+            .calls()
+            .internal_left_after(mono_ms, call_id, calls_max)
+        else {
             return Ok(());
         };
         if !may_take_more(held, left as u64) && env.directory.has_neighbours(&realm.id) {

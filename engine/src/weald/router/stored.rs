@@ -57,7 +57,7 @@ impl Weald {
             (Some(Pending::Usage { realm }), Answer::Usage(result)) => {
                 self.realm_read(realm, result.map(LoadHalf::Usage), fx)
             }
-            (Some(Pending::Claim { conn, groups }), Answer::Claim(result)) => {
+            (Some(Pending::Claim { conn, groups, .. }), Answer::Claim(result)) => {
                 self.groups_claimed(conn, &groups, result, fx)
             }
             (Some(Pending::Then(then)), answer) => then(self, answer, fx),

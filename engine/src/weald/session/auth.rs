@@ -20,8 +20,8 @@ use crate::core::{Cause, Mail, Migration, Request, shard_of};
 use crate::weald::connection::{AdmissionProgress, Session, State, Waiting};
 use crate::weald::context::env::Env;
 use crate::weald::control::keys::shelf_of;
-use crate::weald::ids::PROTOCOL;
-use crate::weald::limits::{GROUPS_PER_CONNECTION, PROVISIONAL_CHECK_MS};
+use crate::weald::ids::{PROTOCOL, RealmIdx};
+use crate::weald::limits::{CLAIMS_MAX, GROUPS_PER_CONNECTION, PROVISIONAL_CHECK_MS};
 use crate::weald::realm::names::group_key;
 use crate::weald::realm::terms::too_many_connections;
 use crate::weald::realm::{Admission, Realm, Verdict};
@@ -305,7 +305,8 @@ impl Weald {
         // The connection takes a place on this node, whichever node serves it. So this node decides whether the
         // workspace has too many. The refusal is left to the realm's shard, which can count it for the workspace.
         fx.internal_belongs_to(conn, &realm);
-        let is_over_share = !fx.internal_count_for(conn, &realm) && self.env.directory.has_neighbours(&realm);
+        let has_neighbours = self.env.directory.has_neighbours(&realm);
+        let is_over_share = !fx.internal_count_for(conn, &realm, has_neighbours);
         if let Some(admitting) = self.sessions.get_mut(conn).and_then(|s| s.admitting.as_mut()) {
             admitting.is_over_share = is_over_share;
         }
@@ -371,13 +372,17 @@ impl Weald {
             return;
         }
 
-        if is_over_share {
-            self.env.reached(realm_idx, metrics::Limit::ConnectionShare);
-            self.refuse_auth(conn, SHARE_TAKEN, fx);
+        // Requests stay in the store's queue when their connection closes. Clients that give up and reconnect could
+        // therefore lengthen it without end, if they were let in.
+        if self.log.store_queue.is_long_for(realm_idx) {
+            self.refuse_overloaded(conn, realm_idx, fx);
             return;
         }
 
-        match self.sessions.make_room_for(realm, &entry, &self.env) {
+        match self
+            .sessions
+            .make_room_for(realm, &entry, is_over_share, &self.env)
+        {
             Ok(None) => {}
             Ok(Some((other, refusal))) => self.fail(other, refusal, CloseReason::Evicted, fx),
             Err(refusal) => {
@@ -395,13 +400,7 @@ impl Weald {
         if admission == Admission::InSet && !claimed {
             let unknown = realm.unclaimed(&session.named, &self.env.directory, self.env.now.mono_ms);
             if !unknown.is_empty() {
-                let keys = unknown.iter().map(group_key).collect();
-                let ticket = self.pending.issue(Pending::Claim {
-                    conn,
-                    groups: unknown,
-                });
-                let request = Request::Claim(Partition::main(id), keys);
-                self.log.store_queue.submit(realm_idx, ticket, request, fx);
+                self.claim_groups(conn, realm_idx, unknown, fx);
                 return;
             }
         }
@@ -420,6 +419,43 @@ impl Weald {
         session.device_idx = device_idx;
         session.admitting = None;
         self.become_ready(conn, state, fx);
+    }
+
+    /// Asks the store to make the realm the owner of these groups. `groups_claimed` takes the answer.
+    fn claim_groups(
+        &mut self,
+        conn: ConnId,
+        realm_idx: RealmIdx,
+        groups: Vec<GroupId>,
+        fx: &mut dyn Effects,
+    ) {
+        // A claim must not wait on the shard, or it could reach the store after the workspace has been deleted. So the
+        // workspace's claims are limited by refusing logins instead.
+        let is_own_claim =
+            |pending: &&Pending| matches!(pending, Pending::Claim { realm, .. } if *realm == realm_idx);
+        if self.pending.values().filter(is_own_claim).count() >= CLAIMS_MAX {
+            self.refuse_overloaded(conn, realm_idx, fx);
+            return;
+        }
+
+        let owner = Partition::main(self.realms[realm_idx].id.clone());
+        let keys = groups.iter().map(group_key).collect();
+        let claim = Pending::Claim {
+            conn,
+            realm: realm_idx,
+            groups,
+        };
+        self.pending.ask(claim, Request::Claim(owner, keys), fx);
+    }
+
+    /// Refuses AUTH because too many of the workspace's requests are waiting for the store.
+    fn refuse_overloaded(&mut self, conn: ConnId, realm_idx: RealmIdx, fx: &mut dyn Effects) {
+        self.env.reached(realm_idx, metrics::Limit::StoreRequests);
+        self.refuse_auth(
+            conn,
+            Refusal::plain(Code::Backpressure, Cause::StoreOverloaded),
+            fx,
+        );
     }
 
     /// Records the owners of the groups that an AUTH has tried to claim, and goes on with that AUTH.
@@ -478,26 +514,34 @@ impl Weald {
 }
 
 impl Sessions {
-    /// Checks that the workspace's state and connection limit allow the device one more connection. At the limit, the
-    /// device with the most connections gives up its least recently active one, provided that it has at least two more
-    /// than this device. So no device can keep the others out. Returns the connection to close, if any, and its error.
+    /// Checks that the workspace's state, its connection limit and its share of the node's connections allow the device
+    /// one more. If the workspace can have no more, the device with the most connections gives up its least recently
+    /// active one, provided that it has at least two more than this device. So no device can keep the others out.
+    /// Returns the connection to close, if any, and its error.
     fn make_room_for(
         &self,
         realm: &Realm,
         entry: &EntryHash,
+        is_over_share: bool,
         env: &Env,
     ) -> Result<Option<(ConnId, Refusal)>, Refusal> {
         if let Some(refusal) = realm.terms.state.refusal(false) {
             return Err(refusal);
         }
 
-        let limit = realm.terms.connections.or(env.directory.defaults().connections);
-        let Some(limit) = limit.filter(|limit| realm.connections().count() as u64 >= *limit) else {
-            return Ok(None);
+        let own_limit = realm.terms.connections.or(env.directory.defaults().connections);
+        let refusal = match own_limit {
+            Some(limit) if realm.connections().count() as u64 >= limit => {
+                env.reached(realm.index, metrics::Limit::WorkspaceConnections);
+                too_many_connections(limit)
+            }
+            _ if is_over_share => {
+                env.reached(realm.index, metrics::Limit::ConnectionShare);
+                SHARE_TAKEN
+            }
+            _ => return Ok(None),
         };
-        env.reached(realm.index, metrics::Limit::WorkspaceConnections);
 
-        let refusal = too_many_connections(limit);
         let own = realm.registry.get(entry).map_or(0, Vec::len);
         let (_, conns) = (realm.registry.iter())
             .filter(|(_, conns)| conns.len() >= own + 2)

@@ -9,12 +9,12 @@
 use super::Sessions;
 use crate::core::refusal_log::FIXED;
 use crate::core::{Answer, Cause, ConnId, Effects, Request};
-use crate::weald::Weald;
 use crate::weald::connection::Waiting;
 use crate::weald::context::env::Env;
 use crate::weald::limits::{LOOKUPS_MAX, LOOKUPS_PER_SOURCE};
 use crate::weald::realm::names::{group_key, token_key};
 use crate::weald::refusal::Refusal;
+use crate::weald::{Pending, Then, Weald};
 use bytes::Bytes;
 use drover_storage::RealmId;
 use drover_storage::control::DirectoryKey;
@@ -97,7 +97,7 @@ pub(crate) fn uncached<'a>(groups: impl IntoIterator<Item = &'a GroupId>, env: &
 impl Sessions {
     /// Counts requests to the store or to other nodes against the limits on concurrent lookups. Those limits apply only
     /// to connections that belong to no workspace. For any other connection this returns `Ok(None)`, because its
-    /// per-minute frame limits already bound its requests.
+    /// lookups take turns with those of other workspaces instead.
     pub(crate) fn charge_lookup(
         &mut self,
         conn: ConnId,
@@ -138,18 +138,24 @@ impl Weald {
             }
         };
 
-        self.pending
-            .read(Request::Lookup(keys.clone()), fx, move |weald, answer, fx| {
-                weald.sessions.lookups.release(charge);
-                match answer {
-                    Answer::Lookup(Ok(entries)) if entries.len() == keys.len() => {
-                        weald.env.directory.learn(entries.iter().flatten());
-                        let owners = entries.into_iter().map(|entry| Some(entry?.realm));
-                        then(weald, Ok(keys.into_iter().zip(owners).collect()), fx);
-                    }
-                    _ => then(weald, Err(Refusal::STORE_UNAVAILABLE), fx),
+        let request = Request::Lookup(keys.clone());
+        let on_answer: Then<Answer> = Box::new(move |weald, answer, fx| {
+            weald.sessions.lookups.release(charge);
+            match answer {
+                Answer::Lookup(Ok(entries)) if entries.len() == keys.len() => {
+                    weald.env.directory.learn(entries.iter().flatten());
+                    let owners = entries.into_iter().map(|entry| Some(entry?.realm));
+                    then(weald, Ok(keys.into_iter().zip(owners).collect()), fx);
                 }
-            });
+                _ => then(weald, Err(Refusal::STORE_UNAVAILABLE), fx),
+            }
+        });
+
+        let ticket = self.pending.issue(Pending::Then(on_answer));
+        match self.sessions.get(conn).and_then(|session| session.realm) {
+            Some(realm_idx) => self.log.store_queue.submit(realm_idx, ticket, request, fx),
+            None => fx.request(ticket, request),
+        }
     }
 
     /// Has a frame wait until the store has looked up the owners of these group ids or invite tokens. It is then

@@ -56,9 +56,9 @@ settings! {
     Calls "WEALD_RELAY_CALLS": ON_OFF, Some("on"), Plain,
         "Whether calls are relayed. If you set this to `on`, also set `WEALD_RELAY_MAX_CONCURRENT_CALLS`.";
     MaxConcurrentCalls "WEALD_RELAY_MAX_CONCURRENT_CALLS": AT_LEAST_1, Some("8"), Plain,
-        "Maximum number of simultaneous calls. One connection may be in a quarter of them (at least one).";
+        "Maximum number of simultaneous calls. One connection may be in a quarter of them (at least one). One of several workspaces may have seven eighths.";
     MaxConnections "WEALD_RELAY_MAX_CONNECTIONS": CEILING, Some("256"), Plain,
-        "Maximum number of client connections. Further clients get HTTP 503 with `Retry-After: 5`. Unauthenticated connections from one source may use a quarter.";
+        "Maximum number of client connections. Further clients get HTTP 503 with `Retry-After: 5`. Unauthenticated connections from one source may use a quarter, and one of several workspaces seven eighths.";
     HandshakeTimeoutMs "WEALD_RELAY_HANDSHAKE_TIMEOUT_MS": AT_LEAST_1, Some("10000"), Plain,
         "Time a client has to authenticate after the WebSocket upgrade. Activity does not extend it.";
     IdleTimeoutMs "WEALD_RELAY_IDLE_TIMEOUT_MS": AT_LEAST_1, Some("300000"), Plain,

@@ -1,7 +1,8 @@
 //! The model of one CALL: its result, the new membership, and its recipients (docs/protocol/calls.md). Kinds 1 and 2
 //! join a call, which opens it if it is new; kinds 3 and 4 leave it. An accepted CALL goes to every other subscriber of
 //! the group with protocol version 3 or later, in the call or not. A connection may open a call only while the relay is
-//! below its limit of calls, and the connection is in fewer than a quarter of that limit (at least one).
+//! below its limit of calls, and the connection is in fewer than a quarter of that limit (at least one). If
+//! there are several workspaces, its own may also have at most seven calls for each one that would remain.
 
 use super::{Call, Calls, Counts, Handling, VERSION, refused_as};
 use crate::weald::tag::call_kind;
@@ -122,9 +123,22 @@ impl Calls {
                     .filter(|c| c.members.contains(&h.line))
                     .count();
                 let fits = self.calls.len() < self.calls_max && mine < (self.calls_max / 4).max(1);
-                if fits { Ok(()) } else { Err(LIMITED) }
+                if fits && self.is_within_share(groups[&frame.group], groups) {
+                    Ok(())
+                } else {
+                    Err(LIMITED)
+                }
             }
         }
+    }
+
+    /// Whether a workspace leaves enough calls to the others if it opens one more. The relay must have room for that call.
+    fn is_within_share(&self, workspace: usize, groups: &BTreeMap<GroupId, usize>) -> bool {
+        let has_neighbours = groups.values().any(|owner| *owner != workspace);
+        let is_own = |call: &&Call| groups.get(&call.group) == Some(&workspace);
+        let held = self.calls.values().filter(is_own).count();
+        let left = self.calls_max - self.calls.len() - 1;
+        !has_neighbours || held <= 7 * left
     }
 
     /// Applies an accepted CALL to the call's participants.
