@@ -45,8 +45,8 @@ pub(crate) struct ValidPublication {
     claiming: Vec<GroupId>,
 }
 
-/// A publication whose commit is in flight. It carries all its changes, so memory gets exactly what was written, however
-/// long the store takes.
+/// A publication whose commit is in flight. It carries the changes that were written, so that the same ones are applied
+/// to the `Realm` afterwards. Computing them again could give others, because they depend on the time.
 #[derive(Debug)]
 pub(crate) struct PendingPublication {
     pub(crate) publication: Publication,
@@ -101,7 +101,8 @@ pub(super) fn enqueue_publication(
     }
 }
 
-/// Records the owners of the groups that a first set has tried to claim, and then commits the set.
+/// Continues the publication of a workspace's first access set once the store has answered the claim on the founder's
+/// groups. Records each group's owner, and commits the set even if an owner is another workspace.
 fn founding_groups_claimed(
     realm: &Realm,
     validated: Box<ValidPublication>,
@@ -126,15 +127,15 @@ fn founding_groups_claimed(
     }
 }
 
-/// Validates a set as the next in the realm's chain. While the bootstrap invite is unredeemed, only a device that holds
-/// a seat on it may publish the first set.
+/// Validates an access set as the next in the realm's chain. While the bootstrap invite is unredeemed, only a device
+/// that holds a seat on it (a reserved use of the invite) may publish the first set.
 fn validate_publication(realm: &Realm, set: &AccessSet, wall_ms: u64) -> Result<Acceptance, Refusal> {
     let seats: Vec<(EntryHash, u64)> = realm.founders(wall_ms).collect();
     let gate = realm.is_unspent().then_some(GenesisGate { reservations: &seats });
     realm.chain.validate(set, &realm.salt, wall_ms, gate)
 }
 
-/// Commits a validated set together with all that follows from it.
+/// Commits a validated access set together with the `Changes` that it causes.
 fn commit_publication(realm: &Realm, validated: Box<ValidPublication>, cx: &mut Context<'_, Control>) {
     let wall_ms = cx.now.wall_ms;
     let changes = changes(realm, &validated, wall_ms);
@@ -178,12 +179,15 @@ fn published(realm: &mut Realm, pending: PendingPublication, cx: &mut Context<'_
     for (entry, _) in &changes.wakes {
         realm.wakes.remove(entry);
     }
+    // The new set may admit a registered device that was not to be woken before.
     realm.wakes.force_scan();
+
     realm.chain.probations.extend(changes.probations);
+    // These recovery keys may not replace themselves (sign a rotation) for `ROTATION_PAUSE_MS` from `wall_ms` on.
     let rotation_paused = acceptance.rotation_paused.iter().map(|key| (*key, wall_ms));
     realm.chain.rotations.extend(rotation_paused);
 
-    // A first set ends the bootstrap. These changes match the writes of `consume`.
+    // A workspace's first set redeems the bootstrap invite. Memory is updated to mirror what `consume` has stored.
     if let Some((token, nonce)) = changes.seat {
         if let Some(seat) = realm.seats.get_mut(&(token, nonce)) {
             seat.consumed = true;
@@ -195,14 +199,16 @@ fn published(realm: &mut Realm, pending: PendingPublication, cx: &mut Context<'_
         if let Some(genesis) = &mut realm.genesis {
             genesis.redeemed_ms = Some(wall_ms);
         }
-        realm.handoff = None;
+        realm.handoff = None; // the operator's sealed copy of the invite
     }
 
     for entry in changes.transparency {
-        realm.transparency = (realm.transparency.0 + 1, Hash(entry.entry_hash));
+        let (next_seq, _) = realm.transparency;
+        realm.transparency = (next_seq + 1, Hash(entry.entry_hash));
     }
     realm.chain.head = Some(Head::new(publication.set));
     if !acceptance.removed.is_empty() {
+        // For a while after a removal, the authorizers' handshakes may exceed the workspace's limits.
         realm.allowances.removed_ms = Some(cx.now.mono_ms);
         realm.note_removed(&acceptance.removed);
     }
@@ -211,6 +217,8 @@ fn published(realm: &mut Realm, pending: PendingPublication, cx: &mut Context<'_
     for entry in &acceptance.removed {
         evicted.extend(realm.registry.get(entry).into_iter().flatten());
     }
+
+    // Once a set exists, the directory must stop listing the holders of bootstrap seats as possible founders.
     realm.note_founders(&cx.directory, cx.now.wall_ms);
     cx.respond(
         publication.origin,
@@ -236,6 +244,7 @@ fn changes(realm: &Realm, validated: &ValidPublication, wall_ms: u64) -> Changes
             rotation.device,
             Probation {
                 introduced_version: set.version,
+                // `pending` lists the lost devices, which are the only ones that the new device may remove.
                 pinned: set.pending.clone(),
                 cleared_version: None,
             },
@@ -253,7 +262,8 @@ fn changes(realm: &Realm, validated: &ValidPublication, wall_ms: u64) -> Changes
         }
     }
 
-    // Only a workspace's first set has a founder. Its seat on the bootstrap invite is now used up.
+    // Only a workspace's first set has a founder. The founder's seat on the bootstrap invite, whose token `genesis`
+    // holds, is now used up. Validation has found that seat unused and unexpired at this same `wall_ms`.
     let genesis = if acceptance.founder.is_some() {
         realm.genesis.as_ref()
     } else {
@@ -283,7 +293,7 @@ fn changes(realm: &Realm, validated: &ValidPublication, wall_ms: u64) -> Changes
 }
 
 /// The grants (temporary admissions of invited devices) that a new set changes. A grant records the version of the
-/// first set that lists its device. It is voided when a set no longer lists that device, or removes it.
+/// first set that lists its device. It is voided when the new set omits a device that an earlier set has listed.
 fn changed_grants(realm: &Realm, set: &AccessSet, acceptance: &Acceptance) -> Vec<(EntryHash, Grant)> {
     let mut grants = Vec::new();
     for (hash, grant) in realm.grants.iter().filter(|(_, g)| g.voided.is_none()) {
@@ -321,6 +331,7 @@ fn transparency(
     let mut log: Vec<(&str, Vec<u8>)> = Vec::new();
     if let Some(genesis) = genesis {
         let fingerprint = crate::weald::realm::bootstrap::genesis_fingerprint(&genesis.public_key);
+        // `genesis` is passed only for a set that has a founder, so the zeros are never written.
         let founder = acceptance.founder.map_or([0; 32], |e| e.0);
         let mut body = Vec::new();
         let mut w = Writer::new(&mut body);
@@ -329,7 +340,8 @@ fn transparency(
         log.push(("genesis", body));
     }
 
-    // The body of each other entry is the set's version, followed by the keys or entry hashes that it concerns.
+    // Except for genesis, a log entry's body is the set's version, followed by the public keys or hashed device keys
+    // that the event concerns.
     let mut note = |kind, concerned: &[[u8; 32]]| {
         let mut body = Vec::new();
         let mut w = Writer::new(&mut body);
@@ -357,8 +369,8 @@ fn transparency(
         note("probation_cleared", &cleared);
     }
 
-    // Each entry's hash covers that of the entry before it.
-    let mut prev_hash = realm.transparency.1.0;
+    // Each entry's hash covers that of the entry before it. An empty log's last hash is all zeros.
+    let (_, Hash(mut prev_hash)) = realm.transparency;
     let mut entries = Vec::with_capacity(log.len());
     for (kind, body) in log {
         let entry_hash = Hash::of(&[&prev_hash, &body]).0;
@@ -409,14 +421,21 @@ fn batch(realm: &Realm, pending: &PendingPublication) -> ControlBatch {
         };
         writes.push(records::put(records::probation_key(device), &stored));
     }
-    let at = Bytes::copy_from_slice(&wall_ms.to_be_bytes());
-    let rotation_paused = acceptance.rotation_paused.iter();
-    writes.extend(rotation_paused.map(|key| records::put_raw(records::rotation_key(key), at.clone())));
 
+    // These recovery keys may not replace themselves (sign a rotation) for `ROTATION_PAUSE_MS`.
+    let paused_since = Bytes::copy_from_slice(&wall_ms.to_be_bytes());
+    let rotation_paused = acceptance.rotation_paused.iter();
+    writes.extend(
+        rotation_paused.map(|key| records::put_raw(records::rotation_key(key), paused_since.clone())),
+    );
+
+    // A first set spends the bootstrap invite. The token names the invite, and the nonce the founder's seat on it.
     if let Some((token, nonce)) = changes.seat {
         writes.extend(consume(realm, &token, &nonce, wall_ms));
     }
-    for (seq, entry) in (realm.transparency.0..).zip(&changes.transparency) {
+
+    let (next_seq, _) = realm.transparency;
+    for (seq, entry) in (next_seq..).zip(&changes.transparency) {
         writes.push(records::put(
             records::key(records::TRANSPARENCY, &[&seq.to_be_bytes()]),
             entry,
@@ -489,13 +508,15 @@ impl Operation for Publication {
 
         // A read-only workspace may still remove devices.
         let is_removal = acceptance.is_removal(&publication.set, realm.chain.head.as_ref());
-        if let Some(refusal) = realm.terms.state.refusal(!is_removal) {
+        let counts_as_write = !is_removal;
+        if let Some(refusal) = realm.terms.state.refusal(counts_as_write) {
             cx.respond(publication.origin, Err(refusal));
             return;
         }
 
         let is_first_set = realm.chain.head.is_none();
         let claiming = if is_first_set {
+            // The time only throttles the warning that the workspace has too many groups.
             realm.unclaimed(&publication.groups, &cx.directory, cx.now.mono_ms)
         } else {
             Vec::new()

@@ -34,7 +34,7 @@ pub(crate) struct PendingRefresh {
     pub(crate) origin: Origin,
     token: Token,
     invite: Invite,
-    /// The old uploads that the invite no longer lists. Their ciphertexts are deleted after the second commit.
+    /// The old uploads that `invite` no longer lists. Their ciphertexts are deleted once `invite` is committed.
     pruned: Vec<Refreshed>,
 }
 

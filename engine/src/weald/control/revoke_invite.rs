@@ -46,11 +46,12 @@ impl Operation for Revocation {
             .get(&token)
             .filter(|i| i.state != InviteState::Revoked)
         else {
+            // An unknown token gets the same answer as a revoked one (docs/protocol/invites.md).
             cx.answer(origin.conn, invite_frame(&Response::Revoked { token: &token.0 }));
             return;
         };
 
-        // Keep a tombstone without the code hash, the record and the bundles.
+        // Keep a tombstone without the code hash, the signed record and the list of refreshed bundles.
         let tombstone = Invite {
             state: InviteState::Revoked,
             remaining: 0,
@@ -110,6 +111,7 @@ impl Operation for Revocation {
             seats,
             grants,
         };
+        // A revocation only overwrites existing records, so it is exempt from the workspace's limits.
         let commit = Commit::writes(origin, writes).exempt();
         cx.commit(realm.index, commit, move |_, realm, cx| {
             apply_revocation(realm, pending, cx)

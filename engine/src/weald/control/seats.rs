@@ -32,8 +32,8 @@ pub(crate) struct CommitScope {
     pub(crate) group: GroupId,
 }
 
-/// A record that a seat's holder has joined a group, while it is being stored. `consumed` is set if that was the last
-/// of the invite's groups, which uses the seat up.
+/// A `CommitScope` request whose writes are at the store. `consumed` is set if the device has now joined all of the
+/// invite's groups, which uses its seat up.
 #[derive(Debug)]
 pub(crate) struct PendingScope {
     pub(crate) commit: CommitScope,
@@ -49,7 +49,7 @@ struct Consumption {
     spent: Option<Invite>,
 }
 
-/// A seat whose reservation is being extended until the invite expires, while that commit is in flight.
+/// A `Park` request whose writes are at the store. Parking extends a seat's reservation until the invite expires.
 #[derive(Debug)]
 pub(crate) struct PendingParking {
     pub(crate) request: SeatRequest,
@@ -103,7 +103,7 @@ fn held<'a>(realm: &'a Realm, request: &SeatRequest, wall_ms: u64) -> Option<(&'
     holds.then_some((seat, invite))
 }
 
-/// Why the request's seat is not valid for JOIN's commit or park step.
+/// Explains why `held` finds no seat (a reserved use of an invite) for the request.
 fn why_not_held(realm: &Realm, request: &SeatRequest, wall_ms: u64) -> Cause {
     if realm.live_invite(&request.token, wall_ms).is_none() {
         return realm.why_not_live(&request.token, wall_ms);
@@ -115,8 +115,8 @@ fn why_not_held(realm: &Realm, request: &SeatRequest, wall_ms: u64) -> Cause {
     }
 }
 
-/// The device's grant, extended to at least `expires_ms`. `None` if the grant was voided, because JOIN's park and
-/// commit steps must not bring it back.
+/// The device's grant (its temporary admission), extended to at least `expires_ms`. `None` if the grant was voided, as
+/// by a revocation or the device's removal: a later JOIN request must not admit the device again.
 fn extended_grant(realm: &Realm, device: &EntryHash, expires_ms: u64, wall_ms: u64) -> Option<Grant> {
     let existing = realm.grants.get(device);
     if existing.is_some_and(|g| g.voided.is_some()) {
@@ -155,8 +155,8 @@ fn consume(realm: &Realm, request: &SeatRequest, seat: &Seat, invite: &Invite, w
     }
 }
 
-/// Records in memory that a seat's holder has joined a group, once that is durable, and answers the request. If this
-/// has spent the invite, it also deletes the invite's bundles.
+/// Applies a stored `CommitScope` to memory: the seat's holder has joined one of the invite's groups (a scope). Answers
+/// the request, and deletes the invite's bundles if the invite is now spent.
 fn apply_scope(realm: &mut Realm, pending: PendingScope, cx: &mut Context<'_, Control>) {
     let PendingScope { commit, consumed } = pending;
     let SeatRequest { token, nonce, .. } = commit.seat;
@@ -182,7 +182,8 @@ fn apply_scope(realm: &mut Realm, pending: PendingScope, cx: &mut Context<'_, Co
     }
 }
 
-/// Applies a stored extension of a seat to memory, and answers it.
+/// Applies a stored `Park` request to memory, so that the seat expires with its invite. Tells the client the new
+/// expiry.
 fn apply_parking(realm: &mut Realm, pending: PendingParking, cx: &mut Context<'_, Control>) {
     let PendingParking { request, seat, grant } = pending;
     realm.seats.insert((request.token, request.nonce), seat);
@@ -228,7 +229,8 @@ impl Operation for CommitScope {
             .filter_map(GroupId::from_slice)
             .filter(|scope| scope == group || realm.commits.contains(&(request.token, request.nonce, *scope)))
             .count();
-        if is_repeated && (seat.consumed || joined_scopes < invite.scope_count()) {
+        let consumes_seat = !seat.consumed && joined_scopes == invite.scope_count();
+        if is_repeated && !consumes_seat {
             // There is nothing new to store.
             let receipt = receipt(&commit);
             let answer = Ok(ResponseBody::Join(Response::Committed { receipt }.encode()));
@@ -236,7 +238,6 @@ impl Operation for CommitScope {
             return;
         }
 
-        let consumes_seat = !seat.consumed && joined_scopes == invite.scope_count();
         let consumed = consumes_seat.then(|| consume(realm, request, seat, invite, wall_ms));
 
         let mut writes: Vec<Write> = vec![records::put_raw(
@@ -274,7 +275,8 @@ impl Operation for Park {
         self.0.origin.into()
     }
 
-    /// Requires a live invite and an active reservation. A repeated request gets the same response and changes nothing.
+    /// Requires a live invite and a seat that is reserved, unexpired and not consumed. A repeated request gets the same
+    /// response and changes nothing.
     fn decide(self: Box<Self>, _: &mut Control, realm: &mut Realm, cx: &mut Context<'_, Control>) {
         let request = &self.0;
         let wall_ms = cx.now.wall_ms;
@@ -285,7 +287,9 @@ impl Operation for Park {
             cx.respond(request.origin, Err(join_refused(cause)));
             return;
         };
-        if seat.extended {
+
+        let is_already_parked = seat.extended;
+        if is_already_parked {
             let answer = Ok(ResponseBody::Join(
                 Response::Parked {
                     expires_at_ms: seat.expires_ms,

@@ -50,7 +50,8 @@ pub(crate) fn handle_key(handle: &WakeHandle) -> DirectoryKey {
     }
 }
 
-/// Applies a committed change to memory, and answers the client if one has asked for it.
+/// Applies a committed change of a registration to memory, and answers the client. `WakeOp::Forget` comes from the push
+/// gateway, and gets no answer.
 fn wake_committed(realm: &mut Realm, op: WakeOp, cx: &mut Context<'_, Control>) {
     let (origin, answer) = match op {
         WakeOp::Register { origin, entry, row } => {

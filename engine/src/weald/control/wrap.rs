@@ -41,8 +41,8 @@ pub(crate) fn wrap_key(tag: &WrapTag) -> Vec<u8> {
     records::key(WRAP, &[&tag.0])
 }
 
-/// Validates the wrap against the stored one: the group must match and the epoch must be newer. A new tag is first
-/// claimed in the directory.
+/// Continues a WRAP once its tag's record has been read, as the only item of `values`. Stores the wrap if the tag is
+/// new, or if the group matches and the epoch is newer.
 fn wrap_read(
     realm: &Realm,
     mut wrap_request: Box<WrapRequest>,
@@ -59,7 +59,7 @@ fn wrap_read(
     let validated = match stored {
         Err(_) => Err(Refusal::STORE_UNAVAILABLE),
         Ok(None) => Ok(()),
-        // A tag belongs to one group.
+        // The tag, under which the client stores the wrap, belongs to the first group that has used it.
         Ok(Some(held)) if held.group != wrap_request.group.0 => Err(Refusal::malformed(Cause::WrapTagTaken)),
         Ok(Some(held)) if held.epoch >= wrap_request.wrap.epoch => Err(Refusal::number(
             Code::WrapNotNewer,
@@ -67,7 +67,7 @@ fn wrap_read(
             Cause::WrapNotNewer,
         )),
         Ok(Some(held)) => {
-            // The replaced value is kept for a limited time.
+            // The previous wrap stays in the record for `PRIOR_WRAP_MS` (docs/protocol/keys.md).
             let expires_ms = wall_ms + PRIOR_WRAP_MS;
             wrap_request.wrap.prior = Some(PriorWrap {
                 epoch: held.epoch,
@@ -119,7 +119,8 @@ impl Operation for WrapRequest {
         self.origin.into()
     }
 
-    /// Reads the tag's record. The realm's other operations wait until the wrap is stored or refused.
+    /// Reads the wrap (a group secret encrypted for recovery) that is stored under the name in `self.tag`. The realm's
+    /// other operations wait until the new wrap is stored or refused.
     fn decide(self: Box<Self>, _: &mut Control, realm: &mut Realm, cx: &mut Context<'_, Control>) {
         let wrap_request = self;
         let partition = wraps_partition(&realm.id);
