@@ -104,8 +104,8 @@ enum Stage {
         anchors: Vec<u64>,
         writes: Vec<Write>,
     },
-    /// Committing the record of the DROP's checkpoint, and the records that protect the envelopes it has named from
-    /// deletion.
+    /// Committing the record of the DROP's checkpoint, and the records that mark the checkpoint and its snapshots as
+    /// envelopes to keep.
     StoringAnchors(Deletion),
     /// Deleting envelopes, a bounded number with each write batch.
     Deleting(Deletion),
@@ -126,13 +126,13 @@ struct Run {
     checkpoint: Hash,
     progress: Checkpoint,
     stage: Stage,
-    /// The ticket of this DROP's latest store read. An answer with another ticket belongs to an abandoned DROP, and is
-    /// ignored.
+    /// The ticket of this DROP's latest store read. An answer with another ticket belongs to an earlier DROP of the
+    /// group, and is ignored.
     ticket: Ticket,
     /// Connections whose DROP for the same group is parked until this one ends.
     waiting: Vec<ConnId>,
-    /// Set if the realm has left memory. This DROP then only waits for its pending store request, and lets the next one
-    /// start.
+    /// Set if the realm has left memory. This DROP then does nothing more. The group's next DROP can start once the
+    /// store has answered this one's pending request.
     abandoned: bool,
 }
 
@@ -145,8 +145,8 @@ pub(crate) struct Drops {
     /// The DROPs that have just ended. The session code answers them. It empties this queue each time that it has given
     /// the log a store answer or ended a batch.
     pub(crate) ended: VecDeque<Ended>,
-    /// The commits that DROPs have just asked for. The session code takes them together with `ended`, and counts them
-    /// against the workspace's limits like any other commit.
+    /// The commits that DROPs have just asked for. `Weald::answer_drops` submits them, and they count against the
+    /// workspace's limits like any other commit.
     pub(crate) commits: VecDeque<AnchorCommit>,
 }
 
@@ -175,9 +175,9 @@ impl Drops {
         self.runs.contains_key(&group)
     }
 
-    /// Abandons the DROPs of a realm that has left memory. A DROP in `Stage::Deleting` is removed at once, because the
-    /// realm is not loaded again before the batch with its deletions has ended. A DROP in any other stage stays until
-    /// the store has answered its pending request.
+    /// Abandons the DROPs of a realm that has left memory. Each stays until the store has answered its pending request,
+    /// so that the group's next DROP cannot overlap with that request. A DROP in `Stage::Deleting` is removed at once:
+    /// the realm is not loaded again, and so starts no DROP, before the batch in flight has ended.
     pub(crate) fn forget(&mut self, is_of_realm: impl Fn(GroupIdx) -> bool) {
         self.queue.retain(|group| !is_of_realm(*group));
         self.runs.retain(|group, run| {
@@ -188,7 +188,7 @@ impl Drops {
     }
 
     /// Queues the deletions of a failed batch again, ahead of all others. If the batch has failed because the disk had
-    /// no room for its SENDs, the deletions may succeed on their own.
+    /// no room for its SENDs, the deletions may succeed in a batch without SENDs.
     pub(crate) fn requeue_part(&mut self, part: &Part) {
         let Some(Run {
             stage: Stage::Deleting(deletion),
@@ -248,19 +248,21 @@ impl Log {
             member.session.park(message);
             return Ok(None);
         }
+
+        // If any of the index is missing, `has_all_pages` requests it and parks the frame.
         if !self.has_all_pages(member, group, message, env, fx) {
             return Ok(None);
         }
 
         let now_s = env.now_s();
         let Loaded::Warm(index) = &self.groups[group].envelopes else {
-            return Err(Refusal::STORE_UNAVAILABLE);
+            return Err(Refusal::STORE_UNAVAILABLE); // not expected: `has_all_pages` has just found the index
         };
         let barrier = match validate(member.realm, index, request, now_s) {
             Ok(barrier) => barrier,
             Err(verdict) => {
-                // Some envelopes that the request names are not stored yet. Remember their hashes, so that they are
-                // accepted even if the log is at its limit.
+                // The checkpoint or a snapshot is not stored yet, perhaps because the log is full. Only a DROP can
+                // shrink the log, so these envelopes may exceed its limit when the client sends them.
                 if let Verdict::IncompleteManifest(_) = verdict {
                     member.realm.allowances.announced = named(request);
                 }
@@ -306,9 +308,10 @@ impl Log {
             return;
         };
         if run.ticket != ticket {
-            self.drops.runs.insert(group, run); // the answer belongs to an abandoned run
+            self.drops.runs.insert(group, run); // the answer belongs to an earlier DROP of the group
             return;
         }
+        // The realm has left memory, so the sender gets no response. The DROPs that wait for this one can start.
         if run.abandoned {
             self.drops.ended.push_back(Ended {
                 waiting: run.waiting,
@@ -340,14 +343,17 @@ impl Log {
             (Stage::StoringAnchors(deletion), store::Answer::Commit(Ok(Outcome::Applied))) => {
                 self.begin_deleting(group, run, deletion, env);
             }
-            // The answer's counts are correct even if the totals could not be stored.
-            (Stage::StoringTotals(answer), store::Answer::Commit(_)) => self.end_run(group, run, Ok(answer)),
+            // The envelopes are deleted, so the client gets its response even if the checkpoint's record, which sums up
+            // what its DROPs have deleted, could not be updated.
+            (Stage::StoringTotals(response), store::Answer::Commit(_)) => {
+                self.end_run(group, run, Ok(response))
+            }
             _ => self.end_run(group, run, Err(Refusal::STORE_UNAVAILABLE)),
         }
     }
 
-    /// Continues a DROP once the group's stored anchors (the envelopes that must be kept) are known: works out the
-    /// records to add, and lists the group's envelopes.
+    /// Continues a DROP once the group's stored anchors (the envelopes that must be kept) are known. Prepares the
+    /// records of the DROP's checkpoint and of its new anchors, and asks the store to list the group's envelopes.
     fn anchors_read(
         &mut self,
         group: GroupIdx,
@@ -370,7 +376,8 @@ impl Log {
             None => writes.push(records::put(checkpoint_key(&run.checkpoint), &run.progress)),
         }
 
-        // Find the sequence numbers of the anchors.
+        // Find the sequence numbers of the envelopes that must be kept. The index is not evicted while a DROP runs, so
+        // it is expected to be in memory with all its pages.
         let Loaded::Warm(index) = &self.groups[group].envelopes else {
             self.end_run(group, run, Err(Refusal::STORE_UNAVAILABLE));
             return;
@@ -487,11 +494,14 @@ impl Log {
                 key: group.id.0,
             };
 
-            let counted = entries.iter().map(|e| u64::from(e.budget_bytes)).sum();
+            let deleted_bytes = entries.iter().map(|e| u64::from(e.budget_bytes)).sum();
             let mut bytes = 0;
+            // `get_mut` finds a realm only while it is in memory. Its slot, `realms[realm]`, has the id either way.
             if let Some(realm) = realms.get_mut(realm) {
-                bytes = realm.log_bytes.min(counted);
+                // The usage must not underflow, even if it was counted too low.
+                bytes = realm.log_bytes.min(deleted_bytes);
                 realm.log_bytes -= bytes;
+                // Room has been freed, so authorizers that were refused for lack of it may no longer exceed the limit.
                 realm.allowances.refused.clear();
             }
             env.metrics.log_bytes.sub(bytes);
@@ -510,8 +520,8 @@ impl Log {
         deletions
     }
 
-    /// Handles one batch's committed deletions in a group: removes them from the index, and after the DROP's last ones
-    /// stores the totals in its checkpoint's record.
+    /// Removes the envelopes that one batch has deleted in a group from its index. If the DROP has no more to delete,
+    /// adds the number and bytes of all that it has deleted to the stored record of its checkpoint.
     pub(crate) fn part_deleted(&mut self, part: &Part, env: &Env) {
         let Some(Run {
             stage: Stage::Deleting(deletion),
@@ -526,6 +536,7 @@ impl Log {
         }
         deletion.deleted += part.entries;
         if deletion.deleted < deletion.entries.len() {
+            // A shutdown does not wait for the remaining deletions. The DROP ends, and the client can repeat it.
             if env.draining {
                 self.part_failed(part.group);
             }
@@ -535,11 +546,15 @@ impl Log {
         let Some(mut run) = self.drops.runs.remove(&part.group) else {
             return;
         };
+        // `Stage::Anchors` is only a placeholder until `commit_anchors` sets the next stage.
         if let Stage::Deleting(deletion) = std::mem::replace(&mut run.stage, Stage::Anchors) {
             // Deleted envelopes can no longer be delivered, so they stop counting against their writers' limit on
             // undelivered bytes.
             let barrier = run.progress.barrier;
-            self.groups[part.group].backlog.sent(0, barrier - 1, None);
+            let except_writer = None;
+            self.groups[part.group]
+                .backlog
+                .sent(0, barrier - 1, except_writer);
 
             let deleted = deletion.entries.len() as u64;
             let bytes = deletion.bytes();
@@ -557,8 +572,8 @@ impl Log {
         }
     }
 
-    /// Ends the group's DROP with `retry/backpressure`. What earlier batches have deleted stays deleted, and the client
-    /// can repeat the DROP.
+    /// Ends the group's DROP with `retry/backpressure`, because a batch with some of its deletions has failed or the
+    /// relay is shutting down. What earlier batches have deleted stays deleted, and the client can repeat the DROP.
     pub(crate) fn part_failed(&mut self, group: GroupIdx) {
         self.drops.queue.retain(|queued| *queued != group);
         if let Some(run) = self.drops.runs.remove(&group) {
@@ -566,8 +581,8 @@ impl Log {
         }
     }
 
-    /// On shutdown, ends each DROP that has queued deletions. One that has deletions in flight ends when they do, and
-    /// any other at once.
+    /// On shutdown, ends the DROPs whose deletions are not all submitted yet. If such a DROP has deletions in the batch
+    /// in flight, it ends with that batch, and otherwise at once.
     pub(crate) fn abandon_drops(&mut self) {
         for group in std::mem::take(&mut self.drops.queue) {
             let is_in_flight = |run: &Run| matches!(&run.stage, Stage::Deleting(d) if d.deleted < d.taken);
@@ -577,8 +592,8 @@ impl Log {
         }
     }
 
-    /// Asks for a commit in the partition that records the group's checkpoints and anchors. The DROP waits for it in
-    /// `stage`.
+    /// Asks for a commit in the partition that records the group's checkpoints and the envelopes to keep. The DROP
+    /// stays in `stage` until the commit has ended.
     fn commit_anchors(&mut self, group: GroupIdx, mut run: Run, stage: Stage, writes: Vec<Write>) {
         self.drops.commits.push_back(AnchorCommit {
             ticket: run.ticket,

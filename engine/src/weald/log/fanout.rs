@@ -55,10 +55,12 @@ pub(crate) fn deliver(group: &mut Group, run: &SealedRun, env: &Env, fx: &mut dy
     let mut frames = 0;
     let mut bytes = 0;
     let mut downgrades = 0;
-    // The length of the longest prefix of `run` that any one subscriber was sent. Only subscribers that wrote nothing
-    // in `run` are considered. The envelopes in this prefix count as delivered, so they no longer count against their
-    // writers' limit on undelivered bytes.
+    // The length of the longest prefix of `run` that was sent to a subscriber that wrote nothing in `run`. It is taken
+    // out of the backlog (the writers' undelivered bytes) after the loop. A subscriber that wrote is sent separate
+    // stretches, which are taken out one by one.
     let mut reached = 0;
+    // No subscriber is sent what its own connection wrote, so all that is sent counts as delivered, whoever wrote it.
+    let except_writer = None;
 
     for subscriber in group.subscribers.iter_mut().filter(|s| !s.replaying) {
         let wrote = run.writers.contains(&subscriber.conn);
@@ -87,15 +89,17 @@ pub(crate) fn deliver(group: &mut Group, run: &SealedRun, env: &Env, fx: &mut dy
             } else if tracks_backlog && sent > 0 {
                 let first = &run.items[at];
                 let last = &run.items[at + sent - 1];
-                group.backlog.sent(first.seq, last.seq, None);
+                group.backlog.sent(first.seq, last.seq, except_writer);
             }
 
             // The outbox is full. The subscriber misses the rest of this commit's envelopes, and is told to fetch them
             // with RECON.
             if sent < end - at {
                 if !subscriber.needs_recon {
-                    // If the group has its own QUIC stream, restarting it drops what is queued there and makes room for
-                    // the notice at once.
+                    // A SUB_ACK with head 0 is the notice that tells the client to reconcile. If the group has its own
+                    // QUIC stream, restarting that drops what is queued there and sends the notice at once. Otherwise
+                    // `needs_recon` records that the notice is still owed, as it does if the notice would overtake a
+                    // held HANDSHAKE.
                     let notice = message::sub_ack(group.id, 0);
                     subscriber.needs_recon = subscriber.held
                         || !fx.restart_stream(subscriber.conn, run.group.stream_number(), notice);
@@ -110,7 +114,7 @@ pub(crate) fn deliver(group: &mut Group, run: &SealedRun, env: &Env, fx: &mut dy
     if tracks_backlog && reached > 0 {
         group
             .backlog
-            .sent(run.items[0].seq, run.items[reached - 1].seq, None);
+            .sent(run.items[0].seq, run.items[reached - 1].seq, except_writer);
     }
     env.metrics.fanout_frames.add(frames as u64);
     env.metrics.subscriber_downgrades.add(downgrades);
@@ -133,9 +137,9 @@ pub(crate) fn deliver_handshake(
         if subscriber.replaying || subscriber.conn == handshake.publisher {
             continue;
         }
-        if notify_downgrade(subscriber, id, stream, fx)
-            && offer(subscriber.conn, stream, Lane::Essential, &handshake.out, fx)
-        {
+        // A notice is sent only to a subscriber that is still owed one.
+        let may_send = notify_downgrade(subscriber, id, stream, fx);
+        if may_send && offer(subscriber.conn, stream, Lane::Essential, &handshake.out, fx) {
             frames += 1;
         } else {
             full.push(subscriber.conn);
@@ -147,10 +151,11 @@ pub(crate) fn deliver_handshake(
     full
 }
 
-/// Queues a HANDSHAKE that did not fit the outbox among the connection's replies, where the timeout for slow readers
-/// applies. This is allowed in two cases: a replay or RECON answer is running or has recently filled the outbox, or
-/// another HANDSHAKE is waiting there already. In the first case the full outbox does not mean that the client reads
-/// slowly. Returns `false` in any other case, and when `HELD_COUNT_MAX` or `HELD_BYTES_MAX` is reached.
+/// Adds a HANDSHAKE to the connection's queue of replies because the outbox has no room for it. The timeout for slow
+/// readers applies to that queue. This is allowed in two cases: a replay or RECON answer is running or has recently
+/// filled the outbox, or the queue holds another HANDSHAKE already. In the first case the full outbox does not mean
+/// that the client reads slowly. Returns `false` in any other case, and when `HELD_COUNT_MAX` or `HELD_BYTES_MAX` is
+/// reached.
 pub(crate) fn hold_live(
     member: &mut Member<'_>,
     group: &mut Group,
@@ -181,9 +186,11 @@ pub(crate) fn hold_live(
         return false;
     }
 
-    let id = group.id;
+    let group_id = group.id;
+    let group_idx = handshake.group;
     let mut is_notice_pending = false;
     if let Some(subscriber) = group.subscriber(conn) {
+        // The group's other frames must not overtake the HANDSHAKE. `release_live` clears the flag once it is sent.
         subscriber.held = true;
         is_notice_pending = std::mem::take(&mut subscriber.needs_recon);
     }
@@ -192,21 +199,23 @@ pub(crate) fn hold_live(
     // the group.
     if is_notice_pending {
         session.replies.push(Queued::OfGroup {
-            out: message::sub_ack(id, 0),
-            group: handshake.group,
+            out: message::sub_ack(group_id, 0),
+            group: group_idx,
         });
     }
+    // `Queued::Live` is a HANDSHAKE that is delivered as it is published. It has nothing to do with the LIVE frame.
     session.replies.push(Queued::Live {
         out: handshake.out.clone(),
-        group: handshake.group,
+        group: group_idx,
     });
     env.metrics.fanout_frames.add(1);
     member.meter.sent(handshake.out.bytes.len());
     true
 }
 
-/// Lets the transport flush to make room, then sends.
+/// Queues `out` in the connection's outbox, and returns whether it fitted.
 fn offer(conn: ConnId, stream: StreamNumber, lane: Lane, out: &Outbound, fx: &mut dyn Effects) -> bool {
+    // Asking for the room makes a transport that is short of it write to the socket first.
     fx.room_on(conn, stream);
     fx.send_on(conn, stream, lane, out.clone())
 }
@@ -221,12 +230,14 @@ fn push_range(
     fx: &mut dyn Effects,
 ) -> usize {
     let stream = run.group.stream_number();
-    if !notify_downgrade(subscriber, group, stream, fx) {
+    // A notice is sent only to a subscriber that is still owed one.
+    let may_send = notify_downgrade(subscriber, group, stream, fx);
+    if !may_send {
         return 0;
     }
 
     // The shared buffer holds frames encoded as CBOR arrays, so each envelope is encoded again for a subscriber that
-    // uses maps.
+    // uses maps. `map_push` skips none: it fails only to decode, and the relay has encoded these envelopes itself.
     if subscriber.map {
         let envelope = |item: &RunItem| &run.bytes[item.envelope as usize..item.end as usize];
         let mut sent = 0;
@@ -249,7 +260,7 @@ fn push_range(
             return to - from;
         }
 
-        // Not all of it fits. Let the transport flush, then send as much as does.
+        // Not all of it fits. `room_on` lets the transport write to the socket first. Then send as much as fits.
         let room = fx.room_on(subscriber.conn, stream);
         let mut cost = 0;
         let mut fits = 0;

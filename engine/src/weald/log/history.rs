@@ -37,7 +37,7 @@ pub(crate) struct PageRequest {
     pub(super) conn: ConnId,
     pub(super) stream: Stream,
     pub(super) records: Selection,
-    /// The most bytes that the connection can use.
+    /// The most bytes of records that the connection's outbox has room for.
     pub(super) bytes_max: usize,
     /// Set if the previous page was full, which shows that there is much to read.
     pub(super) follows_full_page: bool,
@@ -49,8 +49,8 @@ pub(super) enum Selection {
     Exactly(Vec<u64>),
 }
 
-/// The bytes that one read of history counts against its workspace's limit on reads in flight, until
-/// [`Log::page_read`].
+/// What one read of history counts against its workspace's limit on bytes in flight. [`Log::page_read`] releases it
+/// when the store has answered.
 pub(crate) struct Charge {
     realm: RealmIdx,
     bytes: usize,
@@ -84,6 +84,7 @@ impl Log {
         env: &Env,
         fx: &mut dyn Effects,
     ) {
+        // A store that several nodes share is a database, which needs more outstanding reads to stay busy.
         let factor = if env.placement.is_shared() {
             DATABASE_FACTOR
         } else {
@@ -99,7 +100,11 @@ impl Log {
                 continue;
             };
 
-            let page_bytes = if self.history.is_empty() && self.history.held() == 0 {
+            // A sole reader delays nobody, so it gets a large page. Any other starts with a small one, because most
+            // requests need no more, and gets the usual size once a full page has shown that there is much to read.
+            let bytes_in_flight = self.history.held();
+            let is_sole_reader = self.history.is_empty() && bytes_in_flight == 0;
+            let page_bytes = if is_sole_reader {
                 factor * SOLE_PAGE_BYTES
             } else if request.follows_full_page {
                 PAGE_BYTES
@@ -122,7 +127,8 @@ impl Log {
         let conn = request.conn;
         let wanted = page_bytes.min(request.bytes_max);
         // A connection that is the only one reading history on this shard gets a larger page. At most `PAGE_BYTES` of
-        // it count against the workspace's limit on reads in flight, so that the workspace's next reader need not wait.
+        // it count against the workspace's limit on bytes in flight, so that the workspace's next reader need not wait.
+        // A tiny read counts as the smallest page size, which bounds the number of reads in flight too.
         let charge = Charge {
             realm,
             bytes: wanted.clamp(FIRST_PAGE_BYTES, PAGE_BYTES),
@@ -139,6 +145,8 @@ impl Log {
                     fx.watch_written(conn);
                     return;
                 }
+                // If this read's limit is below what the replay has asked for, reaching it means that another page
+                // follows. `None` says that this read covers the whole request.
                 replay.page_bytes = (granted < request.bytes_max).then_some(granted);
                 (Pending::Replay { conn, charge }, granted)
             }

@@ -19,10 +19,10 @@ use drover_storage::stream::{Kind, Stream};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long the index pages that a DROP has asked for are exempt from eviction. The most recently used group keeps its
-/// duplicate filter for as long.
+/// How long an index is protected from eviction in two cases. It keeps all its pages for this long after a DROP has
+/// asked for them. The most recently used index keeps its duplicate filter for this long after its last use.
 const PINNED_MS: u64 = 10_000;
-/// How long pages stay cached after a RECON, a DROP or a duplicate has needed them.
+/// How long an index's pages stay cached after a RECON, a DROP or the check for a duplicate record has needed them.
 const CACHED_MS: u64 = 600_000;
 /// An estimated upper bound of the bytes that a record adds to an index: its entry in a page, and its entry in the
 /// filter that detects duplicates.
@@ -48,7 +48,7 @@ pub(crate) struct IndexMemory {
 struct Sweep {
     /// The number of groups visited so far.
     groups: usize,
-    /// The memory of the visited groups' indexes.
+    /// The total size of the indexes of the groups that this sweep has visited so far.
     bytes: usize,
 }
 
@@ -75,7 +75,8 @@ impl IndexMemory {
     }
 }
 
-/// The memory down to which indexes are evicted. It leaves them some room to grow.
+/// The total size of the indexes at which eviction stops. It is a sixteenth below their budget, so that they can grow
+/// before the next eviction.
 fn target_bytes(env: &Env) -> usize {
     let budget = env.config.index_bytes_max;
     budget - budget / 16
@@ -105,8 +106,8 @@ impl Group {
 }
 
 impl GroupTable {
-    /// Puts `by_age`, which is sorted by last use, into the order of eviction. Groups that nobody has used lately stay
-    /// first. The rest are ordered by how much index memory their workspace has, the most first, so that one
+    /// Puts `by_age`, which is sorted by last use, into the order of eviction. Groups that nobody has used lately are
+    /// evicted first. The rest are ordered by how much index memory their workspace has, the most first, so that one
     /// workspace's scans do not evict the indexes of another.
     fn sort_by_share(&self, by_age: &mut [(u64, GroupIdx)], now_ms: u64) {
         let unused = by_age.partition_point(|(used_ms, _)| used_ms + CACHED_MS <= now_ms);
@@ -141,8 +142,8 @@ impl Log {
         !is_cold
     }
 
-    /// Whether the group's envelope index is in memory, for a frame that will scan it. If not, it is requested and the
-    /// frame parked. Its pages then stay cached for `CACHED_MS`.
+    /// Whether the group's envelope index is in memory, for a frame that will scan it. If not, the index is requested
+    /// and the frame parked. In both cases the index's pages stay cached for `CACHED_MS`.
     pub(crate) fn has_index(
         &mut self,
         member: &mut Member<'_>,
@@ -203,7 +204,8 @@ impl Log {
         None
     }
 
-    /// Resumes the connection's parked frame or its RECON answer once `need` has been read.
+    /// Makes the connection a waiter of the store read for `need`: the stream's highest sequence number, its index, or
+    /// one index page. Starts that read unless it is running. [`Log::index_read`] returns the waiters when it ends.
     pub(crate) fn wait_for(
         &mut self,
         member: &mut Member<'_>,
@@ -221,19 +223,19 @@ impl Log {
             Some(read) if read.waiters.contains(&member.conn) => {}
             Some(read) => read.waiters.push(member.conn),
             None => {
-                let from = match need {
+                let page_start = match need {
                     Need::Head => None,
                     Need::Index => Some(0),
                     Need::Page(Evicted(from)) => Some(from),
                 };
-                let ticket = self.request_index(member.realm, group, kind, from, env, fx);
+                let ticket = self.request_index(member.realm, group, kind, page_start, env, fx);
                 self.groups[group].reads.push(IndexRead {
                     kind,
                     need,
                     ticket,
                     waiters: vec![member.conn],
                     partial: None,
-                    is_for_scan: false,
+                    is_for_scan: false, // `has_index` sets it if a waiter will go through every page
                 });
             }
         }
@@ -260,6 +262,8 @@ impl Log {
                 from,
                 max: page_items(env),
             },
+            // If several nodes share the store, `Take` also ensures that no append of the stream's previous owner lands
+            // after the number was read.
             None if env.placement.is_shared() => Request::Take(realm.id.clone(), stream, realm.generation),
             None => Request::Head(stream),
         };
@@ -269,8 +273,9 @@ impl Log {
         ticket
     }
 
-    /// Takes the store's answer to an index read. If that ends the read, returns its waiters and whether it has succeeded.
-    /// `restored_seq` is the realm's lowest number for a new envelope.
+    /// Takes the store's answer to an index read. A whole index takes one answer per page. After a read's last answer,
+    /// returns its waiters and whether it has succeeded. A newly loaded index numbers new envelopes from at least
+    /// `restored_seq`, the realm's `first_seq`.
     pub(crate) fn index_read(
         &mut self,
         ticket: Ticket,
@@ -286,29 +291,33 @@ impl Log {
         let at = state.reads.iter().position(|read| read.ticket == ticket)?;
         let mut read = state.reads.swap_remove(at);
 
+        // On a shared store, only the request for the head takes the stream over. If its outcome is unknown, the stream
+        // may have a newer owner, so the realm is dropped from memory.
         if env.placement.is_shared() && matches!(answer, Answer::Head(Err(StoreError::Unknown))) {
-            self.broken.push(state.realm); // the stream may have a newer owner
+            self.broken.push(state.realm);
         }
 
-        let is_page = matches!((read.need, &answer), (Need::Page(_), Answer::Index(Ok(_))));
+        let refills_page = matches!((read.need, &answer), (Need::Page(_), Answer::Index(Ok(_))));
+        let estimated_bytes = self.index_memory.counted + self.index_memory.grown;
         // The pages are kept only for a request that will scan them, and only while a quarter of the index budget is
-        // free. That quarter is left for the duplicate filter, which grows with every page still to be read.
-        let keeps_pages = read.is_for_scan
-            && self.index_memory.counted + self.index_memory.grown < env.config.index_bytes_max / 4 * 3;
+        // free. That quarter is left for the filter that detects duplicate records, which grows as the remaining pages
+        // are read.
+        let keeps_pages = read.is_for_scan && estimated_bytes < env.config.index_bytes_max / 4 * 3;
 
-        let is_read = match (read.need, answer, state.stream(read.kind)) {
+        let has_succeeded = match (read.need, answer, state.stream(read.kind)) {
             (Need::Page(page), Answer::Index(Ok(entries)), Loaded::Warm(index)) => {
                 let is_whole = index.fill(page, &entries);
                 state.cached_until_ms = env.now.mono_ms + CACHED_MS;
                 is_whole
             }
+            // Another read has loaded the index meanwhile, so this answer is not needed, even if it is an error.
             (Need::Head | Need::Index, _, Loaded::Warm(_)) => true,
             (Need::Head, Answer::Head(Ok(head)), loaded) => {
                 *loaded = Loaded::Head(head);
                 true
             }
-            // The program that runs the engine may not support paged reads. It then answers a request for the head, or
-            // for a page, with the whole index.
+            // Normally this is the next page of an index that is being loaded. But a program that embeds the engine and
+            // has no paged reads sends the whole index at once, even in answer to a request for the head.
             (Need::Head | Need::Index, Answer::Index(Ok(entries)), _) => {
                 let first_seq = if read.kind == Kind::ENVELOPES {
                     env.config.first_seq.max(restored_seq)
@@ -350,18 +359,19 @@ impl Log {
             _ => false,
         };
 
-        if is_page && !is_read {
+        // The store has returned the page without some of the records that the index lists.
+        if refills_page && !has_succeeded {
             self.distrust_index(group, read.kind, env);
         }
         Some(FinishedRead {
             waiters: read.waiters,
-            has_succeeded: is_read,
+            has_succeeded,
         })
     }
 
-    /// Handles a record that the index lists but the store lacks. In a cluster, a deletion by the node that owned the
-    /// realm before may have taken effect late. The index is therefore discarded, unless it is in use, and read again
-    /// for the next request.
+    /// Handles a record that the index lists but the store lacks. In a cluster, a deletion by the realm's previous
+    /// owner can take effect late, so the index is discarded and read again for the next request. It is left as it is
+    /// while it has uncommitted records, or the group has an index read or a DROP running.
     pub(crate) fn distrust_index(&mut self, group_idx: GroupIdx, kind: Kind, env: &Env) {
         let group = &mut self.groups[group_idx];
         if env.placement.is_shared() && group.reads.is_empty() && !self.drops.is_running(group_idx) {
@@ -372,7 +382,8 @@ impl Log {
         }
     }
 
-    /// Notes new records or cached items, and evicts if they may have exceeded the budget.
+    /// Adds `records` new or newly read records to the estimate of the indexes' size. Evicts pages or indexes if the
+    /// estimate exceeds `index_bytes_max` and has grown enough since the size was last added up.
     pub(crate) fn indexes_grew(&mut self, records: usize, sessions: &Connections<Session>, env: &Env) {
         self.index_memory.grown += records * RECORD_BYTES;
 
@@ -407,11 +418,12 @@ impl Log {
         true
     }
 
-    /// Evicts index pages, then whole indexes, in the order of [`GroupTable::sort_by_share`]. Each stream's highest
-    /// sequence number stays in memory, and a subscription needs no more than that.
+    /// Evicts index pages, then whole indexes. Groups that are long unused go first, then those of the workspaces with
+    /// the most index memory ([`GroupTable::sort_by_share`]). Each stream's highest sequence number stays in memory,
+    /// and a subscription needs no more than that.
     ///
-    /// An index keeps its duplicate filter while a request uses it. So does the most recently used index, for
-    /// `PINNED_MS`. Otherwise a group that alone exceeds the budget would be read again for every SEND.
+    /// An index that a request uses may lose its pages, but is not evicted whole. The same holds for the most recently
+    /// used index, for `PINNED_MS`. Otherwise a group that alone exceeds the budget would be read again for every SEND.
     pub(crate) fn evict_indexes(&mut self, sessions: &Connections<Session>, env: &Env) {
         let now_ms = env.now.mono_ms;
         let target = target_bytes(env);
@@ -420,6 +432,7 @@ impl Log {
         let mut by_age: Vec<(u64, GroupIdx)> = Vec::new();
         if total > target {
             let groups = self.groups.iter();
+            // A DROP needs all pages of its group's index. It pins them while they are read, and uses them as it runs.
             let unpinned = groups.filter(|(group_idx, group)| {
                 group.pinned_until_ms <= now_ms && !self.drops.is_running(*group_idx)
             });
@@ -427,7 +440,9 @@ impl Log {
             by_age.sort_unstable();
         }
         let last_used_ms = by_age.last().map_or(0, |(used_ms, _)| *used_ms);
-        self.groups.sort_by_share(&mut by_age, now_ms);
+        // The order by age remains among unused groups, and among the groups of one workspace.
+        let mut eviction_order = by_age;
+        self.groups.sort_by_share(&mut eviction_order, now_ms);
 
         // The groups whose index a RECON answer is being computed from.
         let answering = self
@@ -440,7 +455,7 @@ impl Log {
         let answering: BTreeSet<GroupIdx> = answering.collect();
 
         for eviction in [Eviction::Pages, Eviction::WholeIndexes] {
-            for &(used_ms, group_idx) in &by_age {
+            for &(used_ms, group_idx) in &eviction_order {
                 let group = &mut self.groups[group_idx];
                 let is_protected_as_last_used = used_ms >= last_used_ms && now_ms < used_ms + PINNED_MS;
                 let is_idle =
@@ -457,6 +472,7 @@ impl Log {
                     if eviction == Eviction::Pages {
                         index.evict_bytes(total - target);
                     } else if is_idle && index.is_settled() {
+                        // A settled index has only committed records, so all of it can be read from the store again.
                         *loaded = Loaded::Head(index.head());
                     }
                     total -= before - loaded.index().map_or(0, Index::bytes);

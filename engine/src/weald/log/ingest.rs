@@ -42,17 +42,24 @@ use drover_wire::weald::map::MapFrame;
 
 /// The batch number for a reply that waits for no commit.
 const ALREADY_DURABLE: u64 = 0;
+/// When a sender should retry after it has exceeded a limit per minute.
+const RATE_RETRY_AFTER_S: u32 = 60;
+/// When a sender should retry after its undelivered bytes have reached their limit. This is short, because they can
+/// fall at any moment, when another subscriber is sent them.
+const BACKLOG_RETRY_AFTER_S: u32 = 5;
 
 /// The purpose of an envelope for which the workspace has no ordinary room. A DROP can shrink a full log only after a
 /// checkpoint envelope has been stored, and the relay cannot tell a checkpoint from other envelopes. So an envelope may
-/// use an allowance in two cases. Either a DROP has named its hash, or its sender is an authorizer that has been refused
-/// before and deleting is allowed in the group.
+/// use an allowance (extra room above the limit) if it may be a checkpoint.
 fn purpose_of(member: &Member<'_>, envelope: &Envelope<'_>, env: &Env) -> Purpose {
     let realm = &*member.realm;
+    // A DROP has named this envelope as its checkpoint or as a snapshot.
     if realm.allowances.announced.contains(&envelope.hash) {
         return Purpose::Drop;
     }
 
+    // An authorizer that was refused for lack of room knows that the log is full, so its next envelope may be the
+    // checkpoint that it needs in order to delete.
     let was_refused = authorizer(member).is_some_and(|device| realm.allowances.refused.contains(&device));
     if was_refused && realm.may_delete_in(&envelope.group, env.now_s()) {
         Purpose::Retention
@@ -106,7 +113,7 @@ impl Device {
     pub(crate) fn charge_frame(&mut self, config: &Config, wall_ms: u64) -> Result<(), Refusal> {
         let frames = config.send_frames_per_minute;
         if !self.frames.fits(wall_ms, 1, frames) {
-            return Err(Refusal::number(Code::RateLimited, frames, Cause::SendRate).after(60));
+            return Err(Refusal::number(Code::RateLimited, frames, Cause::SendRate).after(RATE_RETRY_AFTER_S));
         }
         self.frames.add(wall_ms, 1);
         Ok(())
@@ -126,7 +133,7 @@ impl Device {
                 Code::RateLimited,
                 limit,
                 ct_bytes,
-                60,
+                RATE_RETRY_AFTER_S,
                 Cause::SendByteRate,
             ));
         }
@@ -182,7 +189,8 @@ impl Log {
 
         check_envelope(envelope, &env.config)?;
 
-        // The hash is known already if `preview_sends` has seen this SEND.
+        // The hash is known already if `preview_sends` has seen this SEND, and the duplicate filter was then prefetched
+        // into the CPU cache too. `prefetch_run` does the same for the buffer that the envelope will be written to.
         let hash = self.hashes.take(envelope).unwrap_or_else(|| {
             self.groups[group_idx].prefetch_id(&envelope.hash);
             envelope.content_hash()
@@ -237,6 +245,7 @@ impl Log {
         env.metrics.log_bytes.add(ct_bytes);
         let tracks_backlog = env.config.group_backlog_bytes.is_some();
         let group = &mut self.groups[group_idx];
+        // If this fails, the realm is dropped from memory, and its raised `log_bytes` with it.
         let Some(seq) = add_to_run(group, envelope, wall_ms, member.conn) else {
             return Err(self.broken_group(group_idx, "a loaded index is gone"));
         };
@@ -251,8 +260,8 @@ impl Log {
         self.ingest.open.bytes += envelope.encoded_len();
 
         if is_map_session {
-            // A session that encodes frames as CBOR maps is acknowledged with a PUSH of the accepted envelope, not with
-            // SEND_ACK.
+            // In the alternative encoding of frames as CBOR maps (docs/reference/map-form.md), a SEND is acknowledged
+            // with a PUSH of the accepted envelope, not with SEND_ACK.
             let accepted = Envelope {
                 seq,
                 ts_ms: wall_ms,
@@ -268,8 +277,8 @@ impl Log {
         Ok(self.reply_after(member, open, ack))
     }
 
-    /// Counts a SEND against the group's and the workspace's bytes per minute, and checks the limit on the device's
-    /// undelivered bytes. All three limits are checked before anything is counted.
+    /// Counts a SEND against the bytes per minute of the device in this group and of the workspace, and checks the
+    /// limit on the device's undelivered bytes. All three limits are checked before anything is counted.
     fn charge_ingress(
         &mut self,
         realm: &mut Realm,
@@ -296,19 +305,21 @@ impl Log {
                 .fits(wall_ms, ct_bytes, limit)
         {
             env.reached(realm.index, Limit::GroupIngress);
-            return Err(over(limit, 60, Cause::GroupByteRate));
+            return Err(over(limit, RATE_RETRY_AFTER_S, Cause::GroupByteRate));
         }
+        // Each minute forgives a tenth of the limit, so the backlog depends on the time and the limit. A full backlog
+        // is reported only if neither rate limit is exceeded.
         let backlog_reached =
             backlog_limit.filter(|limit| state.backlog.of(device, wall_ms, *limit) + ct_bytes > *limit);
         if let Some(limit) = realm_limit
             && !realm.ingress.fits(wall_ms, ct_bytes, limit)
         {
             env.reached(realm.index, Limit::WorkspaceIngress);
-            return Err(over(limit, 60, Cause::WorkspaceByteRate));
+            return Err(over(limit, RATE_RETRY_AFTER_S, Cause::WorkspaceByteRate));
         }
         if let Some(limit) = backlog_reached {
             env.reached(realm.index, Limit::GroupBacklog);
-            return Err(over(limit, 5, Cause::GroupBacklogFull));
+            return Err(over(limit, BACKLOG_RETRY_AFTER_S, Cause::GroupBacklogFull));
         }
 
         if realm_limit.is_some() {
@@ -349,7 +360,8 @@ impl Log {
 
         member.session.replies.push_after(batch, reply);
         if batch > done {
-            // The connection is listed once in the open batch, whose end flushes its replies.
+            // When the open batch ends, the replies of the connections in its `waiting` list are flushed. `listed_in`
+            // keeps this connection from being added to that list twice.
             if member.session.listed_in != open {
                 member.session.listed_in = open;
                 let waiter = (member.conn, member.session.realm);
@@ -389,6 +401,7 @@ impl Log {
         let find = |index: &Index| index.find(&id);
         let Some(original) = self.with_index(member, (group_idx, Kind::HANDSHAKES), message, env, fx, find)
         else {
+            // The frame is parked, and is handled again once the index has been read.
             return Ok(Acknowledge::Later);
         };
 
@@ -400,6 +413,8 @@ impl Log {
             })
         };
         if let Some((seq, durable)) = original {
+            // An uncommitted original is in the open batch or in the one in flight, and the open batch ends after both.
+            // If it has no records, `skip_duplicates` ends it.
             let batch = if durable { ALREADY_DURABLE } else { open };
             return Ok(self.reply_after(member, batch, Queued::Ready(delivery(seq))));
         }
@@ -459,8 +474,8 @@ impl Log {
         Ok(self.reply_after(member, open, Queued::Ready(out)))
     }
 
-    /// Acknowledges a duplicate SEND to a session that encodes frames as CBOR maps. Such a session expects the envelope
-    /// as it was first accepted.
+    /// Acknowledges a duplicate SEND to a session that encodes frames as CBOR maps. Such a session expects a PUSH of
+    /// the whole envelope, with the sequence number and timestamp that it got when it was first accepted.
     fn ack_duplicate(
         &mut self,
         member: &mut Member<'_>,
@@ -470,13 +485,15 @@ impl Log {
         message: &Bytes,
         fx: &mut dyn Effects,
     ) -> Acknowledge {
+        // An uncommitted original is still in memory. The relay has encoded it itself, so `map_push` can decode it.
         if let Some(envelope) = self.uncommitted(group_idx, seq)
             && let Some(out) = message::map_push(&envelope)
         {
             return self.reply_after(member, batch, Queued::Ready(out));
         }
 
-        // The original is durable, so it has to be read from the store.
+        // The original is durable, so it has to be read from the store to be pushed. That PUSH must not overtake
+        // earlier replies, so the SEND is parked and handled again if there are any.
         if member.session.park_behind_replies(message) {
             return Acknowledge::Later;
         }
@@ -488,7 +505,7 @@ impl Log {
         let request = Request::ReadSeqs {
             stream,
             seqs: vec![seq],
-            bytes_max: 1,
+            bytes_max: 1, // a read returns its first record whatever the limit
         };
         let ticket = self.tickets.issue(Pending::Duplicate { conn: member.conn });
         self.store_queue.submit(member.realm.index, ticket, request, fx);
@@ -548,7 +565,7 @@ fn add_to_run(group: &mut Group, envelope: &Envelope<'_>, wall_ms: u64, writer: 
         envelope: envelope_start as u32,
         end: run.buffer.len() as u32,
         ct_bytes: envelope.ct.len() as u32,
-        cost: cost(encoded_len) as u32,
+        cost: cost(encoded_len) as u32, // what the PUSH counts against a subscriber's outbox
         writer,
     });
     if !run.writers.contains(&writer) {

@@ -34,7 +34,8 @@ pub(crate) struct Log {
     pub(crate) answering: Shares<RealmIdx, ConnId>,
     /// The queued store reads of replays and RECONs, and the bytes of such reads that each workspace has in flight.
     pub(crate) history: Shares<RealmIdx, PageRequest>,
-    /// The other store reads that connections cause. Most are the log's, but lookups and control requests use it too.
+    /// The queue of the store reads that connections cause, except those in `history`. Most are the log's, but lookups
+    /// and control requests wait in this queue too.
     pub(crate) store_queue: StoreQueue,
     /// Realms to unload after the current event, because their state in memory cannot be trusted.
     pub(crate) broken: Vec<RealmIdx>,
@@ -53,10 +54,10 @@ pub(crate) enum Pending {
     Index { group: GroupIdx },
     /// A page of a connection's replay.
     Replay { conn: ConnId, charge: Charge },
-    /// A page of the envelopes of a connection's RECON.
+    /// A read of one page of the envelopes that the answer to a connection's RECON pushes.
     Recon { conn: ConnId, charge: Charge },
-    /// The read of a duplicate SEND's original. A session that encodes frames as CBOR maps is acknowledged with that
-    /// envelope.
+    /// A read of the stored envelope that a SEND has duplicated. In a session that encodes frames as CBOR maps, the
+    /// SEND is acknowledged by sending that envelope back.
     Duplicate { conn: ConnId },
     /// A stage of a group's DROP.
     Drop { group: GroupIdx },

@@ -23,6 +23,7 @@ pub fn repeat_drops(store: &dyn Store) -> Result<u64, StoreError> {
 
         let realm = entry.realm;
         let stored = wait(|done| store.load(anchors_partition(&realm, &group), done))?;
+        // `anchors` are the checkpoints and snapshots to keep, and `barrier` is the highest checkpoint's number.
         let (anchors, barrier) = anchors_of(&stored)?;
         let Some(barrier) = barrier else { continue };
 
@@ -38,6 +39,7 @@ pub fn repeat_drops(store: &dyn Store) -> Result<u64, StoreError> {
         for part in deletion.entries().chunks(DELETES_PER_COMMIT) {
             let bytes: u64 = part.iter().map(|entry| u64::from(entry.budget_bytes)).sum();
             let used = wait(|done| store.usage(realm.clone(), done))?;
+            // No relay has the store open, so the write carries the fixed generation of offline commands.
             let batch = vec![Part {
                 deletes: vec![Delete::Entries(stream, part.to_vec())],
                 usage: Some(used.saturating_sub(bytes)),

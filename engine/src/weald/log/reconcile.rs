@@ -30,6 +30,8 @@ use std::ops::Range;
 
 /// The size that a RECON round assumes for envelopes until it has read some.
 const USUAL_RECORD_BYTES: usize = 1 << 10;
+/// An estimate of one encoded span: two bounds and a fingerprint. It sizes an answer's buffer and its outbox cost.
+const SPAN_BYTES: usize = 56;
 
 /// Adapts an index to [`recon::Items`], and remembers the evicted page that interrupted a step.
 struct Paged<'a> {
@@ -67,7 +69,7 @@ impl recon::Items for Paged<'_> {
 
 /// How far the answer to one RECON has come.
 pub(crate) enum Reconciled {
-    /// The answer waits for its next turn to be computed, or for the store.
+    /// The answer is not ready. It waits for the store, or in the queue of answers that are computed step by step.
     Waiting,
     /// The encoded answer, to be sent on this group's outbound stream.
     Answer(GroupIdx, Outbound),
@@ -120,9 +122,12 @@ impl Log {
     ) -> Reconciled {
         let group = &mut self.groups[job.group];
         group.used_ms = env.now.mono_ms;
+        // A node that has not renewed its lease serves nothing, because another node may own the realm by now.
         if env.is_lease_overdue() {
             return Reconciled::Failed;
         }
+        // The whole index may have been discarded since the last step, as by `distrust_index`. The computation cannot
+        // go on with another index, so the client has to retry.
         let Loaded::Warm(index) = &mut group.envelopes else {
             return Reconciled::Failed;
         };
@@ -175,11 +180,14 @@ impl Log {
         env: &Env,
         fx: &mut dyn Effects,
     ) -> Reconciled {
+        // `allowance` is what earlier pages have left of the outbox room that the round began with. It keeps the round
+        // from growing as the outbox drains.
         let room = fx.room_on(member.conn, round.group.stream_number());
         let BatchRoom {
             frames,
             bytes: bytes_max,
         } = batch_room(within(room, round.allowance));
+        // This round may push the first `requested` envelopes, and earlier pages have dealt with the first `settled`.
         let seqs = &round.missing[round.settled..round.requested];
         if seqs.is_empty() || frames == 0 || bytes_max == 0 || round.is_last_page {
             return self.finish_recon(member, *round, env, fx);
@@ -193,6 +201,7 @@ impl Log {
             },
             records: Selection::Exactly(seqs.to_vec()),
             bytes_max,
+            // An earlier page has not held all that the round may push, so it counts as full.
             follows_full_page: round.settled > 0,
         };
         self.history.push(member.realm.index, request);
@@ -236,22 +245,24 @@ impl Log {
         let group_idx = round.group;
         let room = fx.room_on(member.conn, group_idx.stream_number());
         let sent = &records[..batch_len(records, room, round.allowance)];
-        let map = member.session.map;
+        let is_map_session = member.session.map;
         let pushes = |sent: &[Record]| {
-            let out = message::pushes(sent.iter().map(|r| r.bytes.as_ref()), map);
+            let out = message::pushes(sent.iter().map(|r| r.bytes.as_ref()), is_map_session);
             env.metrics.check_sizes(out)
         };
+        // `sent` was cut to the room that was just measured, so the code below takes it as queued.
         if !sent.is_empty() && fx.send_on(member.conn, group_idx.stream_number(), Lane::Replay, pushes(sent))
         {
             for record in sent {
+                // The numbers need not be consecutive, so each is noted as a range of its own.
                 self.was_sent(member, group_idx, record.seq, record.seq, env);
                 member.meter.sent(record.bytes.len());
             }
         }
 
-        // Count the requested sequence numbers that are dealt with: sent, or absent from the store. That holds for all
-        // up to the last one sent. If the read stayed below its byte limit and all of it fitted, it holds for every
-        // one.
+        // Count the requested sequence numbers that are settled, which means sent or absent from the store. All are
+        // settled if the read stayed below its byte limit and every record fitted in the outbox. Otherwise only those
+        // up to the last one sent are.
         let asked = &round.missing[round.settled..][..round.page_records];
         let read_bytes: usize = records.iter().map(|r| r.bytes.len()).sum();
         let has_fitted = sent.len() == records.len();
@@ -263,8 +274,9 @@ impl Log {
                 .map_or(0, |at| at + 1)
         };
         if self.is_unreadable(group_idx, &asked[..settled], sent) {
-            // The client has been sent the readable envelopes. It gets an error in place of the answer, so that it does
-            // not conclude that it is in sync.
+            // The store has left out an envelope that the index lists, and the client has been sent the others. It gets
+            // an error in place of the answer, so that it does not conclude that it is in sync. The round ends here,
+            // and its pushes may have filled the outbox, which `note_outbox_filled` checks.
             note_outbox_filled(member, group_idx, env, fx);
             self.distrust_index(group_idx, Kind::ENVELOPES, env);
             return Reconciled::Failed;
@@ -274,13 +286,15 @@ impl Log {
             round.record_bytes = average.max(1);
         }
         round.settled += settled;
+        // The round as a whole may push only what the outbox had room for at its first page.
         round.allowance = Some(left_after(round.allowance.unwrap_or(room), sent));
+        // A page that has settled nothing would only be read again.
         round.is_last_page |= !has_fitted || settled == 0;
         self.continue_round(member, round, env, fx)
     }
 
-    /// Encodes the answer to a RECON. Ranges with envelopes that were not sent are answered so that the client asks for
-    /// them again.
+    /// Encodes the answer to a RECON. A range with envelopes that the round had no room for is answered with the
+    /// relay's fingerprint. The client then sees a difference, and asks for that range again.
     fn finish_recon(
         &mut self,
         member: &mut Member<'_>,
@@ -289,22 +303,24 @@ impl Log {
         fx: &mut dyn Effects,
     ) -> Reconciled {
         let group_idx = round.group;
+        // This records nothing unless the round's pushes have left the outbox nearly full.
         note_outbox_filled(member, group_idx, env, fx);
 
         let map = member.session.map;
         let id = self.groups[group_idx].id;
         let out = match &mut round.round {
             Round::Payload(answer) => {
-                answer.reopen(round.settled);
+                let settled_count = round.settled;
+                answer.reopen(settled_count);
                 let mut payload = Vec::new();
                 recon::encode(&answer.ranges, &mut payload);
                 message::recon(id, &payload, map)
             }
-            // This form of the answer needs no correction for envelopes that were not sent. Each lies within one of
+            // A list of fingerprints needs no `reopen`. Each envelope that the round had no room for lies within one of
             // `spans`, so the client asks for it again.
             Round::List(spans) => {
                 let spans = std::mem::take(spans);
-                let bytes = spans.len() * 56;
+                let bytes = spans.len() * SPAN_BYTES;
                 message::map_frame(&MapFrame::ReconList { group: id, spans }, bytes)
             }
         };

@@ -86,7 +86,7 @@ pub(super) fn read_anchors(
 }
 
 /// Decodes the records of [`anchors_partition`]. Returns the hashes of the envelopes that must be kept, and the highest
-/// sequence number below which any DROP has deleted.
+/// sequence number of any DROP's checkpoint.
 pub(crate) fn anchors_of(stored: &[(Vec<u8>, Bytes)]) -> Result<(HashSet<Hash>, Option<u64>), StoreError> {
     let (anchors, _) = read_anchors(stored, &Hash([0; 32]))?;
     let mut barrier = None;

@@ -9,7 +9,8 @@ use drover_wire::weald::drop::{Request, Verdict};
 use drover_wire::weald::retention::Destruction;
 use hashbrown::HashSet;
 
-/// Validates a DROP against the realm's state. Returns the barrier: the checkpoint's sequence number.
+/// Validates a DROP against the realm's state. Returns the barrier, below which the DROP deletes: the sequence number
+/// of the envelope `request.checkpoint`. `index` must have all its pages in memory.
 pub(super) fn validate(realm: &Realm, index: &Index, request: &Request, now_s: u64) -> Result<u64, Verdict> {
     let chain = realm.retention(&request.group).ok_or(Verdict::NoRetentionChain)?;
     if chain.frozen.is_some() {
@@ -43,7 +44,7 @@ pub(super) fn validate(realm: &Realm, index: &Index, request: &Request, now_s: u
         return Err(Verdict::AuthorizationNotDue);
     }
 
-    // The checkpoint and its snapshots must all be durable.
+    // The checkpoint and its snapshots must all be durable. `find` fails only for an evicted page, and there is none.
     let held = |hash: &Hash| index.find(hash).ok().flatten().filter(|(_, durable)| *durable);
     let missing = named(request).iter().filter(|hash| held(hash).is_none()).count();
     match held(&request.checkpoint) {

@@ -37,7 +37,7 @@ pub(crate) struct Batch {
     pub(super) realms: Vec<RealmIdx>,
     /// Log bytes added per realm, not counting deletions.
     pub(super) usage: Vec<(RealmIdx, u64)>,
-    /// The deletions of running DROPs.
+    /// The deletions of running DROPs: for each group, the part of its DROP that this batch carries out.
     pub(crate) parts: Vec<Part>,
     /// Wakes to send after the commit, for realms that left memory while the batch was in flight.
     pub(super) orphaned_wakes: Vec<(RealmIdx, Category)>,
@@ -49,7 +49,8 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// Splits off what belongs to `realms`. Their waiting connections stay listed in both halves.
+    /// Splits off what belongs to `realms`. Their waiting connections are copied, not moved. That answers nobody twice,
+    /// because each reply is queued once, in its session, and the list only says whose replies to flush.
     pub(super) fn split_off(&mut self, groups: &GroupTable, realms: &[RealmIdx]) -> Self {
         let of_realms = |group: GroupIdx| realms.contains(&groups[group].realm);
         let waiting = self.waiting.iter().copied();
@@ -72,6 +73,7 @@ impl Batch {
             ..Self::default()
         };
 
+        // `bytes` is not kept per realm, so it stays too high unless no record is left.
         if self.is_empty() {
             self.bytes = 0;
         }
@@ -116,7 +118,7 @@ impl Ingest {
         self.open.is_empty() && self.in_flight().is_none()
     }
 
-    /// The connections that wait for the open batch on behalf of these realms.
+    /// The connections that wait for the open batch, and whose realm satisfies `is_wanted`.
     pub(crate) fn writers(&self, is_wanted: impl Fn(RealmIdx) -> bool) -> Vec<ConnId> {
         let waiting = self
             .open

@@ -48,6 +48,7 @@ impl Log {
         }
 
         let mut batch = std::mem::take(&mut self.ingest.open);
+        // The request has one part for each realm. `loads` supplies the generation that a new part must carry.
         let mut request = Parts::default();
         for &group_idx in &batch.groups {
             let group = &mut self.groups[group_idx];
@@ -82,13 +83,16 @@ impl Log {
             });
         }
 
-        batch.parts = self.add_deletions(&mut request, realms, loads, env);
-        for part in &batch.parts {
+        let deletions = self.add_deletions(&mut request, realms, loads, env);
+        for deletion in &deletions {
             // Adding 0 bytes puts a realm that only deletes into `usage`, so that its new log size is stored too.
-            charge(&mut batch.usage, part.realm, 0);
+            charge(&mut batch.usage, deletion.realm, 0);
         }
+        batch.parts = deletions;
+
         for &(realm_idx, _) in &batch.usage {
-            // The realm's total in memory includes this batch and nothing newer.
+            // The realm's total in memory includes this batch and nothing newer. The 0 is not expected to be used: a
+            // realm that leaves memory is taken out of the open batch and loses its queued deletions.
             let total = realms.get_mut(realm_idx).map_or(0, |r| r.log_bytes);
             request.of(realm_idx, &realms[realm_idx].id, loads).usage = Some(total);
         }
@@ -129,13 +133,17 @@ impl Log {
             }
         }
 
-        // On a full disk, deletions fail together with the appends in their batch, so they are retried alone.
+        // A full disk fails a batch's deletions together with its appends, so the deletions are submitted again without
+        // appends. They are not if a realm's outcome is unknown, because that realm is about to be dropped from memory,
+        // nor during a shutdown, which ends all DROPs.
         let has_appends = !(batch.runs.is_empty() && batch.handshakes.is_empty());
-        let retries_deletions = unknown.is_empty() && has_appends && !batch.parts.is_empty() && !env.draining;
+        let has_deletions = !batch.parts.is_empty();
+        let retries_deletions = unknown.is_empty() && has_appends && has_deletions && !env.draining;
 
         // The failed realms' writes in the open batch fail too. That batch may be about to acknowledge a SEND as the
         // duplicate of an envelope that has just failed to be stored.
         let (lost, committed) = if failed.len() == batch.realms.len() {
+            // No part has succeeded. The whole open batch is ended without a commit, whichever realms it holds.
             ([batch, self.ingest.skip()], None)
         } else {
             let lost = [&mut batch, &mut self.ingest.open].map(|b| b.split_off(&self.groups, &failed));
@@ -172,7 +180,8 @@ impl Log {
         count + batch.handshakes.len()
     }
 
-    /// The realms whose absent devices a committed batch wakes, once for each category.
+    /// The realms whose absent devices a committed batch wakes, with the kind of record (handshake or message) that
+    /// they are woken for. Each pair is listed once.
     pub(crate) fn wakes_after(&self, batch: &Batch, env: &Env) -> Vec<(RealmIdx, Category)> {
         if env.config.push.is_none() {
             return Vec::new();
@@ -190,7 +199,8 @@ impl Log {
         events
     }
 
-    /// Undoes a failed batch in memory. The caller fails the replies that have waited for it.
+    /// Undoes a failed batch in memory. Its deletions are queued again if `retries_deletions` is set (see `BatchEnd`),
+    /// and otherwise their DROPs fail. The caller fails the replies that have waited for the batch.
     pub(crate) fn roll_back<W>(
         &mut self,
         batch: &Batch,
@@ -204,6 +214,7 @@ impl Log {
             }
             env.metrics.log_bytes.sub(bytes);
         }
+        // The deletions have not happened, so the bytes that `add_deletions` has subtracted count again.
         for part in &batch.parts {
             if let Some(realm) = realms.get_mut(part.realm) {
                 realm.log_bytes += part.bytes;
