@@ -59,8 +59,8 @@ pub(super) fn within(room: Room, allowance: Option<Room>) -> Room {
     }
 }
 
-/// How many of the `records` from one store read fit in a batch of PUSHes. If there is any room, the first record of
-/// the whole batch is taken whatever its size.
+/// How many of the `records` from one store read fit in a batch of PUSHes. `room` and `allowance` are as for `within`.
+/// If there is any room, the first record of a batch's first read is taken whatever its size.
 pub(super) fn batch_len(records: &[Record], room: Room, allowance: Option<Room>) -> usize {
     let BatchRoom { frames, bytes } = batch_room(within(room, allowance));
     if bytes == 0 {
@@ -80,7 +80,8 @@ pub(super) fn batch_len(records: &[Record], room: Room, allowance: Option<Room>)
     count
 }
 
-/// How many messages and how much outbox cost a batch of PUSHes may still use once these records are sent.
+/// What remains of a batch's `allowance` once these records are sent. Each uses one message, and its bytes plus a fixed
+/// overhead.
 pub(super) fn left_after(allowance: Room, sent: &[Record]) -> Room {
     let sent_cost = sent.iter().map(|record| cost(record.bytes.len())).sum();
     Room {
@@ -101,7 +102,7 @@ impl Group {
 
 /// How far a replay has come.
 pub(crate) enum Replayed {
-    /// The replay waits for the store, for memory or for room.
+    /// The replay waits for a store read, for outbound memory to read into, or for room in the connection's outbox.
     Waiting,
     /// The replay has begun to wait for outbox room. The caller starts the timeout after which a slow reader is closed.
     Stalled,
@@ -182,6 +183,7 @@ impl Log {
             let group_idx = replay.group;
             let phase = replay.phase;
             let next_handshake = replay.next_handshake;
+            // A node that has not renewed its lease may no longer own the workspace, so it serves not even reads.
             if env.is_lease_overdue() {
                 return Replayed::Failed(group_idx);
             }
@@ -231,20 +233,23 @@ impl Log {
             // The backfill is next, from the client's cursor up to the head at the time of the SUB.
             let above = match phase {
                 Phase::Handshakes { from_seq, head } | Phase::Backfill { from_seq, head } => {
+                    // Envelopes are numbered from 1, so a head of 0 means that there are none.
                     if from_seq.max(1) <= head {
                         member.session.set_phase(Phase::Backfill { from_seq, head });
-                        if self.read_envelopes(member, group_idx, from_seq, fx) {
+                        // Without room the backfill ends silently, since SUB_ACK has told the client what it lacks.
+                        let has_room = self.read_envelopes(member, group_idx, from_seq, fx);
+                        if has_room {
                             return Replayed::Waiting;
                         }
                     }
-                    // The cursor limits only the backfill; everything committed after the SUB is sent.
+                    // Envelopes that were committed since the SUB are sent even if they are below the client's cursor.
                     member.session.set_phase(Phase::CatchUp { above: head });
                     continue;
                 }
                 Phase::CatchUp { above } => above,
             };
 
-            // Last comes whatever was committed during the replay.
+            // The replay ends once it has caught up with the envelopes that were committed while it ran.
             if self.groups[group_idx].head() <= above {
                 return Replayed::Ended {
                     group: group_idx,
@@ -282,8 +287,10 @@ impl Log {
         }
 
         // The SUB_ACK and the handshakes still take up outbox room, but are normally written by the time that the store
-        // answers. So the first read asks for a full batch if at least half of the outbox is free.
-        let frames = if allowance.is_none() && room.is_half() {
+        // answers. So a batch's first read asks for the full number of frames, unless the outbox is more than half
+        // full, which suggests a slow reader. `replay_read` sends only those that fit by then.
+        let is_first_read = allowance.is_none();
+        let frames = if is_first_read && room.is_half() {
             BACKFILL_FRAMES
         } else {
             frames
@@ -334,7 +341,7 @@ impl Log {
         // The read is over, so its reservation of outbound memory is released.
         fx.reserve(member.conn, 0);
         let Ok(mut records) = result else {
-            // The subscription stays live; the client reconciles or asks again.
+            // The client is told to retry. It stays subscribed, and can send RECON or repeat the SUB.
             return Replayed::Failed(group_idx);
         };
         let read_bytes: usize = records.iter().map(|record| record.bytes.len()).sum();
@@ -342,7 +349,7 @@ impl Log {
         replay.was_page_full = is_full_page;
 
         // A read can return records whose commit the store has not confirmed yet. They are left out here, and delivered
-        // once it has.
+        // once it has. Handshakes are numbered from 0, and envelopes from 1.
         if kind == Some(Kind::HANDSHAKES) {
             records.retain(|record| record.seq < self.groups[group_idx].handshake_count());
             if records.is_empty() {
@@ -357,16 +364,18 @@ impl Log {
         let above = match phase {
             Phase::Backfill { head, .. } => head,
             Phase::CatchUp { above } => above,
+            // This does not happen, because envelopes are read only in the two phases above.
             Phase::Handshakes { .. } => return Replayed::Waiting,
         };
 
-        // Room may have shrunk during the read, so only the envelopes that still fit are pushed.
+        // Room may have shrunk during the read, so only the envelopes that still fit are pushed. The send therefore
+        // does not fail for lack of room, and the replay moves past them whatever it returns.
         let room = fx.room_on(member.conn, group_idx.stream_number());
         let fits = batch_len(&records, room, allowance);
         let sent = &records[..fits];
         if let (Some(first), Some(last)) = (sent.first(), sent.last()) {
-            let map = member.session.map;
-            let out = message::pushes(sent.iter().map(|r| r.bytes.as_ref()), map);
+            let as_cbor_map = member.session.map;
+            let out = message::pushes(sent.iter().map(|r| r.bytes.as_ref()), as_cbor_map);
             if fx.send_on(
                 member.conn,
                 group_idx.stream_number(),
@@ -386,6 +395,7 @@ impl Log {
         match phase {
             Phase::Backfill { head, .. } if may_continue && last < Some(head) => {
                 if let (Some(replay), Some(last)) = (member.session.replay(), last) {
+                    // The whole backfill is one batch, so it is limited to the room that its first page found.
                     replay.allowance = Some(left_after(allowance.unwrap_or(room), sent));
                     replay.phase = Phase::Backfill {
                         from_seq: last + 1,
@@ -393,14 +403,14 @@ impl Log {
                     };
                 }
             }
-            // The backfill ends here. If it was cut short, the client can tell from the highest sequence number in
-            // SUB_ACK. Envelopes above that number are never skipped without a notice to fetch them with RECON.
+            // The backfill ends here. If it did not all fit, the client can tell from the head in SUB_ACK. The client
+            // does not know of envelopes above that head, so `CatchUp` either sends them or tells it to reconcile.
             Phase::Backfill { .. } => member.session.set_phase(Phase::CatchUp {
                 above: above.max(last.unwrap_or(0)),
             }),
             Phase::CatchUp { .. } => match last {
                 Some(last) => member.session.set_phase(Phase::CatchUp { above: last }),
-                // Nothing could be sent, so the subscriber is told to fetch the new envelopes with RECON.
+                // No new envelope was read, or none fits in the outbox, so the subscriber is told to use RECON.
                 None => {
                     return Replayed::Ended {
                         group: group_idx,
@@ -413,8 +423,8 @@ impl Log {
         self.advance_replay(member, env, fx)
     }
 
-    /// Notes that the envelopes `from..=to` were sent to a subscriber, so that they no longer count against their
-    /// writers' limit on undelivered bytes.
+    /// Notes that the envelopes `from..=to` were sent to a subscriber. An envelope counts against its writer's limit on
+    /// undelivered bytes until it has been sent to any one other device.
     pub(crate) fn was_sent(
         &mut self,
         member: &mut Member<'_>,
@@ -453,8 +463,8 @@ impl Log {
 }
 
 impl Replay {
-    /// How much more the backfill may send after its earlier store reads. `None` for its first read, and after it has
-    /// ended.
+    /// What the backfill's earlier store reads have left of its batch's limit. `None` if only the outbox's free room
+    /// limits the next read, as in the backfill's first read and in the other phases.
     fn backfill_allowance(&self) -> Option<Room> {
         match self.phase {
             Phase::Backfill { .. } => self.allowance,
