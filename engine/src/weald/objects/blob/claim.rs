@@ -43,16 +43,17 @@ impl Objects {
     }
 }
 
-/// Which attempt at a claim this is. Only the first may wait for uploads to be moved to their final names.
+/// Which attempt this is to claim a manifest's objects. Only the first waits for uploads to be moved to their final
+/// names, so that the request cannot repeat for ever.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Round {
     First,
     AfterMoves,
 }
 
-/// Locks the named objects and compares their reservations with the object store. An upload may still be under its
-/// temporary key in the bucket. In the first round, the claim then releases its lock, waits until the upload has been
-/// moved to its final name, and starts again.
+/// Locks the named objects and compares their reservations with the object store. The request is refused if one of them
+/// is being deleted. If an upload is still under its temporary key, the first round releases the lock, waits for the
+/// move to the final name, and starts again; the second round refuses the request.
 fn claim(cx: Running<'_>, named: BTreeSet<Key>, round: Round, then: WithClaims) -> StepResult {
     let keys = named.clone();
     let check = move |cx: Running<'_>| {
@@ -74,10 +75,11 @@ fn claim(cx: Running<'_>, named: BTreeSet<Key>, round: Round, then: WithClaims) 
                     let claims = claim_records(reserved, lengths, cx.wall_ms)?;
                     cx.hand_back(|realm, cx| then(realm, claims, cx))
                 }
+                // With `UnmovedUploads::Report`, `Done` in place of the lengths means that an upload is unmoved.
                 Output::Done if round == Round::First => {
-                    // Some uploads have not been moved to their final names yet. If the bucket is full, that can take
-                    // days. The collector deletes unclaimed objects after a grace period, so restart that period for
-                    // as long as the client keeps trying to claim them.
+                    // A move is a copy, so in a full bucket it fails until room is made, which can take days. The
+                    // collector deletes unclaimed objects after a grace period, so that period restarts each time that
+                    // the client sends its manifest.
                     let mut renewals = Vec::with_capacity(reserved.len());
                     for (key, mut object) in reserved {
                         object.last_put_ms = cx.wall_ms;

@@ -32,13 +32,13 @@ use std::sync::Arc;
 
 /// Objects or uploads examined in one turn.
 const PAGE: usize = 256;
-/// The minimum time that an object is kept after its destruction was recorded.
+/// The minimum time from recording a destruction, which is a signed permission to delete an object, to the deletion.
 const RECOVERY_MS: u64 = 7 * DAY_MS;
 const LAST_HASH: Hash = Hash([0xff; 32]);
 
 impl Objects {
-    /// Starts the collector's media step in one workspace, as the realm's running operation. `lists_objects` says
-    /// whether the pass lists the object store.
+    /// Starts to delete the workspace's stored objects that are due. This is one step of the collector's sweep, and
+    /// begins as the realm's running operation. With `lists_objects`, it also looks for objects that have no record.
     pub(crate) fn collect(
         &mut self,
         realm: &mut Realm,
@@ -62,7 +62,7 @@ fn is_upload_due(upload: &Upload, wall_ms: u64) -> bool {
     wall_ms > upload.expires_ms + kept_ms
 }
 
-/// Ends the multipart uploads that are due, page by page, and then goes on to the groups.
+/// Deletes the parts of expired multipart uploads, page by page. Then goes on to delete each group's due objects.
 fn sweep_uploads(cx: Running<'_>, from: Bound<UploadId>) -> StepResult {
     let wall_ms = cx.wall_ms;
     let page = cx.ledger().uploads.range((from, Unbounded)).take(PAGE);
@@ -85,6 +85,7 @@ fn sweep_uploads(cx: Running<'_>, from: Bound<UploadId>) -> StepResult {
             }
         }
 
+        // The job spares an upload that is receiving bytes right now, and reports `false` for it.
         let job = Job::DeleteIdleParts(due.iter().map(|(id, _)| *id).collect());
         cx.job(job, move |cx, output| match output {
             Output::Deleted(deleted) => end_uploads(cx, due, deleted, last),
@@ -107,12 +108,14 @@ fn end_uploads(
     let mut counts = Collected::default();
     for ((id, mut upload), is_deleted) in due.into_iter().zip(deleted) {
         if !is_deleted {
+            // The upload may still be receiving bytes, so it gets the time to finish.
             upload.expires_ms = cx.wall_ms + LIFETIME_MS;
         } else if upload.state == UploadState::Open {
             upload.state = UploadState::Aborted;
             upload.parts.clear();
             counts.multipart_aborted += 1;
         } else if cx.wall_ms <= upload.expires_ms + DAY_MS {
+            // While the record exists, a late or repeated request still finds out how the upload ended.
             upload.parts.clear();
         } else {
             writes.push(records::remove(Upload::record_key(id)));
@@ -141,7 +144,7 @@ fn next_group(mut cx: Running<'_>, from: Bound<Key>) -> StepResult {
 
     let lists = cx.task.lists_objects;
     cx.tell(Notice::Collected(Collected {
-        scopes: 1,
+        scopes: 1, // counts the groups that were examined
         storage_listings: if lists { 1 } else { 0 },
         ..Collected::default()
     }));
@@ -179,7 +182,7 @@ fn delete_orphans(cx: Running<'_>, group: GroupId, mut listed: Vec<blob::Object>
     delete_due(cx, group, keys, is_stray, next_page)
 }
 
-/// Deletes the objects whose records say that they are due.
+/// Deletes the group's recorded objects for which the time given by `due_ms` has come, page by page.
 fn delete_recorded(cx: Running<'_>, group: GroupId, from: Bound<Key>) -> StepResult {
     let page = cx
         .ledger()
@@ -251,7 +254,8 @@ fn delete_due(
 
     let locked = keys.clone();
     let check = move |cx: Running<'_>| {
-        // Check again: another task may have changed the records while this one waited for the lock.
+        // Check again: another task may have changed the records while this one waited for the lock. No mark can
+        // have appeared, because only the collector makes them.
         keys.retain(|key| is_due(&cx, *key));
 
         let realm = &*cx.realm;
@@ -263,6 +267,7 @@ fn delete_due(
             let Answer::Get(Ok(Some(manifest))) = answer else {
                 return Err(UNAVAILABLE);
             };
+            // The relay encoded this manifest itself, so a failure is a fault of the store that holds the records.
             let manifest = Manifest::decode(&manifest).map_err(|_| Refusal::STORE_UNAVAILABLE)?;
             for hash in manifest.blobs {
                 keys.remove(&(group, hash));

@@ -33,15 +33,16 @@ pub(super) fn delete(cx: Running<'_>, keys: BTreeSet<Key>, then: Step) -> StepRe
     cx.commit(marks, |cx| remove(cx, keys, Marker::ThisTask, then))
 }
 
-/// Which task committed the marks that say that the objects are being deleted.
+/// Which task began a deletion, by committing its marks. Only that task knows when no delete request is left in flight.
 #[derive(Clone, Copy)]
 enum Marker {
     ThisTask,
     Another,
 }
 
-/// Deletes the objects from the object store, and then the record of each that is gone. This task's own deletion mark
-/// is removed with the record, while another task's is set to expire after [`REFUSAL_MS`].
+/// Deletes the objects from the object store, and then the record of each that is gone. An object's deletion mark,
+/// which blocks uploads and claims, is removed too if this task made it. If an earlier task made it and did not finish,
+/// it is set to expire after [`REFUSAL_MS`].
 fn remove(cx: Running<'_>, keys: BTreeSet<Key>, marker: Marker, then: Step) -> StepResult {
     if keys.is_empty() {
         return cx.later(then);
@@ -58,7 +59,7 @@ fn remove(cx: Running<'_>, keys: BTreeSet<Key>, marker: Marker, then: Step) -> S
         let mut writes = Vec::new();
         for (key, is_deleted) in keys.into_iter().zip(deleted) {
             if !is_deleted {
-                // The step counts as failed once, however many objects are left.
+                // The step counts as failed once, however many objects could not be deleted.
                 counts.steps_failed = 1;
                 continue;
             }
@@ -70,8 +71,8 @@ fn remove(cx: Running<'_>, keys: BTreeSet<Key>, marker: Marker, then: Step) -> S
             if ledger.marks.contains_key(&key) {
                 writes.push(match marker {
                     Marker::ThisTask => records::remove(Mark::record_key(key)),
-                    // The other task's deletion may still arrive, so uploads and claims of the object stay refused for
-                    // a while.
+                    // The delete request of the task that made the mark may still reach the object store, where it
+                    // would remove a new upload. So uploads and claims stay refused for a while.
                     Marker::Another => Mark::until(cx.wall_ms + REFUSAL_MS).record(key),
                 });
             }
@@ -100,11 +101,11 @@ fn finish(cx: Running<'_>, marks: &[(Key, Mark)], then: Step) -> StepResult {
     remove(cx, keys, Marker::Another, then)
 }
 
-/// Locks objects for an upload or a claim. The request is refused if one of them has an unexpired deletion mark, the
-/// record that says that it is being deleted.
+/// Locks objects for an upload or a claim. The request is refused if one of them has a deletion mark. A mark lasts
+/// until its deletion is finished and, if another task had to finish it, for [`REFUSAL_MS`] more.
 ///
-/// Before refusing, the task finishes that deletion itself. A mark gets its expiry only when the deletion is finished,
-/// so the client would otherwise have to wait for the collector's next pass.
+/// Before refusing, this task finishes any unfinished deletion, so that its mark begins to expire. The client would
+/// otherwise have to wait for the collector's next pass.
 pub(super) fn lock_unmarked(cx: Running<'_>, keys: BTreeSet<Key>, then: Step) -> StepResult {
     let check = |cx: Running<'_>| {
         let marks = locked_marks(&cx);
@@ -117,7 +118,7 @@ pub(super) fn lock_unmarked(cx: Running<'_>, keys: BTreeSet<Key>, then: Step) ->
     cx.lock(keys, Box::new(check))
 }
 
-/// The collector's step: removes expired marks, and finishes the deletions that other tasks have left.
+/// Removes expired deletion marks for the collector, and finishes the deletions that failed or were interrupted.
 pub(super) fn sweep_marks(cx: Running<'_>, from: Bound<Key>, then: Step) -> StepResult {
     let page = cx.ledger().marks.range((from, Unbounded)).take(PAGE);
     let keys: BTreeSet<_> = page.map(|(key, _)| *key).collect();

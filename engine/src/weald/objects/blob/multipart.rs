@@ -18,7 +18,7 @@ use drover_wire::weald::error::Code;
 
 const UNKNOWN_UPLOAD: Refusal = Refusal::malformed(Cause::MultipartUnknown);
 const INVALID_PARTS: Refusal = Refusal::malformed(Cause::MultipartPartsInvalid);
-/// The bytes at the start of an upload's id that are random. Its two checksums follow.
+/// The bytes at the start of an upload's id that are random. The rest are two checksums of them; see `tagged`.
 const RANDOM_BYTES: usize = 10;
 const CHECKSUM_BYTES: usize = 3;
 
@@ -85,6 +85,8 @@ pub(crate) fn part(id: UploadId, number: u32, bytes: u64) -> Step {
             return Err(UNKNOWN_UPLOAD);
         }
 
+        // A part keeps its size, since the URL issued earlier may still be valid. `upload` is a copy of the record, so
+        // a refusal discards the insertion.
         let issued_bytes = upload.parts.insert(number, bytes);
         let is_changed = issued_bytes.is_some_and(|issued| issued != bytes);
         if number == 0 || bytes == 0 || is_changed {

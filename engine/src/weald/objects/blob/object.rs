@@ -34,8 +34,8 @@ pub(crate) fn put(cx: Running<'_>, key: Key, bytes: u64) -> StepResult {
     lock_unmarked(cx, [key].into(), Box::new(look))
 }
 
-/// Answers a Put for an object that is already stored. If it is unclaimed, its grace period restarts, because the client
-/// is about to claim it. Its quota usage does not change.
+/// Answers a Put for an object that is already stored. If no manifest has claimed it yet, the grace period before the
+/// collector deletes it restarts, because the client is about to list it in one. Its quota usage does not change.
 fn exists(cx: Running<'_>, key: Key) -> StepResult {
     let renewed = cx.ledger().reservation(key).map(|reserved| Object {
         last_put_ms: cx.wall_ms,
@@ -45,23 +45,25 @@ fn exists(cx: Running<'_>, key: Key) -> StepResult {
     cx.commit(writes, |cx| cx.answer(Response::Exists))
 }
 
-/// Makes or renews the reservation of an object that the object store does not have. If the object was claimed, it
-/// becomes a mere reservation again.
+/// Makes or renews the reservation of an object that the object store does not have. Such an object can be claimed
+/// already, if it was lost or a manifest listed it before its upload. It then becomes a mere reservation again, and the
+/// next manifest that lists it checks the size of the new upload.
 fn reserve(cx: Running<'_>, key: Key, bytes: u64) -> StepResult {
     let ledger = cx.ledger();
     let reserved = ledger.reservation(key);
     if reserved.is_some_and(|reserved| reserved.bytes != bytes) {
         return Err(Refusal::malformed(Cause::ObjectSizeChanged));
     }
-    // Under a quota, refuse a smaller size while an earlier upload URL is valid. That URL could still store the larger
-    // size, which the quota would not count.
+    // A claimed object has no reservation, so its size may change. But under a quota it may not shrink while an earlier
+    // upload URL is valid. That URL could still store the larger size, which the quota would not count.
     let may_be_larger = |before: &Object| before.bytes > bytes && cx.wall_ms <= before.expires_ms;
     if ledger.objects.get(&key).is_some_and(may_be_larger) && ledger.limit(cx.task.blobs.limit()).is_some() {
         return Err(Refusal::plain(Code::Backpressure, Cause::ObjectSizeChanged));
     }
     require_room(&cx, key, bytes)?;
 
-    // Renewing a reservation takes no further room, so an interrupted upload can be resumed on a nearly full disk.
+    // Besides its quota, a workspace is limited to a share of the free disk space. A renewal is exempt from that check,
+    // so an interrupted upload can be resumed on a nearly full disk.
     let new_bytes = if reserved.is_none() { bytes } else { 0 };
     if new_bytes > 0 {
         cx.env().require_object_share(cx.realm, new_bytes)?;
@@ -158,7 +160,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// The device's budgets, unless the connection has left the realm.
+    /// The device's counters of requests and downloaded bytes. Fails if the connection has left the realm.
     pub(crate) fn budget(self, realm: &mut Realm) -> Result<&mut Budget, Refusal> {
         let is_connected = realm
             .registry

@@ -21,11 +21,11 @@ use drover_storage::{Partition, RealmId, Store, StoreError, wait};
 use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::retention::Manifest;
 
-/// The default value of the restore marker: for this many listing passes after a restore, the collector does not delete
-/// objects that have no record.
+/// The default count at which the restore marker starts. After a restore, this many of the collector's passes that
+/// would list the object store leave objects without a record alone.
 pub const RESTORE_MARKER_PASSES: u64 = 4;
 const MARKER: &[u8] = b"restore-marker";
-/// The number of objects after which [`References::some_claimed`] reads no further workspace.
+/// Once [`References::some_claimed`] has found at least this many objects, it reads no further workspace.
 const SAMPLE_OBJECTS: usize = 32;
 /// The most workspaces that [`References::some_claimed`] reads.
 const SAMPLE_WORKSPACES: usize = 1000;
@@ -74,8 +74,8 @@ pub(crate) fn commit_restore_marker(passes: u64, reply: Reply<()>, cx: &mut Cont
     commit_unloaded(restore_marker_realm(), marker(passes), reply, cx);
 }
 
-/// Commits one write to a realm that is not a workspace and is never loaded. Does nothing unless this node serves the
-/// realm. Calls `applied` only on success.
+/// Commits one write to a realm that has no workspace to load: the restore marker's realm, or that of a workspace which
+/// does not exist yet. Does nothing unless this node serves the realm. Calls `applied` only on success.
 pub(crate) fn commit_unloaded<P: Part>(
     realm: RealmId,
     write: Write,
@@ -93,9 +93,9 @@ pub(crate) fn commit_unloaded<P: Part>(
     });
 }
 
-/// Decrements the restore marker, and tells `then` whether it was set. The marker is the number of listing passes for
-/// which the collector still has to keep objects without a record. An unreadable marker counts as set. Only the owner
-/// of [`restore_marker_realm`] decrements it.
+/// Decrements the restore marker, and tells `then` whether it was set, that is, above zero. If so, this pass must keep
+/// objects that have no record. An unreadable marker counts as set. Only the node that owns [`restore_marker_realm`]
+/// decrements it.
 pub(crate) fn spend_restore_marker<P: Part>(
     cx: &mut Context<'_, P>,
     then: impl FnOnce(&mut P, bool, &mut Context<'_, P>) + Send + 'static,
@@ -187,7 +187,8 @@ impl References<'_> {
         let Some((sequence, _)) = chain.and_then(|chain| chain.manifest) else {
             return Ok(Some(false));
         };
-        // If the manifest is missing, a newer one may just have replaced it. The object then counts as referenced.
+        // To be safe, the object counts as referenced whenever the manifest is missing or cannot be decoded. It may be
+        // missing just because a newer one has replaced it.
         let manifest = self
             .get(chains, manifest_key(&group, sequence))?
             .and_then(|bytes| Manifest::decode(&bytes).ok());
@@ -196,8 +197,8 @@ impl References<'_> {
         ))
     }
 
-    /// A sample of the objects that manifests have claimed. An object is left out if it had not been uploaded when it
-    /// was claimed.
+    /// A sample of the objects that the object store should have, because a manifest has listed (claimed) them. One
+    /// that had not been uploaded by the time of its claim is left out, since it may never have arrived.
     ///
     /// # Errors
     /// Those of the store.
@@ -241,10 +242,13 @@ impl References<'_> {
             let prefix = ObjectName::realm_prefix(&realm);
             let mut from = match after {
                 Some((last, ..)) if *prefix < *last => continue,
+                // The appended zero gives the smallest key after that object's, as in `records::key_after`.
                 Some((last, group, hash)) if prefix == last => [OBJECT, &group, &hash, &[0]].concat(),
                 _ => OBJECT.to_vec(),
             };
 
+            // A scan runs on past the object records. The first page is small, so that a workspace with few objects
+            // costs little.
             let mut bytes_max = SAMPLE_BYTES;
             loop {
                 let page = wait(|done| self.0.scan(Partition::main(realm.clone()), from, bytes_max, done))?;
@@ -270,15 +274,16 @@ impl References<'_> {
         name.split().map_or(Ok(None), |(prefix, ..)| self.realm(prefix))
     }
 
-    /// As [`Self::realm_of`], but also for a part of a multipart upload that has a record.
+    /// As [`Self::realm_of`], but `name` may also be a part of a multipart upload. A part belongs to the workspace that
+    /// has the upload's record.
     #[doc(hidden)]
     pub fn internal_user_of(&self, name: &ObjectName) -> Result<Option<RealmId>, StoreError> {
         let Some((id, _)) = name.as_part() else {
             return self.realm_of(name);
         };
         for DirectoryEntry { realm, .. } in self.workspaces()? {
-            // The id's checksum depends on the workspace, so the store is asked only for workspaces whose checksum
-            // matches.
+            // An upload's id contains a checksum of its workspace, which `tagged` recomputes. The store is asked only
+            // if that matches.
             if tagged(id, &realm) == id && self.has_record(realm.clone(), Upload::record_key(id))? {
                 return Ok(Some(realm));
             }

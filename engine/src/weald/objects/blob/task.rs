@@ -44,7 +44,7 @@ pub(crate) struct Objects {
     blocked: Vec<(Weak<BTreeSet<Key>>, Resume)>,
 }
 
-/// What the media object part reports to the other parts of Weald.
+/// What `Objects`, which handles stored objects, reports to the other parts of Weald.
 pub(crate) enum Notice {
     /// The workspace has reserved this many more bytes.
     Reserved(RealmIdx, u64),
@@ -53,12 +53,12 @@ pub(crate) enum Notice {
     /// The connection's BLOB request waits for the object store's job with this ticket. The session may go on reading
     /// the connection's further frames meanwhile.
     ReadAhead(ConnId, Ticket),
-    /// The task with this ticket waits only for a later turn, not for the object store. The router is to resume it
-    /// then.
+    /// The task with this ticket has yielded without submitting a job. The router resumes it in a later turn, as if a
+    /// job were done.
     JobDone(Ticket),
-    /// What the collector's media step has just done.
+    /// Counts of what the collector has just examined or deleted among a realm's stored objects.
     Collected(Collected),
-    /// The collector's media step has ended.
+    /// The collector has finished with this realm's stored objects, and can go on to the next step of its sweep.
     Swept(RealmIdx),
 }
 
@@ -82,7 +82,8 @@ impl Objects {
         self.jobs.is_empty()
     }
 
-    /// Drops the task that waits for this job. Returns false if the job has ended.
+    /// Drops the task that waits for this job of the object store. The job itself goes on, and its output is ignored.
+    /// Returns `false` if the job has already ended.
     pub(crate) fn cancel(&mut self, job: Ticket) -> bool {
         self.jobs.redeem(job).is_some()
     }
@@ -105,7 +106,8 @@ impl Objects {
     }
 }
 
-/// What a client's request or the collector's media step keeps from one of its steps to the next.
+/// The state that a task keeps between its steps. A task serves one client request, or the collector's sweep of one
+/// realm's stored objects.
 pub(crate) struct Task {
     pub(super) blobs: Arc<Blobs>,
     realm_idx: RealmIdx,
@@ -115,7 +117,7 @@ pub(crate) struct Task {
     generation: Generation,
     /// The objects that the task has locked. They are released when the task is dropped, however it ends.
     lock: Option<Arc<BTreeSet<Key>>>,
-    /// In the collector's task: whether its pass lists the object store.
+    /// Whether the collector also enumerates the object store, to find objects without a record. False in other tasks.
     pub(super) lists_objects: bool,
 }
 
@@ -213,7 +215,8 @@ impl Running<'_> {
         self.cx.note_declined(conn, FrameTag::BLOB, cause);
     }
 
-    /// Ends the task, and continues the realm's running operation with `then`. The lock is held until that returns.
+    /// Ends the task, and continues the realm's running operation with `then`. The task's objects stay locked until
+    /// `then` returns.
     pub(super) fn hand_back(
         mut self,
         then: impl FnOnce(&mut Realm, &mut Context<'_, Objects>),
@@ -267,11 +270,12 @@ impl Running<'_> {
     }
 
     /// Sends `job` to the object store, and suspends the task until it is done. The realm's other operations run
-    /// meanwhile. If `reader` names a connection, the relay keeps reading that connection's frames during the wait.
-    fn submit(mut self, job: Job, unmoved: UnmovedUploads, reader: Option<ConnId>, then: AfterJob) {
+    /// meanwhile. `unmoved` says how the job treats an upload that is still under its temporary key. The relay keeps
+    /// reading frames from the connection `read_ahead`, if any, during the wait.
+    fn submit(mut self, job: Job, unmoved: UnmovedUploads, read_ahead: Option<ConnId>, then: AfterJob) {
         let blobs = self.task.blobs.clone();
         let ticket = self.objects.jobs.issue((self.task, then));
-        if let Some(conn) = reader {
+        if let Some(conn) = read_ahead {
             self.cx.tell(Notice::ReadAhead(conn, ticket));
         }
 
@@ -284,7 +288,7 @@ impl Running<'_> {
         self.cx.effect(move |_| (blobs.submit)(job, completion));
     }
 
-    /// Continues with the output of a job.
+    /// Submits `job` to the object store, and calls `then` with its output as the task's next step.
     pub(super) fn job(
         self,
         job: Job,
@@ -294,7 +298,8 @@ impl Running<'_> {
         Ok(())
     }
 
-    /// Continues with the output of [`Job::Lengths`].
+    /// Asks the object store for the lengths of these objects, and calls `then` with the output of that
+    /// [`Job::Lengths`].
     pub(super) fn look_up(
         self,
         names: Vec<ObjectName>,
@@ -308,7 +313,7 @@ impl Running<'_> {
         Ok(())
     }
 
-    /// Releases the lock, and continues once the bucket has moved these uploads to their final names. If the client
+    /// Unlocks the task's objects, and continues once these uploads have been moved to their final names. If the client
     /// sends another request meanwhile, the task is cancelled; see [`read_ahead`](crate::weald::session::read_ahead).
     pub(super) fn await_moves(
         mut self,
@@ -321,15 +326,15 @@ impl Running<'_> {
             Output::Lengths(_) => then(cx),
             _ => Err(UNAVAILABLE),
         });
-        let reader = match self.task.requester {
+        let read_ahead = match self.task.requester {
             Requester::Client(origin, _) => Some(origin.conn),
             _ => None,
         };
-        self.submit(Job::Lengths(names), UnmovedUploads::Await, reader, then);
+        self.submit(Job::Lengths(names), UnmovedUploads::Await, read_ahead, then);
         Ok(())
     }
 
-    /// Releases the lock and continues in a later turn.
+    /// Unlocks the task's objects, and calls `then` in a later turn.
     pub(super) fn later(
         mut self,
         then: impl FnOnce(Running<'_>) -> StepResult + Send + 'static,
@@ -353,7 +358,8 @@ impl Running<'_> {
         })
     }
 
-    /// Continues once the writes are durable and in the ledger.
+    /// Commits `writes`. Once they are durable, applies them to the realm's ledger (its media records in memory), and
+    /// calls `then`.
     pub(super) fn commit(
         mut self,
         writes: Vec<Write>,
