@@ -32,12 +32,14 @@ pub(super) struct Roster {
     /// The workspaces that were not swept in this round, and are tried again in the next.
     missed: Vec<RealmId>,
     rounds: usize,
-    /// Monotonic time of the next round, during a pause.
+    /// The monotonic time at which the missed workspaces are retried. It is set only during the pause before a retry.
     pub(super) resume_ms: Option<u64>,
 }
 
 impl Collector {
-    /// Runs [`spend_restore_marker`] on the node that may write the marker. Without its answer, the marker counts as set.
+    /// Runs [`spend_restore_marker`] on the node that may write the marker, and tells `then` whether the marker was
+    /// set. A set marker protects objects that have no record, so to be safe it counts as set if that node does not
+    /// answer.
     pub(super) fn spend_restore_marker_at_owner(
         cx: &mut Context<'_, Self>,
         then: fn(&mut Self, bool, &mut Context<'_, Self>),
@@ -84,6 +86,7 @@ impl Collector {
         while let Some(roster) = self.pass.as_mut().and_then(|pass| pass.roster.as_mut()) {
             roster.resume_ms.take_if(|at_ms| now_ms >= *at_ms);
             if cx.draining {
+                // A node that is shutting down sends no further orders, and ends the pass as soon as it can.
                 roster.missed.append(&mut roster.unsent);
             } else if roster.resume_ms.is_some() || roster.in_flight >= IN_FLIGHT_MAX {
                 return;
@@ -100,8 +103,8 @@ impl Collector {
                 return;
             }
 
-            // Every order of this round is answered. Missed workspaces are retried in another round, until `PAUSES_MS`
-            // runs out.
+            // By now, every workspace of this round has been either swept or missed. The missed ones are retried in
+            // another round, until `PAUSES_MS` runs out.
             let missed = roster.missed.len();
             match PAUSES_MS.get(roster.rounds) {
                 Some(pause_ms) if missed > 0 && !cx.draining => {

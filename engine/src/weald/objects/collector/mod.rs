@@ -41,11 +41,11 @@ use std::sync::Arc;
 pub(crate) struct Collector {
     /// Monotonic time of the next pass. Set only on shard 0, from its first turn.
     next_ms: Option<u64>,
-    /// The number of scheduled passes that have come due.
+    /// How many scheduled passes have come due since the start, including those that were skipped.
     passes: u64,
     /// The running pass; shard 0 only.
     pass: Option<Pass>,
-    /// Requests that arrived during a pass, each with whether it wants a listing. They share the next pass.
+    /// Requests that arrived during a pass, each with whether it asks for a listing pass. They share the next pass.
     queued: Vec<(bool, Reply<Collected>)>,
     share: Option<Share>,
     orders: orders::Orders,
@@ -61,8 +61,8 @@ struct Pass {
     replies: Vec<Reply<Collected>>,
 }
 
-/// The work that one shard does for a collector pass. On a single node it covers all realms of the shard; in a cluster
-/// it covers the one workspace that the running order names.
+/// The work that one shard does for a collector pass. On a single node it covers all realms of the shard. In a cluster
+/// it covers one workspace, which the leader of the pass has ordered the shard to sweep.
 struct Share {
     depth: Depth,
     /// Realms still to be swept.
@@ -71,7 +71,7 @@ struct Share {
     current: Option<RealmId>,
     /// The realm being swept, if it was loaded only for the sweep.
     unload_when_done: Option<RealmId>,
-    /// The count of overdue envelopes, which starts after the last realm.
+    /// The progress in counting envelopes older than the retention window. `None` until all realms are swept.
     overdue: Option<overdue::Count>,
     sum: Collected,
 }
@@ -165,7 +165,8 @@ impl Collector {
         }
     }
 
-    /// Starts a requested pass. If one is running, the request waits for a new pass after it.
+    /// Starts a requested pass, as a listing pass if `listing` is set. If a pass is running, the request waits for a
+    /// new one after it.
     fn collect_now(&mut self, listing: bool, reply: Reply<Collected>, cx: &mut Context<'_, Self>) {
         if self.pass.is_some() {
             self.queued.push((listing, reply));
@@ -174,6 +175,7 @@ impl Collector {
         }
     }
 
+    /// Starts a pass, whose counts are sent to `replies` when it ends.
     fn begin_pass(&mut self, listing: bool, replies: Vec<Reply<Collected>>, cx: &mut Context<'_, Self>) {
         if cx.draining || cx.is_lease_overdue() {
             return; // dropping the replies tells the callers that no pass ran
@@ -181,7 +183,7 @@ impl Collector {
 
         self.pass = Some(Pass {
             left: cx.config.shards,
-            roster: None,
+            roster: None, // in a cluster, `lead_pass` fills in the workspaces to sweep
             sum: Collected::default(),
             replies,
         });
@@ -194,6 +196,9 @@ impl Collector {
             self.post_shares(depth, cx);
             return;
         }
+
+        // After a restore, the object store may hold objects that the restored records do not know, and listing it
+        // would get them deleted. The restore marker counts the listing passes that must still skip the object store.
         Self::spend_restore_marker_at_owner(cx, |collector, was_set, cx| {
             if let Some(pass) = &mut collector.pass {
                 pass.sum.storage_listing_suppressed = was_set;
@@ -217,7 +222,7 @@ impl Collector {
         }
     }
 
-    /// Starts this shard's part of a pass.
+    /// Starts this shard's share of a collector pass, which is to sweep each of its realms.
     fn begin_share(&mut self, depth: Depth, cx: &mut Context<'_, Self>) {
         let mut realms = cx.directory.realms();
         realms.retain(|realm| shard_of(realm, cx.config.shards) == cx.shard);
@@ -240,7 +245,8 @@ impl Collector {
         });
     }
 
-    /// Sweeps the next realm. After the last one, counts the overdue envelopes.
+    /// Sweeps the next realm of this shard's share of the pass. After the last one, counts the envelopes that are older
+    /// than the retention window.
     fn continue_share(&mut self, cx: &mut Context<'_, Self>) {
         self.unload_temporary(cx);
         let draining = cx.draining;
@@ -313,7 +319,7 @@ impl Collector {
 
 fn log(sum: &Collected) {
     tracing::info!(
-        scopes = sum.scopes,
+        scopes = sum.scopes, // the groups whose media objects were examined
         blobs_deleted = sum.blobs_deleted,
         bytes_released = sum.bytes_released,
         multipart_aborted = sum.multipart_aborted,
@@ -351,17 +357,17 @@ pub(crate) enum Note {
     Done(Box<Collected>),
     /// In a cluster, from the shard that leads the pass to the workspace's shard: sweep this workspace.
     Order(RealmId, Depth),
-    /// The answer to `Order`.
+    /// From a workspace's shard to the shard that leads the pass: how the sweep requested by `Note::Order` has ended.
     Answer(RealmId, Box<Progress>),
 }
 
-/// What the collector needs of other parts.
+/// Requests that the collector sends to the other components of its shard.
 pub(crate) enum Notice {
     /// Load this realm, and then start its sweep.
     Load(RealmId),
     /// Unload this realm, unless it has been used since it was loaded.
     Unload(RealmId),
-    /// The sweep of this realm has reached its media objects.
+    /// Delete this realm's media objects that are due, as the next step of its sweep.
     SweepBlobs(RealmIdx, Arc<Blobs>),
 }
 

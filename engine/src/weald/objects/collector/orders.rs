@@ -50,20 +50,20 @@ impl Progress {
     }
 }
 
-/// The leader that waits for the answer to a sweep order: this node or another.
+/// The node that leads a collector pass, and waits for the result of a sweep that it has requested.
 pub(crate) enum Asker {
     ThisNode,
     Node(Caller),
 }
 
+/// A request from the leader of a collector pass to sweep one workspace.
 struct Order {
     realm: RealmId,
     depth: Depth,
-    /// Who waits for the answer. It is `None` after the leader was told [`Outcome::Running`], until it repeats the
-    /// order.
+    /// The leader of the pass, while it waits for an answer. The field is `None` from when the leader is told
+    /// [`Outcome::Running`] until the leader repeats the order.
     asker: Option<Asker>,
-    /// If the order came from another node and is still unfinished at this monotonic time, it is answered with
-    /// [`Outcome::Running`].
+    /// When a leader on another node is told [`Outcome::Running`], unless the sweep has ended by then. Monotonic time.
     answer_ms: u64,
 }
 
@@ -72,10 +72,10 @@ struct Order {
 pub(super) struct Orders {
     /// The orders in the sequence of their arrival. The first one is running.
     queue: VecDeque<Order>,
-    /// The generation under which the running order began.
+    /// The cluster generation under which this node served the workspace when the current sweep began.
     pub(super) generation: Option<Generation>,
-    /// The counts of what was deleted by sweeps that ended while no leader was waiting for them. They are added to the
-    /// answer to the next order.
+    /// The counts of what was deleted by sweeps that ended while the leader of their pass was not waiting for an
+    /// answer. They are added to the result of the next sweep.
     unreported: Collected,
 }
 
@@ -85,7 +85,7 @@ impl Orders {
         self.queue.front().map(|order| &order.realm)
     }
 
-    /// The earliest monotonic time at which an order from another node must be answered.
+    /// The nearest deadline for answering another node that waits for a sweep, in monotonic time.
     pub(super) fn next_ms(&self) -> Option<u64> {
         let called = |order: &&Order| matches!(order.asker, Some(Asker::Node(_)));
         self.queue
@@ -112,8 +112,9 @@ fn answer(asker: Asker, realm: RealmId, progress: Progress, cx: &mut Context<'_,
 }
 
 impl Collector {
-    /// Queues an order to sweep `realm`. A leader that was told that its sweep is still running sends the same order
-    /// again. Such a repeat starts no new sweep, and `asker` is answered when the earlier one ends.
+    /// Queues an order to sweep `realm` from `asker`, the leader of a collector pass. A leader that was told that the
+    /// sweep is still running sends the same order again. Such a repeat starts no new sweep, and is answered when the
+    /// earlier one ends.
     pub(crate) fn take_order(
         &mut self,
         realm: RealmId,
@@ -171,9 +172,9 @@ impl Collector {
             return;
         };
 
-        // The leader learns that the sweep is complete only if this node still serves the workspace and the leader is
-        // waiting. Otherwise it may order another sweep, which would count the same things again. Only the counts of
-        // deletions are kept then, because nothing is deleted twice.
+        // If this node has stopped serving the workspace, or the leader of the pass has yet to repeat its order after
+        // `Outcome::Running`, the workspace may be swept again. That would count the same things twice. So in those
+        // cases only the counts of deletions are kept, since nothing is deleted twice.
         orders.unreported += if is_served && order.asker.is_some() {
             sum
         } else {
@@ -187,6 +188,7 @@ impl Collector {
                 } else {
                     Outcome::Missed
                 },
+                // This may include counts from other workspaces, which is harmless since the leader only sums them.
                 counts: std::mem::take(&mut orders.unreported),
             };
             answer(asker, order.realm, progress, cx);

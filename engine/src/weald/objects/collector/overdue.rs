@@ -45,7 +45,7 @@ struct Search {
 }
 
 impl Search {
-    /// The index and sequence number of the next entry to read; `None` when the search is done.
+    /// The position in `entries` and the sequence number of the next envelope to read; `None` when the search is done.
     fn middle(&self) -> Option<(usize, u64)> {
         let at = self.low + (self.high - self.low) / 2;
         (self.low < self.high).then(|| (at, self.entries[at].seq))
@@ -62,7 +62,8 @@ fn read_oldest(stream: Stream) -> Request {
 }
 
 impl Collector {
-    /// Starts to count the envelopes that are older than the retention window. It runs after all realms are swept.
+    /// Starts to count the envelopes that are older than the retention window. This is the last task in the shard's
+    /// share of a pass, so `end_share` follows it, or takes its place if there is nothing to count.
     pub(super) fn count_overdue(&mut self, cx: &mut Context<'_, Self>) {
         let window_ms = cx.config.retention_days.map(|days| days.saturating_mul(DAY_MS));
         let Some(window_ms) = window_ms else {
@@ -70,12 +71,14 @@ impl Collector {
             return;
         };
         let Some(realm) = self.orders.current().cloned() else {
+            // On a single node the share covers the whole shard, and the directory knows every group.
             let groups = cx.directory.groups_of_shard(cx.shard, cx.config.shards);
             self.count_groups(groups, window_ms, cx);
             return;
         };
 
-        // An order covers one workspace. In a cluster the directory is only a cache, so the store lists the groups.
+        // In a cluster the share covers the one workspace that the leader of the pass has ordered to be swept. The
+        // directory is only a cache there, so the store lists the groups.
         cx.ask(
             Request::Names(Names::GroupsOf(realm)),
             move |collector, answer, cx| {
@@ -91,7 +94,8 @@ impl Collector {
         );
     }
 
-    /// Sends a request about a stream, unless its workspace has moved to another node.
+    /// Sends the store the next request for counting a group's old envelopes. Gives up the count instead if this node
+    /// no longer serves the workspace.
     fn ask_overdue(&mut self, request: Request, cx: &mut Context<'_, Self>) {
         if self.orders.current().is_some() && !self.is_order_served(cx) {
             self.end_share(cx);
@@ -162,12 +166,14 @@ impl Collector {
             return;
         };
 
+        // The answers for a group come in this order: the head (only in a cluster, in answer to taking the stream
+        // over), the oldest envelope, the index, and then one envelope for each step of the binary search.
         let next = match answer {
             Answer::Head(Ok(Some(_))) => Ok(count.at.as_ref().map(|at| read_oldest(at.stream))),
             Answer::Head(Ok(None)) => Ok(None),
             Answer::Head(Err(error)) => Err(error),
-            Answer::Read(records) => records.and_then(|records| count.seen(records.first())),
-            Answer::Index(entries) => entries.map(|entries| count.listed(entries)),
+            Answer::Read(records) => records.and_then(|records| count.record_read(records.first())),
+            Answer::Index(entries) => entries.map(|entries| count.begin_search(entries)),
             _ => return,
         };
 
@@ -186,9 +192,9 @@ impl Collector {
 }
 
 impl Count {
-    /// Handles a record that was read (`None` if there is none). Returns the next request, or `None` if the group is
-    /// done.
-    fn seen(&mut self, record: Option<&Record>) -> Result<Option<Request>, StoreError> {
+    /// Handles the group's oldest envelope, or one that the binary search has asked for. `record` is `None` if the
+    /// group is empty or that envelope was deleted. Returns the next request, or `None` if the group is done.
+    fn record_read(&mut self, record: Option<&Record>) -> Result<Option<Request>, StoreError> {
         let Some(at) = &mut self.at else { return Ok(None) };
         let ts_ms = match record {
             Some(record) => {
@@ -203,7 +209,8 @@ impl Count {
             return Ok(self.oldest_seen(oldest_ms));
         };
         if let Some((middle, _)) = search.middle() {
-            // A record that a DROP deleted in the meantime counts as overdue, since DROP deletes the oldest.
+            // An envelope that was deleted in the meantime counts as older than the cutoff, since DROP deletes the
+            // oldest.
             if ts_ms.is_none_or(|ts_ms| ts_ms < self.cutoff_ms) {
                 search.low = middle + 1;
             } else {
@@ -234,11 +241,12 @@ impl Count {
         })
     }
 
-    /// Begins the binary search over the group's index, and returns its first request.
-    fn listed(&mut self, entries: Vec<IndexEntry>) -> Option<Request> {
+    /// Begins the binary search in the group's index for the first envelope within the retention window. Returns its
+    /// first read, or `None` if it needs none.
+    fn begin_search(&mut self, entries: Vec<IndexEntry>) -> Option<Request> {
         if let Some(at) = &mut self.at {
             at.search = Some(Search {
-                // The first entry was already read and is overdue.
+                // The search skips the first entry, which `oldest_seen` has already found to be overdue.
                 low: entries.len().min(1),
                 high: entries.len(),
                 entries,

@@ -15,13 +15,14 @@ use bytes::Bytes;
 use drover_storage::{Partition, StoreError};
 use std::collections::VecDeque;
 
-/// A step's commit that is in flight.
+/// What to apply to memory, count and commit next, once one commit of a sweep's step is durable.
 #[derive(Debug)]
 pub(crate) struct Swept {
     step: Sweep,
     change: Change,
     found: Collected,
-    /// The step's remaining commits. They were computed from the same records, so they run before any other operation.
+    /// The step's remaining commits. All were computed from one read of the partition, so no other operation may run
+    /// before them and make them stale.
     rest: VecDeque<StepCommit>,
 }
 
@@ -62,7 +63,8 @@ impl Collector {
         collect_later(cx);
     }
 
-    /// Continues a step once its partition has been read. The realm's other operations are still waiting.
+    /// Continues a step once its partition has been read. The step is still the realm's running operation, so no other
+    /// operation has changed the records since.
     fn sweep_read(
         &mut self,
         realm: &Realm,
@@ -109,11 +111,13 @@ impl Collector {
         let Swept {
             step,
             change,
-            found,
+            found: counts,
             mut rest,
         } = swept;
-        self.tally(&found);
+        self.tally(&counts);
 
+        // Where a change extends a map, its records replace those with the same keys. The directory keeps a copy of the
+        // handoff and of the bootstrap invite's seats, which `note_founders` refreshes.
         match change {
             Change::Nothing => {}
             Change::Wakes(entries) => {
@@ -157,9 +161,9 @@ impl Collector {
         }
 
         match rest.pop_front() {
-            Some(found) => Self::commit_sweep(realm, step, found, rest, cx),
-            // A step that is computed from the realm's memory runs again, since it may have more work than fits in one
-            // commit.
+            Some(next_commit) => Self::commit_sweep(realm, step, next_commit, rest, cx),
+            // A step that reads no partition computes one commit of limited size at a time. It runs again until it
+            // finds nothing left to do.
             None if steps::whole_partition(step, &realm.id).is_none() => {
                 continue_sweep(realm.index, Some(step), cx);
             }
@@ -190,7 +194,8 @@ impl Operation for Sweep {
     ) {
         let first = *self;
         let wall_ms = cx.now.wall_ms;
-        let listing = collector.share.as_ref().is_some_and(|s| s.depth.listing);
+        // Only the infrequent listing passes run the steps that read a whole partition.
+        let is_listing_pass = collector.share.as_ref().is_some_and(|s| s.depth.listing);
 
         let mut next = if cx.draining { None } else { Some(first) };
         while let Some(step) = next {
@@ -202,7 +207,7 @@ impl Operation for Sweep {
             }
 
             if let Some(partition) = steps::whole_partition(step, &realm.id) {
-                if listing {
+                if is_listing_pass {
                     cx.await_answer(
                         realm.index,
                         Requester::Collector(step),
@@ -215,7 +220,8 @@ impl Operation for Sweep {
                     return;
                 }
             } else if let Some(found) = steps::in_memory(realm, step, wall_ms) {
-                Collector::commit_sweep(realm, step, found, VecDeque::new(), cx);
+                let further_commits = VecDeque::new();
+                Collector::commit_sweep(realm, step, found, further_commits, cx);
                 return;
             }
             next = step.next();

@@ -70,7 +70,7 @@ pub(super) fn whole_partition(step: Sweep, realm: &RealmId) -> Option<Partition>
     }
 }
 
-/// The next commit of an in-memory step, limited in size; `None` if nothing is left to do.
+/// The next commit, limited in size, of a step that finds its work in the realm's memory; `None` if nothing is left.
 pub(super) fn in_memory(realm: &Realm, step: Sweep, wall_ms: u64) -> Option<StepCommit> {
     match step {
         Sweep::Wakes => wakes(realm, wall_ms),
@@ -109,7 +109,7 @@ fn wakes(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     Some(found)
 }
 
-/// Deletes the sealed bootstrap invite once it has expired.
+/// Deletes the handoff, which is the workspace's first invite encrypted for the operator, once it has expired.
 fn handoff(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     if wall_ms < realm.handoff.as_ref()?.expires_ms {
         return None;
@@ -218,6 +218,7 @@ fn invites(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
         .map(|(token, invite)| {
             let invite = Invite {
                 state: InviteState::Spent,
+                // The signed invite and its bundles are of no use once nobody can redeem it.
                 record: Vec::new(),
                 refreshed: Vec::new(),
                 ..invite.clone()
@@ -239,8 +240,8 @@ fn invites(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     Some(StepCommit::new(writes.collect(), Change::Invites(spent), counts))
 }
 
-/// Deletes expired invites that are revoked or spent, and frees their tokens. An invite is kept while one of its devices
-/// has a live grant. The bootstrap invite is always kept, with its genesis record.
+/// Deletes *tombstones*, the records of revoked or spent invites, once they have expired, and frees their tokens. One
+/// is kept while a device that used it has a live grant. The bootstrap invite is always kept, with its genesis record.
 fn tombstones(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     let mut needed: HashSet<Token> = HashSet::new();
     for ((token, _), seat) in &realm.seats {
@@ -250,6 +251,7 @@ fn tombstones(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
         }
     }
 
+    // An expired invite that is still live is first ended by the `Invites` step, which also deletes its bundles.
     let over = |invite: &Invite| {
         invite.state != InviteState::Live && !invite.bootstrap && invite.expires_ms <= wall_ms
     };
@@ -306,7 +308,8 @@ fn attempts(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     ))
 }
 
-/// Computes a step's writes from a fully read partition, split into commits of bounded size.
+/// Computes a step's writes from a fully read partition, split into commits of bounded size. `in_use` names the key
+/// packages that unfinished fetches hold, each by the hash of its device's key and its id.
 ///
 /// # Errors
 /// [`StoreError::Damaged`] if a record can't be read.
@@ -337,10 +340,12 @@ pub(super) fn in_partition(
             part.push(write);
         }
 
+        // `Collected` has no counter for orphaned key packages.
         let mut counts = Collected::default();
         if step == Sweep::Wraps {
             counts.recovery_wraps_dropped = part.len() as u64;
         }
+        // The realm's memory holds neither wraps nor orphaned packages, so there is nothing to change in it.
         found.push_back(StepCommit {
             partition: partition.clone(),
             ..StepCommit::new(part, Change::Nothing, counts)
@@ -349,7 +354,7 @@ pub(super) fn in_partition(
     Ok(found)
 }
 
-/// The writes that store wraps again without their expired previous values.
+/// The writes that drop the previous value from each wrap record in which that value has expired.
 fn expired_prior_wraps(stored: &[(Vec<u8>, Bytes)], wall_ms: u64) -> Result<Vec<Write>, StoreError> {
     let mut writes = Vec::new();
     for (key, value) in stored {
