@@ -20,7 +20,8 @@ use drover_wire::weald::blob::Response;
 use drover_wire::weald::error::Detail;
 use drover_wire::weald::retention::{Control, Resolution};
 
-/// Decodes a control read from the store. Its epoch is known to have one, so a missing record means corruption.
+/// Decodes a control record that the store has returned. Only controls that were accepted are read, so a missing one
+/// means corruption.
 fn stored(value: Option<&Option<Bytes>>) -> Result<Control, StoreError> {
     let bytes = value.and_then(Option::as_ref).ok_or(StoreError::Damaged)?;
     Control::decode(bytes).map_err(|_| StoreError::Damaged)
@@ -32,8 +33,8 @@ pub(super) fn start_control(realm: &Realm, pending: Box<RetentionRequest>, cx: &
         return;
     };
 
-    // Only a device in the access set may send the first control. The temporary admission of an invited device is not
-    // enough.
+    // The control for epoch 0 is self-signed, so only a device in the access set may send it. The temporary admission
+    // of an invited device is not enough. Later controls are authorized by the previous epoch's key.
     if control.epoch == 0 {
         let (admission, _) = realm.admits(&pending.device, wall_ms);
         if admission != Admission::InSet {
@@ -47,12 +48,15 @@ pub(super) fn start_control(realm: &Realm, pending: Box<RetentionRequest>, cx: &
     let newest = match newest {
         Some(newest) if control.epoch <= newest.epoch => newest,
         newest => {
-            control_validated(realm, &pending, control, None, newest.as_ref(), cx);
+            // The epoch has no control yet, so this one has to follow the newest.
+            let accepted = None;
+            decide_control(realm, &pending, control, accepted, newest.as_ref(), cx);
             return;
         }
     };
 
-    // The epoch already has a control. Read that one for comparison, and the previous epoch's for validation.
+    // The epoch already has a control. That one is needed for comparison, and the previous epoch's for validation. But
+    // the newest control is in memory, and an exact repeat of it needs no validation.
     let is_newest = control.epoch == newest.epoch;
     let mut keys = Vec::new();
     if !is_newest {
@@ -64,15 +68,16 @@ pub(super) fn start_control(realm: &Realm, pending: Box<RetentionRequest>, cx: &
         keys.push(control_key(&pending.group, before));
     }
     if keys.is_empty() {
-        control_validated(realm, &pending, control, Some(&newest), None, cx);
+        let before = None;
+        decide_control(realm, &pending, control, Some(&newest), before, cx);
     } else {
         read_chain(realm, keys, pending, cx);
     }
 }
 
-/// Continues [`start_control`] once the store has returned `values`. The first value is the retention control that was
-/// already accepted for the epoch of `control`. It is left out if that is the group's newest control, which is in
-/// memory. The next value is the control of the epoch before.
+/// Continues [`start_control`] once the store has returned `values`. These are, in order, the accepted control of
+/// `control.epoch` and that of the epoch before. The former is omitted for the newest epoch, whose control is in
+/// memory, and the latter for epoch 0.
 pub(super) fn control_read(
     realm: &Realm,
     pending: &RetentionRequest,
@@ -96,15 +101,16 @@ pub(super) fn control_read(
 
     match (accepted, before) {
         (Ok(accepted), Ok(before)) => {
-            control_validated(realm, pending, control, Some(&accepted), before.as_ref(), cx);
+            decide_control(realm, pending, control, Some(&accepted), before.as_ref(), cx);
         }
         _ => answer_blob(pending.origin, Err(Refusal::STORE_UNAVAILABLE), cx),
     }
 }
 
-/// Acknowledges, stores or refuses a control, or freezes the group. `accepted` and `before` are the accepted controls
+/// Validates a control, the record that names an epoch's retention key, and acknowledges, stores or refuses it. A valid
+/// one that conflicts with the accepted one also freezes the group. `accepted` and `before` are the accepted controls
 /// of its epoch and of the previous one.
-fn control_validated(
+fn decide_control(
     realm: &Realm,
     pending: &RetentionRequest,
     control: &Control,
@@ -134,6 +140,7 @@ fn control_validated(
             let mut next = current.clone();
             next.freeze(control, wall_ms);
             let frozen = Err(next.frozen_refusal());
+            // Nothing changes if the group is frozen already, and the conflict is known or the list of them is full.
             if next == current {
                 answer_blob(pending.origin, frozen, cx);
             } else {
@@ -159,7 +166,8 @@ pub(super) fn start_resolution(realm: &Realm, pending: Box<RetentionRequest>, cx
         || newest.is_some_and(|c| c.epoch == resolution.epoch && c.verifier == resolution.verifier);
     let is_older = newest.is_some_and(|newest| resolution.epoch < newest.epoch);
     if is_older && !is_entitled {
-        // Only the newest control is in memory, so an older epoch's key has to be read.
+        // The signer may be the verifier that the older epoch's control names, but only the newest control is in
+        // memory.
         let keys = vec![control_key(&pending.group, resolution.epoch)];
         read_chain(realm, keys, pending, cx);
     } else {
@@ -182,8 +190,8 @@ pub(super) fn resolution_read(
     }
 }
 
-/// Ends the group's freeze, or refuses the resolution unless `is_entitled`. That flag says whether the resolution's key
-/// is that of the epoch's accepted control or of a conflicting one.
+/// Ends the group's freeze, or refuses the resolution unless `is_entitled`. The flag is true if any control of the
+/// epoch, whether accepted or conflicting, names the key that signed the resolution.
 fn resolution_validated(
     realm: &Realm,
     pending: &RetentionRequest,

@@ -1,9 +1,10 @@
 //! Manifests (BLOB form 7) and the query for a group's chain position (form 12).
 //!
-//! A manifest lists the media objects that a group still uses, and *claims* them, which keeps the collector from deleting
-//! them as unused uploads. It must fit the newest control and follow the latest manifest. A repeat of the latest is
-//! acknowledged, and one that does not fit is refused and remembered as evidence. The position tells a client what its
-//! next control and manifest must follow, and which objects the latest manifest lists.
+//! A manifest lists the media objects that a group still uses, and *claims* them, which keeps the collector from
+//! deleting them as unused uploads. It must be signed with the group's newest retention key, which a *control* record
+//! names, and must follow the latest manifest. A repeat of the latest is acknowledged. An invalid one is refused, and
+//! its digest and fault are recorded. The position tells a client what its next control and manifest must follow, and
+//! which objects the latest manifest lists.
 
 use super::{Change, RetentionRequest, read_chain, store_change};
 use crate::core::Cause;
@@ -37,7 +38,7 @@ pub(super) fn start_manifest(
 
     let mut next = current.clone();
     if let Err(fault) = manifest.check(current.control.as_ref(), current.manifest) {
-        // The refused manifest is stored as evidence, unless it is known already.
+        // The group's state records which manifest was refused and why, unless it has that record already.
         next.refuse(manifest, &digest, fault, wall_ms);
         let refused = Err(Refusal::malformed(Cause::RetentionRecordInvalid));
         if next == current {
@@ -70,6 +71,8 @@ pub(super) fn start_position(realm: &Realm, pending: Box<RetentionRequest>, cx: 
     }
 }
 
+/// Answers a position query. `values` holds the group's latest manifest as read from the store, if the group has one.
+/// If that record is missing or cannot be decoded, the store is at fault.
 pub(super) fn position_read(
     realm: &Realm,
     pending: &RetentionRequest,
@@ -90,6 +93,7 @@ pub(super) fn position_read(
     let answer = match blobs {
         None => Err(Refusal::STORE_UNAVAILABLE),
         Some(blobs) => Ok(Response::Position(Position {
+            // The first epoch is 0 too, so it is the absent digest that says that there is no control yet.
             control_epoch: chain.and_then(|r| r.control.as_ref()).map_or(0, |c| c.epoch),
             control_digest: chain.and_then(|r| r.digest()),
             next_sequence: latest.map_or(FIRST_SEQUENCE, |(sequence, _)| sequence.saturating_add(1)),

@@ -62,20 +62,21 @@ pub(crate) struct Change {
     group: GroupId,
     /// The state after the change.
     next: Retention,
-    /// A destruction to record in the same commit.
+    /// A destruction (a signed permission to delete one target later) to record in the same commit, with its name.
     destruction: Option<(Hash, StoredDestruction)>,
     /// The full control or manifest. It is written to the retention chain's own partition before the state is
     /// committed.
     record: Option<Write>,
     /// The key of a chain record that the change supersedes, deleted afterwards.
     stale: Option<Vec<u8>>,
-    /// The ledger writes that mark a manifest's objects as claimed.
+    /// If the change stores a manifest: the writes that mark its reserved objects as claimed, that is, in use.
     claims: Vec<Write>,
     answer: Result<Response<'static>, Refusal>,
 }
 
 impl Change {
-    /// A change that stores `next` and no other record.
+    /// A change that only sets the state of the request's group to `next`. The client gets `answer` once that is
+    /// durable.
     fn of(
         pending: &RetentionRequest,
         next: Retention,
@@ -126,8 +127,9 @@ fn store_change(realm: &Realm, mut change: Box<Change>, cx: &mut Context<'_, Obj
     }
 }
 
-/// Commits the group's state record, with the change's destruction and claims. The commit is conditional on the stored
-/// record still being equal to the state in memory.
+/// Commits the group's state record, together with any new permission to delete (`destruction`) and the writes that
+/// mark a new manifest's objects as in use (`claims`). The commit is conditional on the stored record still being equal
+/// to the state in memory. If it fails, `cx.commit` notifies the client, and memory is left unchanged.
 fn commit_change(realm: &Realm, change: Box<Change>, cx: &mut Context<'_, Objects>) {
     let key = records::retention_key(&change.group);
     let stored = realm
@@ -151,7 +153,7 @@ fn commit_change(realm: &Realm, change: Box<Change>, cx: &mut Context<'_, Object
     batch.writes.extend_from_slice(&change.claims);
 
     let commit = Commit::new(change.origin, batch).for_purpose(Purpose::Retention);
-    cx.commit(realm.index, commit, move |_, realm, cx| {
+    cx.commit(realm.index, commit, move |_objects, realm, cx| {
         chain_changed(realm, *change, cx)
     });
 }

@@ -41,6 +41,8 @@ pub(super) fn start_policy(
         answer_blob(pending.origin, Err(refusal), cx);
         return;
     }
+    // A repeat changes nothing, so its signatures are not checked. They might no longer pass, since the authorizers may
+    // have changed and the "not before" time has drawn nearer.
     if active.is_some_and(|active| policy.repeats(active)) {
         answer_blob(pending.origin, ack, cx);
         return;
@@ -56,6 +58,7 @@ pub(super) fn start_policy(
         return;
     }
 
+    // The signatures are never checked again, so only the policy's terms are stored.
     let mut next = current;
     next.policy = Some(Policy {
         authorizers: Vec::new(),
@@ -65,11 +68,11 @@ pub(super) fn start_policy(
     store_change(realm, Change::of(pending, next, ack), cx);
 }
 
-/// Records a destruction, which is a signed authorization to delete one target. The first one for a target stays in
-/// force.
+/// Records a destruction, which is a signed authorization to delete one target: an object, or the envelopes before a
+/// checkpoint. The first one for a target stays in force.
 ///
-/// An exact repeat is acknowledged without checking its authorization again, because that check could fail by now: if
-/// the workspace has only one authorizer, the destruction's "not before" time must lie well in the future.
+/// An exact repeat is acknowledged without checking its authorization again, because that check could fail by now. A
+/// sole authorizer's "not before" time must lie well in the future, and it has drawn nearer since the first request.
 pub(super) fn start_destruction(
     realm: &Realm,
     pending: &RetentionRequest,
@@ -92,6 +95,8 @@ pub(super) fn start_destruction(
         answer_blob(pending.origin, Err(refusal), cx);
         return;
     }
+    // A later destruction of the same target is acknowledged, but the first one's time stays in force
+    // (docs/protocol/retention.md).
     if known.is_some() {
         answer_blob(pending.origin, ack, cx);
         return;
