@@ -9,23 +9,26 @@ use crate::core::budget::Minute;
 use drover_wire::id::{Hash, PublicKey};
 use hashbrown::HashSet;
 
-/// An allowance is the limit divided by this number, but at least [`ALLOWANCE_BYTES_MIN`].
+/// One allowance, the unit of extra room above a workspace's storage limit, is that limit divided by this number, but
+/// at least [`ALLOWANCE_BYTES_MIN`].
 const ALLOWANCE_DIVISOR: u64 = 20;
-/// The smallest allowance (extra room above a limit). It is enough for an access set of 2 500 devices.
+/// The smallest allowance (extra room above a storage limit). An access set that removes one of 2 500 devices fits.
 const ALLOWANCE_BYTES_MIN: u64 = 100_000;
-/// How long after a device's removal the authorizers' handshakes still count as [`Purpose::Removal`].
+/// How long after a device's removal the authorizers' HANDSHAKE frames still count as [`Purpose::Removal`].
 const REMOVAL_MS: u64 = 3_600_000;
 
-/// Why a client stores something. The discriminant is the number of allowances that the purpose may use.
+/// Why a client stores something. The discriminant says how far the write may exceed the workspace's storage limit, as
+/// a multiple of one fixed amount, the *allowance*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Ordinary = 0,
-    /// A write that a client needs before it can delete: a retention record, or an envelope that may be a checkpoint.
+    /// A write that a client needs before it can delete envelopes or objects: a retention record, or an envelope that
+    /// the relay cannot tell from a checkpoint.
     Retention = 1,
-    /// The records that a DROP stores to protect its checkpoint and snapshots (its *anchors*), and the envelopes that a
-    /// DROP names.
+    /// A write that a DROP needs: the checkpoint and snapshots that it names in order to keep them, and the records
+    /// that protect those envelopes from later DROPs.
     Drop = 2,
-    /// An access set that removes a device, and the handshakes that follow it.
+    /// A write that removes a device: the new access set, or an authorizer's HANDSHAKE frame within `REMOVAL_MS` of it.
     Removal = 3,
 }
 
@@ -36,18 +39,18 @@ impl Purpose {
     }
 }
 
-/// The usage from which the allowances for one limit are measured. Normally it is the limit itself. If the workspace
-/// already held more when it was given the limit, it is that higher usage.
+/// The usage at which the extra room (the allowances) above one storage limit begins. Normally it is the limit itself.
+/// If the workspace already held more when it was given the limit, it is that higher usage.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) enum Baseline {
-    /// The workspace has just been loaded. If it is over the limit by no more than its allowances, the baseline stays
-    /// at the limit. Taking the baseline from the current usage instead would grant new allowances at each restart.
+    /// The workspace has just been loaded. If its usage is within the limit plus all allowances, the extra room begins
+    /// at the limit, so that a restart grants no new room. Otherwise it begins at the current usage.
     #[default]
     Loaded,
-    /// The operator has changed the workspace's state or limits. The next baseline will be the workspace's usage, or
-    /// the limit if that is higher.
+    /// The operator has changed the workspace's state or limits. At the next write that needs extra room, that room
+    /// begins at the workspace's usage, or at the limit if that is higher.
     Changed,
-    /// The allowances for `limit` begin at a usage of `bytes`.
+    /// While the storage limit is `limit`, usage may reach `bytes` plus the allowances of a write's purpose.
     At { limit: u64, bytes: u64 },
 }
 
@@ -71,20 +74,24 @@ impl Baseline {
     }
 }
 
-/// Decides which writes may use a workspace's allowances, the extra room above its limits. It exists only in memory.
+/// The state that decides which writes may use a workspace's allowances, the extra room above its limits. This state is
+/// never stored.
 #[derive(Debug, Default)]
 pub(crate) struct Allowances {
     pub(crate) log: Baseline,
     pub(crate) control: Baseline,
     /// The bytes that the workspace has stored in this minute beyond its share of a nearly full disk.
     pub(crate) disk: Minute,
-    /// The authorizers that had an envelope refused for lack of room since a DROP last freed something. In a group that
-    /// allows deletion, their further envelopes count as [`Purpose::Retention`], and so may use an allowance.
+    /// The authorizers that had an envelope refused for lack of room since a DROP last freed something. Their next
+    /// envelope could be the checkpoint for a DROP, so in a group that allows deletion it counts as
+    /// [`Purpose::Retention`].
     pub(crate) refused: HashSet<PublicKey>,
-    /// A DROP is refused if it names envelopes that are not stored yet. These are the ids that the last such DROP
-    /// named. Those envelopes may be stored beyond the log limit, so that the client can send them and repeat the DROP.
+    /// The ids of the envelopes that a DROP named before they were stored. A client in a full workspace sends its DROP
+    /// first for this purpose: the DROP is refused, but the latest such envelopes are then allowed to exceed the log
+    /// limit, and the client can repeat it.
     pub(crate) announced: HashSet<Hash>,
-    /// When a device was last removed, on the monotonic clock.
+    /// When any of the workspace's devices was last removed, on the monotonic clock. For `REMOVAL_MS` from then, the
+    /// authorizers' HANDSHAKE frames may use the allowances for a removal.
     pub(crate) removed_ms: Option<u64>,
 }
 

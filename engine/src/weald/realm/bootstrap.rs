@@ -42,9 +42,9 @@ impl Minted {
         self.batch.checks.push(Check::Absent(key.clone()));
         self.batch.writes.push(records::put(key, &handoff));
 
-        // The workspace's directory entry gets the handoff's fingerprint as its value. A search for handoffs can then
-        // tell this workspace from an earlier one of the same name. The relay's first workspace is the exception,
-        // because the value of its entry is what marks it as the first.
+        // The workspace's directory entry gets the handoff's fingerprint as its value. `Handoffs` skips entries that it
+        // has seen before, and would otherwise miss a workspace that was deleted and created again under the same name.
+        // The relay's first workspace is the exception, because the value of its entry is what marks it as the first.
         for (key, value) in &mut self.batch.directory {
             if key.kind == DirectoryKind::Realm && !self.first {
                 *value = Some(handoff.fingerprint.clone().into());
@@ -114,7 +114,7 @@ pub fn mint(realm: &RealmId, now_ms: u64, first: bool) -> Result<Minted, MintErr
 pub const RANDOM_BYTES: usize = 32 + 16 + 32 + 32 + 8;
 
 /// Like [`mint`], with the caller's random bytes. They must be cryptographically secure: keys and the code come from
-/// them.
+/// them. `first` marks the workspace as the one that the relay creates for itself at its first start.
 ///
 /// # Errors
 /// [`MintError::Hash`].
@@ -128,10 +128,12 @@ pub fn mint_from(
     let array32 = |range| -> [u8; 32] { take(range).try_into().unwrap_or_default() };
     let key = SigningKey::from_bytes(&array32(0..32));
     let token = Token(take(32..48).try_into().unwrap_or_default());
+    // An invite's format requires this field, to which clients encrypt bundles. This invite has none, so any bytes do.
     let update_pub = array32(48..80);
     let salt = array32(80..112);
 
-    let bits = u64::from_le_bytes(take(112..120).try_into().unwrap_or_default()) >> 4; // 60 bits
+    // The code has twelve symbols of five bits each. Its hash is salted with the token.
+    let bits = u64::from_le_bytes(take(112..120).try_into().unwrap_or_default()) >> 4;
     let code = grouped_code(bits);
     let symbols = canonical_code(&code).ok_or(MintError::Hash)?;
     let code_hash = crate::weald::realm::code::hash(&symbols, &token.0).ok_or(MintError::Hash)?;

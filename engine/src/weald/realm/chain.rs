@@ -27,7 +27,7 @@ pub(crate) struct Probation {
     pub(crate) introduced_version: u64,
     /// The entries that the device may remove during its probation.
     pub(crate) pinned: Vec<EntryHash>,
-    /// The version of the access set that ended the probation.
+    /// The version of the access set that confirmed the device, or `None` while it is still on probation.
     pub(crate) cleared_version: Option<u64>,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Acceptance {
     pub(crate) digest: Hash,
     /// Entries of the prior set that are gone.
     pub(crate) removed: Vec<EntryHash>,
-    /// Set if a recovery key signed the set, and thereby replaced itself and added a device on probation.
+    /// Present if the signer of the access set is a recovery key.
     pub(crate) rotation: Option<Rotation>,
     /// Recovery keys that may not sign a rotation for the next day. After a rotation, both the new key and the replaced
     /// key are listed, because a later set may bring the replaced key back. A key that a device on probation has added
@@ -59,8 +59,9 @@ pub(crate) struct Acceptance {
 
 impl Acceptance {
     /// Whether the set counts as a device's removal, and so may be stored beyond the workspace's limits. A set counts
-    /// if it adds no entry, and either removes a device or ends a probation. A set that a recovery key has signed (a
-    /// rotation) always counts, because removing a stolen authorizer may need one.
+    /// if it adds no entry, and either removes a device or ends a probation, which lets the confirmed device remove
+    /// others. A set that a recovery key has signed (a rotation) always counts, because removing a stolen authorizer
+    /// may need one.
     pub(crate) fn is_removal(&self, set: &AccessSet, prior: Option<&Head>) -> bool {
         let adds_none =
             prior.is_some_and(|prior| set.entries.len() + self.removed.len() == prior.entries.len());
@@ -69,7 +70,8 @@ impl Acceptance {
     }
 }
 
-/// A recovery key's replacement of itself by `successor`, which also adds `device` as an authorizer on probation.
+/// The effect of an access set that the recovery key `spent` has signed. `successor` takes its place in the list of
+/// recovery keys. `device` becomes an authorizer on probation, whose changes are restricted until it is confirmed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Rotation {
     pub(crate) spent: PublicKey,
@@ -77,7 +79,7 @@ pub(crate) struct Rotation {
     pub(crate) device: PublicKey,
 }
 
-/// The newest accepted set with what is derived from it.
+/// The newest accepted access set, with its digest and its entries as a hash set.
 #[derive(Debug)]
 pub(crate) struct Head {
     pub(crate) set: AccessSet,
@@ -93,12 +95,13 @@ impl Head {
     }
 }
 
-/// A workspace's newest access set, and what earlier sets have left in force.
+/// A workspace's newest access set, and the probations and rotation pauses that earlier sets have started.
 #[derive(Debug, Default)]
 pub(crate) struct Chain {
     pub(crate) head: Option<Head>,
     pub(crate) probations: HashMap<PublicKey, Probation>,
-    /// When each recovery key's pause began, Unix milliseconds ([`Acceptance::rotation_paused`]).
+    /// For each recovery key in an [`Acceptance::rotation_paused`], the time of that acceptance in Unix milliseconds.
+    /// The key may not sign a rotation for a day from then.
     pub(crate) rotations: HashMap<PublicKey, u64>,
 }
 
@@ -125,7 +128,8 @@ fn difference<T: Copy + Eq + std::hash::Hash>(these: &[T], without: &[T]) -> Vec
 }
 
 impl Chain {
-    /// Validates a decoded access set. The order of the checks determines which error is returned.
+    /// Validates a decoded access set. The order of the checks determines which error is returned. `gate` restricts who
+    /// may sign the first set, and is `None` unless the workspace has an unredeemed bootstrap invite.
     ///
     /// # Errors
     /// The refusal given in docs/protocol/access.md. `writer_not_in_access_set` carries the head's digest, if there is a
@@ -142,6 +146,7 @@ impl Chain {
 
         let entries: HashSet<EntryHash> = set.entries.iter().copied().collect();
         let listed = |key: &PublicKey| entries.contains(&EntryHash::of(key, salt));
+        // Every authorizer and recovery key must also be among the set's entries.
         let validated = require(set.authorizers.iter().chain(&set.recovery).all(listed)).and_then(|()| {
             match &self.head {
                 None => self.validate_genesis(set, salt, wall_ms, gate),
@@ -170,6 +175,7 @@ impl Chain {
         )?;
         require_or(set.authorizers.contains(&set.signer), Cause::NotAnAdministrator)?;
         verify(set)?;
+        // `pending` lists what a device on probation may remove, so only a rotation has any.
         require(set.pending.is_empty())?;
         self.validate_quorum_keys(set, salt)?;
 
@@ -214,6 +220,7 @@ impl Chain {
             Cause::AccessSetOutdated,
         )?;
         require_or(set.prev_hash == head.digest, Cause::AccessSetOutdated)?;
+        // Like a wrong version or digest, another workspace id means that the set does not continue this chain.
         require_or(set.workspace == prior.workspace, Cause::AccessSetOutdated)?;
 
         let is_by_authorizer = prior.authorizers.contains(&set.signer);
@@ -240,7 +247,8 @@ impl Chain {
             self.validate_ordinary(prior, set, &removed)?;
             // An authorizer that is on probation may not change the quorum.
             require(same_quorum || !on_probation(&set.signer))?;
-            let cleared = self.cleared_by(head, set, entries, salt);
+            let cleared = self.probations_ended_by(head, set, entries, salt);
+            // A device on probation could otherwise escape its restrictions by adding a recovery key and rotating it.
             let rotation_paused = if on_probation(&set.signer) {
                 difference(&set.recovery, &prior.recovery)
             } else {
@@ -303,10 +311,11 @@ impl Chain {
         wall_ms: u64,
     ) -> Validated<Rotation> {
         let prior = &head.set;
-        let paused_ms = self.rotations.get(&set.signer);
-        require(paused_ms.is_none_or(|&at| wall_ms >= at.saturating_add(ROTATION_PAUSE_MS)))?;
+        let paused_since_ms = self.rotations.get(&set.signer);
+        require(paused_since_ms.is_none_or(|&at| wall_ms >= at.saturating_add(ROTATION_PAUSE_MS)))?;
 
-        // The signer replaces itself with one new recovery key, and removes nobody else.
+        // The signer leaves the list of recovery keys, and one new key takes its place. Only the signer's entry is
+        // removed.
         require(!set.recovery.contains(&set.signer))?;
         let new_recovery = difference(&set.recovery, &prior.recovery);
         require(new_recovery.len() == 1)?;
@@ -343,7 +352,8 @@ impl Chain {
         })
     }
 
-    /// Checks that no quorum key is an authorizer or an entry.
+    /// Checks that no quorum key belongs to an authorizer, or to any other device that the set lists by its salted
+    /// hash.
     fn validate_quorum_keys(&self, set: &AccessSet, salt: &Salt) -> Validated<()> {
         let Some(quorum) = &set.quorum else { return Ok(()) };
         require(quorum.keys.iter().all(|k| {
@@ -358,8 +368,8 @@ impl Chain {
             .filter(|p| p.cleared_version.is_none())
     }
 
-    /// The devices whose probation an accepted ordinary set ends.
-    fn cleared_by(
+    /// The devices whose probation ends with `set`, a valid set that an authorizer has signed.
+    fn probations_ended_by(
         &self,
         head: &Head,
         set: &AccessSet,
