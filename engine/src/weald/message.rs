@@ -102,8 +102,8 @@ pub(crate) fn recon(group: GroupId, payload: &[u8], map: bool) -> Outbound {
     }
 }
 
-/// Encodes a SUB_ACK. With `head_seq` 0, it also tells a subscriber that envelopes were skipped, and that it has to
-/// fetch them with RECON.
+/// Encodes a SUB_ACK. One with `head_seq` 0 that answers no SUB is the downgrade notice, which tells a subscriber to
+/// fetch skipped envelopes with RECON. A client that subscribes from 1 or above never gets 0 as an answer.
 pub(crate) fn sub_ack(group: GroupId, head_seq: u64) -> Outbound {
     frame(&Frame::SubAck { group, head_seq })
 }

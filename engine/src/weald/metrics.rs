@@ -157,7 +157,7 @@ pub struct Metrics {
     pub collected_handoffs: Counter,
     /// Expired key packages deleted.
     pub collected_key_packages: Counter,
-    /// Reserved uses of invites that the collector has released.
+    /// Seats (reserved uses of an invite) that expired unused, and that the collector has released.
     pub collected_reservations: Counter,
     /// Invites expired.
     pub collected_invites: Counter,

@@ -96,8 +96,8 @@ pub mod removal {
     pub use super::tenant::removal::*;
 }
 
-/// Support for exporting one workspace, and for adding one to a running relay. The functions that take a store block
-/// their thread.
+/// Support for exporting one workspace, and for adding one to a running relay. Functions with a store as a parameter
+/// are blocking.
 pub mod transfer {
     pub use super::realm::records::{FIRST_SEQ, UNFINISHED};
     pub use super::tenant::transfer::*;
@@ -123,7 +123,7 @@ pub(crate) enum Posted {
         realm: RealmId,
         request: control::Request,
     },
-    /// The answer to `Remote`.
+    /// The answer to a JOIN or ACCESS that was posted as `Posted::Remote`, sent back to the connection's shard.
     Response { conn: ConnId, answer: ControlResponse },
     /// A request from the operator's routes.
     Operator(RealmId, tenant::request::Request),
@@ -146,9 +146,11 @@ pub(crate) enum Posted {
     SetRestoreMarker(u64, Reply<()>),
     /// The operator has changed settings.
     Reconfigure(Arc<Config>),
-    /// A message of the search for the workspace that a device is founding, that is, joining as its first member.
+    /// A query or reply between shards that are looking for the workspace that a device is founding, that is, joining
+    /// as its first member.
     Founders(session::founders::Note),
-    /// A limit outside the shards has refused a client, of this workspace if that is known.
+    /// Code outside the shards has refused a client at this limit, and the shard is to count and log the refusal. The
+    /// realm is the client's workspace, if that is known.
     Refused(Option<RealmId>, Limit),
     /// Tells a shard to store its workspaces' changed usage totals. The callback, if any, is told whether that has
     /// worked.
@@ -159,7 +161,7 @@ pub(crate) enum Posted {
 
 /// Work that waits for a realm to be loaded.
 pub(crate) enum Waiter {
-    /// An admission query for an AUTH on any shard or node.
+    /// Answers whether the realm admits the device. The connection that sent the AUTH may be on any shard or node.
     AdmissionQuery { origin: Origin, device: PublicKey },
     /// The final admission check of a connection that is about to be bound to the realm.
     Finish { conn: ConnId },
@@ -181,8 +183,8 @@ pub(crate) enum Waiter {
     Sweep,
     /// Unloads the realm again, because it was loaded only for a report.
     Unload,
-    /// The node is searching for the workspace that a device is founding. Loading the realm makes its founders known,
-    /// and the search is then told so.
+    /// Tells the node's first shard that the load has ended. That shard is looking for the workspace that a device is
+    /// founding, and a node knows the founders only of the workspaces that it has loaded.
     Survey,
 }
 
@@ -221,8 +223,9 @@ impl Weald {
         metrics: Arc<Metrics>,
         challenges: Arc<Challenges>,
     ) -> Self {
-        // A device that is founding a workspace owns no groups yet, so its workspace can be found only if that is in
-        // memory. Workspaces without groups are therefore loaded at the start.
+        // A device's workspace is normally found through its groups. A founder has none yet, so its workspace is found
+        // only if it is loaded. Workspaces without groups are therefore loaded at the start. In a cluster, whose
+        // directory is shared, `session::founders` loads them on demand instead.
         let is_preloaded = |realm: &RealmId| {
             !directory.is_shared()
                 && shard_of(realm, config.shards) == index
@@ -230,6 +233,7 @@ impl Weald {
         };
         let preload = directory.realms().into_iter().filter(is_preloaded).collect();
 
+        // This seeds hash tables and jitter. The slice has eight bytes, so the conversion cannot fail.
         let secret = u64::from_le_bytes(challenges.secret[..8].try_into().unwrap_or_default());
         let realtime = Realtime::new(directory.calls().clone());
 
@@ -302,7 +306,7 @@ pub(crate) type Then<T> = Box<dyn FnOnce(&mut Weald, T, &mut dyn Effects) + Send
 /// What to do when the answer to an outstanding request arrives. It is stored under the request's ticket. The [`Log`]
 /// keeps its own requests in a separate table.
 pub(crate) enum Pending {
-    /// The read of a realm's byte count, which is part of its load.
+    /// The read of a realm's byte count, which is one step in loading the realm.
     Usage { realm: RealmIdx },
     /// A request to record a connection's workspace as the owner of the groups that it named in CONNECT and that had no
     /// owner.
