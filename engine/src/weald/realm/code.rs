@@ -3,7 +3,8 @@
 
 use argon2::{Algorithm, Argon2, Params, Version};
 
-/// Argon2id of the twelve canonical symbols, salted with the token; `None` if the hash can't be computed.
+/// The Argon2id hash of an invite's code, salted with its token. `code` is the twelve Base32 symbols in upper case,
+/// without hyphens or spaces. Returns `None` if the hash can't be computed.
 pub fn hash(code: &[u8; 12], token: &[u8; 16]) -> Option<[u8; 32]> {
     let params = Params::new(19_456, 2, 1, Some(32)).ok()?;
     let mut out = [0; 32];

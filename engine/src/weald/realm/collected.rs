@@ -7,7 +7,7 @@ use std::ops::AddAssign;
 /// Envelopes older than the configured retention window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Overdue {
-    /// The number of overdue envelopes.
+    /// The number of envelopes that are still stored although they are older than the retention window.
     #[n(0)]
     pub envelopes: u64,
     /// The number of workspaces that have overdue envelopes.
@@ -54,8 +54,8 @@ pub struct Collected {
     /// Listings of the object store: one for each group with media.
     #[n(10)]
     pub storage_listings: u64,
-    /// Whether the pass should have listed the object store, but did not because the restore marker was set. That
-    /// marker protects objects without a record after a restore.
+    /// Whether the collector's pass should have listed the object store, but did not because the restore marker was
+    /// set. After a restore, that marker keeps the collector from deleting the objects that have no record.
     #[n(11)]
     pub storage_listing_suppressed: bool,
     /// Envelopes older than the retention window. They are counted, not deleted.

@@ -59,7 +59,7 @@ struct Maps {
     handoffs: HashMap<RealmId, Arc<Handoff>>,
     /// The frozen groups of each workspace that has been loaded, and not dropped or stopped since.
     frozen: HashMap<RealmId, Vec<GroupId>>,
-    /// For each slot, the highest generation under which a shard has stopped serving one of the slot's workspaces.
+    /// For each slot, the highest generation that a shard was serving when it gave up one of the slot's workspaces.
     stopped: HashMap<Slot, Generation>,
 }
 
@@ -101,8 +101,8 @@ impl Maps {
     }
 }
 
-/// The directory. The methods that take a [`Store`] can block on it, so a shard must not call them. All others are short
-/// and may be called from any shard.
+/// Tells all shards which workspaces exist, and which of them owns a group or an invite token. The methods that take a
+/// [`Store`] can block on it, so a shard must not call them. All others are short and may be called from any shard.
 #[derive(Default)]
 pub struct Directory {
     maps: RwLock<Maps>,
@@ -304,7 +304,8 @@ impl Directory {
     }
 
     /// Forgets a workspace's founders, sealed bootstrap invite and frozen groups, because this node no longer serves it
-    /// under `generation` and another node may change them. The stop is recorded for [`Self::intact`].
+    /// under `generation` and another node may change them. It records `generation`, so that [`Self::intact`] leaves
+    /// out the workspace's slot.
     pub(crate) fn forget_state(&self, realm: &RealmId, generation: Generation) {
         self.write(|m| {
             let stopped = m.stopped.entry(Slot::of(realm)).or_insert(generation);
@@ -315,8 +316,9 @@ impl Directory {
         self.set_frozen_groups(realm, None);
     }
 
-    /// Returns the slots for which the directory has discarded nothing. A slot is left out if [`Self::forget_state`]
-    /// was called for one of its workspaces, under the given generation or a later one.
+    /// Returns those of `slots` for which the directory has discarded no founders, handoffs or frozen groups. A slot is
+    /// left out if [`Self::forget_state`] was called for one of its workspaces, under the generation that `slots` pairs
+    /// it with or a later one.
     ///
     /// The caller cannot tell this from its own view of the cluster, because another shard may have learned earlier
     /// that this node no longer serves the slot.
@@ -334,8 +336,9 @@ impl Directory {
         self.read(|m| m.realms.contains_key(realm))
     }
 
-    /// Whether the relay has a workspace other than `realm`. If not, nothing has to be kept free for others. On a
-    /// shared store, only the workspaces of which this node has seen the name or a group count.
+    /// Whether the relay has a workspace other than `realm`. If not, `realm` need not leave a share of the relay's
+    /// resources to others. On a shared store, a workspace is considered only once this node has seen its name or one
+    /// of its groups.
     pub(crate) fn has_neighbours(&self, realm: &RealmId) -> bool {
         self.read(|m| {
             let mut known = m.realms.keys().chain(m.group_counts.keys());
@@ -360,9 +363,9 @@ impl Directory {
         self.read(|maps| maps.blobs.clone())
     }
 
-    /// Selects the rule for INVITE refresh that earlier releases of the client library expect: any member may refresh, and
-    /// the answer is a bare `[4]`. Off by default. It is set here because [`Config`](crate::weald::config::Config) cannot gain
-    /// a field without breaking its users.
+    /// Selects the rule for INVITE refresh that earlier releases of the client library expect: any member may refresh,
+    /// and the answer is the CBOR array `[4]`, which does not say whether the refresh was accepted. Off by default. It
+    /// is set here because [`Config`](crate::weald::config::Config) cannot gain a field without breaking its users.
     pub fn set_bare_refresh(&self, on: bool) {
         self.bare_refresh.store(on, Ordering::Relaxed);
     }
@@ -395,8 +398,9 @@ impl Directory {
         all
     }
 
-    /// Reads the [`Self::frozen_groups`] that are not known, from the retention records alone, so that no workspace is
-    /// loaded for them. Those that cannot be read stay unknown. Blocks. Not for a store that other nodes write to.
+    /// Fills in [`Self::frozen_groups`] for each workspace whose list is not known yet. It reads only the retention
+    /// records, so no workspace is loaded. A list that cannot be read stays unknown. Blocks. Not for a store that other
+    /// nodes write to.
     pub fn read_frozen_groups(&self, store: &dyn Store) {
         let unknown = self.read(|m| {
             let unknown = m.realms.keys().filter(|realm| !m.frozen.contains_key(*realm));
@@ -465,8 +469,8 @@ impl Directory {
         self.read(|m| m.realms.keys().cloned().collect())
     }
 
-    /// The workspace that the relay created at its first start, if any. Its id was stored then, so a later change of host
-    /// name affects only links.
+    /// The workspace that the relay created at its first start, if any. Its id was stored then, so a later change of
+    /// the relay's host name changes the invite links, but not this id.
     pub fn first(&self) -> Option<RealmId> {
         self.read(|m| m.first.clone())
     }
@@ -500,7 +504,7 @@ impl Directory {
             .unwrap_or_else(std::sync::PoisonError::into_inner))
     }
 
-    /// Who owns a group.
+    /// The workspace that owns a group.
     pub(crate) fn group(&self, group: &GroupId) -> Option<RealmId> {
         self.read(|m| m.groups.get(group).cloned())
     }
@@ -518,15 +522,15 @@ impl Directory {
         })
     }
 
-    /// Who owns an invite token.
+    /// The workspace whose invite has this token.
     pub(crate) fn token(&self, token: &Token) -> Option<RealmId> {
         self.read(|m| m.tokens.get(token).cloned())
     }
 
     /// Notes that the store has durably registered `group` to `realm`.
     ///
-    /// The group ids of a removed workspace belong to a placeholder realm. On a shared store such an owner is not
-    /// cached, because another node may give the group to a workspace again.
+    /// The group ids of a removed workspace belong to a placeholder realm. On a shared store a placeholder's groups are
+    /// not cached, because another node may give them to a workspace again.
     pub(crate) fn claimed_group(&self, group: GroupId, realm: &RealmId) {
         if self.is_shared && is_placeholder(realm) {
             return;
@@ -593,7 +597,8 @@ impl Directory {
         self.read(|m| m.group_counts.get(realm).copied().unwrap_or_default())
     }
 
-    /// Sets who is founding a workspace that has no access set yet; `None` once it has one.
+    /// Sets the devices that may found a workspace, each with the expiry of its seat on the bootstrap invite, and the
+    /// salt of their entry hashes. `None` once the workspace has an access set.
     pub(crate) fn set_founders(&self, realm: &RealmId, founders: Option<(Salt, HashMap<EntryHash, u64>)>) {
         self.write(|m| {
             m.unfounded.retain(|u| &u.realm != realm);

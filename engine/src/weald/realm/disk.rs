@@ -29,13 +29,13 @@ impl DiskRoom {
         self.object_bytes.store(object_bytes.unwrap_or(UNKNOWN), Relaxed);
     }
 
-    /// The room for messages and control records, on the disk of the embedded store.
+    /// The bytes of messages and control records that all workspaces together can still write to the embedded store.
     #[inline]
     pub(crate) fn for_store(&self) -> u64 {
         self.store_bytes.load(Relaxed)
     }
 
-    /// The room for media objects, on the disk of the blob folder.
+    /// The bytes of media objects that all workspaces together can still write to the blob folder.
     pub(crate) fn for_objects(&self) -> u64 {
         self.object_bytes.load(Relaxed)
     }

@@ -32,12 +32,12 @@ impl Contents {
     }
 }
 
-/// Sums of a workspace's [`Totals`].
+/// A workspace's [`Totals`] reduced to two figures: its traffic in both directions, and its refusals of all kinds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sums {
     /// Bytes in and out.
     pub traffic_bytes: u64,
-    /// Refusals at all limits.
+    /// How often any limit has refused the workspace's clients.
     pub refusals: u64,
 }
 
@@ -55,12 +55,13 @@ impl Sums {
 /// since the figures were read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Version {
-    /// The generation of the workspace's slot. If it differs, another node may have served the workspace.
+    /// The generation of the workspace's slot. If it differs between two versions, another node may have served the
+    /// workspace in between.
     pub(crate) generation: Generation,
     /// How often the workspace was taken out of service for an import, which may have written to it.
     pub(crate) holds: u32,
-    /// Twice the number of the workspace's loads, plus one while it is loaded. If this differs, the workspace may have
-    /// been changed and then dropped from memory.
+    /// Twice the number of the workspace's loads, plus one while it is loaded. If it differs between two versions, the
+    /// workspace may have been changed and then dropped from memory in between.
     pub(crate) loads: u32,
 }
 
@@ -95,7 +96,8 @@ impl Rates {
         let elapsed_ms = mono_ms.saturating_sub(self.at_ms);
         let is_idle = bytes == self.bytes;
         if elapsed_ms < RATE_WINDOW_MS {
-            // A rate of zero is out of date once further bytes have been counted.
+            // It is too early for a new sample, so the previous rates are repeated. Rates of zero are not repeated once
+            // further bytes have been counted, because they would hide a flood that has just begun.
             return self.per_second.filter(|rates| is_idle || *rates != [0; 2]);
         }
 

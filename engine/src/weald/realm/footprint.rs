@@ -107,7 +107,8 @@ impl Footprint {
         }
     }
 
-    /// Discards all sizes, so that a new census is needed. It is called after a commit whose outcome is unknown.
+    /// Discards the sizes of all control records, so that they have to be measured from the store again. It is called
+    /// after a commit whose outcome is unknown.
     pub(crate) fn forget(&mut self) {
         *self = Self {
             pending_bytes: self.pending_bytes,

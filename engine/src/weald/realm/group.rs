@@ -80,7 +80,7 @@ pub(crate) struct RunItem {
     pub(crate) start: u32,
     /// Offset of the envelope itself, which is the part that is stored.
     pub(crate) envelope: u32,
-    /// End offset of the framed PUSH, and of the envelope in it.
+    /// The offset in the run's buffer at which both the framed PUSH and the envelope in it end.
     pub(crate) end: u32,
     /// Length of the ciphertext, which counts against the workspace's limit on stored bytes.
     pub(crate) ct_bytes: u32,
@@ -100,13 +100,13 @@ pub(crate) struct Run {
     pub(crate) writers: Vec<ConnId>,
     /// The number of envelopes in the group's previous run, capped at [`RESERVED_ENVELOPES_MAX`].
     previous_envelopes: usize,
-    /// The bytes of the group's previous run, up to [`RESERVED_BYTES_MAX`].
+    /// The size of the group's previous `Run`, capped at [`RESERVED_BYTES_MAX`]. It is a hint for the next allocation.
     previous_bytes: usize,
 }
 
 impl Run {
-    /// Makes room for an envelope. At the second envelope it also reserves the size of the previous run, to avoid
-    /// repeated reallocation in a busy group.
+    /// Makes room for an envelope. At the second envelope it also reserves as much as the group's previous `Run` held,
+    /// to avoid repeated reallocation in a busy group. A run of only one envelope thus stays small.
     pub(crate) fn reserve(&mut self, envelope_bytes: usize) {
         if self.items.len() == 1 {
             self.items.reserve(self.previous_envelopes);
@@ -200,12 +200,14 @@ struct BacklogEntry {
 #[derive(Debug)]
 struct Undelivered {
     bytes: u64,
-    /// The wall time from which the next minute is measured. `bytes` has already been reduced for all earlier minutes.
+    /// Each minute, a tenth of the backlog limit is subtracted from `bytes`. This is the wall time up to which that has
+    /// been done.
     since_ms: u64,
 }
 
 impl Backlog {
-    /// The device's undelivered bytes, after subtracting a tenth of `limit` for each minute that has passed.
+    /// Updates and returns the device's undelivered bytes. A tenth of `limit` is subtracted for each full minute that
+    /// has not been accounted for yet, so that a writer to a group which nobody reads is not refused for good.
     pub(crate) fn of(&mut self, device: DeviceIdx, wall_ms: u64, limit: u64) -> u64 {
         let Some(sum) = self.by_device.get_mut(&device) else {
             return 0;
@@ -243,9 +245,9 @@ impl Backlog {
         }
     }
 
-    /// Removes the envelopes numbered `from..=to` from the backlog, because they were sent to a reader. `not_device` is
-    /// that reader's device. The envelopes that it wrote itself stay in the backlog.
-    pub(crate) fn sent(&mut self, from: u64, to: u64, not_device: Option<DeviceIdx>) {
+    /// Removes the envelopes numbered `from..=to` from the backlog, because they were sent to a reader or deleted.
+    /// Those that `reader` wrote itself stay, because no other device has received them. With `None`, all are removed.
+    pub(crate) fn sent(&mut self, from: u64, to: u64, reader: Option<DeviceIdx>) {
         let start = self.entries.partition_point(|entry| entry.seq < from);
         let end = self.entries.partition_point(|entry| entry.seq <= to);
         if start == end {
@@ -254,7 +256,7 @@ impl Backlog {
 
         let mut kept = Vec::new();
         for entry in self.entries.drain(start..end) {
-            if Some(entry.writer) == not_device {
+            if Some(entry.writer) == reader {
                 kept.push(entry);
             } else if let Some(sum) = self.by_device.get_mut(&entry.writer) {
                 sum.bytes = sum.bytes.saturating_sub(u64::from(entry.bytes));
@@ -267,7 +269,7 @@ impl Backlog {
         self.by_device.retain(|_, sum| sum.bytes > 0);
     }
 
-    /// Removes the latest entry with this sequence number, whose commit failed.
+    /// Removes the envelope numbered `seq` from the backlog, because its commit failed.
     pub(crate) fn roll_back(&mut self, seq: u64) {
         if let Some(at) = self.entries.iter().rposition(|entry| entry.seq == seq)
             && let Some(entry) = self.entries.remove(at)
@@ -300,7 +302,8 @@ pub(crate) struct Group {
     pub(crate) backlog: Backlog,
     /// Ciphertext bytes that each device sent to this group in the current minute, for the rate limit.
     pub(crate) ingress: HashMap<DeviceIdx, crate::core::budget::Minute>,
-    /// When an index was last used, for eviction.
+    /// When either of the group's two indexes was last used, on the monotonic clock. The longest unused are evicted
+    /// first.
     pub(crate) used_ms: u64,
     /// Monotonic time until which index pages that a request needed stay cached, if the memory budget allows.
     pub(crate) cached_until_ms: u64,

@@ -24,7 +24,8 @@ pub struct RealmReport {
     pub log_bytes: u64,
     /// Groups frozen by a retention conflict, ascending (`/readyz` shows them).
     pub frozen: Vec<GroupId>,
-    /// The bootstrap invite's token and the genesis fingerprint, while it is unredeemed.
+    /// The bootstrap invite's token, and the fingerprint of the key that signed that invite. `None` once the invite has
+    /// been redeemed.
     pub unredeemed: Option<(Token, Hash)>,
 }
 

@@ -18,12 +18,14 @@ use std::collections::BTreeMap;
 
 pub(crate) const OBJECT: &[u8] = b"object/";
 const UPLOAD: &[u8] = b"upload/";
+/// The key prefix of the `Mark` records, each of which says that an object is being deleted.
 const MARK: &[u8] = b"deleting/";
 /// The key of the operator's limit on media, which overrides the setting.
 pub(crate) const QUOTA: &[u8] = b"quota";
 
-/// The ledger's key prefixes in a partition. An export may read these records after the workspace's other records,
-/// because they are independent of each other and claims are committed no later than their manifest.
+/// The key prefixes of the media records in a partition. An export may read these records after the workspace's other
+/// records. No media record depends on another, and a claim is committed no later than its manifest, so a later read
+/// misses no claim of an exported manifest.
 pub fn ledger_prefixes(partition: &drover_storage::Partition) -> &'static [&'static [u8]] {
     if workspace_name(&partition.realm.0).is_some() && partition.part.is_empty() {
         &[OBJECT, UPLOAD]
@@ -43,7 +45,8 @@ pub(crate) struct Object {
     /// The time of the latest Put, which starts the grace period of an unclaimed object.
     #[n(1)]
     pub(crate) last_put_ms: u64,
-    /// When the object's latest upload URL expires. The object counts against the quota until it is deleted.
+    /// When the object's latest upload URL expires. Even after that, the object counts against the quota until it is
+    /// deleted.
     #[n(2)]
     pub(crate) expires_ms: u64,
     #[n(3)]
@@ -52,7 +55,8 @@ pub(crate) struct Object {
     #[cbor(n(4), with = "minicbor::bytes")]
     pub(crate) upload: Option<[u8; 16]>,
     /// Whether the object store had the object, with this length, when it was claimed. A client may claim what it never
-    /// uploads. `None` if the object is only reserved, or if an earlier release or another relay recorded the claim.
+    /// uploads. `None` if the object is only reserved, or if its claim was recorded by an earlier release or imported
+    /// from another relay.
     #[n(5)]
     pub(crate) was_stored: Option<bool>,
 }
@@ -67,7 +71,8 @@ impl Object {
     }
 }
 
-/// The record of an object that was reserved on another relay, where each Put also renewed the reservation.
+/// The record of an object that is imported from another relay. Each Put renewed the reservation there, so the time of
+/// the last Put is derived from `expires_ms`.
 pub(crate) fn imported_object(
     key: (GroupId, Hash),
     bytes: u64,
@@ -208,7 +213,8 @@ impl Ledger {
         }
     }
 
-    /// Applies a record that was loaded, written or (`None`) deleted. Returns whether it is one of the ledger's.
+    /// Applies a record that was loaded, written or (`None`) deleted. Returns whether it is one of the ledger's: an
+    /// object, a multipart upload, the mark on an object that is being deleted, or the quota.
     pub(crate) fn apply(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<bool, StoreError> {
         if let Some(key) = key.strip_prefix(OBJECT) {
             let key = parse_key(key)?;
@@ -244,8 +250,8 @@ impl Ledger {
     /// The bytes that count against the media quota: all objects, claimed or reserved, and the parts of multipart
     /// uploads that were aborted or no longer belong to an object.
     pub(crate) fn bytes(&self) -> u64 {
-        // A part's upload URL stays valid after its upload has ended, so the part counts until the collector has
-        // deleted it.
+        // A part's URL stays valid after its multipart upload has ended, so the part counts against the quota until the
+        // collector has deleted it.
         let is_loose = |(id, upload): &(&UploadId, &Upload)| {
             let is_detached = || {
                 let object = self.objects.get(&upload.object());
@@ -282,8 +288,8 @@ impl Ledger {
         self.limit_override.unwrap_or(configured)
     }
 
-    /// Whether the quota has room for `key` at a size of `bytes`. Bytes that already count for it always fit, even over
-    /// the limit.
+    /// Whether the quota has room for the object `key` at a size of `bytes`. An object that does not grow always fits,
+    /// even if the workspace is over its limit.
     pub(crate) fn has_room(&self, key: Key, bytes: u64, limit: u64) -> bool {
         let more = bytes.saturating_sub(self.objects.get(&key).map_or(0, |own| own.bytes));
         more == 0 || self.bytes() + more <= limit
@@ -315,13 +321,15 @@ impl Ledger {
     }
 }
 
-/// The most BLOB requests per device and clock minute. An Abort counts against the limit on retention requests instead.
+/// The most BLOB requests per device and clock minute. A request to abort a multipart upload is not counted here: it
+/// shares the device's rate limit for retention requests.
 const REQUESTS_PER_MINUTE: u64 = 50;
 
 /// Bytes a device may request for download per UTC day.
 const DOWNLOAD_BYTES_PER_DAY: u64 = 5_000_000_000;
 
-/// How long a reservation or a multipart upload lasts after its latest Put or Part that was granted an upload.
+/// How long a reservation or a multipart upload lasts after the latest Put or Part request for which an upload URL was
+/// issued.
 pub(crate) const LIFETIME_MS: u64 = URL_LIFETIME_S * 1000;
 
 /// A device's media budgets.

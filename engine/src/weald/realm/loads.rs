@@ -12,7 +12,8 @@ use hashbrown::HashSet;
 /// The keys and values read from a control partition.
 type Records = Vec<(Vec<u8>, Bytes)>;
 
-/// A realm's pending store I/O. It is kept when the realm is dropped from memory.
+/// The state of a realm's loads, and of the writes that they have to wait for. It outlives the realm's stay in memory,
+/// because the next load depends on it.
 #[derive(Default)]
 pub(crate) struct RealmIo {
     /// Whether the load has been requested.
@@ -27,8 +28,8 @@ pub(crate) struct RealmIo {
     /// The log's count of the realm's bytes, once the store has answered. A load needs both this and `records`.
     pub(crate) usage: Option<u64>,
 
-    /// Set if the realm was dropped from memory with a control operation in flight. It is not reloaded before that
-    /// ends.
+    /// Set if the realm was dropped from memory with a control operation in flight. The realm is not reloaded before
+    /// that operation ends.
     pub(crate) is_committing: bool,
     /// The number of the log batch that was in flight when the realm was dropped from memory. The realm is not reloaded
     /// before that batch ends.
@@ -53,7 +54,8 @@ pub(crate) struct RealmIo {
 /// Bytes of a realm's records that are decoded in one turn.
 pub(crate) const PAGE_BYTES: usize = 96 << 10;
 
-/// The part of a main partition read so far. Media records are numerous, so they are decoded page by page.
+/// What a load has read so far of a realm's main partition, which holds the control records that are kept in memory.
+/// Media records are numerous, so they are decoded page by page. The others are decoded after the last page.
 #[derive(Default)]
 pub(crate) struct Pages {
     pub(crate) load: u64,
@@ -86,7 +88,7 @@ impl Pages {
             }
         }
 
-        // Only the newest set is used, and a workspace may have had thousands.
+        // Skip ahead to the newest access set. The older ones are not used, and a workspace may have had thousands.
         if self.from.starts_with(records::SET) && self.from < self.newest_set {
             self.from.clone_from(&self.newest_set);
         }
@@ -105,8 +107,8 @@ pub(crate) struct Loads {
     /// The unanswered store requests that were sent before this shard stopped serving some of its realms. Those realms
     /// may not be loaded again until this set is empty.
     pub(crate) unsettled: HashSet<Ticket>,
-    /// The realms without groups. They are loaded at start, so that a device that was founding one is recognised when
-    /// it reconnects. The list is empty on a shared store.
+    /// The realms without groups. They are loaded at start, so that a device that was founding such a realm is
+    /// recognised when it reconnects. The list is empty on a shared store, where that realm is searched for on demand.
     pub(crate) preload: Vec<RealmId>,
 }
 

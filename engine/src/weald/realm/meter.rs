@@ -96,13 +96,14 @@ impl Meter {
         self.counted.last_active_ms = wall_ms;
     }
 
-    /// The stored totals plus what was counted. `None` until the stored ones have been read under this generation.
+    /// The workspace's totals: those read from the store, plus the usage in `counted`. `None` until the stored ones
+    /// have been read under `generation`, which is that of the workspace's cluster slot.
     pub(crate) fn totals(&self, generation: Generation) -> Option<Totals> {
         let (_, base) = self.base.filter(|(read_under, _)| *read_under == generation)?;
         Some(base.combine(self.counted, u64::saturating_add))
     }
 
-    /// The usage that has been counted since the last save that may have reached the store.
+    /// The usage that has been counted since the last save. A save whose outcome is unknown counts as done.
     pub(crate) fn unsubmitted(&self) -> Totals {
         self.counted.combine(self.submitted, u64::saturating_sub)
     }

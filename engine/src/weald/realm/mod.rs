@@ -63,7 +63,8 @@ use wake::Registrations;
 pub(crate) struct Device {
     pub(crate) frames: Minute,
     pub(crate) bytes: Minute,
-    /// The device's retention requests in the current minute, for their rate limit.
+    /// The device's requests about groups' retention chains in the current minute, for their rate limit. Aborts of
+    /// multipart uploads count too.
     pub(crate) chain: Minute,
     pub(crate) blobs: Budget,
 }
@@ -79,9 +80,9 @@ pub(crate) enum Admission {
     /// voided.
     #[n(1)]
     Provisional,
-    /// The workspace has no access set yet. The device has a seat on the bootstrap invite, but no valid grant (the
-    /// temporary admission of an invited device). Reserving a seat also gives a grant, so a device that is founding a
-    /// workspace is normally `Provisional` instead.
+    /// The workspace has no access set yet, and the device has a seat on the bootstrap invite. Reserving a seat also
+    /// gives a grant (a temporary admission), which makes the device `Provisional`. So this applies only if that grant
+    /// is missing, expired or voided.
     #[n(2)]
     Founding,
     /// The device is not admitted.
@@ -104,8 +105,8 @@ pub(crate) struct Realm {
     pub(crate) grants: HashMap<EntryHash, Grant>,
     pub(crate) invites: HashMap<Token, Invite>,
     pub(crate) seats: HashMap<(Token, Nonce), Seat>,
-    /// The groups of an invite (its *scopes*) for which a joining device has sent JOIN's commit step. A seat is
-    /// identified by the invite's token and the joiner's nonce.
+    /// The groups for which a joining device has sent JOIN's commit step. The token and the nonce identify the device's
+    /// seat, which is its reservation of one use of the invite.
     pub(crate) commits: HashSet<(Token, Nonce, GroupId)>,
     pub(crate) attempts: HashMap<(Token, [u8; 32]), Attempt>,
     pub(crate) genesis: Option<Genesis>,
@@ -143,8 +144,8 @@ pub(crate) struct Realm {
 
     /// Set while a control operation waits for the store. Only one runs at a time, so the others stay queued.
     pub(crate) busy: bool,
-    /// Set once a commit of the running control operation was found to fit the workspace's limits, and adds bytes. The
-    /// operation's further commits are then not checked, because refusing one would leave it half done.
+    /// Set once the running control operation has made a commit that both adds bytes and fits the workspace's limits.
+    /// The operation's further commits are then not checked, because refusing one would leave it half done.
     pub(crate) is_charged: bool,
     /// Throttles the log line about reaching the group limit.
     pub(crate) groups_full: LogThrottle,
@@ -157,7 +158,8 @@ impl Realm {
     /// Builds a realm from the records of its control partition and the log's count of accepted bytes.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] if a record can't be read or the chain is inconsistent.
+    /// [`StoreError::Damaged`] if a record can't be read, the salt is missing, or the newest access set does not have
+    /// the version in the `HEAD` record. `StoreError::NotCommitted` if an import of the workspace has not finished.
     pub(crate) fn from_records(
         id: RealmId,
         stored: &[(Vec<u8>, Bytes)],
@@ -177,12 +179,13 @@ impl Realm {
                 realm.salt = Salt::from_slice(value).ok_or(StoreError::Damaged)?;
                 is_salted = true;
             } else if key == records::TERMS || realm.terms.state == State::Deleting {
-                // There is nothing to apply. The terms were read above. The other records of a workspace that is being
-                // deleted are skipped, because a partial deletion may have left them inconsistent, and it admits
-                // nobody.
+                // The terms (the state and limits that the operator has set) were read above. A workspace that is being
+                // deleted admits nobody, so it needs none of its remaining records, which a partial deletion may have
+                // left inconsistent.
             } else if key == records::HEAD {
                 head_version = Some(stored_u64(value)?);
             } else if key == records::UNFINISHED {
+                // An import has written only part of the workspace. That is no damage, so a later load may succeed.
                 return Err(StoreError::NotCommitted);
             } else if key.starts_with(records::SET) {
                 newest_set = Some(value); // ascending by version
@@ -204,7 +207,8 @@ impl Realm {
         Ok(realm)
     }
 
-    /// An empty realm that has only its terms, which are the state and the limits that the operator has set.
+    /// An empty realm that has only its terms, which are the state and the limits that the operator has set. `salt` is
+    /// a placeholder until its record is read, and so are `index` and `generation` until a shard has loaded the realm.
     fn empty(id: RealmId, terms: Terms, log_bytes: u64) -> Self {
         Self {
             id,
@@ -244,7 +248,7 @@ impl Realm {
         }
     }
 
-    /// Applies a stored record that does not depend on any other.
+    /// Applies a stored record that can be decoded without any other. Records must be applied in ascending key order.
     fn load_record(&mut self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
         let tail = |prefix: &[u8]| key.strip_prefix(prefix);
         if key == records::FIRST_SEQ {
@@ -284,6 +288,7 @@ impl Realm {
         } else if let Some(device) = tail(records::PROBATION) {
             let stored: records::Probation = records::get(value)?;
             let device = PublicKey::from_slice(device).ok_or(StoreError::Damaged)?;
+            // The field is written as whole 32-byte hashes, so there is no remainder to check.
             let pinned = stored.pinned.chunks_exact(32).filter_map(EntryHash::from_slice);
             let probation = chain::Probation {
                 introduced_version: stored.introduced_version,
@@ -305,7 +310,9 @@ impl Realm {
         } else if let Some(seq) = tail(records::TRANSPARENCY) {
             let seq = stored_u64(seq)?;
             let entry: records::Transparency = records::get(value)?;
-            self.transparency = (seq + 1, Hash(entry.entry_hash));
+            // The log's newest entry is applied last, so its number and hash remain.
+            let next_seq = seq + 1;
+            self.transparency = (next_seq, Hash(entry.entry_hash));
         } else if !self.ledger.apply(key, Some(value))? {
             return Err(StoreError::Damaged); // an unknown key, perhaps from a newer release
         }
@@ -353,7 +360,8 @@ impl Realm {
             .collect()
     }
 
-    /// Whether the group has a retention policy or a destruction whose `not_before_s` has been reached.
+    /// Whether a retention policy or a destruction (an authorization to delete one target) is in effect for the group.
+    /// Each takes effect at its `not_before_s`.
     pub(crate) fn may_delete_in(&self, group: &GroupId, now_s: u64) -> bool {
         let policy = self.retention(group).and_then(|chain| chain.policy.as_ref());
         policy.is_some_and(|policy| policy.not_before_s <= now_s)
@@ -400,8 +408,7 @@ impl Realm {
             .map(|(_, seat)| (EntryHash(seat.device_hash), seat.expires_ms))
     }
 
-    /// Whether the workspace has a bootstrap invite that has not been redeemed yet. The *genesis key* is the key that
-    /// signed that invite.
+    /// Whether the workspace has a bootstrap invite that has not been redeemed yet.
     pub(crate) fn is_unspent(&self) -> bool {
         self.genesis.as_ref().is_some_and(|g| g.redeemed_ms.is_none())
     }
@@ -476,7 +483,8 @@ impl Realm {
 
         let room = GROUPS_PER_WORKSPACE.saturating_sub(directory.group_count(&self.id));
         if unknown.len() > room {
-            // The warning is throttled, because every AUTH that names a further group gets here.
+            // The warning is throttled, because every AUTH that names a further group gets here. Its `rows` is the
+            // limit: each group takes one entry in the store's directory.
             if let Some(suppressed) = self.groups_full.due(now_ms) {
                 tracing::warn!(
                     rows = GROUPS_PER_WORKSPACE,

@@ -22,7 +22,8 @@ pub struct Blobs {
     /// its counts; the others get zeros.
     pub on_pass: Box<dyn Fn(&Collected) + Send + Sync>,
     pub(crate) submit: Box<dyn Fn(Job, Completion) + Send + Sync>,
-    /// The quota from [`Self::set_limit`], which replaces `limit_bytes` unless it is 0. `u64::MAX` is no limit.
+    /// The quota from [`Self::set_limit`], which replaces `limit_bytes`. 0 means that none was set, and `u64::MAX`
+    /// means no limit.
     changed_limit: AtomicU64,
 }
 
@@ -69,12 +70,13 @@ pub struct Completion {
 /// replace it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UnmovedUploads {
-    /// The job waits until the upload has been moved. If the move fails, the job fails.
+    /// The job waits until the upload has been moved from its temporary key to its final name. If the move fails, the
+    /// job fails.
     Await,
-    /// Reports the upload's length at once.
+    /// The job returns the upload's length without waiting for its move from the temporary key to the final name.
     Accept,
-    /// The job does not wait. If it finds an unmoved upload, it reports that by returning `Output::Done` instead of the
-    /// objects' lengths.
+    /// The job does not wait. If an upload is still under its temporary key, the job returns no lengths. It returns
+    /// `Output::Done` instead, which here means only that there is no result.
     Report,
 }
 
@@ -84,7 +86,8 @@ impl Completion {
         self.realm.as_ref()
     }
 
-    /// Whether the job should end without waiting for uploads to be moved.
+    /// Whether the object store's job should end without waiting for uploads to be moved from their temporary keys to
+    /// their final names.
     #[doc(hidden)]
     pub fn internal_is_prompt(&self) -> bool {
         self.unmoved != UnmovedUploads::Await

@@ -9,12 +9,14 @@ use crate::core::wake::Category;
 use drover_wire::id::EntryHash;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long a pong may take. It is several round trips of a poor mobile link, and short enough that a caller still waits.
+/// How long a pong may take before the device is woken instead. It is several round trips of a poor mobile link, and
+/// short enough that a person who is calling the device has not hung up yet.
 const PONG_TIMEOUT_MS: u64 = 5_000;
-/// The number of pings that a device may get in a burst before the rate limit applies. In an ordinary chat, each event
-/// can therefore be confirmed by a pong of its own.
+/// The number of pings that the relay may send to a device in a burst before the rate limit applies. In an ordinary
+/// chat, each message is therefore followed at once by a ping, whose pong confirms that the device has read it.
 const PING_BURST: u64 = 8;
-/// After a burst, a device gets one ping in this time, so that receipts cost a busy workspace little.
+/// Once a device has had `PING_BURST` pings in quick succession, it gets only one in this time, so that confirming
+/// delivery costs a busy workspace little.
 const PING_INTERVAL_MS: u64 = 2_000;
 
 /// A set of wake categories (call, message, handshake), as a mask of `Category::bit`.
@@ -40,7 +42,7 @@ impl Events {
 /// A ping that has not been answered.
 #[derive(Clone, Copy, Debug)]
 struct Ping {
-    /// The last event that was sent before the ping.
+    /// The number, as counted by `Events`, of the last message, handshake or call that was sent before the ping.
     follows_event: u64,
     deadline_ms: u64,
 }
@@ -56,11 +58,12 @@ struct Listener {
     /// and a ping is allowed while it is less than [`PING_BURST`] intervals ahead.
     paced_until_ms: u64,
     is_silent: bool,
-    /// The time of the device's timer, for [`Timers::arm`](crate::core::Timers::arm).
+    /// When the device's timer for its next ping or its overdue pong fires; see
+    /// [`Timers::arm`](crate::core::Timers::arm).
     armed_ms: Option<u64>,
 }
 
-/// What has to be done for a device.
+/// What the shard has to do next so that a connected device either confirms the latest events or is woken for them.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     /// Nothing is due until the next event.
@@ -73,19 +76,20 @@ pub(crate) enum Step {
     Wake(Categories),
 }
 
-/// Tracks which events have been confirmed by the devices that are both connected and registered for wakes.
+/// Tracks which events (messages, handshakes and calls) a device has confirmed by answering a later ping. It covers the
+/// devices that are both connected and registered for wakes.
 #[derive(Debug, Default)]
 pub(crate) struct Receipts {
     events: Events,
     listeners: BTreeMap<EntryHash, Listener>,
-    /// The devices in `listeners` that have nothing to do until the next event. A new event is handled only for these,
-    /// because every other device is already waiting for a pong or a timer.
+    /// The devices in `listeners` that need no ping until the next message, handshake or call. Such an event is handled
+    /// only for these, because every other device is looked at again when its pong arrives or its timer fires.
     resting: BTreeSet<EntryHash>,
 }
 
 impl Receipts {
-    /// Begins to track a device's receipts, or starts over. All earlier events count as seen, because a device that has
-    /// just logged in fetches them by itself.
+    /// Begins to track which messages, handshakes and calls a device has confirmed, or starts over. All earlier ones
+    /// count as seen, because a device that has just logged in fetches them by itself.
     pub(crate) fn follow(&mut self, entry: EntryHash) {
         let listener = self.listeners.entry(entry).or_default();
         listener.settled_event = self.events.count;
@@ -94,7 +98,8 @@ impl Receipts {
         self.resting.insert(entry);
     }
 
-    /// Stops following a device, and returns the events that it has neither confirmed nor been woken for.
+    /// Stops tracking a device. Returns the categories of the events that it has neither confirmed with a pong nor been
+    /// woken for.
     pub(crate) fn forget(&mut self, entry: &EntryHash) -> Categories {
         self.resting.remove(entry);
         match self.listeners.remove(entry) {
@@ -113,7 +118,8 @@ impl Receipts {
             .is_some_and(|listener| listener.is_silent)
     }
 
-    /// Notes an event. Returns the devices that have a [`Self::next_step`] because of it.
+    /// Notes a new message, handshake or call. Returns the devices that may now need a ping. The caller must call
+    /// [`Self::next_step`] for each.
     pub(crate) fn add_event(&mut self, category: Category) -> BTreeSet<EntryHash> {
         self.events.count += 1;
         self.events.newest.insert(category, self.events.count);
@@ -129,7 +135,8 @@ impl Receipts {
         if let Some(ping) = listener.ping.take() {
             listener.settled_event = ping.follows_event;
         }
-        // While the device was silent it was woken for each event, so no wake is owed for any of them.
+        // Since its pong became overdue, the device has counted as absent and was woken for each event. So no further
+        // wake is owed for any of them.
         if std::mem::take(&mut listener.is_silent) {
             listener.settled_event = self.events.count;
         }
@@ -154,10 +161,13 @@ impl Receipts {
                 };
             }
 
+            // The pong is overdue, so the device counts as absent. It rests, which means that the next event pings it
+            // again.
             let unseen = self.events.categories_after(listener.settled_event);
             listener.settled_event = self.events.count;
             listener.ping = None;
             self.resting.insert(*entry);
+            // A device that already counted as absent was woken for each of these events when it happened.
             let was_silent = std::mem::replace(&mut listener.is_silent, true);
             return if was_silent {
                 Step::Rest
@@ -171,11 +181,14 @@ impl Receipts {
             return Step::Rest;
         }
 
-        let allowed_ms = listener
+        // The rate limit is a GCRA: `paced_until_ms` may run ahead of the clock by the length of one burst.
+        let next_ping_at_ms = listener
             .paced_until_ms
             .saturating_sub((PING_BURST - 1) * PING_INTERVAL_MS);
-        if now_ms < allowed_ms {
-            return Step::Wait { until_ms: allowed_ms };
+        if now_ms < next_ping_at_ms {
+            return Step::Wait {
+                until_ms: next_ping_at_ms,
+            };
         }
 
         let deadline_ms = now_ms + PONG_TIMEOUT_MS;

@@ -10,12 +10,13 @@ use minicbor::{Decode, Encode};
 
 /// The workspace's salt: 32 raw bytes.
 pub(crate) const SALT: &[u8] = b"salt";
-/// The key of the newest access set's version, as 8 bytes big-endian. A commit of the next set is conditional on this
-/// value.
+/// The key of the record that holds the newest access set's version, as 8 bytes big-endian. A commit of the next set is
+/// conditional on that version.
 pub(crate) const HEAD: &[u8] = b"head";
 /// The key of the [`Genesis`] record.
 pub(crate) const GENESIS: &[u8] = b"genesis";
-/// The bootstrap invite sealed to the operator's key; gone once the workspace is founded, or collected after its expiry.
+/// The key of the bootstrap invite that is sealed to the operator's key. The record is deleted when the workspace is
+/// founded, or by the collector once the invite has expired.
 pub(crate) const HANDOFF: &[u8] = b"handoff";
 /// The state and limits that the operator has set ([`crate::weald::tenant`]).
 pub(crate) const TERMS: &[u8] = b"terms";
@@ -31,7 +32,7 @@ pub(crate) const ATTEMPT: &[u8] = b"attempt/";
 pub(crate) const SHELF: &[u8] = b"shelf/";
 pub(crate) const PROBATION: &[u8] = b"probation/";
 pub(crate) const ROTATION: &[u8] = b"rotation/";
-/// Wake registrations by entry hash.
+/// The key prefix of the devices' registrations for wakes (push notifications). The entry hash follows.
 pub(crate) const WAKE: &[u8] = b"wake/";
 /// The state of a group's retention chain ([`retention`](crate::weald::realm::retention)).
 pub(crate) const RETENTION: &[u8] = b"retention/";
@@ -167,8 +168,8 @@ pub(crate) enum InviteState {
 /// A stored invite.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Invite {
-    /// The signed record as received, if it is small. Empty if it is in the `invites` partition because it is larger, or
-    /// was deleted when the invite ended.
+    /// The signed invite as it was received. A large one is stored in the `invites` partition instead, and this is
+    /// empty. It is also emptied when the invite ends.
     #[n(0)]
     #[cbor(with = "minicbor::bytes")]
     pub(crate) record: Vec<u8>,
@@ -193,7 +194,8 @@ pub(crate) struct Invite {
     #[n(8)]
     #[cbor(with = "minicbor::bytes")]
     pub(crate) scopes: Vec<u8>,
-    /// Bundles uploaded after the record, newest last. Their ciphertext is in the `invites` partition.
+    /// The bundles for joining the invite's groups that were uploaded after the invite was created, newest last. Their
+    /// ciphertext is in the `invites` partition.
     #[n(9)]
     pub(crate) refreshed: Vec<Refreshed>,
     /// Epochs of the bundles that came with the record, in scope order.
@@ -243,7 +245,7 @@ pub(crate) struct Seat {
 }
 
 impl Seat {
-    /// Whether the seat is still held without having been used.
+    /// Whether a joining device still holds this reservation on the invite, and has not used it yet.
     pub(crate) fn is_running(&self, wall_ms: u64) -> bool {
         !self.consumed && self.is_reserved(wall_ms)
     }
@@ -292,10 +294,12 @@ pub(crate) struct Genesis {
 /// The bootstrap invite's link and code, sealed to an operator's key. Created once, in the same commit as the invite.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Handoff {
-    /// The sealed link, as it is served.
+    /// The bootstrap invite's link, encrypted to the operator's key, in the base64 form that the `/handoff/` route
+    /// serves.
     #[n(0)]
     pub blob: String,
-    /// The sealed code, as it is served.
+    /// The bootstrap invite's one-time code, encrypted to the operator's key, in the base64 form that the `/handoff/`
+    /// route serves.
     #[n(1)]
     pub sealed_code: String,
     /// The genesis key's fingerprint, lower-case hex.
@@ -413,12 +417,14 @@ impl std::fmt::Debug for WakeRow {
     }
 }
 
-/// The restrictions on a device that a recovery key added. See [`chain`](crate::weald::realm::chain).
+/// The restrictions that apply to a device after a recovery key has added it to the access set. See
+/// [`chain`](crate::weald::realm::chain).
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Probation {
     #[n(0)]
     pub(crate) introduced_version: u64,
-    /// The entry hashes that the device may remove during its probation, back to back.
+    /// The concatenated hashes of the only entries that the device may remove during its probation. They are fixed
+    /// (*pinned*) by the access set that added the device.
     #[n(1)]
     #[cbor(with = "minicbor::bytes")]
     pub(crate) pinned: Vec<u8>,
@@ -444,7 +450,8 @@ pub(crate) struct Transparency {
     pub(crate) recorded_ms: u64,
 }
 
-/// The key of a record that is in the main partition while an import writes the workspace, which cannot be loaded then.
+/// The key of a marker that an import keeps in the main partition while it writes the workspace. A workspace that has
+/// this marker cannot be loaded.
 pub const UNFINISHED: &[u8] = b"importing";
 
 /// The key of a record in the main partition that holds the lowest number for a new envelope, as 8 bytes big-endian.

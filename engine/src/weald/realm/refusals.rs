@@ -14,7 +14,7 @@ impl Refusals {
         self.0[limit as usize] += 1;
     }
 
-    /// Counts in which `limit` has `count` refusals, and every other limit has none.
+    /// Returns counters that have `count` refusals for `limit`, and none for any other limit.
     pub(crate) fn only(limit: Limit, count: u64) -> Self {
         let mut refusals = Self::default();
         refusals.0[limit as usize] = count;

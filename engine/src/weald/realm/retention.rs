@@ -18,7 +18,8 @@ use drover_wire::weald::error::{Code, Detail};
 use drover_wire::weald::retention::{Control, Manifest, ManifestFault, Policy};
 use minicbor::{Decode, Encode};
 
-/// Why a group refuses new envelopes. Only the first conflict is recorded, and it is never sent to clients.
+/// Why a group refuses new envelopes: two valid records name its retention key for the same epoch. Only the first such
+/// conflict is recorded, and it is never sent to clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Freeze {
     /// The epoch for which two controls conflict.
@@ -28,8 +29,9 @@ pub(crate) struct Freeze {
     pub(crate) since_ms: u64,
 }
 
-/// A valid retention control for an epoch that already had a different one. It is kept as evidence, and its key may
-/// sign the record that ends the group's freeze.
+/// A valid `Control` (the record that names a group's retention key) for an epoch that already had a different one.
+/// Such a conflict freezes the group. The control is kept as evidence, and its key may sign the record that ends the
+/// freeze.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Conflicting {
     #[n(0)]
@@ -37,7 +39,7 @@ pub(crate) struct Conflicting {
     #[n(1)]
     #[cbor(with = "minicbor::bytes")]
     verifier: [u8; 32],
-    /// The control's digest, used to skip duplicates.
+    /// The digest of the conflicting `Control` record, used to skip duplicates.
     #[n(2)]
     #[cbor(with = "minicbor::bytes")]
     digest: [u8; 32],
@@ -62,13 +64,15 @@ pub(crate) struct RefusedManifest {
     at_ms: u64,
 }
 
-/// An authorization to delete one target in a group. Stored under [`destruction_name`].
+/// An authorization to delete one target in a group: a blob, or the envelopes that one DROP covers. Stored under
+/// [`destruction_name`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Destruction {
     /// The earliest time of deletion, in Unix seconds.
     #[n(0)]
     pub(crate) not_before_s: u64,
-    /// When the relay recorded it. A blob is kept for at least 7 days after this.
+    /// When the relay recorded the destruction. If its target is a blob, that blob is kept for at least 7 days after
+    /// this.
     #[n(1)]
     pub(crate) recorded_ms: u64,
     /// Digest of the signed fields. A repeat with the same digest is acknowledged without checking signatures.
@@ -130,18 +134,20 @@ pub(crate) struct Retention {
     pub(crate) policy: Option<Policy>,
     pub(crate) frozen: Option<Freeze>,
     conflicting: Vec<Conflicting>,
-    /// The manifests that were refused last, oldest first.
+    /// The most recently refused manifests, kept as evidence for the operator. There are at most
+    /// `REFUSED_MANIFESTS_KEPT`, in the order of their arrival.
     refused: Vec<RefusedManifest>,
 }
 
-/// How a valid control relates to the chain.
+/// How a valid `Control`, which names a group's retention key for one epoch, relates to the group's chain of accepted
+/// ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChainPosition {
-    /// The control repeats the accepted control of its epoch.
+    /// The record is identical to the `Control` that was accepted for its epoch.
     Repeated,
-    /// The control extends the chain.
+    /// The record is the first `Control` for its epoch, and extends the group's retention chain.
     Next,
-    /// The control conflicts with the accepted control of its epoch.
+    /// The record differs from the `Control` that was accepted for its epoch.
     Conflicting,
 }
 
@@ -218,7 +224,8 @@ impl Retention {
     ) -> Result<ChainPosition, Code> {
         match accepted {
             Some(accepted) if accepted == control => return Ok(ChainPosition::Repeated),
-            // A second epoch 0 control is refused without a freeze: it is self-signed, so it is no evidence of a fork.
+            // A second record for epoch 0 is refused without freezing the group. It is signed only by the key that it
+            // names, so it does not show that a key of the accepted chain has signed two successors.
             Some(_) if control.epoch == 0 => return Err(Code::MalformedHeader),
             _ => {}
         }
@@ -236,8 +243,9 @@ impl Retention {
         }
     }
 
-    /// Records a conflicting control and freezes the group. Controls beyond `CONFLICTING_CONTROLS_MAX` are not recorded; the
-    /// accepted control's key can still end the freeze.
+    /// Freezes the group, because `conflict` differs from the accepted control of its epoch. The first
+    /// `CONFLICTING_CONTROLS_MAX` conflicts are recorded, which lets their keys end the freeze. The accepted control's
+    /// key can always end it.
     pub(crate) fn freeze(&mut self, conflict: &Control, wall_ms: u64) {
         self.frozen.get_or_insert(Freeze {
             epoch: conflict.epoch,
@@ -257,7 +265,8 @@ impl Retention {
         }
     }
 
-    /// Whether `verifier` is the key of a recorded conflicting control for `epoch`.
+    /// Whether `verifier` is the retention key in a recorded `Control` that conflicts with the accepted one for
+    /// `epoch`.
     pub(crate) fn is_conflicting(&self, epoch: u64, verifier: &PublicKey) -> bool {
         self.conflicting
             .iter()
@@ -287,12 +296,14 @@ impl Retention {
     }
 }
 
-/// The partition that holds a realm's full controls and manifests.
+/// The partition that holds the retention chains of a realm's groups: their complete `Control` and `Manifest` records.
+/// The main partition has only each chain's current state.
 pub(crate) fn chains_partition(realm: &RealmId) -> Partition {
     Partition::new(realm.clone(), "retention")
 }
 
-/// A realm's frozen groups, ascending, as its state records have them. Blocks.
+/// Reads from the store which of a realm's groups a retention conflict has frozen, in ascending order. It blocks until
+/// the store has answered.
 pub(crate) fn stored_frozen_groups(store: &dyn Store, realm: &RealmId) -> Result<Vec<GroupId>, StoreError> {
     /// The bytes read at once. Pages are small, because the last one runs on into other records, which are not wanted.
     const PAGE_BYTES: usize = 4096;
@@ -318,7 +329,7 @@ pub(crate) fn stored_frozen_groups(store: &dyn Store, realm: &RealmId) -> Result
     }
 }
 
-/// The storage key of a control.
+/// The storage key of the `Control` record that names a group's retention key for `epoch`.
 pub(crate) fn control_key(group: &GroupId, epoch: u64) -> Vec<u8> {
     records::key(b"control/", &[&group.0, &epoch.to_be_bytes()])
 }

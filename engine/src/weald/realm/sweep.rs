@@ -9,7 +9,8 @@ pub(crate) enum Sweep {
     Blobs,
     /// Expired wake registrations.
     Wakes,
-    /// Superseded recovery wraps that have expired. Runs only in a listing pass; see [`Depth::listing`].
+    /// Superseded wraps (group secrets encrypted for recovery) that have expired. This step reads all wraps, so it runs
+    /// only in a pass with [`Depth::listing`].
     Wraps,
     /// The sealed copy of the bootstrap invite, once it has expired.
     Handoff,

@@ -26,7 +26,8 @@ pub enum State {
     #[default]
     #[n(0)]
     Active,
-    /// Clients may do what a read-only relay allows, and remove devices and invites.
+    /// Clients may read, but requests that would store data are refused, as on a read-only relay. WAKE, fetching key
+    /// packages, and removing devices and invites remain allowed.
     #[n(1)]
     ReadOnly,
     /// Clients may do nothing, but the workspace's data stays.
@@ -99,7 +100,8 @@ impl Limit {
     }
 }
 
-/// A workspace's state, and its limits other than that on media. `None` is the relay's default.
+/// The `State` and the limits that the operator has given a workspace, except the limit on media. For a limit that is
+/// `None`, the relay's default applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Terms {
     #[n(0)]
@@ -152,7 +154,8 @@ pub struct WorkspaceDefaults {
     pub connections: Option<u64>,
     /// Calls at a time.
     pub calls: Option<u64>,
-    /// Bytes of control records, if the workspace's log has no limit.
+    /// The limit on the bytes of control records of a workspace whose log has no limit. Otherwise the log's limit is
+    /// used for them too.
     pub control_bytes: Option<u64>,
 }
 
@@ -167,7 +170,8 @@ impl Default for WorkspaceDefaults {
 }
 
 impl WorkspaceDefaults {
-    /// The limit on the control records of a workspace with this limit on its log.
+    /// The most bytes of control records that a workspace may have. That is `log_limit` if there is one, and otherwise
+    /// `control_bytes`, but at least `CONTROL_BYTES_MIN`.
     pub(crate) fn control_limit(&self, log_limit: Option<u64>) -> u64 {
         let limit = log_limit
             .filter(|limit| *limit < LIMIT_MAX)
@@ -176,7 +180,7 @@ impl WorkspaceDefaults {
     }
 }
 
-/// When a connection beyond the workspace's limit should try again, in seconds.
+/// The retry delay that is sent to a client which is refused at its workspace's connection limit, in seconds.
 const CONNECTION_RETRY_S: u32 = 60;
 
 pub(crate) fn too_many_connections(limit: u64) -> Refusal {

@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 #[derive(Debug)]
 struct Registration {
     row: WakeRow,
-    /// Until this monotonic time a message or handshake wake is known to be queued, so another would be redundant. 0 if
-    /// none is.
+    /// The monotonic time at which the device's queued wake, for a message or for a handshake, is due to leave the
+    /// queue. Another wake before then would be redundant. 0 if none is queued.
     queued_until_ms: u64,
 }
 
@@ -42,17 +42,20 @@ impl Registration {
 ///
 /// A wake for a message or a handshake waits in a queue for a while, and the queue merges a device's wakes. Scanning
 /// all registrations after every commit would therefore mostly find wakes that are already queued. To avoid that, each
-/// registration remembers when its wake leaves the queue, and each of the two categories remembers the earliest such
-/// time. Events cause no scan before that time, unless [`Registrations::force_scan`] is called.
+/// registration remembers when its wake leaves the queue, and the earliest such time is kept once for messages and once
+/// for handshakes. A new message or handshake causes no scan before that time, unless [`Registrations::force_scan`] is
+/// called.
 ///
 /// This has only one visible effect. If a full queue drops a wake, it is not requested again until the time at which it
 /// would have left the queue.
 #[derive(Debug, Default)]
 pub(crate) struct Registrations {
     by_entry: BTreeMap<EntryHash, Registration>,
-    /// Until this monotonic time, every absent device that is registered for handshakes already has a wake queued.
+    /// Until this monotonic time a handshake needs no scan of the registrations, because every absent device that is
+    /// registered for handshakes already has a wake queued.
     handshakes_quiet_until_ms: u64,
-    /// Until this monotonic time, every absent device that is registered for messages already has a wake queued.
+    /// Until this monotonic time a message needs no scan of the registrations, because every absent device that is
+    /// registered for messages already has a wake queued.
     messages_quiet_until_ms: u64,
 }
 
@@ -98,8 +101,9 @@ impl Registrations {
         self.messages_quiet_until_ms = 0;
     }
 
-    /// Calls `wake` for each device that an event of this category wakes, in entry order. `is_absent` says whether a
-    /// device is in the newest set and not listening. `window_ms` is how long the queue holds wakes other than calls.
+    /// Calls `wake` for each device that an event of this category wakes, in the order of their entry hashes.
+    /// `is_absent` says whether a device is in the newest access set and not listening. `window_ms` is how long the
+    /// transport queues a wake other than for a call; a device gets no second such wake in that time.
     pub(crate) fn wake(
         &mut self,
         category: Category,
@@ -117,6 +121,8 @@ impl Registrations {
             return;
         }
 
+        // Scans can be skipped until the first wake leaves the queue. If no device is absent, they are skipped until
+        // `force_scan` is called.
         let mut all_queued_until_ms = u64::MAX;
         for (entry, registration) in &mut self.by_entry {
             if !registration.wants(category, now) || !is_absent(entry) {
@@ -129,6 +135,7 @@ impl Registrations {
         }
 
         match category {
+            // A call's wake has replaced the queued ones, so the next message or handshake must queue them anew.
             Category::Call => self.force_scan(),
             Category::Handshake => self.handshakes_quiet_until_ms = all_queued_until_ms,
             Category::Message => self.messages_quiet_until_ms = all_queued_until_ms,
