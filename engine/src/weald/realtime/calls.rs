@@ -29,7 +29,7 @@ use drover_storage::internal::shares::may_take_more;
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::error::Code;
 
-/// The first protocol version that is sent CALL and MEDIA.
+/// The lowest protocol version whose clients receive CALL and MEDIA.
 const CALL_VERSION: u16 = 3;
 
 const OFFER: u8 = 1;
@@ -81,30 +81,35 @@ impl Realtime {
         if matches!(call.kind, DECLINE | BYE) {
             let left = self.calls.leave(mono_ms, call.call_id, call.group, conn);
             left.map_err(|refused| join_refusal(refused, calls_max))?;
-            member.meter.count_calls(&self.calls, mono_ms, None);
+            let joined = None;
+            member.meter.count_calls(&self.calls, mono_ms, joined);
             return Ok(());
         }
 
         debug_assert!(matches!(call.kind, OFFER | ANSWER));
         self.require_room_for_call(member, call.call_id, calls_max, env)?;
 
+        // These rate limit counters also mark the connection as one that may be in a call. Only such a connection is
+        // removed from its calls when it ends.
         member.session.media.get_or_insert_default();
         let who = Participant {
             id: conn,
             hears: member.session.version >= CALL_VERSION,
         };
+        // The workspace has room. `join` checks the limits of the whole relay, of this call and of this connection.
         if let Err(refused) = self.calls.join(mono_ms, call.call_id, call.group, who, calls_max) {
-            let is_share = refused == drover_media::JoinRefused::ShareTaken;
-            if is_share {
+            let is_connection_at_limit = refused == drover_media::JoinRefused::ShareTaken;
+            if is_connection_at_limit {
                 env.metrics.calls_share_refused.add(1);
             }
-            if is_share || refused == drover_media::JoinRefused::TableFull {
+            if is_connection_at_limit || refused == drover_media::JoinRefused::TableFull {
                 env.reached(member.realm.index, Limit::Calls);
             }
             return Err(join_refusal(refused, calls_max));
         }
 
-        member.meter.count_calls(&self.calls, mono_ms, Some(call.call_id));
+        let joined = Some(call.call_id);
+        member.meter.count_calls(&self.calls, mono_ms, joined);
         Ok(())
     }
 
@@ -142,6 +147,8 @@ impl Realtime {
         else {
             return Ok(());
         };
+        // A workspace's share depends on how many calls it leaves free for the others. The only workspace of a relay
+        // may use them all.
         if !may_take_more(held, left as u64) && env.directory.has_neighbours(&realm.id) {
             env.reached(realm.index, Limit::Calls);
             let refusal = Refusal::number(Code::RateLimited, calls_max as u64, Cause::CallShareTaken);
@@ -209,6 +216,7 @@ impl Realtime {
         let now = env.now;
         let metrics = &env.metrics;
         let sender = session.media.get_or_insert_default();
+        // For experiments, the operator can lift the rate limits. A frame that exceeds them is then forwarded too.
         let refusal = match sender.charge(now.wall_ms, frame) {
             Err(refusal) if !env.directory.calls().is_uncapped() => Refusal::of(refusal, Cause::MediaRate),
             _ => {
@@ -233,7 +241,9 @@ impl Realtime {
             fx.internal_refused(conn, FrameTag::MEDIA.declined(refusal.cause));
             return Ok(0);
         }
-        if refusal.code == Code::GroupIngressLimited {
+        // `charge` reports every rate limit with this code. These limits are fixed, so the log line names no setting.
+        let is_over_rate = refusal.code == Code::GroupIngressLimited;
+        if is_over_rate {
             env.log_limit("media_rate", FIXED);
         }
         Err(refusal.about(FrameTag::MEDIA))

@@ -18,11 +18,12 @@ use bytes::Bytes;
 use drover_wire::id::GroupId;
 use drover_wire::weald::error::Code;
 
-/// The first protocol version that is sent LIVE.
+/// The lowest protocol version whose clients receive LIVE.
 const LIVE_VERSION: u16 = 2;
 
-/// Sends a frame that may be dropped, and returns whether it was sent. If the subscriber is owed the notice that
-/// envelopes were skipped, that goes first. Dropping this frame never causes such a notice.
+/// Sends a frame that may be dropped, and returns whether it was sent. If an earlier PUSH did not fit in the
+/// subscriber's outbox, the downgrade notice that tells it to reconcile goes first. Dropping this frame never causes
+/// such a notice.
 pub(crate) fn send_sheddable(
     subscriber: &mut Subscriber,
     group: GroupId,
@@ -33,7 +34,7 @@ pub(crate) fn send_sheddable(
     if !notify_downgrade(subscriber, group, group_idx.stream_number(), fx) {
         return false;
     }
-    // Try a datagram, then the outbox, then the outbox again after the transport has flushed.
+    // Try a datagram, then the outbox. If that is full, `room` makes the transport flush it, so try once more.
     fx.datagram(subscriber.conn, &out.bytes)
         || fx.send(subscriber.conn, out.clone())
         || (fx.room(subscriber.conn).messages > 0 && fx.send(subscriber.conn, out.clone()))
@@ -58,7 +59,8 @@ pub(crate) fn check(ct: &[u8], config: &Config) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Forwards a LIVE that has passed [`check`] to the group's other subscribers.
+/// Forwards a LIVE that has passed [`check`] to the group's other subscribers. `ct_bytes` is the length of its
+/// ciphertext, which counts against the limit of each outbox.
 pub(crate) fn forward(
     member: &mut Member<'_>,
     (group_idx, group): (GroupIdx, &mut Group),

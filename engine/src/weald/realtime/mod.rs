@@ -16,8 +16,9 @@ pub(crate) struct Realtime {
     pub(crate) calls: Calls<ConnId>,
     /// Devices to be woken at the end of this turn.
     woken: Vec<Wake>,
-    /// For each connected device, when it is due for a ping or its pong is overdue. The pong shows that it has read
-    /// earlier events; without one, the device is woken.
+    /// For each connected device, when it is due for a ping or its pong is overdue. The pong shows that it has read the
+    /// earlier messages, handshakes and calls. Without one, the device gets a push notification although it is
+    /// connected.
     receipt_timers: Timers<(RealmIdx, EntryHash)>,
 }
 

@@ -43,8 +43,8 @@ impl Realtime {
         }
     }
 
-    /// Notes that one of a device's connections has answered a ping, which shows that it has read the events before
-    /// that ping.
+    /// Notes that one of a device's connections has answered a ping. That shows that the device has read the messages,
+    /// handshakes and calls that were sent before the ping.
     pub(crate) fn take_receipt(
         &mut self,
         realm: &mut Realm,
@@ -56,7 +56,8 @@ impl Realtime {
         self.pursue_receipt(realm, entry, env, fx);
     }
 
-    /// Pings the devices whose turn has come, and wakes those whose pong is overdue.
+    /// Sends the pings that the rate limit has delayed until now, and a wake (a push notification) to each device whose
+    /// pong is overdue.
     pub(crate) fn run_receipt_timers<W>(
         &mut self,
         realms: &mut RealmTable<W>,
@@ -74,8 +75,8 @@ impl Realtime {
         }
     }
 
-    /// Does what is due for a connected device that has not confirmed all events with a pong: waits, pings it or wakes
-    /// it. Arms the timer for the step after that.
+    /// Does what is due for a connected device that has not confirmed all messages, handshakes and calls with a pong:
+    /// waits, pings it, or sends it a wake (a push notification). Arms the timer for the step after that.
     fn pursue_receipt(&mut self, realm: &mut Realm, entry: &EntryHash, env: &Env, fx: &mut dyn Effects) {
         // The registration may have been cleared, or have expired, since the device connected.
         if realm.wakes.get(entry).is_none() {
@@ -93,14 +94,16 @@ impl Realtime {
                 deadline_ms
             }
             Step::Wake(unseen) => {
+                // The device counts as absent from now on, so later events must find its registration too.
                 realm.wakes.force_scan();
                 self.wake_for_unseen(realm, entry, unseen, env);
                 return;
             }
         };
 
-        if let Some(armed_ms) = realm.receipts.timer(entry) {
-            self.receipt_timers.arm(armed_ms, next_ms, (realm.index, *entry));
+        // Every tracked device has a timer, whether or not it is armed.
+        if let Some(timer) = realm.receipts.timer(entry) {
+            self.receipt_timers.arm(timer, next_ms, (realm.index, *entry));
         }
     }
 
@@ -137,7 +140,7 @@ impl Realtime {
         self.receipt_timers.next_ms()
     }
 
-    /// Whether wakes wait for [`Self::hand_over_wakes`].
+    /// Whether any wakes are queued for the next [`Self::hand_over_wakes`].
     pub(crate) fn has_wakes(&self) -> bool {
         !self.woken.is_empty()
     }
