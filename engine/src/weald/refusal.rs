@@ -108,7 +108,7 @@ impl Refusal {
         }
     }
 
-    /// A refusal with a limit or count as its detail.
+    /// A refusal whose ERROR frame has a number in its detail field, usually the limit that was exceeded.
     pub(crate) const fn number(code: Code, limit: u64, cause: Cause) -> Self {
         Self::plain(code, cause).with(Detail::Number(limit))
     }

@@ -26,8 +26,8 @@ const IN_POOL: Bounds = Bounds {
 pub(crate) type Codes = Shares<RealmIdx, (Ticket, CodeCheck)>;
 
 impl Weald {
-    /// Queues an invite code to be hashed after its workspace's earlier ones. If too many wait, tells the client to try
-    /// again.
+    /// Queues an invite code to be hashed after its workspace's earlier ones. If `WAITING_MAX` codes of that workspace
+    /// already wait, tells the client to try again.
     pub(crate) fn check_code(
         &mut self,
         realm: RealmIdx,
@@ -57,8 +57,8 @@ impl Weald {
         }
     }
 
-    /// Gives the hashing threads the next invite code of each workspace that has none there. If their queue does not
-    /// take a code, its JOIN is refused.
+    /// Gives the hashing threads the next invite code of each workspace for which they hold no code yet. If the
+    /// threads' queue does not take a code, its JOIN is refused.
     fn offload_codes(&mut self, fx: &mut dyn Effects) {
         while let Some((realm, (ticket, check))) = self.codes.pop_within(IN_POOL) {
             if fx.offload(ticket, check) {

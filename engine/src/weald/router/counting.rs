@@ -47,8 +47,9 @@ impl Submitted {
         Some(Self { realm, sizes, growth })
     }
 
-    /// Releases the commit's reservation, and updates the realm's record sizes according to the store's answer. The
-    /// realm may have been loaded anew meanwhile.
+    /// Releases the bytes that were set aside for the commit, and updates the realm's record sizes according to the
+    /// store's answer. If the realm was loaded anew meanwhile, its new footprint is updated, which may lack those
+    /// bytes.
     pub(super) fn end(self, answer: &Answer, realms: &mut RealmTable<Waiter>) {
         let Some(realm) = realms.get_mut(self.realm) else {
             return;
@@ -116,18 +117,21 @@ impl Weald {
                 return;
             };
 
+            // A draining shard gives up the census as if the read had failed. Any error but `Damaged` has that effect.
             let page = match answer {
                 Answer::Load(page) if !weald.env.draining => page,
                 _ => Err(StoreError::NotCommitted),
             };
             match cursor.advance(page, footprint) {
                 Ok(()) => weald.continue_census(realm_idx, cursor, fx),
+                // The waiters are told of the failure, and the next request that needs the total begins a new census.
                 Err(_) => weald.end_census(realm_idx, Census::NotBegun, fx),
             }
         });
     }
 
-    /// Records how a census has ended, and tells those who wait for it.
+    /// Records how the measuring of a realm's control records has ended, and tells those who wait for it. `census` is
+    /// `NotBegun` after a failure.
     fn end_census(&mut self, realm_idx: RealmIdx, census: Census, fx: &mut dyn Effects) {
         if let Some(realm) = self.realms.get_mut(realm_idx) {
             realm.footprint.census = census;

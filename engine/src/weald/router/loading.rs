@@ -30,7 +30,8 @@ use drover_wire::id::PublicKey;
 use drover_wire::weald::error::Code;
 use std::collections::VecDeque;
 
-/// One of the two halves of a realm's load, which are read from the store side by side.
+/// One of the two halves of a realm's load, which are read from the store side by side. On a shared store, the realm's
+/// groups are read as the first step of `Usage`.
 pub(crate) enum LoadHalf {
     /// All records of the main partition.
     Records(Pages),
@@ -54,7 +55,9 @@ impl Tickets<Pending> {
             };
 
             let has_more = page.and_then(|page| pages.add(page));
-            if pages.load != weald.loads.io[realm_idx].loads {
+            // A load is identified by the number of the realm's loads that ended before it.
+            let current_load = weald.loads.io[realm_idx].loads;
+            if pages.load != current_load {
                 // The load that asked for this page has ended meanwhile.
                 return;
             }
@@ -68,8 +71,8 @@ impl Tickets<Pending> {
         });
     }
 
-    /// Reads from a cluster's store into the in-memory directory which groups a realm owns, and then the realm's own
-    /// entry if that is unknown. The read of its log size follows.
+    /// Reads a realm's groups from a cluster's store, and caches them in the directory. If the directory does not list
+    /// the realm itself yet, that is looked up too. Finally it requests the size of the realm's log.
     fn load_groups(&mut self, realm_idx: RealmIdx, id: RealmId, load: u64, fx: &mut dyn Effects) {
         let request = Request::Names(Names::GroupsOf(id.clone()));
         self.read(request, fx, move |weald, answer, fx| {
@@ -117,8 +120,8 @@ impl Weald {
         realm_idx
     }
 
-    /// Starts loading a realm. Deferred while one of its writes is in flight, since the load must see every write, and on
-    /// a shared store while `LOADS_MAX` others run.
+    /// Starts loading a realm. The load must see every write, so it is deferred while one of the realm's writes is in
+    /// flight. On a shared store it is also deferred while `LOADS_MAX` other loads run.
     pub(crate) fn load(&mut self, realm_idx: RealmIdx, fx: &mut dyn Effects) {
         let io = &mut self.loads.io[realm_idx];
         if io.requested || !matches!(self.realms[realm_idx].state, RealmState::Loading(_)) {
@@ -126,11 +129,12 @@ impl Weald {
         }
 
         let is_shared = self.env.placement.is_shared();
-        if io.is_committing
-            || io.after_batch > self.log.ingest.done()
-            || (io.is_stopped && !self.loads.unsettled.is_empty())
-            || (is_shared && self.loads.running >= LOADS_MAX)
-        {
+        let has_batch_in_flight = io.after_batch > self.log.ingest.done();
+        // If this node had stopped serving the realm, any store request that is still unanswered from before then may
+        // be one of the realm's writes.
+        let may_have_old_writes = io.is_stopped && !self.loads.unsettled.is_empty();
+        let is_at_load_limit = is_shared && self.loads.running >= LOADS_MAX;
+        if io.is_committing || has_batch_in_flight || may_have_old_writes || is_at_load_limit {
             self.loads.deferred.push(realm_idx);
             return;
         }
@@ -139,6 +143,7 @@ impl Weald {
         io.is_stopped = false;
         self.loads.running += 1;
 
+        // The number of ended loads identifies this one, so that late answers to an earlier load can be ignored.
         let load = io.loads;
         let id = &self.realms[realm_idx].id;
         let pages = Pages {
@@ -147,14 +152,15 @@ impl Weald {
         };
         self.pending.load_page(realm_idx, id, pages, fx);
         if is_shared {
+            // This reads the size of the log too, after the groups.
             self.pending.load_groups(realm_idx, id.clone(), load, fx);
         } else {
             self.pending.load_usage(realm_idx, id.clone(), fx);
         }
     }
 
-    /// Adds the entries that the store has answered with to the directory. Returns whether the load with the number `load`
-    /// goes on, which it does not after a failed read.
+    /// Caches in the directory the groups or the realm that a load has read from the store. Returns whether that load,
+    /// whose number is `load`, goes on. It does not if this read has failed, or if the load had already ended.
     fn names_read(&mut self, realm_idx: RealmIdx, load: u64, answer: Answer, fx: &mut dyn Effects) -> bool {
         if load != self.loads.io[realm_idx].loads {
             return false;
@@ -208,8 +214,9 @@ impl Weald {
         }
     }
 
-    /// Asks again for a realm to be unloaded, if [`Self::while_loaded`] loaded it. That function's own attempt to unload
-    /// the realm does nothing while work is still running in it. Call this when such work has ended.
+    /// Asks again for a realm to be unloaded if it is only *visited*, which means that [`Self::while_loaded`] loaded
+    /// it. The first attempt to unload does nothing while work is still running in the realm. Call this when such work
+    /// has ended.
     pub(crate) fn unload_if_visited(&mut self, realm_idx: RealmIdx, fx: &mut dyn Effects) {
         if self.loads.io[realm_idx].is_visited {
             self.serve(realm_idx, Waiter::Unload, true, fx);
@@ -227,7 +234,8 @@ impl Weald {
         let generation = self.loads.generation(realm_idx);
         let io = &mut self.loads.io[realm_idx];
         if !io.requested {
-            // The load has already ended, because the other of its two reads has failed.
+            // A load reads the records and the log's size side by side. It has already ended, because the other read
+            // has failed.
             return;
         }
 
@@ -235,7 +243,8 @@ impl Weald {
             Ok(LoadHalf::Records(records)) => io.records = Some(records),
             Ok(LoadHalf::Usage(usage)) => io.usage = Some(usage),
             Err(error) => {
-                self.finish_load(realm_idx, Err(error), false, fx);
+                let is_empty = false;
+                self.finish_load(realm_idx, Err(error), is_empty, fx);
                 return;
             }
         }
@@ -243,6 +252,8 @@ impl Weald {
             return;
         };
 
+        // `others` is every record but those of media. Without any, `from_records` fails, and `finish_load` decides
+        // whether the workspace is damaged or has been removed.
         let is_empty = records.others.is_empty();
         let mut loaded = Realm::from_records(self.realms[realm_idx].id.clone(), &records.others, usage);
         if let Ok(realm) = &mut loaded {
@@ -253,7 +264,8 @@ impl Weald {
         self.finish_load(realm_idx, loaded, is_empty, fx);
     }
 
-    /// Ends a load, and serves or fails what waits for it. `is_empty` says that the store was read and had no records.
+    /// Ends a load, and serves or fails what waits for it. `is_empty` says that the store was read and had no records;
+    /// `loaded` is then `StoreError::Damaged`.
     fn finish_load(
         &mut self,
         realm_idx: RealmIdx,
@@ -264,7 +276,7 @@ impl Weald {
         self.loads.end(realm_idx);
         self.loads.io[realm_idx].is_damaged = matches!(loaded, Err(StoreError::Damaged));
         // A workspace without records has been removed. The exception is one that the embedded store's directory still
-        // lists: that directory is never out of date, so the missing records are damage.
+        // lists: that directory is never out of date, so such a workspace counts only as damaged.
         let is_gone = is_empty
             && (self.env.placement.is_shared() || !self.env.directory.has_realm(&self.realms[realm_idx].id));
         self.loads.io[realm_idx].is_gone = is_gone;
@@ -291,12 +303,16 @@ impl Weald {
         let is_there = loaded.is_ok();
         let waiters = self.realms.end_load(realm_idx, loaded.ok());
         if let Some(realm) = self.realms.get(realm_idx) {
+            // The directory lists the devices with an unexpired seat on the bootstrap invite, so that any shard can
+            // find the workspace that they are founding.
             realm.note_founders(&self.env.directory, self.env.now.wall_ms);
         }
 
         for waiter in waiters {
             self.serve(realm_idx, waiter, is_there, fx);
         }
+
+        // A load that was deferred because `LOADS_MAX` others were running can start now.
         self.load_deferred(fx);
     }
 
@@ -339,7 +355,8 @@ impl Weald {
         is_there: bool,
         fx: &mut dyn Effects,
     ) {
-        // A node whose lease is overdue serves nothing, not even from memory.
+        // A node that has not renewed its lease in time (has *lapsed*) may have lost its realms to another node. It
+        // serves nothing, not even from memory.
         let is_there = is_there && !self.env.is_lease_overdue();
         let down = if self.env.is_lease_overdue() {
             Refusal::LAPSED
@@ -357,6 +374,7 @@ impl Weald {
             Waiter::Finish { conn } if self.env.is_elsewhere(&self.realms[realm_idx].id) => {
                 self.fail_over(conn, fx)
             }
+            // The close reason only selects a counter, and there is none for a failure of the store or the lease.
             Waiter::Finish { conn } => self.fail(conn, down, CloseReason::Protocol, fx),
 
             Waiter::Remote { origin, request } if is_there => self.run_in(realm_idx, fx, |_, realm, cx| {
@@ -387,6 +405,7 @@ impl Weald {
                     weald.run_in(realm_idx, fx, |tenants: &mut Tenants, realm, cx| {
                         tenants.serve(realm, request, cx)
                     });
+                    // If the realm was loaded only for this request, the census may have kept it from being unloaded.
                     weald.unload_if_visited(realm_idx, fx);
                 })
             }
@@ -398,13 +417,16 @@ impl Weald {
             Waiter::Operator(request) if self.loads.io[realm_idx].is_gone => request.refuse(Refused::Gone),
             Waiter::Operator(request) => request.refuse(Refused::Unavailable),
 
+            // Usage is counted even while the lease is overdue. It is lost if the load has failed and no other node
+            // serves the realm.
             Waiter::Used(totals) => {
                 if let Some(realm) = self.realms.get(realm_idx) {
                     self.tenants.take_over_totals(realm, totals);
                     self.run(fx, Tenants::save_totals_if_draining);
                 } else if self.env.is_elsewhere(&self.realms[realm_idx].id) {
-                    // The realm has changed owner again during the load, as happens when several nodes stop one after
-                    // the other. The usage is passed on to the new owner.
+                    // The usage was sent here because this node owned the realm, but another node has taken over during
+                    // the load. That happens when several nodes stop one after the other. The usage is passed on to the
+                    // new owner.
                     let id = self.realms[realm_idx].id.clone();
                     self.run(fx, |tenants: &mut Tenants, cx| {
                         tenants.send_to_owner(id, totals, cx)
@@ -412,6 +434,8 @@ impl Weald {
                 }
             }
 
+            // The node is searching for the workspace that a device is founding, and has loaded this one to learn its
+            // founders.
             Waiter::Survey => loaded_for_survey(
                 &self.realms[realm_idx].id,
                 &self.loads.io[realm_idx],
@@ -454,21 +478,25 @@ impl Weald {
 
     /// Unloads a realm that was loaded only for a sweep or a report, unless it has been used since.
     pub(crate) fn unload_unused(&mut self, realm_idx: RealmIdx) {
-        let is_checking_code = self.pending.values().any(|pending| match pending {
+        let is_checking_invite_code = self.pending.values().any(|pending| match pending {
             Pending::Code { realm, .. } => *realm == realm_idx,
             _ => false,
         });
+        let is_measuring_records = self.censuses.contains_key(&realm_idx);
 
         let place = &mut self.realms[realm_idx];
         // An admitted device's rate limit counters stay in `devices` while the realm is loaded, so an empty table means
-        // that no device has connected.
+        // that no device has connected. A control operation is in `operations` while it is queued, and sets `busy`
+        // while it waits for the store.
         if let RealmState::Ready(realm) = &place.state
             && realm.devices.is_empty()
             && self.operations[realm_idx].is_empty()
             && !realm.busy
-            && !is_checking_code
-            && !self.censuses.contains_key(&realm_idx)
+            && !is_checking_invite_code
+            && !is_measuring_records
         {
+            // This summary answers the operator's later requests without a load, as long as the generation stays the
+            // same.
             let tenant = Tenant::of(
                 realm,
                 self.env.directory.group_count(&realm.id),
@@ -505,6 +533,7 @@ impl Weald {
 
         // Records in flight are still acknowledged if they commit. The realms' records in the open batch are discarded.
         let last_submitted = self.log.ingest.open_number() - 1;
+        // In a cluster the close frame has status 1012 (restart), as at any other failover. Otherwise it has no status.
         let how = if self.env.placement.is_shared() {
             CloseHow::Restart
         } else {
@@ -518,18 +547,22 @@ impl Weald {
                 .close_when_flushed(conn, how, CloseReason::Shutdown, Cause::TenantReloaded, fx);
         }
 
-        // Connections that have left their realm and only wait for replies also get a refusal for each discarded record.
+        // A session that has ended no longer names its realm, so the loop above has missed it. Its connection may still
+        // wait for replies, and gets a refusal for each of its records in the open batch too.
         for conn in self.log.ingest.writers(is_dropped) {
             self.fail_waiting(conn, last_submitted, fx);
         }
 
+        // Abandon the realms' DROP requests, which delete old envelopes.
         self.log
             .drops
             .forget(|group| is_dropped(self.log.groups[group].realm));
         for &realm_idx in &dropped {
-            // `after_batch` and `is_committing` defer the next load until the realm's writes in flight have ended.
+            // The next load must wait for the realm's writes in flight: for a log batch through `after_batch`, and for
+            // a control operation through `is_committing`.
             let io = &mut self.loads.io[realm_idx];
-            if self.log.ingest.forget(realm_idx, &self.log.groups) {
+            let has_batch_in_flight = self.log.ingest.forget(realm_idx, &self.log.groups);
+            if has_batch_in_flight {
                 io.after_batch = last_submitted;
             }
             if let Some(realm) = self.realms.unload(realm_idx) {
