@@ -29,8 +29,8 @@ impl Rules for Weald {
         self.env.now = now;
         let opened_ms = now.mono_ms.saturating_sub(opening.age_ms);
         let mut session = Session::new(opening.peer, opened_ms);
-        // On every front end except WebSocket, an oversized message gets an ERROR before the connection is closed. A
-        // WebSocket is recognised by having a target, the path of its upgrade request.
+        // On every front end except WebSocket, an oversized message gets an ERROR before the connection is closed. Of
+        // Weald's front ends, only WebSocket passes on a target, the path of its upgrade request.
         session.answers_oversize = opening.target.is_empty();
 
         self.sessions.table.insert(conn, session);
@@ -154,12 +154,15 @@ impl Rules for Weald {
                 .received(message.payload().len(), now.wall_ms);
         }
 
+        // The connection is being read although its BLOB request is still unanswered. Most such frames are only
+        // buffered, so they must not yet reset `charged`.
         if session.read_ahead.is_some() {
             self.frame_read_ahead(conn, message, fx);
             self.settle(fx);
             return self.sessions.flow(conn);
         }
 
+        // This is a new frame, which has not been counted against the rate limits yet.
         session.charged = false;
         if session.state == State::Admitting {
             // The connection's AUTH is still being checked. Park the frame until that ends.
@@ -168,7 +171,8 @@ impl Rules for Weald {
             return Flow::Pause;
         }
 
-        // MEDIA has a fast path that skips the general decoder.
+        // MEDIA has a fast path that skips the general decoder. While this node's lease in the cluster is overdue, the
+        // frame takes the general path, which refuses it.
         let is_ready = session.state == State::Ready;
         match MediaFrame::parse(message.payload()) {
             Some(frame) if is_ready && !self.env.is_lease_overdue() => {
@@ -178,7 +182,11 @@ impl Rules for Weald {
             _ => self.dispatch(conn, message.into_payload(), fx),
         }
 
-        if !self.sessions.retry.is_empty() || !self.log.broken.is_empty() || !self.log.history.is_empty() {
+        // These are all the queues that `settle` works on. Most frames leave them empty, which saves the call.
+        let has_frames_to_retry = !self.sessions.retry.is_empty();
+        let has_realms_to_drop = !self.log.broken.is_empty();
+        let has_pages_to_read = !self.log.history.is_empty();
+        if has_frames_to_retry || has_realms_to_drop || has_pages_to_read {
             self.settle(fx);
         }
 
@@ -254,7 +262,7 @@ impl Rules for Weald {
         session.active_ms = now.mono_ms;
         session.probe_ms = None;
 
-        // Asking for room makes the transport flush, so a second attempt can succeed.
+        // If the outbox is short of room, `fx.room` first writes to the socket, so a second attempt can succeed.
         let is_sent =
             fx.send(conn, out.clone()) || (fx.room(conn).messages > 0 && fx.send(conn, out.clone()));
         if !is_sent {
@@ -280,8 +288,8 @@ impl Rules for Weald {
         if let Some(session) = self.sessions.get_mut(conn) {
             session.active_ms = now.mono_ms;
             session.probe_ms = None;
-            // A connection whose outbox is full is not read, so activity means that the outbox is draining. The timeout
-            // for slow readers therefore starts again.
+            // The relay does not read from a connection whose outbox is full, so progress on such a connection means
+            // that the outbox is draining. The timeout for slow readers therefore starts again.
             if session.stalled_ms.is_some() {
                 session.stalled_ms = Some(now.mono_ms);
             }

@@ -49,8 +49,9 @@ impl Mail {
         (0, Posted::SetRestoreMarker(passes, reply).into())
     }
 
-    /// Overrides a workspace's media quota (`None` is unlimited), with the shard to post it to. `reply` is dropped
-    /// without a call if the store fails, or if this node does not serve the workspace.
+    /// Builds the mail that overrides a workspace's media quota (`None` is unlimited). Returns the shard to post it to,
+    /// and the mail. `reply` is dropped without a call if the store fails, or if this node does not serve the
+    /// workspace.
     pub fn media_quota(
         realm: RealmId,
         limit_bytes: Option<u64>,
@@ -65,21 +66,22 @@ impl Mail {
         Request::SetQuota(limit_bytes, reply).mail(realm, shards)
     }
 
-    /// The mail that has the collector delete expired records and media now, and the shard to post it to. With
-    /// `listing`, the pass also lists the object store to find leftover objects.
+    /// Builds the mail that tells the collector to delete expired records and media now. With `listing`, the pass also
+    /// lists the object store to find leftover objects. Returns the shard to post it to, and the mail.
     pub fn collect(listing: bool, reply: Reply<Collected>) -> (usize, Self) {
         (0, collector::Note::Request { listing, reply }.into())
     }
 
-    /// The mail that removes the wake registration of a handle that the push gateway does not know, and the shard to
-    /// post it to.
+    /// Builds the mail that removes a device's wake registration, because the push gateway does not know the device's
+    /// `handle`. Returns the shard to post it to, and the mail.
     pub fn forget_handle(realm: RealmId, handle: WakeHandle, shards: usize) -> (usize, Self) {
         let shard = shard_of(&realm, shards);
         (shard, Self::from(Posted::ForgetHandle { realm, handle }))
     }
 
-    /// Builds the mail that counts `count` lost wakes, for which there was no room, as refusals of this workspace.
-    /// Returns the shard to post it to, and the mail.
+    /// Builds the mail that reports `count` of a workspace's wakes as lost because too many were waiting to be sent.
+    /// They are counted as refusals at a limit in the workspace's totals. Returns the shard to post it to, and the
+    /// mail.
     #[doc(hidden)]
     pub fn internal_wakes_lost(realm: RealmId, count: u64, shards: usize) -> (usize, Self) {
         (
@@ -88,13 +90,15 @@ impl Mail {
         )
     }
 
-    /// Has a shard store its workspaces' changed usage totals. A shard that has had this mail once also stores them
-    /// when it shuts down, and passes them on with a workspace that another node takes over.
+    /// Builds the mail that tells a shard to store its workspaces' changed usage totals. The first such mail also opts
+    /// the shard in to keeping totals: from then on it stores them when it shuts down, and passes them on with a
+    /// workspace that another node takes over.
     pub fn save_totals() -> Self {
         Posted::SaveTotals(None).into()
     }
 
-    /// As [`Self::save_totals`]. `reply` is told whether all that the shard had counted by now is durable.
+    /// As [`Self::save_totals`]. `reply` is told whether all usage that the shard had counted when it got the mail is
+    /// durable.
     #[doc(hidden)]
     pub fn internal_save_totals(reply: Reply<bool>) -> Self {
         Posted::SaveTotals(Some(reply)).into()
@@ -107,8 +111,8 @@ impl Mail {
         (shard_of(&realm, shards), Posted::Used(realm, used).into())
     }
 
-    /// Has a shard count and log a refusal at `limit` that happened outside the shards, as it does its own. Returns the
-    /// shard to post it to, and the mail.
+    /// Builds the mail that reports a refusal at `limit` that happened outside the shards. The shard counts and logs it
+    /// like a refusal of its own. Returns the shard to post it to, and the mail.
     #[doc(hidden)]
     pub fn internal_refused(realm: Option<RealmId>, limit: Limit, shards: usize) -> (usize, Self) {
         let shard = realm.as_ref().map_or(0, |realm| shard_of(realm, shards));
@@ -133,9 +137,9 @@ impl Completion {
         (self.shard, Posted::Blob(self.ticket, output).into())
     }
 
-    /// Like [`Self::mail`], for a job that has looked up the lengths of objects. Use it if one of them is an upload that
-    /// is still under its temporary key in the bucket. Unless the job accepts such uploads, `Output::Done` is delivered
-    /// in place of the lengths.
+    /// Like [`Self::mail`], for a job that has looked up the lengths of objects. Use it if one of them is an upload
+    /// that is still under its temporary key in the bucket. Unless the job was started with `UnmovedUploads::Accept`,
+    /// it gets `Output::Done` in place of the lengths, which tells it that an upload has not been moved yet.
     #[doc(hidden)]
     pub fn internal_mail_unmoved(self, output: Output) -> (usize, Mail) {
         match self.unmoved {
@@ -170,6 +174,7 @@ impl Weald {
                 self.when_loaded(&realm, Waiter::ForgetHandle(handle), fx)
             }
             Posted::WakesLost { realm, count } => {
+                // `Env::reached` counts only one refusal at a time, so the metric is raised directly.
                 self.env.limit_metrics.refusals(Limit::Wakes).add(count);
                 let used = Totals {
                     refusals: Refusals::only(Limit::Wakes, count),
@@ -181,6 +186,7 @@ impl Weald {
                 self.run(fx, |collector: &mut Collector, cx| collector.on_note(note, cx))
             }
             Posted::Unload(realm) => {
+                // If the collector is sweeping the realm, `unload_after_sweep` defers the unload and returns `true`.
                 if let Some(realm_idx) = self.realms.find(&realm)
                     && !self.collector.unload_after_sweep(&realm)
                 {
@@ -204,8 +210,9 @@ impl Weald {
             }
             Posted::Founders(note) => self.on_founders_note(note, fx),
             Posted::Refused(realm, limit) => {
-                // The refusal is first counted for the relay only. Another node may serve the workspace, so the
-                // workspace's own count is passed on as usage, which reaches whichever node that is.
+                // `reached` is given no workspace, so it only logs the refusal and counts it in this node's metrics.
+                // Another node may serve the workspace, so the count for its usage totals goes through `Posted::Used`,
+                // which reaches whichever node that is.
                 self.env.reached(None, limit);
                 if let Some(realm) = realm {
                     let mut used = Totals::default();

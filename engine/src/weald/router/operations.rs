@@ -31,7 +31,7 @@ impl<W> RealmTable<W> {
 }
 
 impl Weald {
-    /// Queues a connection's operation. Its next frame waits for the answer.
+    /// Queues a connection's operation. The connection's next frame waits until the operation has been answered.
     pub(crate) fn begin_operation<P: Routed>(
         &mut self,
         conn: ConnId,
@@ -84,13 +84,16 @@ impl Weald {
         answer: impl FnOnce(&mut Self, &mut dyn Effects) + Send + 'static,
     ) {
         let requester = commit.requester;
-        let conflict = commit.conflict;
+        let on_conflict = commit.conflict;
         let main = Partition::main(self.realms[realm_idx].id.clone());
         let partition = commit.partition.clone().unwrap_or_else(|| main.clone());
 
+        // A commit without a purpose is exempt from the workspace's limits.
         if let Some(purpose) = commit.purpose {
-            let is_charged = self.realms.get(realm_idx).is_some_and(|realm| realm.is_charged);
-            if !is_charged && self.realms.needs_census(realm_idx) {
+            // Once one of an operation's commits has passed the limits and added bytes, `charge` only counts the later
+            // ones, which needs no census.
+            let has_passed_limits = self.realms.get(realm_idx).is_some_and(|realm| realm.is_charged);
+            if !has_passed_limits && self.realms.needs_census(realm_idx) {
                 // The limits need the total size of the realm's control records, so this function starts over once they
                 // have been measured.
                 self.realms.set_busy(realm_idx, true);
@@ -117,7 +120,7 @@ impl Weald {
             // The directory name is claimed first, and this function starts over once the realm owns it. The commit has
             // been counted against the limits above, so it is exempt from them the second time.
             let request = Request::Claim(main.clone(), vec![name]);
-            let then = move |weald: &mut Self, claimed, fx: &mut dyn Effects| match (claimed, conflict) {
+            let then = move |weald: &mut Self, claimed, fx: &mut dyn Effects| match (claimed, on_conflict) {
                 (Answer::Claim(Ok(owners)), _) if owners.first() == Some(&main.realm) => {
                     weald.commit(realm_idx, commit.exempt(), fx, answer)
                 }
@@ -131,7 +134,7 @@ impl Weald {
 
         let request = Request::Commit(partition, self.loads.generation(realm_idx), commit.batch);
         let then = move |weald: &mut Self, stored, fx: &mut dyn Effects| {
-            match (stored, conflict, requester) {
+            match (stored, on_conflict, requester) {
                 (Answer::Commit(Ok(Outcome::Applied)), ..) => answer(weald, fx),
                 (Answer::Commit(Ok(Outcome::Refused)), Some(refusal), _) => {
                     weald.refuse_operation(requester, refusal, fx)
@@ -139,9 +142,10 @@ impl Weald {
                 (Answer::Commit(Err(StoreError::NotCommitted)), ..) => {
                     weald.operation_failed(realm_idx, requester, fx)
                 }
-                // The outcome is unknown or unexpected, so the realm is dropped from memory. The order depends on the
-                // requester. The collector is told after the drop, so that it finds the realm gone. A client is told
-                // before the drop, because the drop closes its connection.
+                // The outcome is unknown, or the store has refused a commit that expected no conflict. Memory and store
+                // may now disagree, so the realm is dropped from memory. The order depends on the requester. The
+                // collector is told after the drop, so that it finds the realm gone. A client is told before the drop,
+                // because the drop closes its connection.
                 (.., Requester::Collector(_)) => {
                     weald.drop_realm(realm_idx, fx);
                     weald.operation_failed(realm_idx, requester, fx);

@@ -22,8 +22,8 @@ use drover_storage::blob::Output;
 
 /// A component that [`Weald`] owns. The trait tells the router where its state is, and where its notices go.
 pub(crate) trait Routed: Part {
-    /// Borrows the component together with all that it can be given: the state of others that it reads, the realms and
-    /// the [`Env`].
+    /// Borrows from `weald` all that is needed to run the component: the component itself, the state of other
+    /// components that it reads, the realms and the [`Env`].
     fn split(weald: &mut Weald) -> (&mut Self, &Self::Reads, &mut RealmTable<Waiter>, &Env);
 
     /// Passes a notice on to whoever it concerns.
@@ -65,6 +65,8 @@ impl Weald {
             match step {
                 Step::Effect(effect) => effect(fx),
                 Step::Tell(notice) => P::pass_on(self, notice, fx),
+                // `Answer` and `Refuse` go to a connection of this shard. `Respond` goes to the origin of a request,
+                // which may be on another shard or node.
                 Step::Answer(conn, out) => self.answered(conn, out, fx),
                 Step::Refuse(conn, refusal) => self.answered_refusal(conn, refusal, fx),
                 Step::Respond(origin, response) => self.send_response(origin, response, fx),
@@ -85,8 +87,10 @@ impl Weald {
                 Step::ReadRecords(realm_idx, origin, partition, keys, then) => {
                     self.read_records(realm_idx, origin, &partition, keys, fx, on_realm(realm_idx, then))
                 }
+                // The steps before this one have been carried out, which is all that `then` waits for.
                 Step::Afterwards(realm_idx, then) => on_realm(realm_idx, then)(self, (), fx),
                 Step::Fail(realm_idx, requester) => self.operation_failed(realm_idx, requester, fx),
+                // The writes delete records that are no longer needed. Nothing waits for their commit.
                 Step::Discard(realm_idx, partition, writes) => {
                     self.pending
                         .discard(&mut self.realms, &self.loads, realm_idx, partition, writes, fx)
@@ -180,9 +184,9 @@ impl Routed for Collector {
                 }
             }
             Notice::SweepBlobs(realm_idx, blobs) => {
-                let lists = weald.collector.lists_objects();
+                let lists_object_store = weald.collector.lists_objects();
                 weald.run_in(realm_idx, fx, |objects: &mut Objects, realm, cx| {
-                    objects.collect(realm, blobs, lists, cx)
+                    objects.collect(realm, blobs, lists_object_store, cx)
                 });
             }
         }
@@ -215,14 +219,18 @@ impl Routed for Tenants {
                 }
             }
             Notice::Drop(realm_idx) => weald.drop_realm(realm_idx, fx),
+            // A realm counts as visited if it was loaded only for an operator's request or to add usage totals.
             Notice::UnloadIfVisited(realm_idx) => weald.unload_if_visited(realm_idx, fx),
+            // The last commit of a workspace's deletion has ended. Whatever its outcome, the state in memory may be out
+            // of date. The workspace is known to be gone only if the commit `is_applied`.
             Notice::Freed {
                 realm: realm_idx,
                 is_applied,
             } => {
                 weald.drop_realm(realm_idx, fx);
                 weald.abandon_load(realm_idx, fx);
-                weald.tenants.set_unloaded(realm_idx, None);
+                let no_cached_summary = None;
+                weald.tenants.set_unloaded(realm_idx, no_cached_summary);
                 if is_applied {
                     weald.forget_removed(realm_idx);
                 }

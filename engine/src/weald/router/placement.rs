@@ -18,6 +18,7 @@ impl Weald {
     pub(crate) fn follow(&mut self, placement: &Placement, fx: &mut dyn Effects) {
         let before = std::mem::replace(&mut self.env.placement, placement.clone());
 
+        // A slot is also lost if it is still served here, but under another generation.
         let mut lost = SlotSet::default();
         lost.extend(Slot::all().filter(|&slot| {
             let owner = before.owner_of(|| slot);
@@ -36,15 +37,19 @@ impl Weald {
         }
 
         self.drop_realms(&stopped, fx);
+        // The refusals must be in the meters before `stop_meter` sets their usage aside for the next owners.
         self.tenants.count_refusals(self.env.refused.get_mut());
         for realm in stopped {
+            let ownership_generation = self.loads.generation(realm);
             self.env
                 .directory
-                .forget_state(&self.realms[realm].id, self.loads.generation(realm));
+                .forget_state(&self.realms[realm].id, ownership_generation);
             self.abandon_load(realm, fx);
             self.tenants.stop_meter(realm);
         }
 
+        // A commit that is still in flight may add to a stopped realm's usage. That late usage goes to the new owner
+        // once the shard is settled: either now, or in `request_ended`.
         self.await_outstanding(fx);
         if self.loads.unsettled.is_empty() {
             self.run(fx, Tenants::hand_over_late_totals);
@@ -97,13 +102,13 @@ impl Weald {
         }
     }
 
-    /// Ends a [hold](crate::core::Rules::hold), so that the realm may be loaded again. What was read of the realm while
-    /// another thread was writing to it is discarded.
+    /// Ends a [hold](crate::core::Rules::hold), so that the realm may be loaded again. The holder, such as an import,
+    /// may have written to the realm, so what is cached about it is discarded.
     pub(crate) fn release_realm(&mut self, id: &RealmId, fx: &mut dyn Effects) {
         self.env.holds.remove(id);
 
         // The figures that are cached for the operator's list of workspaces may now be out of date. They are used only
-        // while `holds` is unchanged, so raising it invalidates them.
+        // while `holds`, the number of holds that have ended, is unchanged, so raising it invalidates them.
         if workspace_name(&id.0).is_some() {
             let realm_idx = self.add_realm(id);
             self.loads.io[realm_idx].holds += 1;
@@ -114,19 +119,20 @@ impl Weald {
             .find(id)
             .is_none_or(|realm_idx| self.realms.get(realm_idx).is_none())
         {
-            // The list of frozen groups may have been read while the realm was being written, so it is forgotten.
+            // The list of frozen groups may have been read while the holder was still writing, so the list is
+            // forgotten.
             self.env.directory.set_frozen_groups(id, None);
         }
 
-        // A device that is founding a workspace can be matched to it only if the workspace is in memory. So one without
-        // groups is loaded now, as when the relay starts.
+        // A workspace without groups may still await its founder, who can be matched to it only while it is in memory.
+        // So such a workspace is loaded now, as it is when the relay starts.
         if self.env.directory.has_realm(id) && self.env.directory.group_count(id) == 0 {
             self.load_realm(id, fx);
         }
     }
 
-    /// Keeps the realms that this shard has stopped serving from loading again until the store has answered their
-    /// requests. Not every ticket names its realm, so they wait for all requests that are outstanding now.
+    /// Defers the next load of the stopped realms until the store has answered their requests. Not every ticket names
+    /// its realm, so the loads wait for all requests that are outstanding now.
     fn await_outstanding(&mut self, fx: &mut dyn Effects) {
         let requests = self.pending.iter();
         let requests = requests.filter(|(_, pending)| !matches!(pending, Pending::Call(_)));

@@ -3,8 +3,8 @@
 //! Calls carry admission queries, JOIN and ACCESS requests, the search for a founder's workspace, late wakes, unsaved
 //! totals and the collector's orders. A call that is malformed, or names a realm that is not served here, gets an empty reply.
 //!
-//! Fields and variants keep their numbers in all releases. The caller takes an empty reply, or none, as a temporary
-//! failure.
+//! Fields and variants keep their numbers in all releases. A caller that expects a result takes an empty reply, or
+//! none, as a temporary failure.
 
 use crate::core::wake::Category;
 use crate::core::{CallError, Caller, ConnId, Destination, Effects, Tickets, codec};
@@ -139,7 +139,7 @@ impl Tickets<Pending> {
         );
     }
 
-    /// Has the realm's new owner wake its absent devices.
+    /// Asks the node that now serves the realm to wake the realm's absent devices.
     pub(crate) fn call_wake(&mut self, realm: &RealmId, category: Category, fx: &mut dyn Effects) {
         let call = Call::Wake {
             realm: &realm.0,
@@ -156,8 +156,9 @@ impl Weald {
         let origin = Origin::of_call(caller);
         let control = |request| Waiter::Remote { origin, request };
 
-        // Admission queries and control requests yield a waiter, which answers once the realm is loaded. The other calls
-        // are dealt with in their arms.
+        // Admission queries and control requests yield a waiter, which answers once the realm is loaded. The other
+        // calls are dealt with in their arms. `PassEnded`, `Used` and `Wake` have no result, so their reply is empty
+        // even on success.
         let (realm, waiter) = match codec::decode(bytes, CALL_BYTES_MAX)? {
             Call::Admission { realm, device } => {
                 let device = PublicKey(*device);
@@ -207,6 +208,7 @@ impl Weald {
                 return Some(());
             }
             Call::Used { realm, totals } => {
+                // If the realm is not in memory, it is loaded to add the totals, and then unloaded again.
                 self.while_loaded(&self.env.own_realm(realm)?, Waiter::Used(totals), fx);
                 fx.reply(caller, Bytes::new());
                 return Some(());
@@ -224,6 +226,8 @@ impl Weald {
         };
 
         let realm = self.env.own_realm(realm)?;
+        // If a control request fails, `send_response` counts that under the workspace and the phase of the client's
+        // connection, so both are kept until then.
         if let Waiter::Remote { request, .. } = &waiter {
             self.sessions
                 .calls_in_flight

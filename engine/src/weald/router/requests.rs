@@ -30,6 +30,8 @@ impl Weald {
             Request::SetQuota(limit, reply) => self.run(fx, |_, cx| set_quota(id, limit, reply, cx)),
             Request::Report(reply) => {
                 let realm_idx = self.add_realm(&id);
+                // In a cluster the workspace is unloaded again after a report, so the remembered report saves a load
+                // for every request. A single node loads the workspace once and keeps it in memory.
                 match self.tenants.unloaded(realm_idx, generation) {
                     Some(tenant) if self.env.placement.is_shared() => reply(Ok(tenant.report.clone())),
                     _ => self.load_for(&id, Request::Report(reply), fx),

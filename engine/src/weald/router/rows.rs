@@ -12,8 +12,8 @@ use crate::weald::tenant::rows::{Row, Unlisted};
 use crate::weald::{Posted, Waiter};
 
 impl Row {
-    /// The mail that has a shard fill in these rows, all in one turn. Post it to the shard that their workspaces belong
-    /// to.
+    /// Builds the mail that asks a shard for its figures for these rows of the operator's list of workspaces. The shard
+    /// fills them all in one turn. Post it to the shard that the rows' workspaces belong to.
     pub fn mail(rows: Vec<Self>, reply: Reply<Vec<Self>>) -> Mail {
         Posted::Rows(rows, reply).into()
     }
@@ -28,6 +28,8 @@ pub(super) fn fill_row(
     env: &Env,
 ) {
     let Some(generation) = env.serving(&row.realm) else {
+        // A held workspace is out of service because an import is writing to it. It counts as absent until the import
+        // has finished.
         let is_held = env.holds.has(&row.realm);
         row.unlisted = Some(if is_held {
             Unlisted::Absent
@@ -37,6 +39,8 @@ pub(super) fn fill_row(
         return;
     };
 
+    // The version tells whether the row's cached figures are still valid. `has_version` records it in the row, and
+    // fills in the cached figures that are.
     let mut version = Version {
         generation,
         holds: 0,
@@ -49,7 +53,8 @@ pub(super) fn fill_row(
 
     let io = &loads.io[realm_idx];
     let realm = realms.get(realm_idx);
-    // The lowest bit tells whether the realm is in memory, so that unloading it changes the version too.
+    // `version.loads` is the number of the realm's loads, shifted left by one. Its lowest bit tells whether the realm
+    // is in memory, so that unloading the realm changes the version too.
     let loaded_bit = if realm.is_some() { 1 } else { 0 };
     version.holds = io.holds;
     version.loads = (io.loads as u32) << 1 | loaded_bit;

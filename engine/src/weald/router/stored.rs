@@ -47,7 +47,7 @@ impl Weald {
     pub(crate) fn on_stored(&mut self, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
         self.log.store_queue.answered(ticket, fx);
 
-        // The log issues its tickets from a table of its own, and a ticket shows which table it is from.
+        // There are two tables of tickets: `self.pending` is the first, and `self.log.tickets` is the second.
         if ticket.is_of_second() {
             self.log_stored(ticket, answer, fx);
             return;
@@ -66,7 +66,7 @@ impl Weald {
         }
     }
 
-    /// Hands a store's answer to the request of the log that it belongs to.
+    /// Hands the store's answer to a request that the log has made to the code that waits for it.
     fn log_stored(&mut self, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
         use crate::weald::log::Pending;
         match (self.log.tickets.redeem(ticket), answer) {
