@@ -123,8 +123,8 @@ impl Sessions {
         }
     }
 
-    /// Sends queued replies in order, as far as there is room. It stops at a reply that waits for a write batch after
-    /// `done`, the number of the last batch that has ended.
+    /// Sends queued replies in order, as far as the outbox has room. `done` is the number of the last write batch that
+    /// has ended. Sending stops at a reply that waits for a batch with a higher number.
     #[inline]
     fn send_due(&mut self, conn: ConnId, done: u64, now: u64, fx: &mut dyn Effects) -> Option<Flushed> {
         let session = self.get_mut(conn)?;
@@ -140,7 +140,8 @@ impl Sessions {
             };
             match front {
                 Queued::Ack { .. } => {
-                    // Consecutive SEND_ACKs are encoded together, as many as there is room for.
+                    // Consecutive SEND_ACKs are encoded together, as many as there is room for. An ack is counted as
+                    // having no payload, so each takes only `MESSAGE_COST` of the outbox's byte budget.
                     let room = fx.room(conn);
                     let acks_max = room.messages.min(room.cost / MESSAGE_COST);
                     full =
@@ -157,10 +158,13 @@ impl Sessions {
                     full = !send(conn, group, out, fx);
                     if !full {
                         match session.replies.pop() {
+                            // The transport discards the output of a peer that is gone, so the key packages that were
+                            // taken for this reply have reached nobody.
                             Some(Queued::Bundles { taken, .. }) if fx.internal_is_lost(conn) => {
                                 discarded.push(taken)
                             }
                             Some(Queued::Bundles { taken, .. }) => delivered.push(taken),
+                            // This HANDSHAKE has held up the group's live delivery, which may now resume.
                             Some(Queued::Live { group, .. }) => released.push(group),
                             _ => {}
                         }
@@ -178,7 +182,8 @@ impl Sessions {
             if progress || session.stalled_ms.is_none() {
                 session.stalled_ms = Some(now);
             }
-            // A deadline that has already passed needs no timer: `Weald::deadline` is handling it.
+            // A deadline that has already passed needs no new timer: the earlier timer is due, or has led to this call
+            // through `Weald::deadline`.
             let due = session.stalled_ms.map(|since| since + STALL_MS);
             if let Some(due) = due.filter(|due| *due > now) {
                 self.arm(conn, due);
@@ -195,7 +200,8 @@ impl Sessions {
         })
     }
 
-    /// Closes, continues or resumes a connection that has been sent all that was due.
+    /// Called when a connection has been sent all replies that were due. If no reply is left, it carries out a pending
+    /// close, or else schedules the parked frame. Otherwise it resumes reading, unless something blocks that.
     #[inline]
     fn after_flush(&mut self, conn: ConnId, progress: bool, fx: &mut dyn Effects) {
         let Some(session) = self.get_mut(conn) else { return };
@@ -336,7 +342,7 @@ impl Weald {
         }
     }
 
-    /// Completes a frame that was parked or handled asynchronously with an ERROR, and resumes the connection.
+    /// Sends an ERROR as the reply to a frame that was parked or handled asynchronously, and resumes the connection.
     pub(crate) fn answered_refusal(&mut self, conn: ConnId, refusal: Refusal, fx: &mut dyn Effects) {
         let frame = match self.sessions.get(conn) {
             Some(Session {

@@ -34,8 +34,8 @@ use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, List32, PROTOCOL_VERSION};
 use drover_wire::weald::map::{AuthState, MapFrame, WriteMode};
 
-/// The refusal of an AUTH whose workspace has too many of the relay's last connections. The client is told to wait as
-/// long as when the relay has no connection left at all.
+/// The refusal of an AUTH when the node is nearly out of connections and the workspace already holds more than its
+/// share of them. The client is told to wait as long as when the relay has no connection left at all.
 const SHARE_TAKEN: Refusal = Refusal::plain(Code::RateLimited, Cause::ConnectionShareTaken).after(5);
 
 /// Whether a CONNECT is encoded as a CBOR array or a CBOR map. The session keeps that encoding
@@ -56,7 +56,7 @@ pub(super) fn connect(
     let session = &mut *incoming.session;
     let env = incoming.env;
     if groups.len() > GROUPS_PER_CONNECTION {
-        env.log_limit("connection_groups", FIXED);
+        env.log_limit("connection_groups", FIXED); // no setting raises this limit
         let refusal = Refusal::number(
             Code::RateLimited,
             GROUPS_PER_CONNECTION as u64,
@@ -74,8 +74,12 @@ pub(super) fn connect(
     session.map = form == Form::Map;
 
     if session.map {
+        // The map encoding has no frames of its own for these two. A CONNECT without groups is the acknowledgement, and
+        // an AUTH carries the challenge in its `key` field. The device and its workspace are not known yet.
         let groups = List32::default();
-        let state = auth_state(None, 0, env);
+        let realm = None;
+        let key_packages_remaining = 0;
+        let state = auth_state(realm, key_packages_remaining, env);
         let frames = [
             MapFrame::Connect { version, groups },
             MapFrame::Auth {
@@ -83,7 +87,8 @@ pub(super) fn connect(
                 state,
             },
         ];
-        return Ok(frames.map(|frame| message::map_frame(&frame, 0)));
+        let payload_bytes = 0;
+        return Ok(frames.map(|frame| message::map_frame(&frame, payload_bytes)));
     }
     let ack = Frame::ConnectAck {
         version,
@@ -111,8 +116,8 @@ fn auth_state(realm: Option<&Realm>, key_packages_remaining: u32, env: &Env) -> 
     }
 }
 
-/// Derives a unique challenge for AUTH to sign. The selected version is hashed into it, but only the relay can verify
-/// that, since the hash includes its secret.
+/// Derives a unique challenge for AUTH to sign. The selected version is hashed into it. The hash also includes the
+/// relay's secret, so a client cannot use the challenge to check which version was selected.
 fn challenge(version: u16, groups: &[GroupId], env: &Env) -> [u8; 32] {
     let (secret, nonce) = env.challenges.next();
     let mut hasher = blake3::Hasher::new();
@@ -167,6 +172,7 @@ impl Weald {
         let challenge = session.challenge.take();
         let named = session.named.clone();
         if !challenge.is_some_and(|c| verify(&device, &c[..], signature)) {
+            // The operator sees the refusal under the workspace that the client was trying to reach.
             if let Some(realm) = self.env.directory.owners(&named).first() {
                 fx.internal_belongs_to(conn, realm);
             }
@@ -176,7 +182,8 @@ impl Weald {
         session.device = Some(device);
 
         if !self.env.config.access_set {
-            // Any key may connect, bound to no workspace.
+            // With access sets switched off, any key may connect. The connection belongs to no workspace, so there is
+            // no salt for the device's entry hash.
             session.entry = Some(EntryHash(*blake3::hash(&device.0).as_bytes()));
             self.become_ready(conn, State::Ready, fx);
             return;
@@ -195,7 +202,7 @@ impl Weald {
                     weald.candidates_found(conn, owners, fx);
                 } else if weald.sessions.get(conn).is_some_and(|s| s.admitting.is_some()) {
                     // None of the named groups has an owner, so only a workspace that the device is founding can admit
-                    // it.
+                    // it. That search may ask every node, so it is skipped if the session has ended during the lookup.
                     weald.find_founding(conn, device, fx, move |weald, realm, fx| {
                         weald.candidates_found(conn, realm.map(Vec::from_iter), fx);
                     });
@@ -204,7 +211,8 @@ impl Weald {
         );
     }
 
-    /// Starts to ask the realms that may admit the device: the owners of its groups, or else the one that it is founding.
+    /// Starts to ask the candidate realms whether they admit the device. They are the owners of the groups named in
+    /// CONNECT, or else the realm that the device is founding.
     fn candidates_found(
         &mut self,
         conn: ConnId,
@@ -261,12 +269,12 @@ impl Weald {
             return;
         }
 
-        // No workspace that was asked has the device in its access set, or has admitted it through an invite. If one
-        // could not be asked, the client must retry. Otherwise the device is admitted only if it is founding the first
-        // workspace.
-        let load_failed = admitting.load_failed;
+        // No workspace that was asked has the device in its access set, or has admitted it through an invite. One that
+        // could not be loaded, or whose node was not reached, might have done so, and the client must then retry.
+        // Otherwise the device is admitted only if it is founding the first workspace.
+        let is_answer_missing = admitting.load_failed;
         match admitting.first.take() {
-            _ if load_failed => self.refuse_auth(conn, Refusal::STORE_UNAVAILABLE, fx),
+            _ if is_answer_missing => self.refuse_auth(conn, Refusal::STORE_UNAVAILABLE, fx),
             Some((realm, Verdict::Decided(Admission::Founding, entry))) => {
                 self.choose(conn, realm, entry, fx)
             }
@@ -302,13 +310,16 @@ impl Weald {
             return;
         }
 
-        // The connection takes a place on this node, whichever node serves it. So this node decides whether the
-        // workspace has too many. The refusal is left to the realm's shard, which can count it for the workspace.
+        // From now on, the operator sees the connection's refusals and its end under this workspace.
         fx.internal_belongs_to(conn, &realm);
-        let has_neighbours = self.env.directory.has_neighbours(&realm);
-        let is_over_share = !fx.internal_count_for(conn, &realm, has_neighbours);
+
+        // The socket counts against this node's connection limit, whichever node serves the workspace. So this node
+        // decides whether the workspace exceeds its share, which matters only if other workspaces need connections too.
+        // Refusing the AUTH is left to the realm's shard, which can count the refusal for the workspace.
+        let has_other_workspaces = self.env.directory.has_neighbours(&realm);
+        let is_within_share = fx.internal_count_for(conn, &realm, has_other_workspaces);
         if let Some(admitting) = self.sessions.get_mut(conn).and_then(|s| s.admitting.as_mut()) {
-            admitting.is_over_share = is_over_share;
+            admitting.is_over_share = !is_within_share;
         }
 
         if self.env.is_elsewhere(&realm) {
@@ -354,7 +365,8 @@ impl Weald {
         };
         fx.internal_belongs_to(conn, &id);
 
-        // This function is called again once the realm is loaded.
+        // This function is called again once the realm is loaded. A node whose lease is overdue may not serve the realm
+        // even from memory, and `when_loaded` then fails the AUTH instead.
         let realm_idx = self.load_realm(&id, fx);
         let wall_ms = self.env.now.wall_ms;
         let realm = match self.realms.get_mut(realm_idx) {
@@ -365,6 +377,8 @@ impl Weald {
             }
         };
 
+        // An entry is the hash of the device's key with the workspace's salt. If it has changed since the first check,
+        // the workspace has been replaced by another of the same name.
         let (admission, entry) = realm.admits(&device, wall_ms);
         if entry != first_entry || admission == Admission::Refused {
             let cause = realm.why_not_admitted(&entry);
@@ -379,6 +393,8 @@ impl Weald {
             return;
         }
 
+        // `choose` has found out whether the workspace exceeds its share of the connections of the node that holds the
+        // socket. That is acted on only here, where the workspace's other connections are known and one may give way.
         match self
             .sessions
             .make_room_for(realm, &entry, is_over_share, &self.env)
@@ -412,7 +428,7 @@ impl Weald {
         };
         let device_idx = realm.device_idx(&device);
         realm.enter(entry, conn);
-        self.tenants.meter(realm_idx).received(0, wall_ms);
+        self.tenants.meter(realm_idx).received(0, wall_ms); // only sets the time of the last activity
         session.realm = Some(realm_idx);
         session.entry = Some(entry);
         session.provisional = admission == Admission::Provisional;
@@ -492,10 +508,14 @@ impl Weald {
         let ack = auth_ack(session, realm, &self.env);
         let provisional = session.provisional;
 
+        // The other possible state is `Bootstrapping`, in which the device cannot use the workspace yet, so it does not
+        // count as ready.
         if state == State::Ready {
             self.env.metrics.ready.add(1);
         }
         self.sessions.arm(conn, now + self.env.config.idle_timeout_ms);
+        // A device that was admitted by an invite's grant is checked regularly for the grant's end. `arm` keeps the
+        // earlier of the two times.
         if provisional {
             self.sessions.arm(conn, now + PROVISIONAL_CHECK_MS);
         }
@@ -525,7 +545,8 @@ impl Sessions {
         is_over_share: bool,
         env: &Env,
     ) -> Result<Option<(ConnId, Refusal)>, Refusal> {
-        if let Some(refusal) = realm.terms.state.refusal(false) {
+        let writes = false; // a read-only workspace still accepts logins
+        if let Some(refusal) = realm.terms.state.refusal(writes) {
             return Err(refusal);
         }
 

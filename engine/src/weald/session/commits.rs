@@ -16,6 +16,8 @@ use drover_wire::weald::error::Code;
 impl Weald {
     /// Handles the store's answer to the batch in flight, which has one outcome for each realm.
     pub(crate) fn batch_done(&mut self, outcomes: &[Result<(), StoreError>], fx: &mut dyn Effects) {
+        // This is the number of the batch before the one in flight, so it must be read before `end_batch` advances it.
+        // A reply that waits for a later batch fails if its records are lost.
         let durable_to = self.log.ingest.done();
         let Some(end) = self.log.end_batch(outcomes, &self.env) else {
             invariant::violated("an outcome without a batch");
@@ -44,9 +46,13 @@ impl Weald {
             self.batch_committed(batch, fx);
         }
 
+        // These realms' records may or may not have been stored, so the realms leave memory and are read again on their
+        // next use.
         for realm in end.unknown {
             self.drop_realm(realm, fx);
         }
+        // A full disk may have refused the batch only because of its appends, so the deletions of its DROPs are
+        // submitted again at once.
         if end.retries_deletions {
             self.log
                 .submit_batch(&mut self.realms, &self.loads, &self.env, fx);
@@ -54,7 +60,8 @@ impl Weald {
         self.load_deferred(fx);
     }
 
-    /// Delivers a durable batch, wakes absent devices, advances its DROPs, and acknowledges its writers.
+    /// Delivers a durable batch, wakes absent devices, continues the DROPs whose deletions were in the batch, and
+    /// acknowledges the batch's writers.
     fn batch_committed(&mut self, batch: Batch, fx: &mut dyn Effects) {
         let records = self.log.mark_durable(&batch, &self.env);
 
@@ -67,10 +74,12 @@ impl Weald {
             meter.counted.envelopes += run.items.len() as u64;
             meter.sent(fanout::deliver(group, run, &self.env, fx));
         }
+        // The realms of these envelopes left memory during the commit, so they have no subscribers to deliver to.
         for &(realm, envelopes) in &batch.orphaned_envelopes {
             self.tenants.meter(realm).counted.envelopes += envelopes;
             self.env.metrics.envelopes_accepted.add(envelopes);
         }
+        // This evicts index pages if the new records have taken the indexes over their memory budget.
         self.log.indexes_grew(records, &self.sessions.table, &self.env);
 
         // A realm that has left memory during the commit is loaded again, so that its absent devices can be woken.
@@ -87,14 +96,16 @@ impl Weald {
         for (conn, _) in batch.waiting {
             self.flush_replies(conn, fx);
         }
+        // If the open batch holds only duplicates of what has just become durable, it needs no commit, and its writers
+        // are acknowledged too.
         for (conn, _) in self.log.ingest.skip_duplicates() {
             self.flush_replies(conn, fx);
         }
     }
 
-    /// Sends a committed HANDSHAKE to its group. If it neither fits a subscriber's outbox nor may wait among its
-    /// replies, that connection is closed: a handshake cannot be skipped, so the client must subscribe again and get
-    /// all of them.
+    /// Sends a committed HANDSHAKE to its group. If a subscriber's outbox is full, `fanout::hold_live` decides whether
+    /// the frame may wait among that connection's replies. If not, the connection is closed: a handshake cannot be
+    /// skipped, so the client must subscribe again and get all of them.
     fn deliver_handshake(&mut self, handshake: &NewHandshake, fx: &mut dyn Effects) {
         let group = &mut self.log.groups[handshake.group];
         let meter = self.tenants.meter(group.realm);
@@ -136,8 +147,8 @@ impl Weald {
 }
 
 impl Sessions {
-    /// Called after HANDSHAKEs of these groups, which had waited among the connection's replies, were sent. Resumes
-    /// live delivery for each group that has no more of them waiting.
+    /// Resumes live delivery to the connection for each group in `released` that has no more HANDSHAKEs among the
+    /// connection's queued replies. Live delivery is held while one is queued, so that nothing overtakes it.
     pub(crate) fn release_live(&self, conn: ConnId, released: &[GroupIdx], groups: &mut GroupTable) {
         for &group_idx in released {
             let waits = |owed: &Queued| matches!(owed, Queued::Live { group, .. } if *group == group_idx);

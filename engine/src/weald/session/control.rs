@@ -42,16 +42,18 @@ const NO_WORKSPACE_FOUND: Refusal = Refusal::plain(Code::GroupUnknown, Cause::No
 pub(super) enum Next {
     /// A reply that does not depend on the realm.
     Reply(Outbound),
-    /// An answer that is known without queueing an operation. It completes the frame as an operation's answer does.
+    /// An answer that is known without queueing an operation. It is sent with `Weald::answered`, as an operation's
+    /// answer is, which also resumes the connection.
     Answer(Outbound),
-    /// An answer that is no error but gives the client nothing, and what the operator is told about it.
+    /// An answer that turns the request down without being an ERROR, such as the empty list of bundles for an unknown
+    /// invite, and the refusal to report to the operator.
     Declined(Outbound, RefusedRequest),
     /// An operation in the connection's own realm.
     Operation(RealmIdx, Box<dyn Operation<Part = Control>>),
     /// A request to a realm on any shard or node.
     Request(RealmId, Request),
-    /// A request to the workspace that this device is founding (joining as its first member), which has to be found
-    /// first.
+    /// A request to the workspace that this device is founding (joining as its first member). The router must first
+    /// search for that workspace.
     FindFounding(PublicKey, Request),
 }
 
@@ -78,7 +80,8 @@ impl Weald {
         }
     }
 
-    /// Sends an answer that is no error but gives the client nothing, and tells the operator why.
+    /// Sends an answer that turns a request down without being an ERROR, such as the empty list of bundles for an
+    /// unknown invite. The operator still sees it as a refused request, with its cause.
     pub(super) fn declined(
         &mut self,
         conn: ConnId,
@@ -178,12 +181,12 @@ impl Weald {
         self.flush_replies(conn, fx);
     }
 
-    /// Returns fetched key packages to their device's stored ones, because they could not be read or their frame could
+    /// Puts fetched key packages back into their device's stock, because they could not be read or their frame could
     /// not be queued.
     pub(crate) fn put_back(&mut self, taken: Arc<FetchedPackages>, fx: &mut dyn Effects) {
         let realm_idx = taken.realm;
-        // If another node has owned the realm since the fetch, it may have deleted the packages, because no device's
-        // list had them. They are then not put back.
+        // A fetch takes packages off their device's list before it deletes their records. If another node has owned the
+        // realm since the fetch, it may have deleted those records as unreferenced, so the packages are not put back.
         if taken.generation == self.loads.generation(realm_idx) {
             self.enqueue(realm_idx, Box::new(Restore(taken)), fx);
         }
@@ -198,18 +201,21 @@ pub(super) fn access(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unser
         Some(AccessSet::decode(body).map_err(|code| Refusal::of(code, Cause::AccessSetMalformed))?)
     };
     let groups = incoming.session.named.clone();
+    // The device that may be founding a workspace is the connection's own for a query, and the set's only authorizer
+    // for a publication. A set with several authorizers names no founder.
     let founder = match &set {
         None => incoming.session.device,
         Some(set) if set.authorizers.len() == 1 => set.authorizers.first().copied(),
         Some(_) => None,
     };
 
-    // The request goes to the connection's own workspace. If there is none, it goes to the workspace that owns a group
-    // named in CONNECT. Failing that, it goes to the workspace that the device is founding. When an access set is being
-    // published, the device meant is the set's only authorizer.
+    // The request goes to the connection's own workspace. If there is none, it goes to the first workspace that owns a
+    // group named in CONNECT, which is also the first that AUTH asks. Failing that, it goes to the workspace that
+    // `founder` is founding.
     let target = match &incoming.realm {
         Some(realm) => Some(realm.id.clone()),
         None => {
+            // In a cluster, the frame may have to wait here until the store has looked up the groups' owners.
             incoming.require_names(uncached(&groups, incoming.env))?;
             incoming.env.directory.owners(&groups).into_iter().next()
         }
@@ -244,6 +250,7 @@ pub(super) fn join(incoming: &mut Incoming<'_>, body: &[u8]) -> Result<Next, Uns
         | join::Request::Park { token, .. } => token,
     };
     let token = Token::from_slice(token);
+    // In a cluster, the frame waits here until the store has looked up the token's owner.
     incoming.require_names(token.iter().map(token_key).collect())?;
     let Some(realm) = token.and_then(|token| incoming.lookups.token_owner(&token, incoming.env)) else {
         let cause = if token.is_some() {
@@ -308,6 +315,8 @@ pub(super) fn wake(
         return Ok(Next::Reply(message::frame(&Frame::Wake(capability))));
     }
 
+    // A bad expiry makes the frame malformed, as a bad handle does, and gets the same code (docs/protocol/wake.md). It
+    // is therefore refused whether or not push is on.
     if let frame::Wake::Register { expires_at_ms, .. } = wake
         && !(wall_ms + 1..=wall_ms + WAKE_EXPIRY_AHEAD_MS).contains(expires_at_ms)
     {

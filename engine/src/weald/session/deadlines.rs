@@ -22,6 +22,9 @@ use drover_wire::weald::error::Code;
 /// The most timers that are run in one turn. The others stay due, so the next turn follows at once.
 const TIMERS_MAX: usize = 1024;
 
+/// The delay before reconnecting that is suggested to a client that has missed a deadline.
+const MISSED_DEADLINE_RETRY_AFTER_S: u32 = 5;
+
 /// Why a session has to end.
 enum Expired {
     /// The session has not authenticated in time, or has not answered the ping that it got for being idle.
@@ -34,8 +37,8 @@ enum Expired {
 }
 
 impl Weald {
-    /// Runs what is due: connections' deadlines, the pings and wakes of devices that have not confirmed an event, the
-    /// collector, and the periodic eviction of index pages.
+    /// Runs what is due: connections' deadlines, the pings and wakes of devices that have not confirmed a new envelope,
+    /// handshake or call with a pong, the collector, and the periodic eviction of index pages.
     pub(crate) fn run_timers(&mut self, fx: &mut dyn Effects) {
         let now = self.env.now.mono_ms;
         for _ in 0..TIMERS_MAX {
@@ -74,12 +77,14 @@ impl Weald {
             self.on_room(conn, fx);
             if self.sessions.get_mut(conn).and_then(stalled) == Some(since) {
                 self.detach(conn);
+                // The transport flushes for a few seconds at most, so this peer cannot hold the connection open.
                 fx.internal_close(conn, CloseHow::Flush, CloseReason::SlowReader, Cause::SlowReader);
                 return;
             }
         }
 
-        let late = |cause| Refusal::plain(Code::RateLimited, cause).after(5);
+        // The protocol prescribes `quota/rate_limited` for both the login and the idle timeout.
+        let late = |cause| Refusal::plain(Code::RateLimited, cause).after(MISSED_DEADLINE_RETRY_AFTER_S);
         match self.sessions.check_deadlines(conn, &self.realms, &self.env, fx) {
             Some(Expired::Deadline(reason, cause)) => self.fail(conn, late(cause), reason, fx),
             Some(Expired::UnreadHandshake) => {
@@ -124,6 +129,7 @@ impl Sessions {
             State::Closed => {}
             State::Fresh | State::Challenged | State::Admitting => {
                 if now >= session.opened_ms + handshake_ms {
+                    // The outbox is full because the peer does not read, so an ERROR would only delay the close.
                     if session.stalled_ms.is_some() {
                         return Some(Expired::UnreadHandshake);
                     }

@@ -38,7 +38,7 @@ pub(super) fn undecodable(error: DecodeError, env: &Env) -> Unserved {
     }
 }
 
-/// The error for a write while the relay, or else the workspace, is read-only.
+/// The error for a write while the relay or the workspace is read-only. If both are, it names the relay as the cause.
 #[cold]
 fn read_only(env: &Env) -> Refusal {
     let cause = if env.config.read_only {
@@ -105,11 +105,15 @@ impl Incoming<'_> {
                 Gate::Granted if self.session.is_grant_over(realm, wall_ms) => {
                     return Err(Unserved::GrantOver);
                 }
+                // A grant is an invite's temporary admission. A founder whose grant has ended stays connected, and the
+                // ACCESS handler refuses its access set instead.
                 Gate::GrantedIfFounded if is_founded() && self.session.is_grant_over(realm, wall_ms) => {
                     return Err(Unserved::GrantOver);
                 }
                 Gate::Rate(budget, limit) => self.charge_frame(budget, limit)?,
                 Gate::InOrder => {
+                    // Parked or not, such a frame may be refused later, when its bytes are gone. Its type is kept for
+                    // that refusal.
                     self.session.awaited_frame = FrameTag::of(self.message);
                     if self.session.park_behind_replies(self.message) {
                         return Err(Unserved::Parked);
@@ -266,6 +270,7 @@ impl Weald {
             }
             Frame::Blob { payload } => {
                 let (realm_idx, op) = objects::blob(incoming, &mut log.groups, payload, fx)?;
+                // A BLOB request may take long, and must not interrupt a voice call on the same connection.
                 self.sessions.read_ahead_for_call(conn);
                 self.begin_operation(conn, realm_idx, op, fx);
             }
@@ -310,7 +315,7 @@ impl Weald {
                 };
                 self.media(conn, &frame, message.clone().into(), fx);
             }
-            // Only the relay sends these; `allowed` has already refused them.
+            // Only the relay sends these; `require_allowed` has already refused them.
             Frame::ConnectAck { .. }
             | Frame::AuthChallenge { .. }
             | Frame::AuthAck { .. }

@@ -32,13 +32,16 @@ struct Forwarded<'a> {
     source: &'a str,
     #[n(2)]
     device: ByteArray<32>,
-    /// The hash that identified the device in the workspace when the first node asked whether it is admitted.
+    /// The hash that identified the device in the workspace at the first admission check, which the forwarding node
+    /// asked for.
     #[n(3)]
     entry: ByteArray<32>,
     #[n(4)]
     version: u16,
+    /// Whether the session encodes frames as CBOR maps.
     #[n(5)]
     map: bool,
+    /// Whether an oversized message is answered with an ERROR before the connection closes.
     #[n(6)]
     answers_oversize: bool,
     /// The ids of the groups named in CONNECT, back to back.
@@ -51,8 +54,9 @@ struct Forwarded<'a> {
     /// is passed on.
     #[n(9)]
     joins: u32,
-    /// Set if the workspace has too many of the forwarding node's connections to get another. The owner then refuses the
-    /// AUTH. Releases before 0.3.0 neither send nor read this field.
+    /// `Some(true)` if the workspace exceeds its share of the forwarding node's connections, and otherwise `None`. The
+    /// owner then refuses the AUTH, unless another connection gives way. Releases before 0.3.0 neither send nor read
+    /// this field.
     #[n(10)]
     is_over_share: Option<bool>,
 }
@@ -71,8 +75,9 @@ impl Sessions {
             return Ok(());
         };
 
-        // Queued replies and waiting frames are not sent to the owner, so a session that has any is refused. That
-        // happens only if the client has stopped reading.
+        // Queued replies and waiting frames are not sent to the realm's owner, so a session that has any is refused,
+        // with the cause for frames that were sent before AUTH_ACK. Replies stay queued only if the client has stopped
+        // reading. The device is always known here, since its signature has been verified.
         let is_idle = session.replies.is_empty() && matches!(session.waiting, Waiting::No);
         let device = match session.device {
             Some(device) if is_idle => device,
@@ -98,6 +103,7 @@ impl Sessions {
             is_over_share: is_over_share.then_some(true),
         });
 
+        // If the connection is stranded later, this node must still send its ERROR in the session's encoding.
         if session.map {
             self.forwarded_maps.insert(conn, ());
         }
@@ -119,15 +125,17 @@ pub(crate) fn forwarded_session(bytes: &[u8], env: &Env) -> Option<Session> {
     let device = PublicKey(*forwarded.device);
     session.admitting = Some(Box::new(AdmissionProgress {
         chosen: Some((env.own_realm(forwarded.realm)?, EntryHash(*forwarded.entry))),
+        // The forwarding node holds the socket, so it has judged the workspace's share of its connections.
         is_over_share: forwarded.is_over_share == Some(true),
         ..AdmissionProgress::new(device)
     }));
     session.state = State::Admitting;
     session.device = Some(device);
     session.version = forwarded.version;
-    session.map = forwarded.map;
+    session.map = forwarded.map; // whether frames are encoded as CBOR maps
     session.answers_oversize = forwarded.answers_oversize;
     session.named = decode_groups(forwarded.groups)?;
+    // No connection is read during the admission checks. `become_ready` resumes this one.
     session.paused = true;
 
     // The JOINs that the first node has counted are charged again, so that the move does not reset the budget.
@@ -145,7 +153,9 @@ impl Weald {
         match self.sessions.get_mut(conn).map(|session| session.state) {
             Some(state) => {
                 self.detach(conn);
-                self.fail_waiting(conn, self.log.ingest.done(), fx);
+                // The connection closes now, so replies that still wait for a commit become errors.
+                let last_ended_batch = self.log.ingest.done();
+                self.fail_waiting(conn, last_ended_batch, fx);
                 // A closed session has had its last frame queued already, so it gets no further error.
                 if state != State::Closed {
                     self.refuse(conn, Refusal::OWNER_UNREACHABLE, fx);
@@ -160,6 +170,8 @@ impl Weald {
                 fx.send(conn, message::refusal(&refusal, map));
             }
         }
+        // The client sees the same close status as at a shutdown, since it has to reconnect in both cases. The cause is
+        // for the operator.
         fx.internal_close(
             conn,
             CloseHow::Restart,

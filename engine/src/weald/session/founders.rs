@@ -41,7 +41,8 @@ const PAUSE_MS: u64 = 1000;
 #[derive(Debug, Default)]
 pub(crate) struct Founding {
     pub(crate) realm: Option<RealmId>,
-    /// The cluster slots that this answer holds for: apart from `realm`, the device is founding no workspace in them.
+    /// The cluster slots that the node has searched. In these slots, the device is founding no workspace other than
+    /// `realm`.
     pub(crate) slots: SlotSet,
 }
 
@@ -56,12 +57,13 @@ pub(crate) enum Asker {
 pub(crate) enum Note {
     /// Asks the first shard which workspace this device is founding.
     Ask(Asker, PublicKey),
-    /// This node's answer to the question with this number.
+    /// Tells the shard that sent `Ask` which workspace the device is founding. The number is the one in `Asker::Shard`.
     Answer(u64, Box<Founding>),
-    /// Asks a workspace's shard to load it, so that its founders become known. It fails unless the workspace is still
-    /// served under this ownership generation.
+    /// Asks a shard to load this workspace, which enters the devices that are founding it in the node's directory. The
+    /// request fails unless the workspace is still served under this ownership generation.
     Load(RealmId, Generation),
-    /// The answer to `Load`: the workspace's slot, and whether its founders are known now.
+    /// The answer to `Load`: the workspace's slot, and whether the node now knows which devices, if any, are founding
+    /// the workspace.
     Loaded(Slot, bool),
 }
 
@@ -69,20 +71,22 @@ pub(crate) enum Note {
 struct Question {
     /// The number of nodes, this one included, that have not answered yet.
     unanswered: usize,
-    /// The slots that the answers so far hold for.
+    /// The slots that have been searched by the nodes that have answered so far.
     covered: SlotSet,
+    /// The question's count against the limits on concurrent lookups. It is released with the last answer.
     charge: Option<Charge>,
     /// The callback for the result. It is taken and called as soon as the result is certain.
     then: Option<Then<Result<Option<RealmId>, Refusal>>>,
 }
 
-/// A survey in progress. It goes through the workspaces in the slots that this node has gained, and loads those without
-/// an access set, so that the node knows all their founders.
+/// A survey in progress. It goes through the workspaces in the slots that this node has gained, and loads each
+/// workspace that has no access set. The node then knows every device that holds a seat on one of their bootstrap
+/// invites.
 struct Survey {
     /// The generation of each slot that is being surveyed. A slot is removed if one of its workspaces cannot be examined.
     slots: HashMap<Slot, Generation>,
     has_failed: bool,
-    /// The workspaces whose examination has not begun.
+    /// The workspaces that are still to be examined for founders.
     unchecked: Vec<RealmId>,
     /// The number of workspaces that are being examined.
     checking: usize,
@@ -94,11 +98,12 @@ struct Survey {
 pub(crate) struct Founders {
     questions: HashMap<u64, Question>,
     next_question: u64,
-    /// The ownership generation under which each slot was surveyed for founders. Under another generation it needs a
-    /// new survey.
+    /// The ownership generation under which a `Survey` has found all founders in each slot. Under another generation
+    /// the slot needs a new survey.
     surveyed: HashMap<Slot, Generation>,
     survey: Option<Survey>,
-    /// The questions that wait for the survey's end.
+    /// The shards and nodes that have asked which workspace a device is founding, and are answered when the survey
+    /// ends.
     waiting: Vec<(Asker, PublicKey)>,
     paused_until_ms: u64,
 }
@@ -120,6 +125,7 @@ impl Weald {
 
         let peers: Vec<_> = self.env.placement.peers().collect();
         let nodes = peers.len() + 1; // this node is asked too
+        // Each node that is asked counts as one concurrent lookup, until `node_answered` releases the charge.
         let charge = match self.sessions.charge_lookup(conn, nodes, &self.env) {
             Ok(charge) => charge,
             Err(refusal) => {
@@ -152,7 +158,8 @@ impl Weald {
                 codec::encode(&call),
                 fx,
                 move |weald, reply, fx| {
-                    // A node that cannot be reached counts as an answer that covers no slot.
+                    // A node that cannot be reached counts as having searched no slot. Unless the other answers settle
+                    // the question, the client then has to retry.
                     let founding = reply.ok().and_then(|reply| FoundingReply::read(&reply));
                     weald.node_answered(number, founding.unwrap_or_default(), fx);
                 },
@@ -175,7 +182,8 @@ impl Weald {
         }
     }
 
-    /// Adds one node's answer to a question, and passes the result on once it is certain or all nodes have answered.
+    /// Takes one node's answer to the question which workspace a device is founding. Passes the result on once a node
+    /// has named a workspace, the answers cover every slot, or all nodes have answered.
     fn node_answered(&mut self, number: u64, founding: Founding, fx: &mut dyn Effects) {
         let Some(question) = self.sessions.founders.questions.get_mut(&number) else {
             return;
@@ -203,7 +211,7 @@ impl Weald {
 }
 
 impl Founders {
-    /// The slots that this node serves, each with its ownership generation and whether it has been surveyed for
+    /// The slots that this node serves, each with its ownership generation and whether a `Survey` has found all its
     /// founders under that generation.
     fn served_slots(&self, env: &Env) -> impl Iterator<Item = (Slot, Generation, bool)> {
         Slot::all().filter_map(|slot| match env.placement.owner_of(|| slot) {
@@ -216,7 +224,8 @@ impl Founders {
     }
 
     /// Tells `asker` which of this node's workspaces the device is founding. If some slots have not been surveyed for
-    /// founders yet, the answer normally waits for that.
+    /// founders yet, the answer waits for a survey if it can. An answer that does not wait is still correct, because it
+    /// lists only the surveyed slots as searched.
     pub(crate) fn asked(
         &mut self,
         asker: Asker,
@@ -225,14 +234,15 @@ impl Founders {
         env: &Env,
         fx: &mut dyn Effects,
     ) {
-        let slots: HashMap<_, _> = self
+        let unsurveyed: HashMap<_, _> = self
             .served_slots(env)
             .filter_map(|(slot, generation, is_surveyed)| (!is_surveyed).then_some((slot, generation)))
             .collect();
 
-        if slots.is_empty()
+        let has_survey_just_failed = env.now.mono_ms < self.paused_until_ms;
+        if unsurveyed.is_empty()
             || env.shard != SURVEYOR
-            || env.now.mono_ms < self.paused_until_ms
+            || has_survey_just_failed
             || self.waiting.len() >= WAITING_MAX
             || env.directory.founding(&device, env.now.wall_ms).is_some()
         {
@@ -243,7 +253,7 @@ impl Founders {
         self.waiting.push((asker, device));
         if self.survey.is_none() {
             self.survey = Some(Survey {
-                slots,
+                slots: unsurveyed,
                 has_failed: false,
                 unchecked: Vec::new(),
                 checking: 0,
@@ -255,12 +265,13 @@ impl Founders {
         }
     }
 
-    /// Sends this node's answer, which holds for the slots that have been surveyed.
+    /// Tells `asker` which of this node's workspaces the device is founding, if any, and which slots were searched:
+    /// those that have been surveyed for founders.
     fn tell_who_founds(&self, asker: Asker, device: &PublicKey, env: &Env, fx: &mut dyn Effects) {
         // The order of these two reads matters. At any moment another shard may stop serving the device's workspace,
         // and remove its founders from the directory. If `founding` misses the device for that reason, the later call
-        // of `intact` leaves out the workspace's slot. So the answer never wrongly says that the device founds nothing
-        // in that slot.
+        // of `intact` sees the removal, and leaves the workspace's slot out of those that the answer lists as searched.
+        // So the answer never wrongly says that the device founds nothing in that slot.
         let realm = env.directory.founding(device, env.now.wall_ms);
         let surveyed = self.served_slots(env).filter(|(_, _, is_surveyed)| *is_surveyed);
         let slots = env
@@ -274,7 +285,8 @@ impl Founders {
         }
     }
 
-    /// Starts to examine those of the listed workspaces that lie in the survey's slots.
+    /// Takes the store's list of all workspaces, and starts to look for founders in those whose slots are being
+    /// surveyed.
     fn workspaces_listed(
         &mut self,
         answer: Answer,
@@ -298,12 +310,14 @@ impl Founders {
         self.continue_survey(pending, env, fx);
     }
 
-    /// Examines further workspaces. After the last, answers the questions that have waited.
+    /// Examines further workspaces for founders. After the last, answers the shards and nodes that have waited for the
+    /// survey.
     fn continue_survey(&mut self, pending: &mut Tickets<Pending>, env: &Env, fx: &mut dyn Effects) {
         while let Some(survey) = self.survey.as_mut().filter(|s| s.checking < CHECKS_MAX)
             && let Some(realm) = survey.unchecked.pop()
         {
             let slot = Slot::of(&realm);
+            // A node that is shutting down loads no more workspaces, so the slot stays unsurveyed.
             if env.draining {
                 survey.slots.remove(&slot);
             }
@@ -311,7 +325,9 @@ impl Founders {
                 continue;
             };
 
-            // Only a workspace without an access set can have a founder, so only such a one is loaded.
+            // A workspace is being founded only until it has an access set, so it is loaded only if it lacks `HEAD`,
+            // the record of its newest set's version. `workspace_checked` lowers `checking` again, after the load if
+            // there is one.
             survey.checking += 1;
             let request = Request::Get(Partition::main(realm.clone()), records::HEAD.to_vec());
             pending.read(request, fx, move |weald, answer, fx| match answer {
@@ -320,9 +336,9 @@ impl Founders {
                     post(shard, Note::Load(realm, generation), fx);
                 }
                 answer => {
-                    let is_known = matches!(answer, Answer::Get(Ok(_)));
+                    let has_access_set = matches!(answer, Answer::Get(Ok(_)));
                     let founders = &mut weald.sessions.founders;
-                    founders.workspace_checked(slot, is_known, &mut weald.pending, &weald.env, fx)
+                    founders.workspace_checked(slot, has_access_set, &mut weald.pending, &weald.env, fx)
                 }
             });
         }
@@ -339,7 +355,8 @@ impl Founders {
         }
     }
 
-    /// Ends the examination of one workspace in `slot`. `is_known` says whether its founders, if any, are known now.
+    /// Notes that the survey has finished with one workspace in `slot`. `is_known` says whether the workspace's
+    /// founders, if any, are known now. If they are not, the slot stays unsurveyed.
     fn workspace_checked(
         &mut self,
         slot: Slot,
@@ -359,8 +376,9 @@ impl Founders {
     }
 }
 
-/// Reports the end of a workspace's load to the first shard, which asked for the load in order to learn who is founding
-/// the workspace. A damaged workspace admits nobody, so it is reported as known to have no founder.
+/// Reports the end of a workspace's load to the `SURVEYOR` shard, which asked for the load in order to learn who is
+/// founding the workspace. `is_there` says whether the workspace is in memory now. A damaged workspace admits nobody,
+/// so it is reported as known to have no founder.
 pub(crate) fn loaded_for_survey(realm: &RealmId, io: &RealmIo, is_there: bool, fx: &mut dyn Effects) {
     let is_known = is_there || io.is_damaged;
     post(SURVEYOR, Note::Loaded(Slot::of(realm), is_known), fx);
@@ -375,7 +393,8 @@ fn post(shard: usize, note: Note, fx: &mut dyn Effects) {
 pub(crate) struct FoundingReply<'a> {
     #[b(0)]
     realm: Option<&'a str>,
-    /// One bit for each slot, the lowest first.
+    /// A bitmap of the slots that the node has searched. Slot `n` is bit `n % 8` of byte `n / 8`, where bit 0 is the
+    /// least significant.
     #[n(1)]
     slots: ByteArray<{ SLOTS / 8 }>,
 }

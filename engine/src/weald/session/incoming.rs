@@ -137,7 +137,8 @@ impl Incoming<'_> {
     }
 
     /// Checks that the group belongs to the session's workspace, and returns the group's index. It does not ask the
-    /// store, so a group whose owner is not in memory is refused as unknown.
+    /// store, so in a cluster even a valid group is refused as unknown if this node's directory has no entry for it
+    /// yet.
     pub(super) fn authorize(&self, group: &GroupId, groups: &mut GroupTable) -> Result<GroupIdx, Refusal> {
         let bound = self.realm.as_deref().ok_or(Refusal::NO_WORKSPACE)?;
         if let Some(group_idx) = groups.find(group) {

@@ -27,19 +27,21 @@ pub(super) fn invite(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unser
     let origin = incoming.origin();
     let env = incoming.env;
     let (realm_idx, device) = session.realm.zip(session.device).ok_or(Refusal::NO_WORKSPACE)?;
-    let bare_refresh = env.directory.bare_refresh();
+    // Earlier releases of the client library expect that any member may refresh an invite.
+    let members_may_refresh = env.directory.bare_refresh();
     let realm = incoming.realm.as_deref().ok_or(Refusal::STORE_UNAVAILABLE)?;
 
     let head = realm.chain.head.as_ref();
     let is_authorizer = realm.is_authorizer(&device);
     let is_member = head.is_some_and(|h| h.entries.contains(&EntryHash::of(&device, &realm.salt)));
-    let adds = matches!(request, Request::Create { .. } | Request::Refresh { .. });
-    if let Some(refusal) = realm.terms.state.refusal(adds) {
+    // A read-only workspace refuses only the requests that store data, so invites can still be revoked.
+    let stores_data = matches!(request, Request::Create { .. } | Request::Refresh { .. });
+    if let Some(refusal) = realm.terms.state.refusal(stores_data) {
         return Err(refusal.into());
     }
     let is_entitled = match request {
         Request::Authority => true,
-        Request::Refresh { .. } if bare_refresh => is_member,
+        Request::Refresh { .. } if members_may_refresh => is_member,
         _ => is_authorizer,
     };
     if !is_entitled {
@@ -86,8 +88,8 @@ pub(super) fn invite(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unser
     })
 }
 
-/// Validates a create request and builds its operation. A token of another workspace is refused here; one of this
-/// workspace is compared with its record when the operation runs.
+/// Validates a create request and builds its operation. A token that another workspace owns is refused here. If this
+/// workspace already has the token, the operation accepts the request only as a repeat of the stored record.
 fn creation(
     incoming: &Incoming<'_>,
     id: &RealmId,
@@ -101,7 +103,8 @@ fn creation(
         return Err(Refusal::denied(Cause::InviteInvalid).into());
     }
 
-    // Neither the record's groups nor its token may belong to another workspace.
+    // Neither the record's groups nor its token may belong to another workspace. In a cluster, the frame waits until
+    // the store has looked up their owners. The record names its workspace by the id of its root group.
     let root = GroupId(record.workspace);
     let mut names = uncached(std::iter::once(&root).chain(&record.scopes), env);
     names.push(token_key(&record.token));
@@ -112,8 +115,9 @@ fn creation(
     if foreign {
         return Err(Refusal::denied(Cause::GroupOfOtherWorkspace).into());
     }
+    let is_bootstrap = false; // only the relay issues bootstrap invites
     record
-        .judge(false, wall_ms)
+        .judge(is_bootstrap, wall_ms)
         .map_err(|fault| Refusal::plain(fault.code(), cause_of_fault(fault)))?;
     if incoming
         .lookups

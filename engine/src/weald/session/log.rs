@@ -71,7 +71,7 @@ pub(super) fn accept_envelope(
     let Incoming { message, env, .. } = *incoming;
     let realm_idx = incoming.session.realm;
 
-    // A frame that was parked has been charged on its first pass.
+    // A frame that is being dispatched again after a wait was charged the first time.
     if !seen_before
         && let Some(device) = incoming.device()
         && let Err(refusal) = device.charge_bytes(envelope.ct.len() as u64, &env.config, env.now.wall_ms)
@@ -112,7 +112,7 @@ fn check_sub(
     if subscribed.len() >= GROUPS_PER_CONNECTION
         && known.is_none_or(|group_idx| !subscribed.contains(&group_idx))
     {
-        env.log_limit("connection_groups", FIXED);
+        env.log_limit("connection_groups", FIXED); // no setting raises this limit
         return Err(Refusal::number(
             Code::RateLimited,
             GROUPS_PER_CONNECTION as u64,
@@ -121,12 +121,14 @@ fn check_sub(
         .into());
     }
     incoming.charge_frame(|b| &mut b.sub, SUB_PER_MINUTE)?;
+    // If this node's lease in the cluster is overdue, another node may own the workspace by now.
     if env.is_lease_overdue() {
         return Err(Refusal::LAPSED.into());
     }
 
     let group_idx = incoming.authorize_or_wait(&group, &mut log.groups)?;
     let member = &mut incoming.member()?;
+    // If a head is not in memory, `has_head` requests it from the store and parks the frame.
     if !log.has_head(member, group_idx, Kind::ENVELOPES, message, env, fx)
         || !log.has_head(member, group_idx, Kind::HANDSHAKES, message, env, fx)
     {
@@ -202,9 +204,13 @@ impl Weald {
             .incoming(conn, message, realms, tenants, &self.env)?;
         let group_idx = check_sub(incoming, log, group, fx)?;
 
-        // A session that encodes frames as CBOR maps gets no SUB_ACK, since that encoding has none.
+        // A session that encodes frames as CBOR maps gets no SUB_ACK, since that encoding has none. It gets no group
+        // stream either, because such a stream begins with a SUB_ACK.
         if !incoming.session.map {
+            // The protocol prescribes the larger of the head and the client's cursor (docs/protocol/session.md).
             let ack = message::sub_ack(group, log.groups[group_idx].head().max(from_seq));
+            // On a connection with streams, the client gets the SUB_ACK twice: as the reply, and as the first frame of
+            // the group's stream.
             fx.open_stream(conn, group_idx.stream_number(), group.0, ack.clone());
             self.reply(conn, ack, fx);
         }
@@ -237,8 +243,8 @@ impl Weald {
         }
     }
 
-    /// Acts on a replay's progress. When it has ended, a SUB that named several groups, as one encoded as a CBOR map
-    /// can, goes on with the next.
+    /// Acts on a replay's progress. A SUB in the CBOR map encoding can name several groups, so when the replay has
+    /// ended, the next of them is subscribed.
     fn replayed(&mut self, conn: ConnId, replayed: Replayed, fx: &mut dyn Effects) {
         let (group, needs_recon) = match replayed {
             Replayed::Waiting => return,
@@ -260,7 +266,7 @@ impl Weald {
         self.sessions.update_flow(conn, fx);
     }
 
-    /// Computes one step of the RECON answer whose turn it is.
+    /// Computes one step of the next RECON answer in the queue of unfinished ones.
     pub(crate) fn continue_recon(&mut self, fx: &mut dyn Effects) {
         while let Some((_, conn)) = self.log.answering.pop() {
             let Some((mut member, log, env)) = self.member(conn) else {
@@ -314,6 +320,8 @@ impl Weald {
 
         let realm_idx = self.log.groups[group].realm;
         let realm = self.realms.get(realm_idx);
+        // A realm that was restored by an import numbers its new envelopes from `first_seq`. If the realm has left
+        // memory, the log has forgotten the read and does not use the value.
         let restored_seq = realm.map_or(0, |realm| realm.first_seq);
         let Some(FinishedRead {
             waiters,
@@ -349,13 +357,15 @@ impl Weald {
         self.answer_drops(fx);
     }
 
-    /// Charges a DROP's commit to its workspace, and makes it.
+    /// Submits a DROP's commit of its checkpoint and anchors (the envelopes to keep) to the store. A commit that adds
+    /// records is first checked and counted against the workspace's limits. `drop_stored` gets the outcome, whether
+    /// that is the store's answer or a refusal.
     fn commit_anchors(&mut self, commit: AnchorCommit, fx: &mut dyn Effects) {
         let AnchorCommit { ticket, group, .. } = commit;
         let realm_idx = self.log.groups[group].realm;
 
-        // The records that a DROP adds count against the limit on control records, so the workspace's present ones have
-        // to be measured first.
+        // The checkpoint and anchors that a DROP adds count against the limit on control records, so the size of the
+        // workspace's existing control records has to be measured first.
         if commit.adds && self.realms.needs_census(realm_idx) {
             self.after_census(realm_idx, fx, move |weald, is_counted, fx| {
                 if is_counted {
@@ -369,6 +379,7 @@ impl Weald {
 
         if commit.adds {
             let sizes = Sizes::of(&commit.partition, &commit.writes);
+            // The limits of a realm that has left memory cannot be checked, so the client has to retry.
             let Some(realm) = self.realms.get_mut(realm_idx) else {
                 self.drop_stored(ticket, group, Err(Refusal::STORE_UNAVAILABLE), fx);
                 return;
@@ -391,8 +402,8 @@ impl Weald {
             });
     }
 
-    /// Makes the commits that DROPs have just asked for, and answers the DROPs that have ended. Connections whose own
-    /// DROP has waited for one of those are resumed.
+    /// Submits the commits that DROPs have just asked for, and answers the DROPs that have ended. Connections whose own
+    /// DROP has waited for an ended DROP are resumed.
     pub(crate) fn answer_drops(&mut self, fx: &mut dyn Effects) {
         while let Some(commit) = self.log.drops.commits.pop_front() {
             self.commit_anchors(commit, fx);

@@ -32,12 +32,13 @@ pub(crate) struct Lookups {
     in_flight: usize,
     /// The same requests as in `in_flight`, counted by their connection's source.
     by_source: HashMap<Box<str>, usize>,
-    /// The owners that the store has just looked up for one waiting frame. They are kept only while that frame is
-    /// being dispatched again.
+    /// The workspaces that own the group ids and invite tokens of one waiting frame, as the store has just reported
+    /// them. They are kept only while that frame is being dispatched again.
     fresh: Owners,
 }
 
-/// A number of lookups that count against the limit of a source address until [`Lookups::release`].
+/// A count of lookups in flight, such as for the owners of groups. They count against the limit of a source address
+/// until [`Lookups::release`].
 pub(crate) struct Charge {
     source: Box<str>,
     requests: usize,
@@ -82,7 +83,8 @@ impl Lookups {
     }
 }
 
-/// The directory keys of the groups whose owner is not in memory and has to be looked up in a shared store.
+/// The directory keys of the groups for which this node does not know the owning workspace, and has to look it up in a
+/// shared store.
 pub(crate) fn uncached<'a>(groups: impl IntoIterator<Item = &'a GroupId>, env: &Env) -> Vec<DirectoryKey> {
     if !env.placement.is_shared() {
         return Vec::new();
@@ -169,7 +171,7 @@ impl Weald {
     ) {
         if let Some(session) = self.sessions.get_mut(conn) {
             session.waiting = Waiting::Lookup(message.clone());
-            session.charged = true;
+            session.charged = true; // the second dispatch must not count the frame again
         }
 
         self.look_up(conn, keys, fx, move |weald, owners, fx| {
@@ -182,12 +184,14 @@ impl Weald {
 
             match owners {
                 Ok(owners) => {
-                    // The answers hold only for this frame, since another node may claim a missing name at any time.
+                    // The result is valid only for this frame, since another node may claim an unowned group id or
+                    // token at any time.
                     weald.sessions.lookups.fresh = owners;
                     weald.dispatch(conn, message, fx);
                     weald.sessions.lookups.fresh = Owners::new();
                     weald.sessions.update_flow(conn, fx);
                 }
+                // This sends the ERROR and also resumes the connection.
                 Err(refusal) => weald.answered_refusal(conn, refusal, fx),
             }
         });
