@@ -79,9 +79,9 @@ impl Mail {
         (shard, Self::from(Posted::ForgetHandle { realm, handle }))
     }
 
-    /// Builds the mail that reports `count` of a workspace's wakes as lost because too many were waiting to be sent.
-    /// They are counted as refusals at a limit in the workspace's totals. Returns the shard to post it to, and the
-    /// mail.
+    /// Builds the mail that reports `count` of a workspace's wakes as lost, because their queue was full or the push
+    /// gateway asked for a pause. They are counted as refusals at a limit in the workspace's totals. Returns the shard
+    /// to post it to, and the mail.
     #[doc(hidden)]
     pub fn internal_wakes_lost(realm: RealmId, count: u64, shards: usize) -> (usize, Self) {
         (
