@@ -50,10 +50,12 @@ impl Weald {
         // A frame encoded as a map must pass the same state check and preconditions as its counterpart in the array
         // encoding.
         let Some(counterpart) = array_counterpart(&frame) else {
+            // Only the relay may send this frame.
             return Err(Unserved::Fatal(Refusal::malformed(Cause::FrameOnlyForRelay)));
         };
         incoming.require_allowed(&counterpart)?;
         incoming.count(&counterpart);
+        // A peer that is gone can still have frames in the input, but would never read their answers.
         if needs_its_answer(&counterpart) && fx.internal_is_lost(conn) {
             return Err(Unserved::Ignored);
         }
@@ -91,11 +93,12 @@ impl Weald {
                 self.reconciled(conn, reconciled, fx);
             }
             MapFrame::Send(envelope) => {
-                let seen_before = log::charge_send(incoming)?;
-                if log::accept_envelope(incoming, log, &envelope, seen_before, fx)? == Acknowledge::Now {
+                let is_redispatched = log::charge_send(incoming)?;
+                if log::accept_envelope(incoming, log, &envelope, is_redispatched, fx)? == Acknowledge::Now {
                     self.flush_replies(conn, fx);
                 }
             }
+            // Only the relay sends these frames, so they were refused above.
             MapFrame::Auth { .. } | MapFrame::Push(_) | MapFrame::Error { .. } => {}
         }
         Ok(())
@@ -110,8 +113,8 @@ impl Weald {
         {
             let (group, from_seq, no_backfill) = next;
             match self.begin_sub(conn, group, from_seq, no_backfill, message, fx) {
-                // If this group's replay has already ended, `replayed` has called this function again for the other
-                // groups.
+                // `replayed` calls this function for the other groups when this group's replay ends. That may already
+                // have happened, inside `begin_sub`.
                 Ok(()) => {}
                 Err(Unserved::Refused(refusal)) => self.refuse(conn, refusal, fx),
                 // The group's owner or its highest sequence numbers are not in memory yet. A new SUB that names only
@@ -129,7 +132,7 @@ impl Weald {
         }
     }
 
-    /// Acknowledges a duplicate SEND with its original, which the store has just read.
+    /// Acknowledges a duplicate SEND by sending back the original envelope, which the store has just read.
     pub(crate) fn duplicate_read(
         &mut self,
         conn: ConnId,
@@ -144,8 +147,8 @@ impl Weald {
     }
 }
 
-/// A stand-in for `frame` in the array encoding, which has the same state check and preconditions. `None` if only the
-/// relay sends such a frame.
+/// Returns an array-encoded frame with the same state check and preconditions as the map-encoded `frame`. It is checked
+/// and counted in place of `frame`, but never served. Returns `None` if only the relay sends such a frame.
 fn array_counterpart<'a>(frame: &MapFrame<'a>) -> Option<Frame<'a>> {
     match frame {
         MapFrame::Sub { groups, .. } => {
@@ -161,7 +164,8 @@ fn array_counterpart<'a>(frame: &MapFrame<'a>) -> Option<Frame<'a>> {
     }
 }
 
-/// Encodes a map SUB for the remaining groups.
+/// Encodes a map SUB for the groups that an earlier SUB has not subscribed to yet. Each entry of `rest` is a group with
+/// that SUB's `from_seq` and `no_backfill`.
 fn remaining_sub(rest: &VecDeque<(GroupId, u64, bool)>) -> Vec<u8> {
     let groups: List32Buf = rest.iter().map(|(group, _, _)| group.0).collect();
     let (from_seq, no_backfill) = rest

@@ -37,8 +37,8 @@ fn group_of<'a>(request: &'a Request<'_>) -> Option<&'a GroupId> {
     }
 }
 
-/// Whether a request only asks for a URL or for figures. Such a request is skipped if its peer is gone, since an
-/// upload's URL would reserve room, and a download's would be billed.
+/// Whether a request only asks for a URL, a listing, the quota or a retention position. It is skipped if its client is
+/// gone, since an upload's URL would reserve room, and a download's would be billed.
 fn needs_its_answer(request: &Request<'_>) -> bool {
     matches!(
         request,
@@ -75,12 +75,16 @@ pub(super) fn blob(
     fx: &dyn Effects,
 ) -> Result<RealmOperation, Unserved> {
     let request = Request::decode(payload).map_err(Refusal::undecodable)?;
+    // A client that is gone can still have requests in the input, but would never read their answers.
     if needs_its_answer(&request) && fx.internal_is_lost(incoming.conn) {
         return Err(Unserved::Ignored);
     }
     if writes(&request) {
+        // `Granted` turns away an invited device whose temporary admission has ended.
         incoming.pass(&[Gate::Writable, Gate::Granted])?;
     }
+
+    // In a cluster, the group's owner may not be in memory. The frame then waits until the store has looked it up.
     incoming.require_names(uncached(group_of(&request), incoming.env))?;
 
     let (group, kind) = match request {
@@ -94,12 +98,12 @@ pub(super) fn blob(
     };
 
     let group_idx = incoming.authorize(&group, groups).map_err(|refusal| match kind {
-        // For these two kinds of retention record, the client always gets the same error, which does not reveal whether
-        // the group is unknown or another workspace's.
+        // For these two kinds alone, the protocol has one error code, whether the group is unknown or another
+        // workspace's.
         Kind::Control(_) | Kind::Resolution(_) => Refusal::denied(refusal.cause),
         _ => refusal,
     })?;
-    charge_chain(incoming)?;
+    charge_retention_budget(incoming)?;
 
     let request = RetentionRequest {
         origin: incoming.origin(),
@@ -110,8 +114,8 @@ pub(super) fn blob(
     Ok((groups[group_idx].realm, Box::new(request)))
 }
 
-/// Charges the device's per-minute budget for retention requests. The refusal does not state the limit.
-fn charge_chain(incoming: &mut Incoming<'_>) -> Result<(), Refusal> {
+/// Charges the device's per-minute budget for retention requests, which aborts of multipart uploads share.
+fn charge_retention_budget(incoming: &mut Incoming<'_>) -> Result<(), Refusal> {
     let wall_ms = incoming.env.now.wall_ms;
     if let Some(device) = incoming.device() {
         if !device.chain.fits(wall_ms, 1, CHAIN_PER_MINUTE) {
@@ -138,6 +142,7 @@ fn object_request(
         device: session.device_idx,
     };
 
+    // A multipart request names no group, only an upload, which is looked for in the connection's own workspace.
     if let Request::Put { group, .. }
     | Request::Get { group, .. }
     | Request::List { group, .. }
@@ -150,16 +155,16 @@ fn object_request(
     // count against its limit for object requests.
     let is_abort = matches!(request, Request::MultipartAbort { .. });
     if is_abort {
-        charge_chain(incoming)?;
+        charge_retention_budget(incoming)?;
     }
 
     let blobs = env
         .directory
         .blobs()
         .ok_or(Refusal::plain(Code::Backpressure, Cause::ObjectStoreUnavailable))?;
-    let upload = |session: &[u8]| {
-        session
-            .try_into()
+    // A multipart request's `session` field is the id of its upload.
+    let upload = |id: &[u8]| {
+        id.try_into()
             .map(UploadId)
             .map_err(|_| Refusal::malformed(Cause::MultipartUnknown))
     };
@@ -182,6 +187,7 @@ fn object_request(
             multipart::complete(upload(session)?, parts.iter().map(|part| part.0).collect())
         }
         Request::MultipartAbort { session } => multipart::abort(upload(session)?),
+        // Not reached: the only other requests are about retention, and `blob` does not pass them here.
         _ => return Err(Refusal::malformed(Cause::FrameOnlyForRelay)),
     };
 

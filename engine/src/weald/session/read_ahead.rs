@@ -19,16 +19,16 @@ use drover_media::MediaFrame;
 use drover_media::limits::CT_BYTES_MAX;
 
 impl Sessions {
-    /// Called just before a connection's BLOB request begins. If the connection has sent MEDIA, the relay keeps reading
-    /// it during the request, so that its voice call is not interrupted.
+    /// Called just before a connection's BLOB request begins. Reading normally pauses during the request, but a
+    /// connection that has sent MEDIA is still read, so that its voice call is not interrupted.
     pub(crate) fn read_ahead_for_call(&mut self, conn: ConnId) {
         if let Some(session) = self.get_mut(conn).filter(|session| session.media.is_some()) {
             session.read_ahead.get_or_insert_default();
         }
     }
 
-    /// Notes that the peer has stopped sending. Returns `true` if the connection is being read during a BLOB request.
-    /// It is then closed only after that request and the frames behind it have been served.
+    /// Notes that the peer has stopped sending. Returns `true` if frames are being read ahead of an unanswered BLOB
+    /// request. The connection is then closed only after that request and those frames have been served.
     pub(crate) fn end_read_ahead(&mut self, conn: ConnId) -> bool {
         let Some(read) = self.get_mut(conn).and_then(|s| s.read_ahead.as_deref_mut()) else {
             return false;
@@ -64,12 +64,13 @@ impl Weald {
     }
 
     /// Handles a frame that arrives while the connection's BLOB request is unanswered. MEDIA for a call that the
-    /// connection is in is forwarded at once, and any other frame is buffered.
+    /// connection is in is forwarded at once, and any other frame is buffered. The session's `read_ahead` must be set.
     pub(crate) fn frame_read_ahead(&mut self, conn: ConnId, message: Inbound, fx: &mut dyn Effects) {
         let Some(session) = self.sessions.get_mut(conn) else {
             return;
         };
 
+        // While this node's lease in the cluster is overdue, another may have taken over, so no MEDIA is forwarded.
         if let Some(frame) = MediaFrame::parse(message.payload())
             && frame.ct_bytes <= CT_BYTES_MAX
             && self.realtime.is_in_call(conn, frame.call_id)
@@ -77,7 +78,7 @@ impl Weald {
         {
             self.env.metrics.frames_in[MEDIA_TAG].add(1);
             // Only the rate limit can refuse this frame. No error is sent, because the client would take it for the
-            // answer to its BLOB request.
+            // answer to the BLOB request that it is still waiting for.
             let forwarded = self.realtime.media(conn, session, &frame, message, &self.env, fx);
             if let (Ok(bytes), Some(realm)) = (forwarded, session.realm) {
                 self.tenants.meter(realm).sent(bytes);
@@ -93,8 +94,8 @@ impl Weald {
         self.give_way_to_held_frames(conn, fx);
     }
 
-    /// Refuses a BLOB request that waits for a copy in the object store, if other frames have arrived behind it, so
-    /// that it does not delay them.
+    /// Refuses a BLOB request that waits for the object store to copy uploads to their final names, if other frames
+    /// have arrived behind it, so that it does not delay them.
     fn give_way_to_held_frames(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         if let Some(read) = self
             .sessions
@@ -122,8 +123,8 @@ impl Weald {
         }
     }
 
-    /// Serves the frames that were buffered behind the BLOB request of a connection that is gone. Nobody reads their
-    /// answers, so they do not wait for that request or for each other.
+    /// Serves the frames that were buffered behind the BLOB request of a connection that is gone, since a frame such as
+    /// a SEND still has an effect. Nobody reads the answers, so no frame waits for an earlier one to be answered.
     pub(crate) fn serve_last_held_frames(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         while let Some(frame) = self.sessions.get_mut(conn).and_then(Session::take_held_frame) {
             self.dispatch(conn, frame, fx);
