@@ -5,6 +5,9 @@
 //! the workspace from being loaded. Its old data is then cleared, and the new data is written. The last commit removes
 //! the mark and lists the workspace in the directory. After a crash the mark is still there, and everything is
 //! repeated.
+//!
+//! When a workspace is deleted, its group ids pass to a *placeholder* realm, so that their sequence numbers are not
+//! used twice. An import *reclaims* such *retired* ids, and numbers new envelopes above the old ones.
 
 use super::transfer::{SALT, TOTALS_PART, abandonment, announce, partition_named, select, streams_of};
 use crate::core::adding::{COMMIT_ITEMS, Frames, Heads, Problem, Target, WRITE_BYTES, invalid};
@@ -20,12 +23,13 @@ use drover_storage::internal::frames;
 use drover_storage::stream::Kind;
 use drover_storage::{Partition, RealmId, first_seq_of_copy};
 use drover_wire::hex;
+use drover_wire::id::{GroupId, Token};
 use std::collections::{BTreeMap, HashSet};
 use std::io;
 
-/// A callback that takes group ids back from a placeholder realm, which holds the group ids of deleted workspaces. Its
-/// arguments are that realm, and archive frames that list the ids. It must make the node that owns the realm call
-/// [`give_up`] with those frames.
+/// A callback that frees group ids for an imported workspace, when a placeholder realm has held them since a workspace
+/// was deleted. Its arguments are that realm, and the ids encoded as archive items. It must make the node that owns
+/// the realm call [`give_up`] with those items.
 pub type Reclaim<'a> = &'a dyn Fn(&RealmId, Vec<u8>) -> Result<(), Problem>;
 
 /// A summary of a workspace's archived items, gathered in a first pass before anything is written.
@@ -35,6 +39,7 @@ struct Outline {
     names: Vec<DirectoryEntry>,
     salt: Option<Bytes>,
     heads: Heads,
+    /// The lowest number that the exporting store would have given to a new envelope of the workspace.
     first_seq: u64,
     usage: u64,
 }
@@ -64,7 +69,9 @@ impl Outline {
                     realm: RealmId(owner.into()),
                     value: Bytes::copy_from_slice(value),
                 }),
+                // The exporting store's own minimum comes before the workspace's items.
                 Item::FirstSeq(seq) => outline.first_seq = seq,
+                // An earlier import may have given the workspace a higher minimum. A malformed one raises nothing.
                 Item::Control {
                     key: FIRST_SEQ,
                     value,
@@ -84,10 +91,13 @@ impl Outline {
             outline.heads.note(item)
         })?;
 
+        // An entry's `realm` names the partition that owns it. For a group, that must be the main partition,
+        // which has the realm's own name and also holds the salt.
         let is_well_formed = |entry: &DirectoryEntry| match entry.key.kind {
             DirectoryKind::Realm => entry.key == realm_key(realm),
-            DirectoryKind::Group => entry.key.name.len() == 32 && entry.realm == *realm,
-            DirectoryKind::Token => entry.key.name.len() == 16,
+            DirectoryKind::Group => entry.key.name.len() == size_of::<GroupId>() && entry.realm == *realm,
+            DirectoryKind::Token => entry.key.name.len() == size_of::<Token>(),
+            // Neither a wrap tag nor a push handle is longer than this.
             _ => entry.key.name.len() <= 32,
         };
         let streams: HashSet<_> = groups(&outline.names).flat_map(streams_of).collect();
@@ -105,12 +115,13 @@ fn groups(names: &[DirectoryEntry]) -> impl Iterator<Item = [u8; 32]> {
 }
 
 /// The value of the workspace's `UNFINISHED` record, which exists while an import of it has not been completed. The
-/// value is the one that the workspace's directory entry is to get.
+/// record keeps the value of the workspace's directory entry, which is absent until the import's last commit.
 pub fn mark(target: &Target<'_>) -> Result<Option<Bytes>, Problem> {
     target.read(|store, done| store.get(target.main(), UNFINISHED.into(), done))
 }
 
-/// Fails unless the workspace may be written. If it exists or is unfinished, returns the value of its directory entry.
+/// Returns the value of the workspace's directory entry, or the value that an unfinished import has kept for it.
+/// Fails if the workspace is being deleted, or if it is in the directory and `replaces` is false.
 fn existing(target: &Target<'_>, replaces: bool) -> Result<Option<Bytes>, Problem> {
     if let Some(value) = mark(target)? {
         return Ok(Some(value));
@@ -129,8 +140,8 @@ pub fn check(target: &Target<'_>, frames: &Frames, replaces: bool) -> Result<(),
     check_outline(target, &Outline::of(&target.realm, frames)?, replaces).map(drop)
 }
 
-/// As [`check`]. Returns the directory entries of the *retired* groups: those of the workspace's groups whose ids a
-/// placeholder realm has held since a deletion.
+/// As [`check`]. Returns the directory entries of the *retired* groups. These are the archived groups whose ids
+/// belonged to a deleted workspace, and are now kept from reuse by a placeholder realm.
 fn check_outline(
     target: &Target<'_>,
     outline: &Outline,
@@ -152,6 +163,7 @@ fn check_outline(
         let keys = some.iter().map(|entry| entry.key.clone()).collect();
         let found = target.read(|store, done| store.lookup(keys, done))?;
         for entry in found.into_iter().flatten() {
+            // `entry.realm` names the partition that owns the entry, which need not be a workspace's main one.
             let owner = partition_named(&entry.realm.0).map_or_else(|| entry.realm.clone(), |it| it.realm);
             if is_placeholder(&owner) {
                 retired.push(entry);
@@ -161,6 +173,7 @@ fn check_outline(
                     DirectoryKind::Group => format!("group {name}"),
                     DirectoryKind::Token => format!("invite token {name}"),
                     DirectoryKind::WrapTag => format!("wrap tag {name}"),
+                    // Only a push handle is left, since the `Realm` entry is always the workspace's own.
                     _ => "push handle".into(),
                 };
                 return Err(Problem::Refused(format!(
@@ -189,8 +202,9 @@ pub fn add(
         .position(|entry| entry.key.kind == DirectoryKind::Realm);
     let own_at = own_at.ok_or_else(|| invalid("it is not in the list of workspaces"))?;
     let mut own = outline.names.remove(own_at);
-    let retired = check_outline(&target, &outline, replaces)?;
+    let retired_groups = check_outline(&target, &outline, replaces)?;
 
+    // The workspace's shard neither loads nor changes it from here until `target` is dropped.
     target.hold()?;
     let written = existing(&target, replaces).and_then(|before| {
         // Being the relay's first workspace is a property of this relay, so that flag is never taken from the archive.
@@ -202,18 +216,20 @@ pub fn add(
             own.value = Bytes::new();
         }
 
+        // The mark replaces the directory entry, and keeps its value for a retry after a crash. The last commit swaps
+        // them back, and stores the lowest sequence number for new envelopes.
         commit_mark(&target, Some(own.value.clone()), None, Vec::new())?;
-        let has_data = before.is_some();
+        let existed = before.is_some();
         let written =
-            write(&mut target, frames, &outline, has_data, &retired, reclaim).and_then(|first_seq| {
+            write(&mut target, frames, &outline, existed, &retired_groups, reclaim).and_then(|first_seq| {
                 let first_seq = put(FIRST_SEQ, Some(&first_seq.to_be_bytes()));
                 commit_mark(&target, None, Some(own.value.clone()), vec![first_seq])
             });
 
-        // Undo only a new workspace that is certainly still unfinished, since a commit that reported failure may have
-        // been applied. Do not undo one that took group ids from a placeholder: that would free ids that must never be
-        // reused.
-        if written.is_err() && !has_data && retired.is_empty() && matches!(mark(&target), Ok(Some(_))) {
+        // A commit that reported failure may have been applied, so a new workspace is undone only if its mark is still
+        // there. One with the group ids of a deleted workspace is never undone. That would free the ids, although their
+        // sequence numbers have been used.
+        if written.is_err() && !existed && retired_groups.is_empty() && matches!(mark(&target), Ok(Some(_))) {
             let _ = undo(&mut target, &outline.names);
         }
         written
@@ -222,8 +238,11 @@ pub fn add(
     let mut names = outline.names;
     names.push(own);
     if let Some(directory) = directory {
+        // The workspace can be listed even after a failure: the old one if the first commit was not applied, or the new
+        // one if the last was. It is then announced without the archive's names, which may not have been stored.
+        let may_exist = true;
         let is_listed =
-            written.is_ok() || (matches!(mark(&target), Ok(None)) && existing(&target, true)?.is_some());
+            written.is_ok() || (matches!(mark(&target), Ok(None)) && existing(&target, may_exist)?.is_some());
         if is_listed {
             let names = if written.is_ok() { &names[..] } else { &[] };
             announce(directory, target.store, &target.realm, names).map_err(|error| target.failed(error))?;
@@ -233,7 +252,7 @@ pub fn add(
 }
 
 /// Gives up an unfinished import: marks the workspace as being deleted, so that the running relay removes it. Does
-/// nothing if the workspace is not unfinished, or without a `directory`.
+/// nothing if there is no such import, or if no relay is running, in which case `directory` is `None`.
 pub fn abandon(mut target: Target<'_>, directory: Option<&Directory>) -> Result<(), Problem> {
     let Some(directory) = mark(&target)?.and(directory) else {
         return Ok(());
@@ -246,7 +265,8 @@ pub fn abandon(mut target: Target<'_>, directory: Option<&Directory>) -> Result<
         .map_err(|error| target.failed(error))
 }
 
-/// Removes the group ids in `names` from the placeholder realm `target`, so that an imported workspace can claim them.
+/// Releases the group ids in `names`, so that an imported workspace can claim them. `target` is the placeholder realm
+/// that has kept them from reuse since their workspace was deleted.
 pub fn give_up(target: &Target<'_>, names: &Frames) -> Result<(), Problem> {
     let mut batch = ControlBatch::default();
     names.items(|item, _| {
@@ -262,7 +282,7 @@ pub fn give_up(target: &Target<'_>, names: &Frames) -> Result<(), Problem> {
     target.commit(target.main(), batch)
 }
 
-/// The workspace that these frames hold.
+/// The workspace whose archived items are in `frames`. `None` if they lack the directory entry that lists it.
 pub fn realm_in(frames: &Frames) -> io::Result<Option<RealmId>> {
     let mut realm = None;
     frames.items(|item, _| {
@@ -307,29 +327,32 @@ fn commit_mark(
 }
 
 /// Writes all of the workspace except the directory entry that lists it. Returns the first sequence number for new
-/// envelopes, which is above any that its clients can have seen.
+/// envelopes, which is above any that its clients can have seen. `existed` says whether the store had the workspace
+/// before, complete or unfinished.
 fn write(
     target: &mut Target<'_>,
     frames: &Frames,
     outline: &Outline,
-    has_data: bool,
+    existed: bool,
     retired: &[DirectoryEntry],
     reclaim: Reclaim<'_>,
 ) -> Result<u64, Problem> {
     // Clear even a workspace that is not listed. A store that was restored from the export of a running relay can hold
     // records of such a workspace.
-    let mut highest = clear(target, has_data)?;
+    let mut highest_seq = clear(target, existed)?;
 
     // Keep the usage totals that the store has for this workspace, so that a restore does not turn them back.
     let totals = Partition::new(target.realm.clone(), TOTALS_PART);
-    let has_totals = has_data
+    let has_totals = existed
         && !target
             .read(|store, done| store.load(totals.clone(), done))?
             .is_empty();
-    let kept = has_totals.then(|| totals.name());
+    let skipped = has_totals.then(|| totals.name());
 
+    // Each placeholder releases its retired group ids, so that they can be claimed below. It reads only the kind and
+    // the name of each item.
     for stream in groups(retired).flat_map(streams_of) {
-        highest = highest.max(target.reset(stream)?.unwrap_or(0));
+        highest_seq = highest_seq.max(target.reset(stream)?.unwrap_or(0));
     }
     let by_placeholder = retired.chunk_by(|a, b| a.realm == b.realm);
     for some in by_placeholder.flat_map(|owned| owned.chunks(COMMIT_ITEMS)) {
@@ -353,10 +376,10 @@ fn write(
     // Reset the streams of all groups, because even an unowned group id can have records: after an interrupted removal,
     // or after the restore of a running relay's export.
     for stream in self::groups(&outline.names).flat_map(streams_of) {
-        highest = highest.max(target.reset(stream)?.unwrap_or(0));
+        highest_seq = highest_seq.max(target.reset(stream)?.unwrap_or(0));
     }
 
-    write_items(target, frames, kept.as_ref())?;
+    write_items(target, frames, skipped.as_ref())?;
     target.flush(Some(outline.usage))?;
     set_names(target, others, NameChange::Claim)?;
 
@@ -367,7 +390,7 @@ fn write(
         .filter(|(stream, _)| stream.kind == Kind::ENVELOPES);
     let used = heads
         .map(|(_, head)| *head)
-        .chain([highest, outline.first_seq, target.store.first_seq()]);
+        .chain([highest_seq, outline.first_seq, target.store.first_seq()]);
     Ok(first_seq_of_copy(used.max().unwrap_or(0), target.host.now()))
 }
 
@@ -392,9 +415,9 @@ impl OpenBatch {
     }
 }
 
-/// Commits the control records in batches, except those of the partition named `kept`, and pushes the other items to
-/// `target`.
-fn write_items(target: &mut Target<'_>, frames: &Frames, kept: Option<&RealmId>) -> Result<(), Problem> {
+/// Commits the control records in batches, and pushes the other items to `target`. The archived records of the
+/// partition named `skipped` are left out, so that it stays as it is in the store.
+fn write_items(target: &mut Target<'_>, frames: &Frames, skipped: Option<&RealmId>) -> Result<(), Problem> {
     let mut open: Option<OpenBatch> = None;
     frames.items(|item, chunk| {
         let Item::Control {
@@ -405,7 +428,7 @@ fn write_items(target: &mut Target<'_>, frames: &Frames, kept: Option<&RealmId>)
         else {
             return target.push(item, chunk);
         };
-        if kept.is_some_and(|kept| *kept.0 == *partition) {
+        if skipped.is_some_and(|skipped| *skipped.0 == *partition) {
             return Ok(());
         }
 
@@ -469,8 +492,10 @@ fn set_names<'a>(
     Ok(())
 }
 
-/// Removes the workspace's data, except its `UNFINISHED` record. Its group ids stay too, because other nodes cache them.
-/// Returns the highest sequence number that any of its streams had.
+/// Removes the workspace's data, and returns the highest sequence number that any of its streams had.
+///
+/// The `UNFINISHED` record stays, and so do the workspace's group ids, because other nodes cache them. With
+/// `keeps_totals` its usage totals stay too, so that replacing a workspace does not turn them back.
 fn clear(target: &Target<'_>, keeps_totals: bool) -> Result<u64, Problem> {
     let old = select(target.store, &target.realm).map_err(|error| target.failed(error))?;
     let names = old

@@ -53,7 +53,8 @@ impl Cursor {
         footprint: &mut Footprint,
     ) -> Result<(), StoreError> {
         let mut page = match page {
-            // The rest of the partition stays uncounted. Otherwise one damaged record would stop all control requests.
+            // The rest of the partition stays uncounted. The limit on control records cannot be checked without a
+            // census, so failing here would let one damaged record stop all control requests.
             Err(StoreError::Damaged) => Records::new(),
             page => page?,
         };
@@ -65,8 +66,10 @@ impl Cursor {
 
         let bytes: usize = page.iter().map(|(key, value)| key.len() + value.len()).sum();
         match page.last() {
+            // The page is full, so more records may follow.
             Some((last, _)) if bytes >= self.bytes_max => {
                 self.from = key_after(last);
+                // Size the next page for about `PAGE_RECORDS` records, since the shard's work depends on their number.
                 self.bytes_max = (bytes / page.len() * PAGE_RECORDS).clamp(PAGE_BYTES, PAGE_BYTES_MAX);
             }
             _ => {
@@ -80,7 +83,7 @@ impl Cursor {
 }
 
 /// Reads all of the realm's control records from the store, and notes their sizes in `realm.footprint`. Blocks, so it
-/// is only for a realm that was read outside the shards.
+/// must not be called on a shard's thread.
 pub(crate) fn take(store: &dyn Store, realm: &mut Realm) -> Result<(), StoreError> {
     let mut cursor = Cursor::new(realm);
     while let Some((partition, from, bytes_max)) = cursor.next_scan() {

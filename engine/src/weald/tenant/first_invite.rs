@@ -36,6 +36,7 @@ impl Operation for ReplaceInvite {
 
     fn decide(self: Box<Self>, _: &mut Tenants, realm: &mut Realm, cx: &mut Context<'_, Tenants>) {
         let Self { minted, reply } = *self;
+        // The workspace is unclaimed while it has no access set and its bootstrap invite has not been redeemed.
         let is_unclaimed = realm.chain.head.is_none() && realm.is_unspent();
         let old = match &realm.genesis {
             Some(genesis) if is_unclaimed => genesis,
@@ -59,6 +60,8 @@ impl Operation for ReplaceInvite {
             Commit::new(Requester::Background, batch),
             move |_, realm, cx| {
                 cx.directory.claimed_token(banner.token, &realm.id);
+                // Devices with a seat on the old invite may no longer found the workspace. The handoff, which is the
+                // invite encrypted to the operator's key, is replaced too.
                 cx.directory.set_founders(&realm.id, None);
                 cx.directory.set_handoff(&realm.id, handoff);
                 // Reload the realm from its new records. Dropping it also closes the connections of devices that had
@@ -71,8 +74,11 @@ impl Operation for ReplaceInvite {
     }
 }
 
-/// Turns the commit that would create the workspace into one that replaces the invite `old`.
+/// Turns the commit that would create the workspace into one that replaces the invite `old`. `is_first` says
+/// whether this is the workspace that the relay created at its first start.
 fn replacement(mut batch: ControlBatch, realm: &Realm, old: Token, is_first: bool) -> ControlBatch {
+    // The checks require that the workspace does not exist. None is needed instead, since the realm's queue runs one
+    // operation at a time.
     batch.checks.clear();
     batch.writes.retain(|write| write.key != records::SALT);
 
@@ -94,18 +100,22 @@ fn replacement(mut batch: ControlBatch, realm: &Realm, old: Token, is_first: boo
     gone.extend(commits.map(|(token, nonce, group)| records::commit_key(token, nonce, group)));
     let attempts = realm.attempts.keys();
     gone.extend(attempts.map(|(token, source)| records::attempt_key(token, source)));
+    // If the new invite is not encrypted to an operator's key, nothing overwrites the encrypted copy of the old one.
     if batch.writes.iter().all(|write| write.key != records::HANDOFF) {
         gone.push(records::HANDOFF.to_vec());
     }
+    // The keys come from hash tables, so sorting them makes the commit deterministic.
     gone.sort_unstable();
     batch.writes.extend(gone.into_iter().map(records::remove));
 
-    // The first workspace's directory entry is what marks it as the first, so it is not overwritten.
+    // Only the value of its directory entry marks the workspace of the relay's first start, so that value must stay.
     if is_first {
         batch
             .directory
             .retain(|(key, _)| key.kind != DirectoryKind::Realm);
     }
+    // The collector may have deleted an expired invite and released its token. Removing a missing record is harmless,
+    // but removing a token that has another owner by now would have the commit refused.
     if realm.invites.contains_key(&old) {
         batch.directory.push((token_key(&old), None));
     }

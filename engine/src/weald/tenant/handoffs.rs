@@ -11,14 +11,14 @@ use drover_storage::{Partition, RealmId, Store, StoreError, wait};
 use hashbrown::HashMap;
 use std::sync::{Mutex, PoisonError, mpsc};
 
-/// Reads in flight for one search.
+/// The most handoffs that a search by fingerprint reads from the store at once.
 const READS_MAX: usize = 32;
 
-/// Finds handoffs (encrypted bootstrap invites) in the store, and remembers which workspace has which fingerprint.
+/// Finds handoffs (encrypted bootstrap invites) in the store, by the fingerprint of the genesis key that signed them.
 ///
-/// A new handoff changes its workspace's directory entry, so a search by fingerprint skips the workspaces whose entry
-/// it has seen before. The relay's first workspace is always examined, because its entry never changes. The handoff
-/// itself is always read afresh.
+/// A new handoff's fingerprint becomes the value of its workspace's directory entry, so a search skips the workspaces
+/// whose entry it has seen before. The exception is the relay's first workspace, whose entry must keep the value that
+/// marks it as the first. Only the workspace of each fingerprint is cached; the handoff is always read afresh.
 #[derive(Default)]
 pub struct Handoffs(Mutex<Index>);
 
@@ -55,12 +55,15 @@ impl Handoffs {
         Ok(handoff.filter(|handoff| fingerprint.is_none_or(|wanted| wanted == handoff.fingerprint)))
     }
 
-    /// The workspace whose handoff has this fingerprint. If none is known, the workspaces not yet examined are read first.
+    /// Finds the workspace whose handoff (its encrypted bootstrap invite) has this genesis key fingerprint. If none is
+    /// known, the workspaces not yet examined are read first.
     fn search(&self, store: &dyn Store, fingerprint: &str) -> Result<Option<RealmId>, StoreError> {
         let mut index = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut unexamined = Vec::new();
         if !index.by_fingerprint.contains_key(fingerprint) {
             unexamined = wait(|done| store.names(Names::Realms, done))?;
+            // An entry's value is the fingerprint of the latest handoff, so a new handoff changes it. The first
+            // workspace's entry has a fixed value instead, which reveals no change.
             unexamined.retain(|entry| {
                 entry.value == FIRST_WORKSPACE || index.examined.get(&entry.realm) != Some(&entry.value)
             });

@@ -16,8 +16,8 @@ use drover_storage::RealmId;
 use drover_storage::cluster::{Owner, Slot};
 use std::collections::BTreeMap;
 
-/// The most attempts to send usage to a workspace's owner. In each attempt, the link tries for a second to reach that
-/// node. All attempts together thus take as long as a shard may take to shut down.
+/// The most attempts to send usage to the node that serves its workspace. Each tries for a second to reach that node,
+/// so together they take five seconds, which is as long as a shard may take to shut down.
 const ATTEMPTS_MAX: u32 = 5;
 
 /// A shard's usage on its way to other nodes.
@@ -25,7 +25,7 @@ const ATTEMPTS_MAX: u32 = 5;
 pub(crate) struct Handovers {
     /// Realms that this node has stopped serving. Their unanswered store requests may still add to their usage.
     settling: Vec<RealmIdx>,
-    /// Usage that waits for its workspace to have an owner again.
+    /// Usage that cannot be sent until some node serves its workspace again.
     unsent: Vec<(RealmId, Totals)>,
     /// For each slot, the number of usage reports to its owner that have not been answered yet.
     under_way: BTreeMap<Slot, usize>,
@@ -72,6 +72,8 @@ impl Tenants {
         }
     }
 
+    /// Sends `used` to the node that serves the workspace. If none does, it waits for `hand_over_totals`, which is
+    /// called when the placement changes. `attempt` counts from 1.
     fn attempt_handover(&mut self, id: RealmId, used: Totals, attempt: u32, cx: &mut Context<'_, Self>) {
         let slot = Slot::of(&id);
         match cx.placement.owner_of(|| slot) {
@@ -79,8 +81,8 @@ impl Tenants {
                 self.handovers.unsent.push((id, used));
                 return;
             }
-            // This node owns the slot again. Add the usage directly, because a node without links could not send it to
-            // itself.
+            // This node owns the slot again. Add the usage directly, because a call, even to itself, needs the links
+            // between nodes, and a node without a cluster secret has none.
             Owner::Here(_) => {
                 cx.tell(super::Notice::Used(id, used));
                 return;
@@ -88,6 +90,7 @@ impl Tenants {
             Owner::There(_) => {}
         }
 
+        // The shard reports the slot as busy until the call has ended.
         *self.handovers.under_way.entry(slot).or_default() += 1;
         let name = id.0.clone();
         let call = Call::Used {
@@ -109,7 +112,8 @@ impl Tenants {
         self.handovers.under_way.keys().copied()
     }
 
-    /// Adds what a loaded realm has used elsewhere: under its former owner, or in transfers of objects.
+    /// Adds usage that this shard did not count itself to a loaded realm's meter. It comes from the node that served
+    /// the realm before, or from uploads and downloads of objects, which do not pass through the realm's connections.
     pub(crate) fn take_over_totals(&mut self, realm: &Realm, totals: Totals) {
         if realm.terms.state != State::Deleting {
             let meter = self.meter(realm.index);

@@ -33,7 +33,8 @@ pub const KEY_PACKAGE_BYTES_MAX: usize = limits::KEY_PACKAGE_BYTES_MAX;
 pub enum Ended {
     /// An authorizer revoked the invite.
     Revoked,
-    /// An invite was used up or has expired. For a grant, its device was removed from the access set.
+    /// For an invite: it was used up or has expired. For a grant: its device entered the access set, and a later set
+    /// removed it.
     Otherwise,
 }
 
@@ -68,7 +69,8 @@ impl Invite {
         }
     }
 
-    /// Ends the invite, which discards its record. Call it before [`Workspace::bundle`].
+    /// Ends the invite. Its state is kept, but the record that its issuer signed is discarded. Call it before
+    /// [`Workspace::bundle`], or bundles are stored that an ended invite must not have.
     pub fn end(&mut self, how: Ended) {
         self.stored.record = Vec::new();
         self.stored.state = InviteState::Spent;
@@ -79,7 +81,8 @@ impl Invite {
         }
     }
 
-    /// Whether the invite may get another refreshed bundle for this group.
+    /// Whether the invite may get another bundle for `group`, beyond the one that it was issued with. It must be live,
+    /// cover the group, and have fewer than `REFRESHED_KEPT` such bundles for it.
     pub fn takes_bundle(&self, group: &GroupId) -> bool {
         let held = self
             .stored
@@ -99,7 +102,7 @@ pub struct SeatState {
     pub consumed: bool,
     /// The seat was returned to the invite.
     pub released: bool,
-    /// The device has extended its reservation until the invite expires, with JOIN's park step.
+    /// The device has sent a JOIN that parks the seat, which keeps it reserved until the invite expires.
     pub extended: bool,
 }
 
@@ -164,7 +167,8 @@ impl<'a> Workspace<'a> {
         control(self.sink, &Partition::main(self.realm.clone()), write);
     }
 
-    fn name(&mut self, kind: DirectoryKind, name: &[u8], value: &[u8]) {
+    /// Writes a directory entry that registers `name` to the workspace. Only the workspace's own entry has a `value`.
+    fn claim_name(&mut self, kind: DirectoryKind, name: &[u8], value: &[u8]) {
         let owner = &self.realm.0;
         self.sink.item(Item::Name {
             kind,
@@ -178,7 +182,7 @@ impl<'a> Workspace<'a> {
     /// created at its first start.
     pub fn create(&mut self, salt: &Salt, is_first: bool) {
         let key = realm_key(self.realm);
-        self.name(key.kind, &key.name, if is_first { FIRST_WORKSPACE } else { &[] });
+        self.claim_name(key.kind, &key.name, if is_first { FIRST_WORKSPACE } else { &[] });
         self.main(&put_raw(records::SALT.to_vec(), salt.0.to_vec()));
     }
 
@@ -193,7 +197,7 @@ impl<'a> Workspace<'a> {
         self.main(&put(records::GENESIS.to_vec(), &genesis));
     }
 
-    /// The sealed bootstrap invite.
+    /// Writes the workspace's handoff: its bootstrap invite, encrypted to the operator's key.
     pub fn handoff(&mut self, handoff: &Handoff) {
         self.main(&put(records::HANDOFF.to_vec(), handoff));
     }
@@ -228,7 +232,7 @@ impl<'a> Workspace<'a> {
         self.main(&put(records::probation_key(device), &probation));
     }
 
-    /// When a recovery key's pause between rotations began.
+    /// Writes the time from which a recovery key may not sign a rotation for a day, usually that of its last rotation.
     pub fn rotation(&mut self, recovery: &PublicKey, at_ms: u64) {
         self.main(&put_raw(
             records::rotation_key(recovery),
@@ -317,7 +321,7 @@ impl<'a> Workspace<'a> {
         expires_ms: u64,
         updated_ms: u64,
     ) {
-        self.name(DirectoryKind::WakeHandle, &handle, &[]);
+        self.claim_name(DirectoryKind::WakeHandle, &handle, &[]);
         let row = records::WakeRow {
             handle,
             categories,
@@ -385,7 +389,8 @@ impl<'a> Workspace<'a> {
         self.main(&put(records::seat_key(&invite.token, nonce), &seat));
     }
 
-    /// Records that the holder of the seat `nonce` has joined `group`, one of the invite's groups.
+    /// Writes a *scope commit*, the record that the holder of the seat `nonce` has joined `group`, one of the invite's
+    /// scopes.
     pub fn scope_commit(&mut self, invite: &Invite, nonce: &Nonce, group: &GroupId) {
         self.main(&put_raw(
             records::commit_key(&invite.token, nonce, group),
@@ -425,13 +430,13 @@ impl<'a> Workspace<'a> {
             control(self.sink, &invites_partition(self.realm), &write);
         }
 
-        self.name(DirectoryKind::Token, &token.0, &[]);
+        self.claim_name(DirectoryKind::Token, &token.0, &[]);
         self.main(&put(records::invite_key(&token), &stored));
     }
 
     /// Registers a group id to the workspace in the directory.
     pub fn group(&mut self, group: &GroupId) {
-        self.name(DirectoryKind::Group, &group.0, &[]);
+        self.claim_name(DirectoryKind::Group, &group.0, &[]);
     }
 
     /// Writes the highest sequence number that a group has assigned, for a group that no longer stores that envelope.
@@ -463,7 +468,7 @@ impl<'a> Workspace<'a> {
         id
     }
 
-    /// A recovery wrap. `prior` is the epoch, ciphertext and expiry of the one that it superseded.
+    /// Writes a recovery wrap. `prior` is the epoch, ciphertext and expiry of the one that it superseded.
     pub fn wrap(
         &mut self,
         group: &GroupId,
@@ -472,7 +477,7 @@ impl<'a> Workspace<'a> {
         ct: Vec<u8>,
         prior: Option<(u64, Vec<u8>, u64)>,
     ) {
-        self.name(DirectoryKind::WrapTag, &tag.0, &[]);
+        self.claim_name(DirectoryKind::WrapTag, &tag.0, &[]);
 
         let prior = prior.map(|(epoch, ct, expires_ms)| records::PriorWrap {
             epoch,
@@ -499,8 +504,9 @@ impl<'a> Workspace<'a> {
         chain.state.control = Some(next);
     }
 
-    /// Writes a group's retention state and its latest manifest. Call it after [`Self::control`] for all its controls.
-    /// The group is frozen only if `is_frozen` and the chain has a conflict.
+    /// Writes a group's retention state and its latest manifest. Call it once, after each of the group's retention
+    /// controls has been passed to [`Self::control`]. The group is frozen only if `is_frozen` and the chain has a
+    /// conflict.
     pub fn chain(&mut self, group: &GroupId, mut chain: Chain, is_frozen: bool) {
         if !is_frozen {
             chain.state.frozen = None;
@@ -526,7 +532,8 @@ impl<'a> Workspace<'a> {
         self.main(&put(records::destruction_key(&destruction.group, &name), &stored));
     }
 
-    /// The checkpoint of a DROP.
+    /// Writes the record of a checkpoint, the envelope below which a DROP deletes. `barrier` is that envelope's
+    /// sequence number.
     pub fn checkpoint(&mut self, group: &GroupId, hash: &Hash, barrier: u64, epoch: u64) {
         let write = drops::imported_checkpoint(hash, barrier, epoch);
         control(self.sink, &drops::anchors_partition(self.realm, group), &write);

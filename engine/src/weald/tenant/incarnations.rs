@@ -14,28 +14,32 @@ use drover_storage::{Partition, RealmId, Store, StoreError, wait};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The hex digits that are kept of a hash. With 64 bits, two different values are very unlikely to look equal.
+const HASH_DIGITS: usize = 16;
+
 /// Distinguishes a workspace from earlier and later ones of the same name. It consists of values that change only when
 /// the workspace is created, imported or deleted.
 #[derive(PartialEq, Serialize, Deserialize)]
 struct Incarnation {
-    /// A hash of the workspace's salt.
+    /// Identifies one creation of the workspace. It is a hash of the salt, which is drawn at random then.
     created: String,
     /// A hash of the workspace's `FIRST_SEQ` record, which each import raises. `None` if it was never imported.
     imported: Option<String>,
     deleting: bool,
 }
 
-/// The `Incarnation` of each workspace in the store's directory, by the name of its realm.
+/// The `Incarnation` of each workspace that the store lists, keyed by the workspace's `RealmId`.
 #[derive(Serialize, Deserialize)]
 pub struct Incarnations(BTreeMap<String, Incarnation>);
 
 impl Incarnations {
-    /// Reads the incarnations of all workspaces, or only that of `workspace`. In the second case the workspace is found
-    /// even while an unfinished import has removed its directory entry. Blocks.
+    /// Reads what tells each workspace from earlier and later ones of the same name, or does so only for `workspace`.
+    /// An import unlists its workspace until it has finished, and only the second form finds it meanwhile. Blocks.
     pub fn read(store: &dyn Store, workspace: Option<&RealmId>) -> Result<Self, StoreError> {
         if let Some(realm) = workspace
             && wait(|done| store.get(Partition::main(realm.clone()), UNFINISHED.into(), done))?.is_some()
         {
+            // No real hash is empty, so this differs from every complete incarnation, and it counts as imported.
             let unfinished = Incarnation {
                 created: String::new(),
                 imported: Some(String::new()),
@@ -54,9 +58,13 @@ impl Incarnations {
 
         let mut all = BTreeMap::new();
         for entry in entries {
+            // The values are only compared, so a short hash stands in for each. The salt is drawn when a workspace is
+            // created, and each import raises `FIRST_SEQ`.
             let hash = |key: &[u8]| {
                 let value = wait(|done| store.get(Partition::main(entry.realm.clone()), key.into(), done))?;
-                Ok::<_, StoreError>(value.map(|value| blake3::hash(&value).to_hex()[..16].to_owned()))
+                Ok::<_, StoreError>(
+                    value.map(|value| blake3::hash(&value).to_hex()[..HASH_DIGITS].to_owned()),
+                )
             };
             let incarnation = Incarnation {
                 created: hash(SALT)?.unwrap_or_default(),
@@ -68,8 +76,9 @@ impl Incarnations {
         Ok(Self(all))
     }
 
-    /// The incarnations of those workspaces in a snapshot that have media objects. A snapshot's records are from one
-    /// moment, but the objects are not in it, so a later deletion of the workspace can still remove them.
+    /// Like `read`, but only for those workspaces in a snapshot that have media objects. Only they need watching during
+    /// an export: the snapshot's records cannot change, but a deletion can still remove the objects, which are
+    /// not in it.
     pub fn with_objects(snapshot: &dyn Store) -> Result<Self, StoreError> {
         let mut kept = BTreeMap::new();
         for (name, incarnation) in Self::read(snapshot, None)?.0 {
@@ -91,7 +100,7 @@ impl Incarnations {
         self.0.is_empty()
     }
 
-    /// The workspaces among these that are gone, or were made anew, by the time of `later`.
+    /// The workspaces in `self` that the reading `later` shows to be deleted, or created anew under the same name.
     pub fn gone<'a>(&'a self, later: &Self) -> Vec<&'a str> {
         let is_gone = |(name, was): &(&String, &Incarnation)| {
             let now = later.0.get(*name);
@@ -100,8 +109,8 @@ impl Incarnations {
         self.0.iter().filter(is_gone).map(|(name, _)| &**name).collect()
     }
 
-    /// The workspaces that were deleted, replaced or imported by the time of `later`. One that was merely created does
-    /// not count, because it was complete from its first commit.
+    /// The workspaces that were deleted, replaced or imported between the readings `self` and `later`. One that was
+    /// merely created does not count: that takes one commit, so an export cannot have seen it half written.
     pub fn changed<'a>(&'a self, later: &'a Self) -> Vec<&'a str> {
         let known = self
             .0
@@ -112,7 +121,8 @@ impl Incarnations {
         known.chain(new).map(|(name, _)| &**name).collect()
     }
 
-    /// Whether a workspace has changed by a deletion, and not by an import. `later` must have been read for it alone.
+    /// Whether the workspace `name` was deleted, rather than imported, between the readings `self` and `later`. `later`
+    /// must come from `read` with that workspace, or an unfinished import would look like a deletion.
     pub fn was_deleted(&self, name: &str, later: &Self) -> bool {
         let Some(now) = later.0.get(name) else {
             return true;

@@ -19,7 +19,8 @@ use drover_storage::{Generation, Partition, RealmId, StoreError};
 
 /// The most workspaces whose totals a shard saves at once.
 ///
-/// A round of saves writes each workspace only once, so a slow workspace uses at most one of these concurrent saves.
+/// No workspace is saved again until all the others have had their turn, so one whose writes to the store are slow
+/// takes up only one of these places.
 const SAVES_MAX: usize = 16;
 
 pub(crate) fn totals_partition(realm: &RealmId) -> Partition {
@@ -30,21 +31,21 @@ pub(crate) fn totals_partition(realm: &RealmId) -> Partition {
 /// totals have changed.
 #[derive(Default)]
 pub(crate) struct Saves {
-    /// Set once the program has asked for a save. Until then the shard assumes that totals are not kept, and neither
-    /// saves them when it drains nor hands them over to other nodes.
+    /// Set once the program that embeds the engine has asked for a save. Until then the shard assumes that totals are
+    /// not kept, and neither saves them when it drains nor hands them over to other nodes.
     pub(super) is_wanted: bool,
     waiting: Vec<RealmIdx>,
     in_flight: usize,
-    /// Who waits for the end of the running round.
+    /// The callers that wait for the running round of saves. Each is told whether all usage was saved.
     replies: Vec<Reply<bool>>,
-    /// Who has asked since the running round began, and so waits for the next one.
+    /// The callers that asked for a save after the running round of saves began, and so wait for the next round.
     next_replies: Vec<Reply<bool>>,
-    /// A save of the running round has failed.
+    /// Whether the running round has failed to save some workspace's totals.
     has_failed: bool,
 }
 
 impl Tenants {
-    /// Moves the refusals at a limit into their workspaces' totals.
+    /// Drains `refused`, the requests that were refused because a limit was reached, into their workspaces' totals.
     pub(crate) fn count_refusals(&mut self, refused: &mut Vec<(RealmIdx, Limit)>) {
         for (realm_idx, limit) in refused.drain(..) {
             self.meter(realm_idx).counted.refusals.count(limit);
@@ -66,8 +67,8 @@ impl Tenants {
 
         let request = Request::Get(totals_partition(&self.accounts[realm_idx].id), TOTALS.to_vec());
         cx.ask(request, move |tenants, answer, cx| {
-            // If another read has finished first, its totals stay. This answer may include usage that was saved since
-            // then, which the meter would add a second time.
+            // If another read has finished first, its result stays the base. A save may have followed that read, and
+            // this answer would then include usage that is also in `counted`, which is added to the base.
             if let Answer::Get(Ok(record)) = answer
                 && let Ok(stored) = Totals::stored(record)
                 && cx.serving(&tenants.accounts[realm_idx].id) == Some(generation)
@@ -94,7 +95,8 @@ impl Tenants {
         self.continue_saves(cx);
     }
 
-    /// As [`Self::save_totals`]. A reply waits for a round that begins after this call.
+    /// As [`Self::save_totals`]. `reply` is told whether all usage was saved, at the end of a round of saves that began
+    /// after this call.
     pub(crate) fn save_totals_for(&mut self, reply: Option<Reply<bool>>, cx: &mut Context<'_, Self>) {
         self.saves.next_replies.extend(reply);
         self.save_totals(cx);
@@ -133,12 +135,16 @@ impl Tenants {
         }
     }
 
+    /// Commits one workspace's totals, after `read_totals` has tried to read the stored ones.
     fn save(&mut self, realm_idx: RealmIdx, generation: Generation, cx: &mut Context<'_, Self>) {
         let meter = self.meter(realm_idx);
         let totals = match meter.totals(generation) {
             Some(totals) if meter.is_unsaved() => totals,
+            // The stored totals could not be read, or nothing is left to save. The round fails only if usage remains
+            // unsaved.
             _ => {
-                self.save_ended(realm_idx, false, cx);
+                let is_saved = false;
+                self.save_ended(realm_idx, is_saved, cx);
                 return;
             }
         };
@@ -153,6 +159,8 @@ impl Tenants {
         };
         let request = Request::Commit(totals_partition(&self.accounts[realm_idx].id), generation, batch);
         cx.ask(request, move |tenants, answer, cx| {
+            // After any other failure the save may have been written. `added` then stays submitted, or a handover to
+            // another node could count it twice.
             if matches!(answer, Answer::Commit(Err(StoreError::NotCommitted))) {
                 tenants.take_back(realm_idx, generation, added, cx);
             }
@@ -161,9 +169,9 @@ impl Tenants {
         });
     }
 
-    /// Handles a save that the store has certainly not written. That happens to every save that is still queued when
-    /// this node stops serving the workspace. `added` is the usage that the save would have added. If this node still
-    /// serves the workspace under `generation`, that usage counts as unsaved again. Otherwise it goes to the new owner.
+    /// Recovers `added`, the new usage in a commit of totals that the store has certainly not written. That is the fate
+    /// of every commit that the store still has queued when this node stops serving the workspace. If this node still
+    /// serves the workspace under `generation`, the usage counts as unsaved again. Otherwise it goes to the new owner.
     fn take_back(
         &mut self,
         realm_idx: RealmIdx,

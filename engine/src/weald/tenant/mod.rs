@@ -58,7 +58,7 @@ use request::Request;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Tenant {
-    /// The workspace's counts.
+    /// A summary of the workspace, with its numbers of access set entries, groups and log bytes.
     pub report: RealmReport,
     /// Bytes of the workspace's stored and reserved media objects.
     pub media_bytes: u64,
@@ -72,13 +72,14 @@ pub struct Tenant {
     pub totals: Totals,
     /// The generation under which this node serves the workspace.
     pub generation: Generation,
-    /// An id that differs from that of any other workspace, even one of the same name. It is derived from the salt, so
-    /// the workspace keeps it, like its totals, when it is moved to another relay.
+    /// An id that differs from that of any other workspace, even one of the same name. It is derived from the random
+    /// salt that the workspace was created with, so it stays the same when the workspace is moved to another relay.
     pub id: [u8; 16],
     /// When the workspace was created, Unix milliseconds. If that was not recorded, when it was founded or its first
     /// invite was made.
     pub created_ms: Option<u64>,
-    /// When the workspace's first invite expires, Unix milliseconds. `None` once that has been used or collected.
+    /// When the workspace's first invite expires, Unix milliseconds. `None` once the invite has been redeemed, or
+    /// deleted after its expiry.
     pub invite_expires_ms: Option<u64>,
     terms: Terms,
     media_limit: Option<Option<u64>>,
@@ -111,8 +112,8 @@ impl Tenant {
         }
     }
 
-    /// Reads a workspace from a store that this process does not serve. It has no connections, and the totals are those
-    /// that were last saved. Blocks.
+    /// Reads a workspace from a store that this process does not serve. The result shows no connections, and the
+    /// totals that were last saved. Blocks.
     ///
     /// # Errors
     /// When the store does not answer or the workspace's state can't be read.
@@ -181,8 +182,8 @@ pub fn allows_transfer(store: &dyn Store, name: &ObjectName, is_upload: bool) ->
         return Ok(name.split().is_none());
     };
 
-    // A deleted workspace's group ids pass to a placeholder realm. So if the object's group has another owner, the URL
-    // may be that of an earlier workspace of the same name.
+    // The signed URL may have been issued to a deleted workspace of the same name. The object's group then has another
+    // owner: the placeholder realm that took over that workspace's group ids.
     let group = Vec::from_iter(name.split().map(|(_, group, _)| group_key(&GroupId(group))));
     let owners = wait(|done| store.lookup(group, done))?;
     if owners.iter().flatten().any(|owner| owner.realm != realm) {
@@ -208,15 +209,15 @@ struct Account {
     id: RealmId,
     meter: Meter,
     rates: Rates,
-    /// A copy of what the operator sees of the workspace. It is made when the workspace is unloaded without any client
-    /// having used it. Later requests can be answered from the copy, without loading the workspace. The copy is valid
-    /// until the next load or a change of generation.
+    /// A copy of what the operator sees of the workspace. It is made when a workspace that was not loaded for a client
+    /// is unloaded again, so that the operator's next requests need no load. The copy is valid until the next load or a
+    /// change of generation.
     unloaded: Option<Box<Tenant>>,
 }
 
 /// What `Tenants` asks the other parts of Weald to do.
 pub(crate) enum Notice {
-    /// Give this realm its index on the shard.
+    /// Add this realm to the shard's table of realms, which gives it a `RealmIdx`.
     Add(RealmId),
     /// Load this workspace, which has just been created.
     Load(RealmId),
@@ -228,7 +229,7 @@ pub(crate) enum Notice {
     TermsChanged(RealmIdx),
     /// Drop the realm from memory.
     Drop(RealmIdx),
-    /// Unload the realm if it was loaded only for a request.
+    /// Unload the realm if it was only *visited*: loaded for an operator's request or to add usage, not for a client.
     UnloadIfVisited(RealmIdx),
     /// The last commit of a workspace's deletion, which frees its name, has ended. `is_applied` says whether it
     /// succeeded.
@@ -262,8 +263,9 @@ impl Tenants {
         meter.active_calls(calls, mono_ms).next().is_some()
     }
 
-    /// Returns a saved copy of what the operator sees of a workspace. Such a copy is made when the workspace is
-    /// unloaded without any client having used it. `None` if there is no copy, or it was made under another generation.
+    /// Returns the copy of a workspace's `Tenant` that was made at the end of a load that was not for a client. `None`
+    /// if there is no such copy, or if the generation of the workspace's slot has changed, since another node may then
+    /// have served it.
     pub(crate) fn unloaded(&self, realm_idx: RealmIdx, generation: Generation) -> Option<&Tenant> {
         self.accounts[realm_idx]
             .unloaded

@@ -14,6 +14,7 @@ use crate::weald::realm::records;
 use drover_storage::control::{Outcome, Write};
 use drover_storage::{Generation, Partition, RealmId};
 
+/// Commits the records of a new workspace. The answer is its banner, or `None` if the workspace exists already.
 pub(crate) fn create(
     id: RealmId,
     generation: Generation,
@@ -30,17 +31,21 @@ pub(crate) fn create(
 
     let Minted {
         batch,
-        first,
+        first: is_relays_first,
         handoff,
         banner,
         ..
     } = minted;
+    // The shard tracks a commit under its realm's index, so the realm gets one first. That neither loads nor lists the
+    // workspace, so nothing has to be undone if the commit fails.
     cx.tell(Notice::Add(id.clone()));
     let request = core::Request::Commit(Partition::main(id.clone()), generation, batch);
     cx.ask(request, move |_, answer, cx| match answer {
         Answer::Commit(Ok(Outcome::Applied)) => {
-            cx.directory.claimed_realm(&id, first);
+            cx.directory.claimed_realm(&id, is_relays_first);
             cx.directory.claimed_token(banner.token, &id);
+            // The workspace may have moved to another node during the commit. That node then reads its handoff, the
+            // invite encrypted to the operator's key, from the store.
             if cx.serving(&id).is_some() {
                 cx.directory.set_handoff(&id, handoff);
                 cx.tell(Notice::Load(id));
@@ -82,7 +87,7 @@ pub(crate) fn set_quota(
     reply: Answered<Usage>,
     cx: &mut Context<'_, Tenants>,
 ) {
-    let is_known = !cx.placement.is_shared() || cx.directory.has_realm(&id);
+    let trusts_directory = !cx.placement.is_shared() || cx.directory.has_realm(&id);
     let lookup = core::Request::Lookup(vec![realm_key(&id)]);
     let set = move |cx: &mut Context<'_, Tenants>| {
         if cx.directory.has_realm(&id) {
@@ -96,13 +101,13 @@ pub(crate) fn set_quota(
             );
         }
     };
-    if is_known {
+    if trusts_directory {
         set(cx);
         return;
     }
 
     // On a shared store the directory is only a cache, so ask the store before concluding that the workspace does not
-    // exist.
+    // exist. If the lookup fails, `reply` is dropped without a call, which means `Refused::Unavailable`.
     cx.ask(lookup, move |_, answer, cx| {
         if let Answer::Lookup(Ok(entries)) = answer {
             cx.directory.learn(entries.iter().flatten());

@@ -18,7 +18,8 @@ use drover_storage::control::{ControlBatch, Outcome};
 use drover_storage::{Generation, Partition};
 
 impl Tenants {
-    /// Takes a request that is answered with the [`Tenant`], for a workspace that is served here under `generation`.
+    /// Begins a request about a workspace that is served here under `generation`. It first reads the stored usage
+    /// totals, which a [`Tenant`] includes. It then answers a `Show` from the cache, or has the workspace loaded.
     pub(crate) fn take_request(
         &mut self,
         realm_idx: RealmIdx,
@@ -32,12 +33,14 @@ impl Tenants {
             let totals = match account.meter.totals(generation) {
                 Some(totals) if is_served => totals,
                 _ => {
+                    // Like any reply, the refusal calls the operator's callback, which has to happen in an effect.
                     cx.effect(|_| request.refuse(Refused::Unavailable));
                     return;
                 }
             };
 
             match (request, tenants.unloaded(realm_idx, generation)) {
+                // A cached copy may lack the size of the control records, which is measured only after a load.
                 (Request::Show(reply), Some(tenant)) if tenant.control_bytes.is_some() => {
                     let tenant = Tenant {
                         totals,
@@ -86,8 +89,8 @@ impl Tenants {
         })
     }
 
-    /// Makes the last commit of a workspace's deletion, which frees its name. The shard makes it, so that it is ordered
-    /// with the creation of a new workspace of the same name.
+    /// Makes the last commit of a workspace's deletion, which frees its name. Unlike the removal's other commits, this
+    /// one is made by the shard, so that it is ordered with the creation of a new workspace of the same name.
     fn free(&mut self, realm: &Realm, reply: Answered<Tenant>, cx: &mut Context<'_, Self>) {
         let last_seen = self.tenant(realm, cx);
         let batch = removal::last_batch(&realm.id);
@@ -123,7 +126,8 @@ impl Operation for ChangeTerms {
         let Self { change, reply } = *self;
         let mut terms = realm.terms;
         terms.state = change.state.unwrap_or(terms.state);
-        let quota = terms.set_limits(&change.limits);
+        // The media limit is not part of the terms. It is the ledger's quota record, which takes a write of its own.
+        let quota_write = terms.set_limits(&change.limits);
 
         let is_deleting = terms.state == State::Deleting;
         let mut batch = if is_deleting {
@@ -132,23 +136,26 @@ impl Operation for ChangeTerms {
             ControlBatch::default()
         };
         batch.writes.push(terms.record());
-        batch.writes.extend(quota.clone());
+        batch.writes.extend(quota_write.clone());
 
         cx.commit(
             realm.index,
             Commit::new(Requester::Background, batch),
             move |_, realm, cx| {
                 realm.terms = terms;
-                realm.ledger.committed(quota.as_slice());
+                realm.ledger.committed(quota_write.as_slice());
                 cx.tell(Notice::TermsChanged(realm.index));
+                // The answer must show the change in force, so it waits until that notice has closed the connections
+                // that the new terms do not allow.
                 cx.afterwards(realm.index, move |tenants, realm, cx| {
                     let tenant = tenants.tenant(realm, cx);
                     if is_deleting {
+                        // The removal needs the shard to stop writing, so no more usage is saved and the realm is
+                        // dropped. It is reloaded only once its last write has ended, and then without its contents.
                         tenants.meter(realm.index).is_closed = true;
-                        // Drop the realm from memory. It is reloaded only once its last write has ended, and a realm
-                        // that is being deleted loads without its contents.
                         cx.tell(Notice::Drop(realm.index));
                     } else {
+                        // Unload the realm if it was loaded for this request, and not for a client.
                         cx.tell(Notice::UnloadIfVisited(realm.index));
                     }
                     cx.reply(reply, tenant);

@@ -60,8 +60,9 @@ impl Operator {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Order {
-    /// Changes nothing. If the answer says [`State::Deleting`](super::State::Deleting), the shard has no write of the
-    /// workspace in flight and begins none, so its [`Removal`](crate::weald::tenant::removal::Removal) may run.
+    /// Returns the workspace's state, limits and usage. If the state is [`State::Deleting`](super::State::Deleting),
+    /// the shard has no write to the workspace in flight and begins none, so the workspace's
+    /// [`Removal`](crate::weald::tenant::removal::Removal) may run.
     Show,
     /// Changes the state or the limits. It is answered once the change is durable and in force.
     Change(Change),

@@ -27,8 +27,8 @@ use drover_storage::stream::{Delete, Kind, Part, Stream};
 use drover_storage::{Generation, Partition, RealmId, Store, StoreError, wait};
 use drover_wire::id::GroupId;
 
-/// The key of a record in the main partition that lists the group ids which are being handed to the placeholder realm.
-/// With it, an interrupted removal can finish that handover.
+/// The key of a record in the main partition that lists the group ids which are being handed to the placeholder realm,
+/// which keeps them from being claimed again. With it, an interrupted removal can finish that handover.
 const RETIRING: &[u8] = b"retiring";
 /// Records deleted per commit.
 const RECORDS_PER_COMMIT: usize = 128;
@@ -37,7 +37,8 @@ const NAMES_PER_COMMIT: usize = 32;
 /// Bytes of records read at once.
 const PAGE_BYTES: usize = 256 << 10;
 
-/// The commit that marks the workspace's directory entry as being deleted. The caller adds the write of its state.
+/// The commit that marks the workspace's directory entry as being deleted. The caller adds the write that sets the
+/// workspace's state to `Deleting`.
 pub(crate) fn mark(realm: &RealmId) -> ControlBatch {
     ControlBatch {
         directory: vec![(realm_key(realm), Some(Bytes::from_static(DELETING)))],
@@ -121,8 +122,9 @@ pub struct Removal<'a> {
 }
 
 impl Removal<'_> {
-    /// Deletes all of the workspace except its salt, its terms and its own directory entry, which [`last_batch`]
-    /// removes. The work depends only on the workspace's own size.
+    /// Deletes all of the workspace except its salt, its terms (state and limits) and its own directory entry. Those
+    /// let it still be found and loaded as being deleted, until [`last_batch`] removes them. The work depends only on
+    /// the workspace's own size.
     ///
     /// # Errors
     /// The store failed, or `pause` did.
@@ -140,7 +142,10 @@ impl Removal<'_> {
         for groups in groups.chunks(NAMES_PER_COMMIT) {
             self.retire_groups(groups.iter().map(|group| group.key.clone()).collect())?;
         }
-        self.append(Vec::new(), Some(0))?;
+
+        // The streams are empty now, so reset the store's count of the workspace's log bytes.
+        let usage = Some(0);
+        self.append(Vec::new(), usage)?;
 
         let partitions: [fn(&RealmId) -> Partition; 5] = [
             wraps_partition,
@@ -150,8 +155,8 @@ impl Removal<'_> {
             totals_partition,
         ];
         for partition in partitions.map(|of| of(realm)) {
-            // Earlier releases allowed a workspace's name to equal the name of another workspace's partition. If such a
-            // workspace exists, the records are its own and must stay.
+            // Earlier releases allowed a workspace's name to equal the name of another workspace's partition. If a
+            // workspace has this partition's name, the records belong to that workspace and must stay.
             let owner = wait(|done| self.store.lookup(vec![realm_key(&partition.name())], done))?;
             if owner.iter().all(Option::is_none) {
                 self.clear_partition(&partition)?;
@@ -160,8 +165,9 @@ impl Removal<'_> {
         self.clear_partition(&self.main())
     }
 
-    /// Releases the workspace's directory names that [`Self::clear`] could not find through a record, such as the tag
-    /// of a wrap whose commit failed. It reads the whole directory.
+    /// Releases the invite tokens, wrap tags and push handles that the directory still lists for the workspace.
+    /// [`Self::clear`] finds these names only in the workspace's records, so it misses one whose record was never
+    /// committed. This reads the whole directory.
     ///
     /// # Errors
     /// As [`Self::clear`].
@@ -206,7 +212,8 @@ impl Removal<'_> {
         self.claim_for_placeholder(&ids)
     }
 
-    /// Claims for the placeholder each of these concatenated group ids that is free.
+    /// Makes the placeholder realm the owner of the group ids concatenated in `ids`, so that no workspace can reuse
+    /// them. An id that has an owner is left alone.
     fn claim_for_placeholder(&self, ids: &[u8]) -> Result<(), StoreError> {
         let keys = ids.chunks_exact(size_of::<GroupId>()).map(|id| DirectoryKey {
             kind: DirectoryKind::Group,
@@ -243,7 +250,8 @@ impl Removal<'_> {
     }
 
     /// Deletes a partition's records, after releasing the directory names that belong to them (invite tokens, push
-    /// handles and wrap tags). The salt and the terms are left for [`last_batch`].
+    /// handles and wrap tags). The records of the workspace's salt and of its state and limits are left for
+    /// [`last_batch`].
     fn clear_partition(&self, partition: &Partition) -> Result<(), StoreError> {
         each_page(self.store, partition, &[], |page| {
             for stored in page.chunks(RECORDS_PER_COMMIT) {

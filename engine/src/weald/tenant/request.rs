@@ -12,16 +12,18 @@ pub type Answered<T> = Reply<Result<T, Refused>>;
 
 /// What the operator asks of a workspace's shard, and who waits for the answer. No request reveals content.
 pub enum Request {
-    /// Creates the workspace from these records. The answer is `None`, and nothing is written, if it exists.
+    /// Creates the workspace from the minted records. If the workspace exists, nothing is written and the answer is
+    /// `None`.
     Create(Box<Minted>, Answered<Option<Banner>>),
-    /// Replaces the workspace's first invite with the one in these records. The answer is `None` if it has been founded.
+    /// Replaces the workspace's first invite with the minted one. If the workspace has been founded, nothing is
+    /// replaced and the answer is `None`.
     ReplaceInvite(Box<Minted>, Answered<Option<Banner>>),
-    /// Reports the workspace's counts.
+    /// Reports a summary of the workspace, with its numbers of access set entries, groups and log bytes.
     Report(Answered<RealmReport>),
     /// Reads the workspace's transparency log from the store.
     Log(Answered<TransparencyLog>),
-    /// Changes nothing. If the answer says that the workspace is being deleted, the shard has no write of it in flight
-    /// and begins none, so its removal may run.
+    /// Returns the workspace's state, limits and usage. If the state is `Deleting`, the shard has no write to the
+    /// workspace in flight and begins none, so the workspace's removal may run.
     Show(Answered<Tenant>),
     /// Changes the workspace's state or limits. It is answered once the change is durable and in force.
     Change(Change, Answered<Tenant>),
@@ -34,7 +36,7 @@ pub enum Request {
 }
 
 impl Request {
-    /// Whether the request's answer is the [`Tenant`], which has the size of the control records.
+    /// Whether the request is answered with a [`Tenant`], whose `control_bytes` must be measured first.
     pub(crate) fn shows_tenant(&self) -> bool {
         matches!(
             self,

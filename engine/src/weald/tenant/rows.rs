@@ -23,7 +23,7 @@ use std::sync::mpsc;
 /// The most workspaces that are read from the store at once. It is bounded because clients' reads wait behind them.
 const READS_MAX: usize = 16;
 
-/// Why a row has no figures.
+/// Why a workspace's contents and usage cannot be shown in the operator's list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unlisted {
     /// The workspace has been removed, or an import has not finished it.
@@ -34,7 +34,7 @@ pub enum Unlisted {
     Damaged,
 }
 
-/// What is known of one workspace so far.
+/// One workspace in the operator's list. It is filled in from the cache, the workspace's shard and the store.
 pub struct Row {
     /// The workspace.
     pub realm: RealmId,
@@ -44,12 +44,13 @@ pub struct Row {
     /// again after [`RATE_WINDOW_MS`].
     pub rates: Option<[u64; 2]>,
     cached: Option<Cached>,
-    /// The workspace's version according to its shard. `None` if no shard was asked.
+    /// The counters by which the workspace's shard tells whether `cached` is still valid. `None` if no shard was asked.
     version: Option<Version>,
     pub(crate) contents: Option<Contents>,
-    /// The workspace's totals in the store.
+    /// The workspace's usage totals as saved in the store, or the current ones if its shard knows them. `None` until
+    /// either is known.
     saved: Option<Sums>,
-    /// What the workspace's shard has counted on top of `saved`.
+    /// Usage that the workspace's shard has counted in memory, and that `saved` does not include.
     counted: Sums,
 }
 
@@ -95,9 +96,9 @@ impl Row {
 
     /// Notes the workspace's current version, and fills the row from the cache as far as that is still valid.
     ///
-    /// The cached contents are used only if the whole version is unchanged. The cached usage totals are used even if
-    /// the workspace has been loaded since. That is safe because, while this node serves the workspace, the stored
-    /// totals change only when its shard saves them. A shard that has saved them knows them, and fills them in itself.
+    /// A change of `generation` or `holds` invalidates the whole cache entry. A change of `loads` invalidates only the
+    /// contents. The cached usage totals can then be stale only if this shard has saved newer ones, and in that case
+    /// `Tenants::fill` overwrites them.
     pub(crate) fn has_version(&mut self, version: Version) {
         self.version = Some(version);
         if let Some(cached) = self.cached
@@ -108,7 +109,7 @@ impl Row {
         }
     }
 
-    /// Reads from the store what the rows lack. Blocks.
+    /// Reads from the store the contents and usage totals that neither the cache nor a shard has supplied. Blocks.
     ///
     /// # Errors
     /// When the store does not answer.
@@ -124,8 +125,10 @@ impl Row {
             for (row, end_read) in rows.iter_mut().zip(reads) {
                 match end_read() {
                     Ok(Some((contents, saved))) => {
+                        // Contents or usage totals that the row has already are kept.
                         row.contents.get_or_insert(contents);
                         row.saved.get_or_insert(saved);
+                        // A row that no shard was asked about has no version by which to validate a cache entry.
                         if let Some(version) = row.version {
                             let cached = Cached {
                                 version,
@@ -187,8 +190,8 @@ impl<T> PendingAnswer<T> {
     }
 }
 
-/// Asks the store about a workspace. Returns a function that waits for its figures, which are `None` if it is
-/// [`Unlisted::Absent`].
+/// Asks the store about a workspace. The returned function waits for the workspace's contents and usage totals, and
+/// gives `None` if the workspace is [`Unlisted::Absent`].
 fn begin_read(
     store: &dyn Store,
     directory: &Directory,
@@ -198,6 +201,7 @@ fn begin_read(
     let first = begin(|done| store.scan(main.clone(), Vec::new(), PAGE_BYTES, done));
     let log_bytes = begin(|done| store.usage(realm.clone(), done));
     let totals = begin(|done| store.get(totals_partition(&realm), TOTALS.to_vec(), done));
+    // On a store that a cluster shares, the directory in memory is only a cache, so it cannot count the groups.
     let groups =
         (directory.is_shared()).then(|| begin(|done| store.names(Names::GroupsOf(realm.clone()), done)));
 
@@ -218,6 +222,7 @@ fn begin_read(
         let mut newest_set = None;
         loop {
             let has_more = pages.add(page)?;
+            // `others` has the records that are not about media. Access sets sort by version, so the newest is last.
             for (key, value) in pages.others.drain(..) {
                 match &key[..] {
                     records::UNFINISHED => return Ok(None),

@@ -66,6 +66,8 @@ pub fn select(store: &dyn Store, realm: &RealmId) -> Result<Selection, StoreErro
         keys.extend(names_in_records(store, kind, partition, prefix)?);
     }
 
+    // A record does not prove that the workspace owns the name, so the directory decides. An entry's `realm` names the
+    // partition that owns it, which need not be a workspace's main one.
     let is_ours =
         |entry: &DirectoryEntry| partition_named(&entry.realm.0).is_some_and(|it| it.realm == *realm);
     for some in keys.chunks(LOOKUP_NAMES) {
@@ -114,7 +116,8 @@ pub fn abandonment(realm: &RealmId) -> ControlBatch {
         ..Terms::default()
     };
     let mut batch = removal::mark(realm);
-    // An unfinished workspace may have no salt yet, and would not be loaded without one.
+    // The shard must load the workspace to finish its deletion, which needs a salt, and the import may not have written
+    // one yet. Any value will do, since a workspace that is being deleted admits nobody.
     batch.writes = vec![terms.record(), records::put_raw(SALT.to_vec(), vec![0; 32])];
     batch
         .writes
