@@ -29,7 +29,8 @@ fn sync(name: &str, fd: c_int) -> Option<c_int> {
     Some(fail(fault.errno) as c_int)
 }
 
-/// Injects the fault planned for a call that changes a file's size, if any, and returns the failed call's result.
+/// Injects a fault into a call that changes a file's size, and returns the failed call's result. Returns `None` if no
+/// fault is planned, and the real call is to be made.
 fn grow(name: &str, fd: c_int) -> Option<c_int> {
     let fault = fault(Call::Grow, name, || path_of(fd))?;
     Some(fail(fault.errno) as c_int)
@@ -83,7 +84,7 @@ pub unsafe extern "C" fn pwrite(fd: c_int, from: *const c_void, bytes: size_t, a
     unsafe { pwrite64(fd, from, bytes, at) }
 }
 
-/// How many whole buffers of a vectored write make up its first half.
+/// How many buffers a torn vectored write writes before it fails: half of their number, rounded down.
 fn half_of(pieces: c_int) -> c_int {
     pieces / 2
 }
@@ -180,7 +181,7 @@ pub unsafe extern "C" fn fallocate(fd: c_int, mode: c_int, at: off64_t, bytes: o
     unsafe { fallocate64(fd, mode, at, bytes) }
 }
 
-/// `posix_fallocate` returns the error number instead of setting `errno`.
+/// Calls `fallocate64`, but reports a failure by returning the error number instead of -1, as POSIX requires.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn posix_fallocate64(fd: c_int, at: off64_t, bytes: off64_t) -> c_int {
     match unsafe { fallocate64(fd, 0, at, bytes) } {

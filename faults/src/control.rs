@@ -17,7 +17,7 @@ pub(crate) enum Call {
 }
 
 impl Call {
-    /// The family's name in the control file.
+    /// The word that selects this family of system calls in the control file.
     fn name(self) -> &'static str {
         match self {
             Self::Sync => "sync",
@@ -154,7 +154,8 @@ pub(crate) fn fault(call: Call, name: &str, path: impl FnOnce() -> Vec<u8>) -> O
     let text = read_control(paths)?;
     let line = std::str::from_utf8(&text).ok()?;
 
-    // The line has the form `CALLS ERRNO [skip N] [times N] [half] [in PART]`.
+    // The line has the form `CALLS ERRNO [skip N] [times N] [half] [in PART]`. With `half`, a write stores the first
+    // half of its data and then fails. With `in`, only files whose path contains `PART` are affected.
     let mut words = line.split_whitespace();
     let calls = words.next()?;
     if !calls.split(',').any(|named| named == call.name()) {

@@ -62,7 +62,7 @@ fn is_call(number: c_long) -> Condition {
     }
 }
 
-/// The instructions that take `action` if both conditions hold. A rule with only one condition states it twice.
+/// The instructions that take `action` if both conditions hold.
 fn rule([first, second]: [Condition; 2], action: u32) -> [sock_filter; 5] {
     // A false comparison skips the rest of this rule.
     [
@@ -74,11 +74,17 @@ fn rule([first, second]: [Condition; 2], action: u32) -> [sock_filter; 5] {
     ]
 }
 
+/// The instructions that take `action` for every system call with this number.
+fn rule_for_call(number: c_long, action: u32) -> [sock_filter; 5] {
+    // A rule always has two conditions, so the only one is stated twice.
+    rule([is_call(number); 2], action)
+}
+
 /// Installs the seccomp filter that `FAULTS_FORBID` asks for, when the library is loaded.
 extern "C" fn at_load() {
     const REFUSE: u32 = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
     let mut filter = match std::env::var("FAULTS_FORBID").as_deref() {
-        Ok("io_uring") => rule([is_call(libc::SYS_io_uring_setup); 2], REFUSE).to_vec(),
+        Ok("io_uring") => rule_for_call(libc::SYS_io_uring_setup, REFUSE).to_vec(),
         Ok("steering") => {
             let is_steering_option = Condition {
                 offset: THIRD_ARGUMENT,
@@ -88,7 +94,7 @@ extern "C" fn at_load() {
         }
         Ok("systemd") => OUTSIDE_THE_UNIT
             .iter()
-            .flat_map(|call| rule([is_call(*call); 2], libc::SECCOMP_RET_KILL_PROCESS))
+            .flat_map(|call| rule_for_call(*call, libc::SECCOMP_RET_KILL_PROCESS))
             .collect(),
         _ => return,
     };
