@@ -35,7 +35,10 @@ pub fn convert(
     options: &Options,
     progress: Progress<'_>,
 ) -> Result<Option<Converted>> {
-    let Some(format) = form::recognise(file).map_err(|error| form::explain_refusal(file, 0, error))? else {
+    let no_dump_bytes = 0;
+    let Some(format) =
+        form::recognise(file).map_err(|error| form::explain_refusal(file, no_dump_bytes, error))?
+    else {
         return Ok(None);
     };
 
@@ -65,10 +68,12 @@ pub fn convert(
         }
     };
 
+    // A dump may have been refused because a message of `pg_dump` interrupts it, so the part that was read is searched
+    // for one. Of other formats, nothing is searched.
     let dump_bytes = if format == Format::Dump {
         u64::MAX - content.limit()
     } else {
-        0
+        no_dump_bytes
     };
     let objects = objects.map_err(|error| form::explain_refusal(file, dump_bytes, error))?;
 

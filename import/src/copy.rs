@@ -47,6 +47,8 @@ fn unhex(digits: &[u8], out: &mut [u8]) -> Option<()> {
     /// Decodes 32 digits. A byte of `invalid` becomes non-zero where its digit is not lower-case hex.
     fn block(digits: &[u8; 32], out: &mut [u8; 16], invalid: &mut [u8; 32]) {
         for (invalid, digit) in invalid.iter_mut().zip(digits) {
+            // `beyond` is 0 if the digit is among the `count` characters from `first` on, so the minimum is 0 if the
+            // digit is in either range.
             let beyond = |first: u8, count: u8| digit.wrapping_sub(first).saturating_sub(count - 1);
             *invalid |= beyond(b'0', 10).min(beyond(b'a', 6));
         }
@@ -55,6 +57,7 @@ fn unhex(digits: &[u8], out: &mut [u8]) -> Option<()> {
             let pair = u16::from_le_bytes([digits[2 * at], digits[2 * at + 1]]);
             // A digit's value is its low four bits, plus 9 for a letter, which has bit 6 set.
             let values = (pair & 0x0f0f) + 9 * (pair >> 6 & 0x0101);
+            // The first digit is in the low byte and becomes the high nibble. The second becomes the low nibble.
             (values << 4 | values >> 8) as u8
         });
     }
@@ -142,6 +145,7 @@ fn later_ms(cell: &[u8], added_us: i64) -> Option<i64> {
     let fraction_us = number(fraction)? * 1_000_000 / 10_i64.pow(fraction.len() as u32);
     let utc_s = days * 86_400 + seconds(clock)? - east_s;
     let unix_ms = utc_s * 1000 + (fraction_us + added_us) / 1000;
+    // `seconds` also accepts `HH` and `HH:MM`, which are valid only for the zone.
     (clock.len() == "HH:MM:SS".len()).then_some(unix_ms)
 }
 

@@ -52,6 +52,9 @@ pub(crate) const JOURNAL_MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0
 /// The start of an SQLite write-ahead log, without the byte that gives its byte order.
 pub(crate) const LOG_MAGIC: [u8; 3] = [0x37, 0x7f, 0x06];
 const SQLITE_MAGIC: &[u8] = b"SQLite format 3\0";
+/// The start of a gzip file, `1f 8b 08`, after it was re-encoded as text: with U+FFFD in place of `8b`, with a byte
+/// order mark in front, or with `?` in place of `8b`.
+const GZIP_MAGICS_AS_TEXT: [&[u8]; 3] = [b"\x1f\xef\xbf\xbd", b"\xef\xbb\xbf\x1f", b"\x1f?\x08"];
 
 const THROUGH_A_TERMINAL: &str = "this binary file went through a terminal or a text-mode transfer, which changed its line \
      feeds. Copy it again without -t, or with docker cp or scp";
@@ -104,7 +107,7 @@ pub(crate) fn recognise(file: &File) -> Result<Option<Format>> {
 
     if starts(&[b"manifest.json\0"]) {
         // One of Drover's own archives also begins with `manifest.json` if it was unpacked and packed again. Its
-        // manifest, which follows the 512-byte tar header, names Drover in its first bytes.
+        // manifest, which follows the 512-byte tar header, names Drover in its second field, within 64 bytes.
         let is_ours = head
             .get(512..576)
             .is_some_and(|start| contains(start, r#""relay":"drover""#));
@@ -116,6 +119,7 @@ pub(crate) fn recognise(file: &File) -> Result<Option<Format>> {
             "this dump is in the custom or tar format of pg_dump. Make it plain: pg_restore --file dump.sql FILE",
         ))
     } else if starts(&[b"db.dump\0", b"./db.dump\0", b"blobs.tar\0", b"./blobs.tar\0"]) {
+        // The scripts for self-hosting `wealdrelay` back it up as a tar file with these two members.
         Err(Error::file(
             "this holds db.dump and blobs.tar. Unpack blobs.tar into the blob folder, and import the output of: \
              pg_restore --file - db.dump",
@@ -193,7 +197,7 @@ pub fn explain_form(file: &File) -> Option<String> {
             .into()
     } else if starts(&[b"Salted__", b"-----BEGIN PGP MESSAGE"]) {
         "the file is encrypted. Decrypt it with the program that encrypted it: openssl enc -d, or gpg --decrypt".into()
-    } else if starts(&[b"\x1f\xef\xbf\xbd", b"\xef\xbb\xbf\x1f", b"\x1f?\x08"]) {
+    } else if starts(&GZIP_MAGICS_AS_TEXT) {
         TAKEN_FOR_TEXT.into()
     } else {
         return explain_utf16(&head)
@@ -249,13 +253,17 @@ fn explain_tar(head: &[u8]) -> Option<String> {
 fn explain_text(head: &[u8]) -> Option<String> {
     let text = leading_text(head);
     let is_binary_file = |rest: &[u8]| {
+        // These begin a backup, the custom and tar formats of `pg_dump`, and an SQLite database. A tar file begins with
+        // its first member's name, and one with any other member is recognised by the magic in its header.
         let magics: [&[u8]; 4] = [b"manifest.json\0", b"PGDMP", b"toc.dat\0", SQLITE_MAGIC];
         compressor(rest).is_some()
             || magics.iter().any(|magic| rest.starts_with(magic))
             || rest.get(257..262) == Some(b"ustar")
     };
 
-    if text.len() < head.len() {
+    let has_binary_data = text.len() < head.len();
+    if has_binary_data {
+        // There is advice only if a known format begins after one of the lines.
         let start = memchr_iter(b'\n', text).find(|end| is_binary_file(&head[end + 1..]))? + 1;
         Some(format!(
             "{start} bytes of text, such as a warning, come before the file's data. Remove them: tail -c +{} FILE > NEW",
@@ -269,6 +277,7 @@ fn explain_text(head: &[u8]) -> Option<String> {
                 .into(),
         )
     } else {
+        // Without a whole line, this may be a damaged archive of which little or nothing could be read.
         text.contains(&b'\n').then(|| {
             "this is text, but it does not begin as a dump of pg_dump does. If the command or download that wrote it failed, \
              head FILE shows why"

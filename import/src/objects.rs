@@ -97,8 +97,9 @@ pub(crate) fn each(
     file: &File,
     mut visit: impl FnMut(ObjectName, u64, &mut dyn Read) -> io::Result<()>,
 ) -> io::Result<()> {
+    let ignore_progress: source::Progress<'static> = &|_, _, _| {};
     let inflated = source::is_gzip(file)
-        .then(|| source::content(file, &|_, _, _| {}))
+        .then(|| source::content(file, ignore_progress))
         .transpose()?;
     let mut backup = Backup {
         file,

@@ -15,10 +15,10 @@ use std::io::{self, BufWriter, Write};
 
 const PAST: &str = "2024-03-01 05:30:00.250001+05:30";
 const FUTURE: &str = "10000-01-01 00:00:00+00";
-/// When everything was created, and when it expires, in Unix milliseconds.
+/// The creation time and the expiry time that a sample's records have, in Unix milliseconds.
 pub const TIMES_MS: (u64, u64) = (1_709_251_200_250, 253_402_300_800_000);
 /// The content of the one media object that each generated workspace has. Unlike a real object, it is not named by its
-/// hash, but by the [`Tenant::id`] of `object`.
+/// hash, but by what [`Tenant::id`] gives for the label `"object"`.
 pub const OBJECT: &[u8] = b"an object";
 /// Each workspace's handshake message.
 pub const HANDSHAKE: &[u8] = b"a handshake";
@@ -79,6 +79,7 @@ impl Tenant {
         EntryHash::of(&self.public(who), &Salt(self.id("salt")))
     }
 
+    /// The set that follows `prior`. It lists the founder, the recovery key, and the key with the label `other`.
     fn access_set(self, prior: Option<&AccessSet>, other: &str) -> AccessSet {
         let mut entries = ["founder", "recovery", other].map(|who| self.entry(who));
         entries.sort();
@@ -117,10 +118,13 @@ impl Tenant {
     }
 
     /// The workspace's rows of a table other than the envelopes, with `|` between the cells.
+    ///
+    /// The cells are in the order of the table's columns in `TABLES`. Tests expect some of the literal values, such as
+    /// the quota's limit. A table's rows are in descending order, so that the importer has to sort them.
     fn rows(self, table: &str, sample: &Sample<'_>) -> Vec<String> {
         let ws = workspace_id(&self.name()).0.to_string();
-        let id = |what| x(&self.id(what));
-        let token = x(&self.token().0);
+        let id = |what| bytea(&self.id(what));
+        let token = bytea(&self.token().0);
         let g = id("group");
         let group = GroupId(self.id("group"));
         let sig = Signature([0; 64]);
@@ -128,16 +132,17 @@ impl Tenant {
         let row = match table.trim_start_matches("relay_") {
             "workspace" => format!("{ws}|{}|{PAST}", id("salt")),
             "access_set" => {
+                // The second set replaces the device `removed` with the device `member`.
                 let first = self.access_set(None, "removed");
                 let row = |set: AccessSet| {
-                    let digest = x(&set.digest().0);
-                    let prev = x(&set.prev_hash.0);
-                    let signer = x(&set.signer.0);
+                    let digest = bytea(&set.digest().0);
+                    let prev = bytea(&set.prev_hash.0);
+                    let signer = bytea(&set.signer.0);
                     format!(
                         "{ws}|{}|{digest}|{prev}|{}|{signer}|authorizer|{}|{PAST}",
                         set.version,
                         set.issued_at_ms,
-                        x(&set.encode())
+                        bytea(&set.encode())
                     )
                 };
                 return [self.access_set(Some(&first), "member"), first].map(row).into();
@@ -146,48 +151,65 @@ impl Tenant {
                 "{ws}|{}|\\N|{}|{}|{PAST}|{PAST}",
                 id("genesis"),
                 id("print"),
-                x(&self.id("first")[..16])
+                bytea(&self.id("first")[..16])
             ),
             "group" => format!("{g}|{ws}|{}|{PAST}|\\N", sample.envelopes + 1),
             "handshake" => format!(
                 "{g}|0|{}|{}|{PAST}",
-                x(HANDSHAKE),
-                x(&Hash::of(&[&group.0, HANDSHAKE]).0)
+                bytea(HANDSHAKE),
+                bytea(&Hash::of(&[&group.0, HANDSHAKE]).0)
             ),
             "log_budget" => format!(
                 "{ws}|{}|{PAST}",
                 sample.envelopes * sample.ct_bytes as u64 + HANDSHAKE.len() as u64
             ),
-            "quota" => format!("{ws}|{}|0|5000|{PAST}", OBJECT.len()),
+            "quota" => {
+                let reserved_bytes = 0;
+                let limit_bytes = 5000;
+                format!("{ws}|{}|{reserved_bytes}|{limit_bytes}|{PAST}", OBJECT.len())
+            }
             "invite" => {
-                let issuer = x(&self.public("founder").0);
-                let body = x(&self.invite().encode());
+                let issuer = bytea(&self.public("founder").0);
+                let body = bytea(&self.invite().encode());
+                let uses = 2;
+                let remaining = 1;
                 format!(
-                    "{token}|{ws}|{g}|{issuer}|{FUTURE}|2|1|{}|{}|live|f|{body}|{PAST}",
+                    "{token}|{ws}|{g}|{issuer}|{FUTURE}|{uses}|{remaining}|{}|{}|live|f|{body}|{PAST}",
                     id("code"),
-                    x(&[0; 32])
+                    bytea(&[0; 32])
                 )
             }
             "invite_bundle" => format!("{token}|{g}|2|\\\\x02|{PAST}|f"),
             "invite_reservation" => format!(
                 "{token}|{token}|{}|{PAST}|f|{PAST}|\\N|{PAST}",
-                x(&self.entry("guest").0)
+                bytea(&self.entry("guest").0)
             ),
             "invite_scope_commit" => format!("{token}|{token}|{g}|{}|{PAST}", id("receipt")),
             "invite_attempt" => format!("{token}|{}|1|{PAST}|\\N", id("source")),
-            "provisional_grant" => format!("{ws}|{}|{FUTURE}|\\N|\\N|\\N|{PAST}", x(&self.entry("guest").0)),
+            "provisional_grant" => format!(
+                "{ws}|{}|{FUTURE}|\\N|\\N|\\N|{PAST}",
+                bytea(&self.entry("guest").0)
+            ),
             "key_package" => {
-                let shelf = x(&Hash::of(&[&self.public("member").0]).0);
+                let shelf = bytea(&Hash::of(&[&self.public("member").0]).0);
+                // The factor 20 keeps the ids of different workspaces apart. The ids 9 and 10 sort differently as
+                // numbers and as text.
                 let row = |n: u8| {
                     format!(
                         "{}|{ws}|{shelf}|{}|{PAST}|\\N|{FUTURE}",
                         20 * self.0 + u64::from(n),
-                        x(&[n])
+                        bytea(&[n])
                     )
                 };
                 return [10, 9].map(row).into();
             }
-            "push_handle" => format!("{ws}|{}|{token}|7|{FUTURE}|{PAST}", x(&self.entry("member").0)),
+            "push_handle" => {
+                let categories = 0b111;
+                format!(
+                    "{ws}|{}|{token}|{categories}|{FUTURE}|{PAST}",
+                    bytea(&self.entry("member").0)
+                )
+            }
             "recovery_wrap" => format!("{g}|{}|5|\\\\x05|{PAST}", id("tag")),
             "recovery_wrap_prior" => format!("{g}|{}|4|\\\\x04|{PAST}|{FUTURE}", id("tag")),
             "blob_reservation" => format!(
@@ -207,8 +229,8 @@ impl Tenant {
                 let control = control.signed(&self.key("retention"));
                 format!(
                     "{g}|0|{}|\\N|{}|genesis|{PAST}",
-                    x(&control.verifier.0),
-                    x(&control.sig.0)
+                    bytea(&control.verifier.0),
+                    bytea(&control.sig.0)
                 )
             }
             "retention_manifest" => {
@@ -224,10 +246,11 @@ impl Tenant {
                 format!(
                     "{g}|1|0|\\N|{{\"\\\\{}\"}}|{}|{}|{PAST}",
                     id("object"),
-                    x(&manifest.sig.0),
-                    x(&manifest.digest().0)
+                    bytea(&manifest.sig.0),
+                    bytea(&manifest.digest().0)
                 )
             }
+            // The numbers are `version`, `media_after_days` and `text_after_days`.
             "retention_policy" => format!("{g}|1|-1|0|{FUTURE}|{{}}|[]|{PAST}|\\N"),
             "retention_destruction" => format!(
                 "{g}|any\\ttext|{}|\\N|{FUTURE}|{{}}|[]|{PAST}|\\N|\\N",
@@ -241,7 +264,7 @@ impl Tenant {
 }
 
 /// A `bytea` cell.
-fn x(bytes: &[u8]) -> String {
+fn bytea(bytes: &[u8]) -> String {
     format!("\\\\x{}", hex::encode(bytes))
 }
 
@@ -288,21 +311,28 @@ impl Sample<'_> {
             // All envelopes of a workspace have the same group id and ciphertext, so those cells are formatted once.
             let same = Vec::from_iter(self.tenants().map(|tenant| {
                 let ct = Vec::from_iter(tenant.id("ct").into_iter().cycle().take(self.ct_bytes));
-                (tenant, x(&tenant.id("group")), x(&ct), ct)
+                (tenant, bytea(&tenant.id("group")), bytea(&ct), ct)
             }));
+            // Newest first, so that the importer has to sort them.
             for seq in (1..=self.envelopes).rev() {
                 for (tenant, group, text, ct) in &same {
                     let Envelope {
-                        hash, epoch, ts_ms, ..
+                        hash,
+                        v,
+                        enc,
+                        epoch,
+                        ts_ms,
+                        ..
                     } = tenant.envelope(seq, ct);
                     write(format!(
-                        "{group}\t{}\t1\t1\t{}\t{seq}\t{ts_ms}\t{text}",
-                        x(&hash.0),
+                        "{group}\t{}\t{v}\t{enc}\t{}\t{seq}\t{ts_ms}\t{text}",
+                        bytea(&hash.0),
                         epoch.cast_signed()
                     ))?;
                 }
             }
         } else if table == "relay_migration" {
+            // The importer ignores the second cell, a migration's fingerprint.
             for step in MIGRATIONS {
                 write(format!("{step}\tfnv1a:0\t{PAST}"))?;
             }
@@ -366,6 +396,7 @@ impl Sample<'_> {
             );
             lengths.push(hasher.count());
         }
+        // `edit` sees the manifest's migrations as the rows of a table `migrations`, and drops one by returning "".
         let steps = MIGRATIONS.map(|step| (self.edit)("migrations", step.into()));
         let steps = Vec::from_iter(steps.iter().filter(|step| !step.is_empty()));
         let manifest = json!({
