@@ -31,8 +31,9 @@ pub(super) struct Change {
     /// Each new blob's number, and who pushed it.
     pushers: Vec<(u64, Origin)>,
     deletions: Vec<RangeInclusive<u64>>,
-    /// The first new blobs. A session that is up to date takes them from here instead of reading them from the store.
-    live: Vec<Record>,
+    /// The first of this change's new blobs, as many as fit in one page of delivery. A session that is up to date takes
+    /// them from here, and reads only the rest from the store.
+    first_page: Vec<Record>,
 }
 
 impl Change {
@@ -52,7 +53,7 @@ impl Change {
                     bytes: append.bytes.clone(),
                 })
             });
-            self.live = page.collect();
+            self.first_page = page.collect();
         }
 
         self.deletions = mem::take(&mut inbox.index.deletions);
@@ -87,7 +88,7 @@ pub(super) fn change<'a>(
             envelope_bytes: 0,
             pushers: Vec::new(),
             deletions: Vec::new(),
-            live: Vec::new(),
+            first_page: Vec::new(),
         });
     }
     &mut commits.open[inbox.position as usize]
@@ -111,7 +112,7 @@ impl TrueSeal {
             let inbox = self
                 .inboxes
                 .get_mut(&change.key)
-                .filter(|inbox| inbox.waiters.is_none());
+                .filter(|inbox| inbox.is_loaded());
             let part = inbox.and_then(|inbox| {
                 let generation = Self::generation(&self.placement, inbox.slot)?;
                 Some(change.part(inbox, generation))
@@ -121,7 +122,8 @@ impl TrueSeal {
             false
         };
         // A change that was computed from an inbox's discarded state must not reach the store, so its pushes are
-        // refused.
+        // refused. An inbox with a change stays loaded unless it is dropped, so `drop_inbox` normally finds it dropped
+        // already and does nothing. Otherwise it reports a broken invariant.
         for change in self.commits.open.extract_if(.., is_void).collect::<Vec<_>>() {
             self.drop_inbox(change.key, NOT_LOADED);
             self.answer_pushers(change, Err(StoreError::NotCommitted));
@@ -139,8 +141,10 @@ impl TrueSeal {
             let Some(inbox) = self
                 .inboxes
                 .get_mut(&change.key)
-                .filter(|inbox| inbox.waiters.is_none())
+                .filter(|inbox| inbox.is_loaded())
             else {
+                // The inbox was dropped during the commit, so only the pushers are left to answer. If it was not,
+                // `drop_inbox` reports a broken invariant.
                 self.drop_inbox(change.key, NOT_LOADED);
                 self.answer_pushers(change, outcome);
                 continue;
@@ -153,7 +157,7 @@ impl TrueSeal {
             } else if let Err(error) = outcome {
                 // The commit has failed. Its deletions are queued again, and its new blobs are removed from the inbox.
                 inbox.index.deletions.extend_from_slice(&change.deletions);
-                let earlier =
+                let deletions_to_restore =
                     (error == StoreError::NotCommitted).then(|| mem::take(&mut inbox.index.deletions));
                 for (seq, _) in &change.pushers {
                     inbox.remove(*seq, &self.config);
@@ -161,8 +165,8 @@ impl TrueSeal {
                 // `remove` has just queued a deletion for each new blob. After `NotCommitted` those blobs were never
                 // written, so these deletions are discarded. On a full disk they would fail again and again, and every
                 // inbox that had a push refused would stay in memory.
-                if let Some(earlier) = earlier {
-                    inbox.index.deletions = earlier;
+                if let Some(deletions) = deletions_to_restore {
+                    inbox.index.deletions = deletions;
                 }
 
                 self.timers.arm(
@@ -174,7 +178,7 @@ impl TrueSeal {
             } else if let Some((last, _)) = change.pushers.last() {
                 inbox.durable = *last;
                 self.metrics.stored.add(change.pushers.len() as u64);
-                self.notify(change.key, &change.live);
+                self.notify(change.key, &change.first_page);
             }
             self.answer_pushers(change, outcome);
         }

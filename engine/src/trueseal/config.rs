@@ -17,9 +17,9 @@ pub struct Config {
     pub reap_interval_ms: u64,
     /// The largest envelope.
     pub envelope_bytes_max: usize,
-    /// Live blobs per inbox.
+    /// The most blobs in one inbox that are neither acknowledged nor expired.
     pub inbox_blobs_max: u64,
-    /// Live envelope bytes per inbox.
+    /// The most envelope bytes in one inbox, counting the blobs that are neither acknowledged nor expired.
     pub inbox_bytes_max: u64,
     /// The limit on all inboxes together.
     pub store_limit: Option<StoreLimit>,
@@ -43,7 +43,7 @@ pub struct Config {
 
 impl Config {
     /// The setting that an envelope of this size exceeds by itself, so that no retry can succeed.
-    pub(super) fn exceeded_by(&self, envelope_bytes: usize) -> Option<&'static str> {
+    pub(super) fn setting_exceeded_by(&self, envelope_bytes: usize) -> Option<&'static str> {
         let bytes = envelope_bytes as u64;
         if envelope_bytes > self.envelope_bytes_max {
             Some("DROVER_TRUESEAL_MAX_ENVELOPE_BYTES")
@@ -61,7 +61,8 @@ impl Config {
     }
 }
 
-/// The number from which every node derives an inbox's shard. Public keys are uniform already, so no push pays for a hash.
+/// The number from which every node derives an inbox's shard. Public keys are uniformly distributed, so the key's first
+/// bytes are used as they are, which saves a hash on each push.
 pub(super) fn shard_key(Key([a, b, c, d, ..]): Key) -> u32 {
     u32::from_le_bytes([a, b, c, d])
 }

@@ -114,7 +114,7 @@ impl TrueSeal {
     }
 
     /// Takes the store's answer to a read of a page. `seqs` reaches from the first blob asked for to the last that was
-    /// durable then.
+    /// durable when the read was requested, so it may reach beyond the page.
     pub(super) fn page_read(
         &mut self,
         now: Now,
@@ -143,8 +143,10 @@ impl TrueSeal {
                 receiver.cursor = page.last().map_or(*seqs.end(), |last| last.seq) + 1;
                 receiver.page = page;
             }
-            // One damaged blob must not block the rest of the inbox.
+            // A read fails like this only if its first blob is damaged. That blob must not block the rest of the inbox.
             Err(StoreError::Damaged) => receiver.cursor = seqs.start() + 1,
+            // In a cluster, another node may have taken the inbox over. Discarding the inbox's state in memory also
+            // closes its sessions, including this one.
             Err(StoreError::Unknown) if self.placement.is_shared() => {
                 let key = receiver.key;
                 self.distrust_inbox(key);
@@ -162,7 +164,7 @@ impl TrueSeal {
 
     /// Deletes a blob that its device has acknowledged. An id that is unknown or not yet durable is ignored.
     pub(super) fn acknowledge(&mut self, key: Key, id: BlobId, fx: &mut dyn Effects) {
-        let Some(inbox) = self.inboxes.get_mut(&key).filter(|inbox| inbox.waiters.is_none()) else {
+        let Some(inbox) = self.inboxes.get_mut(&key).filter(|inbox| inbox.is_loaded()) else {
             self.wait(key, Waiter::Ack(id), fx);
             return;
         };

@@ -16,7 +16,7 @@ pub struct DiskBudget {
     admitted: AtomicU64,
     /// The bytes in `admitted` whose pushes have either been written to the disk or failed.
     settled: AtomicU64,
-    /// The value up to which `admitted` may grow until the next measurement.
+    /// The number of bytes up to which `admitted` may grow until the free disk space is measured again.
     admitted_max: AtomicU64,
 }
 

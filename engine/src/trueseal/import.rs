@@ -17,7 +17,8 @@ pub fn blob(sink: &mut dyn Sink, recipient: Key, id: u64, expires_ms: u64, envel
     record(sink, &blob.record(recipient, Bytes::copy_from_slice(envelope)));
 }
 
-/// Writes the highest id that any inbox has had, so that none is given again. Call it after the blobs.
+/// Writes the highest id that the other relay has given to any blob, so that new blobs get higher ones. Call it after
+/// the blobs have been written.
 pub fn last_id(sink: &mut dyn Sink, id: u64) {
     if let Some(floor) = Kind::INBOX.floor() {
         sink.item(Item::Head(floor, id));

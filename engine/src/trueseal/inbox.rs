@@ -15,7 +15,8 @@ use drover_wire::trueseal::{BlobId, Key, Reason};
 pub(super) enum Waiter {
     Push(Push),
     Ack(BlobId),
-    /// The periodic sweep for expired blobs. It holds the caller to answer if another node has asked for the visit.
+    /// The periodic sweep for expired blobs. If another node has asked for this inbox to be swept, the `Caller` is
+    /// where the reply goes.
     Sweep(Option<Caller>),
 }
 
@@ -28,9 +29,9 @@ pub(super) struct Inbox {
     /// Blobs up to this number are durable, and may be delivered and acknowledged.
     pub(super) durable: u64,
     pub(super) sessions: Vec<ConnId>,
-    /// The number of the last batch that changes the inbox.
+    /// The number of the last commit batch that changes the inbox.
     pub(super) batch: u64,
-    /// The index of the inbox's change within batch number `batch`.
+    /// The index of the inbox's `Change` in commit batch number `batch`. A batch has at most one for each inbox.
     pub(super) position: u32,
     pub(super) slot: Slot,
     pub(super) armed_ms: Option<u64>,
@@ -58,6 +59,11 @@ impl Inbox {
         })
     }
 
+    /// Whether the inbox is ready for use. It is not while it is being loaded, or stands in for a dropped inbox.
+    pub(super) fn is_loaded(&self) -> bool {
+        self.waiters.is_none()
+    }
+
     pub(super) fn realm(&mut self, key: Key) -> RealmId {
         self.realm.get_or_insert_with(|| realm_of(key)).clone()
     }
@@ -78,6 +84,7 @@ impl Inbox {
             RefusedPush::new(reason, cause)
         };
 
+        // Even a refused push keeps the inbox in memory for a while (see `needed_until_ms`).
         self.pushed_ms = now.mono_ms;
         if self
             .bucket
@@ -111,6 +118,7 @@ impl Inbox {
 
         // The limits on all inboxes together come last, because passing them reserves room.
         let blob = Blob {
+            // In a repaired or copied store, numbers below `first_seq` may have been used without `head` showing it.
             seq: config.first_seq.max(self.head + 1),
             expires_ms: now.wall_ms + config.ttl_ms,
             bytes,
@@ -153,8 +161,9 @@ impl Inbox {
         removed.is_some()
     }
 
-    /// When the inbox may be unloaded after its last push. Its token bucket must be full again, since unloading resets
-    /// the rate limit. The inbox also stays for 1 to 30 s: the longer its index, the more a reload would cost.
+    /// When the inbox may be unloaded after its last push, which is the later of two times. Its token bucket must be
+    /// full again, since unloading resets the rate limit. And 10 ms for each blob, but from 1 to 30 s in all, must have
+    /// passed since the push, because a longer index costs more to reload.
     pub(super) fn needed_until_ms(&self) -> u64 {
         self.bucket
             .full_ms()

@@ -61,7 +61,7 @@ pub(super) struct Index {
     unordered_ms: Option<u64>,
     /// The numbers of the blobs that were removed here, and whose deletion has not been handed to the store yet.
     pub(super) deletions: Vec<RangeInclusive<u64>>,
-    /// The latest expiry time added.
+    /// The greatest expiry time of the blobs added so far. A new blob with a lower one expires out of order.
     latest_ms: u64,
 }
 
@@ -109,7 +109,7 @@ impl Index {
             self.remove(blob.seq);
         }
 
-        // A blob behind the front has expired, so the index is rebuilt from the live ones.
+        // If a blob has expired before one that arrived earlier, the index is rebuilt from the live ones.
         if self.unordered_ms.take_if(|at_ms| *at_ms <= wall_ms).is_some() {
             self.bytes = 0;
             self.latest_ms = 0;

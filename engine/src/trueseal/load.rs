@@ -18,8 +18,8 @@ impl TrueSeal {
     /// Returns the inbox, and starts loading it if it is not in memory. This node must own the inbox's cluster slot.
     pub(super) fn inbox(&mut self, key: Key, fx: &mut dyn Effects) -> &mut Inbox {
         self.inboxes.entry(key).or_insert_with(|| {
-            // On the embedded store no other node can own the inbox. The stream need not be taken over there, which
-            // saves building the realm's name.
+            // On the embedded store no other node can have written the inbox, so reading its head is enough. Only a
+            // shared store needs `Take`, which shuts out a former owner's writes and requires the realm's name.
             let mut slot = Slot::FIRST;
             let mut request = Request::Head(stream(key));
             if self.placement.is_shared() {
@@ -35,9 +35,7 @@ impl TrueSeal {
     }
 
     pub(super) fn is_loaded(&self, key: Key) -> bool {
-        self.inboxes
-            .get(&key)
-            .is_some_and(|inbox| inbox.waiters.is_none())
+        self.inboxes.get(&key).is_some_and(|inbox| inbox.is_loaded())
     }
 
     /// Keeps `waiter` until the inbox is loaded, and starts the load if necessary. The inbox must not be loaded yet.

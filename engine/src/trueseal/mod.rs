@@ -59,11 +59,12 @@ use std::sync::Arc;
 
 /// TrueSeal's number among the protocols.
 pub const PROTOCOL: Protocol = Protocol(2);
-/// The [`Opening::target`] of a device that sent no version. A session with an [`Opening::identity`] is a receive session.
+/// The [`Opening::target`] of a device that sent no version.
 pub const UNVERSIONED: &str = "unversioned";
 const TSP: &str = "tsp";
 
-/// The [`Opening::target`] that selects this variant's rules for a session.
+/// The [`Opening::target`] that selects this variant's rules for a session. Whatever its variant, a session with an
+/// [`Opening::identity`] is a receive session, and one without is a push session.
 pub fn target(variant: Variant) -> &'static str {
     match variant {
         Variant::Tsp => TSP,
@@ -72,8 +73,9 @@ pub fn target(variant: Variant) -> &'static str {
     }
 }
 
-/// Mail for every shard that replaces its limits, and its [push rate](TrueSeal::with_push_rate). `config` must have the
-/// same shards, and the same store limit or a [resized](StoreLimit::resized) one.
+/// Builds mail that replaces the limits and the [push rate](TrueSeal::with_push_rate) of the shard that receives it.
+/// Send it to every shard. `config` must have as many shards as the settings that it replaces, and either their store
+/// limit or a [resized](StoreLimit::resized) clone of it.
 pub fn reconfigure(config: Arc<Config>, pushes_per_second: f64) -> Mail {
     let transfer = push::Transfer {
         settings: Some((config, pushes_per_second)),
@@ -201,11 +203,16 @@ impl Rules for TrueSeal {
     }
 
     fn opened(&mut self, now: Now, conn: ConnId, opening: Opening, fx: &mut dyn Effects) {
+        // This is the inverse of `target`. The variants differ by the prefix that the connection began with, and
+        // `Tseal` has the empty target.
         let variant = match &*opening.target {
             TSP => Variant::Tsp,
             UNVERSIONED => Variant::Unversioned,
             _ => Variant::Tseal,
         };
+
+        // Only a receive session has a device, since pushes are anonymous. A node whose lease is overdue forwards
+        // nothing, and closes such a session in `establish`.
         let device = opening.identity.map(Key);
         if let Some(device) = device
             && !self.placement.is_lapsed()
@@ -237,7 +244,7 @@ impl Rules for TrueSeal {
     }
 
     fn stranded(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
-        // Before it is closed, a push session is sent the outcomes that are already known.
+        // Before it is closed, a session that has sent pushes gets the replies to those whose outcome is known.
         self.flush(now, conn, fx);
         self.close(
             now,

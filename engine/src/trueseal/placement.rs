@@ -1,4 +1,6 @@
 //! Which inboxes this node serves, and stopping the others. The embedded store computes no slot.
+//!
+//! A node is *lapsed* while its lease in the cluster is overdue, so that another node may have taken over its inboxes.
 
 use super::{TrueSeal, config};
 use crate::core::{Destination, Effects, Now, Placement};
@@ -42,7 +44,7 @@ impl TrueSeal {
         Self::generation(&self.placement, self.slot(key)).is_some()
     }
 
-    /// Whether this node may start work on the inbox: it owns the inbox, and has not lapsed.
+    /// Whether this node may start work on the inbox: it owns the inbox, and its lease in the cluster is not overdue.
     #[inline]
     pub(super) fn serves(&self, key: Key) -> bool {
         if !self.placement.is_shared() {
@@ -53,9 +55,11 @@ impl TrueSeal {
         !self.placement.is_lapsed() && (self.is_loaded(key) || self.owns(key))
     }
 
-    /// Adopts a new placement, and stops the inboxes whose slot has left this node or changed its generation.
+    /// Adopts a new placement, and stops the inboxes whose slot has left this node or changed its generation. If the
+    /// node's overdue lease has been renewed, delivery resumes.
     pub(super) fn follow_placement(&mut self, now: Now, placement: &Placement, fx: &mut dyn Effects) {
         let old = std::mem::replace(&mut self.placement, placement.clone());
+        // The node that serves the first slot lists the inboxes for the sweep, and starts after a pause if it is new.
         self.sweep.lister.placed(now, placement);
 
         let has_gone = |slot| {
@@ -72,7 +76,7 @@ impl TrueSeal {
             }
         }
 
-        // Nothing was delivered while the node was lapsed, so every session is flushed now.
+        // Nothing was delivered while the lease was overdue, so every session is flushed at the end of this turn.
         if old.is_lapsed() && !placement.is_lapsed() {
             for conn in self.sessions.ids() {
                 if let Some(session) = self.sessions.get_mut(conn) {

@@ -51,14 +51,14 @@ pub(super) struct Push {
     pub(super) envelope: Bytes,
 }
 
-/// The mail that one shard sends another at the end of a turn.
+/// TrueSeal's only type of mail: what one shard sends another at the end of a turn, or else new settings.
 #[derive(Default)]
 pub(super) struct Transfer {
     pub(super) pushes: Vec<Push>,
     pub(super) outcomes: Vec<(Origin, Outcome)>,
     pub(super) sweep: Vec<super::sweep::SweepNote>,
-    /// New settings, and the new limit on pushes per second. They come only from [`super::reconfigure`], never from
-    /// another shard.
+    /// New settings, and the new limit on pushes per second. [`super::reconfigure`] sends them in this type because a
+    /// shard opens no other mail. Mail from another shard has none, so `is_empty` ignores them.
     pub(super) settings: Option<(std::sync::Arc<super::Config>, f64)>,
 }
 
@@ -103,7 +103,7 @@ impl TrueSeal {
             self.answer(push.origin, Err(refused));
             return;
         }
-        let Some(inbox) = self.inboxes.get_mut(&key).filter(|inbox| inbox.waiters.is_none()) else {
+        let Some(inbox) = self.inboxes.get_mut(&key).filter(|inbox| inbox.is_loaded()) else {
             self.wait(key, Waiter::Push(push), fx);
             return;
         };

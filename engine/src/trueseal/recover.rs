@@ -1,5 +1,6 @@
-//! Dropping an inbox: when an invariant does not hold, when another node may have written it, or when its slot has gone. It
-//! is loaded again on its next use, and the relay goes on.
+//! *Dropping* an inbox discards its state in memory, and deletes nothing from the store. That happens when an invariant
+//! does not hold, when another node may have written the inbox, when its slot has gone, or when an import *holds* it to
+//! write to it from another thread. The inbox is loaded again on its next use, and the relay goes on.
 //!
 //! A dropped inbox is replaced by a *stand-in*: an empty inbox that looks as if it were loading, so that new work
 //! waits. The load starts once the store has answered every request for the old inbox. An earlier load could miss a
@@ -13,7 +14,7 @@ use drover_wire::trueseal::Key;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
-/// Why an inbox was dropped.
+/// Why an inbox's state in memory was discarded.
 #[derive(PartialEq, Eq)]
 enum DropReason {
     /// The inbox's state in memory may differ from the store.
@@ -26,14 +27,14 @@ enum DropReason {
 /// the turn.
 #[derive(Default)]
 pub(super) struct Recovery {
-    /// The dropped inboxes. Each is replaced by an empty stand-in that looks as if it were loading, so that new work
-    /// waits.
+    /// The inboxes whose state in memory was discarded. Each is replaced by an empty stand-in that looks as if it were
+    /// loading, so that new work waits.
     dropped: BTreeMap<Key, DropReason>,
-    /// The dropped inboxes that another thread writes to. They are not loaded until it has finished.
+    /// The inboxes that are kept out of memory while an import writes to them from another thread.
     held: BTreeSet<Key>,
     /// The sessions of the inboxes that were dropped in this turn.
     sessions: Vec<ConnId>,
-    /// Whether any inbox was dropped or released in this turn.
+    /// Whether an inbox has entered `dropped` or left `held` since `recover` last ran, so that it has new work.
     is_new: bool,
     /// The broken invariants that are reported at the end of the turn.
     violations: Vec<&'static str>,
@@ -113,8 +114,7 @@ impl TrueSeal {
     /// Keeps an inbox out of memory, so that another thread can write to it. Its sessions close, and new work waits.
     /// Returns `false`, and does nothing, while a change or a load of the inbox is under way.
     pub(super) fn hold_inbox(&mut self, now: Now, key: Key, fx: &mut dyn Effects) -> bool {
-        // The inbox must not be dropped while a batch changes it, because the commit would report that as a broken
-        // invariant.
+        // Holding discards the inbox's state in memory, which a change or a load that is under way still needs.
         if self.in_use().contains(&key) {
             return false;
         }
@@ -147,12 +147,14 @@ impl TrueSeal {
             Some(Pending::Load(key)) => self.head_loaded(now, key, Err(error), fx),
             Some(Pending::Page(conn, seqs)) => self.page_read(now, conn, seqs, Err(error), fx),
             Some(Pending::Sweep) => self.sweep_listed(now, Err(error)),
+            // The store is never given these tickets, so there is no store request to fail.
             Some(Pending::RemotePush(..) | Pending::RemoteSweep) | None => {}
         }
         self.recovery.report(WHAT);
     }
 
-    /// Closes the sessions of dropped inboxes, starts the loads that may start, and reports the violations.
+    /// Closes the sessions of the inboxes whose state in memory was discarded, and reloads those that are ready and
+    /// needed. Then passes the broken invariants that were noted to `invariant::violated`.
     pub(super) fn recover(&mut self, now: Now, fx: &mut dyn Effects) {
         self.recovery.is_new = false;
         for conn in mem::take(&mut self.recovery.sessions) {
@@ -193,8 +195,9 @@ impl TrueSeal {
         changes.map(|change| change.key).chain(loads).collect()
     }
 
-    /// Removes the empty placeholder of each dropped inbox that has no change or load under way, and that no other
-    /// thread is writing to. The inbox is loaded again if anything waits for it and this node serves it.
+    /// Removes the stand-ins, which make new work wait for inboxes whose state in memory was discarded. A stand-in
+    /// stays while its inbox has a change or load under way, or is held for an import. Otherwise the inbox is loaded
+    /// again if anything waits for it and this node serves it.
     fn replace_stand_ins(&mut self, now: Now, fx: &mut dyn Effects) {
         let mut in_use = self.in_use();
         in_use.extend(&self.recovery.held);

@@ -1,7 +1,7 @@
 //! What TrueSeal exchanges with other nodes: receive sessions, pushes, and the visits of the sweep.
 
 use super::push::{Origin, Outcome, Push, RefusedPush, ReplyTo};
-use super::session::{SHARD_WINDOW_BYTES, Session};
+use super::session::{SHARD_UNANSWERED_BYTES_MAX, Session};
 use super::{Pending, TrueSeal, placement};
 use crate::core::{CallError, Caller, Cause, CloseHow, CloseReason, ConnId, Effects, Now, codec, outbox};
 use bytes::Bytes;
@@ -108,7 +108,8 @@ impl TrueSeal {
         );
     }
 
-    /// Takes on a receive session that another node has forwarded. It is closed if it is malformed or for another shard.
+    /// Takes on a receive session that another node has forwarded. Closes `conn` if `session` is not an encoded
+    /// `Forwarded` with a known variant, or if its inbox belongs to another shard.
     pub(super) fn join(&mut self, now: Now, conn: ConnId, session: &[u8], fx: &mut dyn Effects) {
         let session = codec::decode(session, FIELDS_BYTES_MAX).and_then(|forwarded: Forwarded| {
             let device = Key(*forwarded.device);
@@ -130,8 +131,8 @@ impl TrueSeal {
         }
     }
 
-    /// Handles a push or a visit of the sweep from another node. A call that is malformed or for another shard gets an
-    /// empty reply.
+    /// Handles another node's request to store a push or to delete an inbox's expired blobs. A call that is malformed
+    /// or for another shard gets an empty reply.
     pub(super) fn serve_call(&mut self, now: Now, caller: Caller, request: &Bytes, fx: &mut dyn Effects) {
         let is_mine = |key: &ByteArray<32>| self.config.shard_of(Key(**key)) == self.shard;
         match codec::decode(request, self.config.envelope_bytes_max + FIELDS_BYTES_MAX) {
@@ -141,7 +142,7 @@ impl TrueSeal {
                     fx.reply(caller, reply(Err(refused)));
                     return;
                 }
-                if self.draining || self.unanswered_bytes >= 2 * SHARD_WINDOW_BYTES {
+                if self.draining || self.unanswered_bytes >= SHARD_UNANSWERED_BYTES_MAX {
                     let cause = if self.draining {
                         Cause::RelayStopping
                     } else {

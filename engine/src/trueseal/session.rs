@@ -14,16 +14,16 @@ use drover_wire::ws;
 use std::collections::VecDeque;
 use std::mem;
 
-/// A session is not read while it is owed this many replies.
+/// The relay stops reading from a session while this many replies to it are pending.
 const WINDOW_REPLIES: usize = 256;
-/// A session is not read while it has this many bytes of pushes without an outcome.
+/// The relay stops reading from a session while this many bytes of its pushes are neither stored nor refused yet.
 const WINDOW_BYTES: usize = 2 << 20;
-/// Once a shard has this many bytes of pushes without an outcome, each session may have only one such push. At twice as
-/// much, pushes are refused.
-///
-/// Senders are anonymous, so the limit is divided among sessions and not among senders: sessions with many outstanding
-/// pushes are paused first.
-pub(super) const SHARD_WINDOW_BYTES: usize = 64 << 20;
+/// Once this many bytes of pushes on a shard are neither stored nor refused yet, a session is read only while it has no
+/// such push. Senders are anonymous, so the limit is divided among sessions and not among senders.
+const SHARD_WINDOW_BYTES: usize = 64 << 20;
+/// Once this many bytes of pushes on a shard are neither stored nor refused yet, further pushes are refused. Pausing at
+/// `SHARD_WINDOW_BYTES` is no bound by itself: every session can still add one push, and other nodes any number.
+pub(super) const SHARD_UNANSWERED_BYTES_MAX: usize = 2 * SHARD_WINDOW_BYTES;
 /// How many times a session's queued output is checked for progress within `Config::write_stall_ms`.
 const STALL_CHECKS: u64 = 16;
 
@@ -53,11 +53,11 @@ pub(super) struct Session {
     /// The replies that the session is owed, in frame order. Outcomes come from several shards in any order, so each push
     /// reserves its place here.
     replies: VecDeque<Reply>,
-    /// The number of the first entry of `replies`, which is how many replies have left that queue.
+    /// How many entries have left `replies`. Subtracting it from a push's number gives the push's index in that queue.
     replied: u64,
     unanswered_bytes: usize,
     backlog: Option<Backlog>,
-    /// The end of a push session's life, or of a receive session's idle time.
+    /// When the session is closed. It is fixed for a push session, and each frame of a receive session postpones it.
     deadline_ms: u64,
     armed_ms: Option<u64>,
     /// If set, the session is no longer read, and closes after its last reply.
@@ -89,7 +89,8 @@ impl Run {
 }
 
 impl Session {
-    /// A receive session of `device`, or else a push session whose socket was accepted `age_ms` ago.
+    /// Creates a receive session if there is a `device`, and a push session otherwise. `age_ms` is the time since the
+    /// socket was accepted, which counts only against a push session's deadline.
     pub(super) fn new(now: Now, variant: Variant, device: Option<Key>, age_ms: u64, config: &Config) -> Self {
         let heartbeats = variant.heartbeats(now.mono_ms, config.heartbeat_interval_ms);
         let life_ms = match device {
@@ -119,8 +120,8 @@ impl Session {
         }
     }
 
-    /// Records the outcome of push `number`. Returns whether that push was waiting for one. If not, no later reply can be
-    /// trusted, and the session ends.
+    /// Records the outcome of push `number`. Returns whether that push was waiting for one. If not, the session ends,
+    /// because the client matches replies to frames by their order, which can no longer be trusted.
     pub(super) fn answered(&mut self, number: u64, cost: usize, outcome: Outcome) -> bool {
         let place = number.checked_sub(self.replied);
         let Some(reply @ Reply::Waiting) = place.and_then(|place| self.replies.get_mut(place as usize))
@@ -138,9 +139,9 @@ impl Session {
         self.backlog = None;
     }
 
-    /// Notes a sign of life. If the session was forwarded by another node, this counts as progress of its output. Such
-    /// a session's output waits on that other node, which has the socket, so the outbox here cannot show progress. The
-    /// other node reports progress as a sign of life instead.
+    /// Notes a sign of life, which keeps a forwarded session from being closed as a slow reader. Such a session's
+    /// output is queued on the node that has the socket, so the outbox here does not show whether the peer reads. That
+    /// node therefore sends a sign of life when the output makes progress.
     pub(super) fn active(&mut self, now: Now) {
         if self.is_forwarded
             && let Some(backlog) = &mut self.backlog
@@ -160,8 +161,8 @@ impl Session {
         self.replies.len() >= WINDOW_REPLIES || self.unanswered_bytes >= bytes_max
     }
 
-    /// Encodes the session's replies into `run`, in order, until `run` has `room` messages or a push still awaits its
-    /// outcome.
+    /// Encodes the session's replies into `run`, the frames for the next send. It goes in order, and stops when `run`
+    /// has `room` messages or a push still awaits its outcome.
     fn send_replies(
         &mut self,
         conn: ConnId,
@@ -191,6 +192,7 @@ impl Session {
                     }
                 }
             }
+            // An ignored refusal is counted too, because `answered` uses the count to find a push's place in the queue.
             self.replies.pop_front();
             self.replied += 1;
         }
@@ -229,6 +231,7 @@ impl TrueSeal {
 
         if let Some(receiver) = &mut session.receiver {
             if !self.serves(receiver.key) {
+                // The session ends in the same way as an established one whose inbox leaves this node (`turn_away`).
                 fx.internal_close(
                     conn,
                     CloseHow::Evict,
@@ -256,6 +259,7 @@ impl TrueSeal {
             }
 
             inbox.sessions.push(conn);
+            // Receive sessions are counted by cluster slot, so that `busy_slots` can tell which slots have connections.
             receiver.slot = inbox.slot;
             self.receivers.add(receiver.slot);
         }
@@ -288,8 +292,11 @@ impl TrueSeal {
             Request::parse(&frame, port, session.variant),
             &mut session.receiver,
         ) {
-            (Ok(Request::Push(_, envelope)), _) if self.config.exceeded_by(envelope.len()).is_some() => {
-                let setting = self.config.exceeded_by(envelope.len()).unwrap_or(FIXED);
+            (Ok(Request::Push(_, envelope)), _)
+                if self.config.setting_exceeded_by(envelope.len()).is_some() =>
+            {
+                // The guard has found a setting, so the fallback is never used.
+                let setting = self.config.setting_exceeded_by(envelope.len()).unwrap_or(FIXED);
                 self.refusals.refused(now.mono_ms, "envelope_bytes", setting);
                 Reply::Refused(RefusedPush::new(Reason::TOO_LARGE, Cause::PushTooLarge))
             }
@@ -298,7 +305,7 @@ impl TrueSeal {
             {
                 Reply::Refused(RefusedPush::new(Reason::MALFORMED, Cause::PushRecipientMismatch))
             }
-            (Ok(Request::Push(..)), _) if self.unanswered_bytes >= 2 * SHARD_WINDOW_BYTES => {
+            (Ok(Request::Push(..)), _) if self.unanswered_bytes >= SHARD_UNANSWERED_BYTES_MAX => {
                 self.refusals.refused(now.mono_ms, "uncommitted_bytes", FIXED);
                 Reply::Refused(RefusedPush::new(Reason::UNAVAILABLE, Cause::StoreOverloaded))
             }
@@ -337,13 +344,15 @@ impl TrueSeal {
             (Ok(Request::DeliverAck(id)), Some(receiver)) => {
                 let key = receiver.key;
                 let Some(inbox) = self.inboxes.get(&key) else {
+                    // An inbox stays in memory while it has sessions. This reports the broken invariant and has them
+                    // closed.
                     self.drop_inbox(key, NO_INBOX);
                     return Flow::Pause;
                 };
 
                 // The session is paused while its inbox loads, so that at most one of its acknowledgements waits for
                 // the load.
-                session.is_paused = inbox.waiters.is_some();
+                session.is_paused = !inbox.is_loaded();
                 let flow = if session.is_paused {
                     Flow::Pause
                 } else {
@@ -353,6 +362,7 @@ impl TrueSeal {
                 return flow;
             }
             (Ok(Request::Heartbeat), Some(receiver)) => {
+                // A heartbeat that answers one of the relay's own is not echoed.
                 let needs_echo = receiver.heartbeats.received();
                 if !needs_echo {
                     return Flow::Continue;
@@ -389,12 +399,15 @@ impl TrueSeal {
         if let Some(receiver) = &mut session.receiver {
             let key = receiver.key;
             let Some(inbox) = self.inboxes.get(&key) else {
+                // An inbox stays in memory while it has sessions. This reports the broken invariant and has them
+                // closed.
                 self.drop_inbox(key, NO_INBOX);
                 return;
             };
-            is_loading = inbox.waiters.is_some();
+            is_loading = !inbox.is_loaded();
+            // While this node's lease is overdue, another node may have taken the inbox over.
             let may_deliver = !self.placement.is_lapsed();
-            // A page may need almost the whole outbox, so it waits for an empty one.
+            // A page of blobs may need almost the whole outbox, so it is sent only when the outbox is empty.
             if room == MESSAGES_MAX && may_deliver {
                 receiver.send_page(now, inbox, &mut run);
                 self.metrics.delivered.add(run.messages as u64);
@@ -428,6 +441,7 @@ impl TrueSeal {
         // when its outbox is full.
         let queued = MESSAGES_MAX - room + messages;
         if queued == MESSAGES_MAX || (queued > 0 && session.receiver.is_some()) {
+            // A new backlog starts with what was in the outbox already. New or not, it grows by what was just sent.
             let before = Backlog {
                 messages: queued - messages,
                 progress_ms: now.mono_ms,
@@ -449,6 +463,7 @@ impl TrueSeal {
 
     /// Handles a session's timer: closes it after its deadline or a stalled write, and sends a heartbeat that is due.
     pub(super) fn session_due(&mut self, now: Now, at_ms: u64, conn: ConnId, fx: &mut dyn Effects) {
+        // A timer for any time other than `armed_ms` has been superseded, and is ignored.
         let Some(session) = self
             .sessions
             .get_mut(conn)
@@ -468,10 +483,11 @@ impl TrueSeal {
         }
 
         if let Some(backlog) = &mut session.backlog {
-            let messages = MESSAGES_MAX - fx.room(conn).messages;
-            if messages < backlog.messages {
+            let unsent = MESSAGES_MAX - fx.room(conn).messages;
+            let has_progressed = unsent < backlog.messages;
+            if has_progressed {
                 *backlog = Backlog {
-                    messages,
+                    messages: unsent,
                     progress_ms: now.mono_ms,
                 };
             } else if backlog.progress_ms + self.config.write_stall_ms <= now.mono_ms {
@@ -487,6 +503,7 @@ impl TrueSeal {
             }
         }
 
+        // `start` returns whether a heartbeat is due, and if so counts it as sent.
         if let Some(receiver) = &mut session.receiver
             && receiver.heartbeats.start(now.mono_ms)
         {

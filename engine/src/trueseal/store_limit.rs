@@ -12,8 +12,8 @@ const PERIOD_MS: u64 = 2_000;
 /// The bytes that the embedded store writes in addition to an envelope, rounded up, for a blob that is alone in its
 /// inbox and in its commit.
 pub(super) const BLOB_OVERHEAD_BYTES: u64 = 300;
-/// The least room for the blobs' overhead ([`BLOB_OVERHEAD_BYTES`] each), so that a very small limit does not refuse
-/// every blob.
+/// The blobs' overhead ([`BLOB_OVERHEAD_BYTES`] each) has a separate budget, as large as the limit but at least this
+/// large, so that a very small limit does not refuse every blob.
 const OVERHEAD_BYTES_MIN: u64 = 64 << 10;
 
 /// A limit on the size of all inboxes together, shared by all shards. The envelope bytes must fit in it, and so must,

@@ -45,7 +45,8 @@ impl Sweep {
 }
 
 impl TrueSeal {
-    /// Lists the next page of stored inboxes, and asks other nodes to sweep theirs, as far as either is due.
+    /// Lists the next page of stored inboxes if that is due. Then asks other nodes to sweep the listed inboxes that
+    /// they own, as far as the lister allows further calls.
     pub(super) fn advance_listing(&mut self, now: Now, fx: &mut dyn Effects) {
         if let Some(after) = self.sweep.lister.next_page(now) {
             let request = Request::Streams {
@@ -65,6 +66,7 @@ impl TrueSeal {
         if let Err(error) = &page {
             self.store_failed(now, *error);
         }
+        // A failure is treated as an empty page, which is the last one.
         let page = page.unwrap_or_default();
 
         let mut shares = vec![Vec::new(); self.config.shards];
@@ -78,17 +80,18 @@ impl TrueSeal {
             }
         }
 
-        let mut mailed = 0;
+        // The lister waits for a `SweepNote::Done` from each shard that is mailed a share.
+        let mut shards_mailed = 0;
         for (mail, share) in self.outgoing.iter_mut().zip(shares) {
             if !share.is_empty() {
-                mailed += 1;
+                shards_mailed += 1;
                 mail.sweep.push(SweepNote::Share(share));
             }
         }
 
         // Only a full page can be followed by another.
         let after = page.get(LIST_PAGE - 1).map(|last| last.stream);
-        self.sweep.lister.listed(now, after, mailed, remote);
+        self.sweep.lister.listed(now, after, shards_mailed, remote);
     }
 
     pub(super) fn sweep_note(&mut self, now: Now, note: SweepNote, fx: &mut dyn Effects) {

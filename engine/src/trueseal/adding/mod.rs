@@ -4,6 +4,8 @@
 //! record ([`UNFINISHED`]), which makes the relay delete them if the import crashes, and the last write removes that
 //! marker. Otherwise they are *merged*: the blobs that the inbox lacks are appended under new ids. Merging touches
 //! nothing that the inbox holds, and can be repeated.
+//!
+//! A *run* is one `drover import --add` together with its repetitions. Its progress is kept in the store (see `runs`).
 
 pub mod runs;
 
@@ -24,6 +26,8 @@ pub const FLOOR_REALM: &str = "trueseal:floor";
 /// Limits of one read of an inbox's blobs.
 const PAGE_BLOBS: usize = 256;
 const PAGE_BYTES: usize = 256 << 10;
+/// The argument of `Target::flush` that writes no usage total for the realm.
+const NO_USAGE: Option<u64> = None;
 
 /// What the stream of an inbox holds.
 #[derive(PartialEq)]
@@ -43,7 +47,8 @@ fn content(target: &Target<'_>, stream: Stream) -> Result<Content, Problem> {
     })
 }
 
-/// Sets `found` to the progress of the import run that `item` names, unless an earlier item has named one.
+/// If `item` was made by `runs::item`, loads its import run's progress from the store into `found`. Does nothing once
+/// `found` is set.
 fn find_run(target: &Target<'_>, item: Item<'_>, found: &mut Option<Run>) -> Result<(), Problem> {
     if found.is_none() {
         *found = Run::named_by(item, target)?;
@@ -51,8 +56,9 @@ fn find_run(target: &Target<'_>, item: Item<'_>, found: &mut Option<Run>) -> Res
     Ok(())
 }
 
-/// Checks whether the inbox can be added. It counts as existing while it holds a blob. When an import is repeated,
-/// `frames` names the import run, and the only check is whether that run has added the inbox already.
+/// Checks whether the inbox can be added. On a first import `frames` is empty, and the check fails if the inbox holds a
+/// blob. On a repeated import `frames` holds the `runs::item` of the import run, and the only check is whether that run
+/// has added the inbox already, which is reported as `Problem::Added`.
 pub fn check(target: &Target<'_>, key: Key, frames: &Frames) -> Result<(), Problem> {
     let mut repeated = None;
     frames.items(|item, _| find_run(target, item, &mut repeated))?;
@@ -63,49 +69,58 @@ pub fn check(target: &Target<'_>, key: Key, frames: &Frames) -> Result<(), Probl
     }
 }
 
-/// Writes the inbox.
+/// Writes the imported blobs in `frames` to the inbox of `key` in the store, and keeps any blobs that it holds already.
 pub fn add(mut target: Target<'_>, key: Key, frames: &Frames) -> Result<(), Problem> {
     let stream = stream(key);
     let (mark_seq, _) = UNFINISHED;
 
     let mut heads = Heads::default();
-    let mut first = u64::MAX;
-    let mut named = None;
+    let mut first_imported = u64::MAX;
+    let mut run = None;
+    // Noting the marker first rejects blob ids that are not above its number, and puts this stream in `heads` even if
+    // the import has nothing for it.
     heads.note(Item::Head(stream, mark_seq))?;
     frames.items(|item, _| {
         if let Item::Record { seq, .. } = item {
-            first = first.min(seq);
+            first_imported = first_imported.min(seq);
         }
         heads.note(item)?;
-        find_run(&target, item, &mut named)
+        find_run(&target, item, &mut run)
     })?;
     if heads.0.len() > 1 {
         return Err(invalid("a blob belongs to another inbox").into());
     }
+    let imported_head = heads.0[&stream];
 
+    // Neither the inbox's shard nor a former owner may write to the stream from here on.
     target.hold()?;
-    let head = target.take(stream)?.unwrap_or(0);
+    let stored_head = target.take(stream)?.unwrap_or(0);
     let content = content(&target, stream)?;
 
-    // The imported blobs keep their ids only if the inbox holds no blobs, and all these ids are higher than any that
-    // the device may have seen from this relay. The stream's own head must also not be above the imported head.
-    let used = target.read(|store, done| store.internal_own_head(stream, done))?;
-    let seen = used.unwrap_or(0).max(named.unwrap_or_default().floor);
-    if content != Content::Blobs && seen < first && used <= Some(heads.0[&stream]) {
+    // `stored_head` includes the floor of all inboxes, which this import may have raised. The device can have seen only
+    // ids that this stream has used, or that the floor covered before the run began.
+    let last_used = target.read(|store, done| store.internal_own_head(stream, done))?;
+    let floor_before_run = run.unwrap_or_default().floor;
+    let ids_are_unseen = last_used.unwrap_or(0).max(floor_before_run) < first_imported;
+    // `fill` replaces the stream's head with the imported one, which must not lower it even if no blob is imported.
+    let keeps_head = last_used <= Some(imported_head);
+    if content != Content::Blobs && ids_are_unseen && keeps_head {
         return fill(target, stream, frames);
     }
 
     if content == Content::Unfinished {
-        target.delete(stream, 0..=head);
-        target.flush(None)?;
+        target.delete(stream, 0..=stored_head);
+        target.flush(NO_USAGE)?;
     }
-    let last = head
-        .max(heads.0[&stream])
+    // A repaired or copied store does not know every id that its original gave out, so new ids start at `first_seq` or
+    // above.
+    let last = stored_head
+        .max(imported_head)
         .max(target.store.first_seq().saturating_sub(1));
     merge(target, stream, frames, last)
 }
 
-/// Writes the blobs under their own ids.
+/// Writes the imported blobs under the ids that they have in the archive.
 fn fill(mut target: Target<'_>, stream: Stream, frames: &Frames) -> Result<(), Problem> {
     let (seq, id) = UNFINISHED;
     let content = Bytes::from_static(&[0]);
@@ -121,7 +136,7 @@ fn fill(mut target: Target<'_>, stream: Stream, frames: &Frames) -> Result<(), P
     target.push(mark, &content)?;
     frames.items(|item, chunk| target.push(item, chunk))?;
     target.delete(stream, seq..=seq);
-    target.flush(None)
+    target.flush(NO_USAGE)
 }
 
 /// Appends the blobs that the inbox lacks, under the ids after `last`.
@@ -139,7 +154,7 @@ fn merge(mut target: Target<'_>, stream: Stream, frames: &Frames, mut last: u64)
         *seq = last;
         target.push(item, chunk)
     })?;
-    target.flush(None)
+    target.flush(NO_USAGE)
 }
 
 /// A hash that identifies a blob whatever its blob id. `expiry` is the `id` field of its index entry, which encodes the
@@ -171,5 +186,5 @@ pub fn raise_floor(mut target: Target<'_>, frames: &Frames) -> Result<(), Proble
         Item::Head(stream, _) if Some(stream) == Kind::INBOX.floor() => target.push(item, chunk),
         _ => Err(invalid("it is not the floor of the inboxes").into()),
     })?;
-    target.flush(None)
+    target.flush(NO_USAGE)
 }

@@ -33,8 +33,8 @@ pub fn is_run(realm: &str) -> bool {
     realm.starts_with(PREFIX)
 }
 
-/// The archive item that is sent with an inbox's data to say which import run it belongs to. `run` is that run's realm.
-/// Earlier releases ignore the item.
+/// The archive item that is sent with an inbox's data to say which import run it belongs to. `run` is the realm in
+/// which that run notes its progress, which is not a tenant. Earlier releases ignore the item.
 pub fn item(run: &RealmId) -> Item<'_> {
     Item::Control {
         partition: &run.0,
@@ -43,12 +43,13 @@ pub fn item(run: &RealmId) -> Item<'_> {
     }
 }
 
-/// A report of an import run's progress. It is sent as the data of an `Add` step. That step names the realm in which
-/// the run keeps its progress, and not a tenant. Earlier releases refuse such a step.
+/// A report of an import run's progress. `drover import --add` sends it to the relay as the data of an `Add` step, the
+/// request that otherwise adds a tenant. In place of a tenant, the step names the realm that holds the run's progress.
+/// A relay of an earlier release does not know such realms, and refuses the step.
 #[derive(Clone, Copy)]
 pub enum Note {
-    /// The import run begins. The first such note stores the highest blob id that inboxes have had so far, and a
-    /// repeated one changes nothing.
+    /// The import run begins. The first such note saves the relay's floor for blob ids before the import raises it, to
+    /// tell later which ids devices may have seen. A repeated note changes nothing.
     Begin,
     /// This inbox, and all inboxes of the import with lower keys, have been added.
     Added(Key),
@@ -94,7 +95,7 @@ pub fn note(target: &Target<'_>, data: &[u8]) -> Result<(), Problem> {
 #[derive(Default)]
 pub(super) struct Run {
     /// The store's lower bound for new blob ids, as it was before the import raised it. Any device may have seen ids up
-    /// to this one from this relay.
+    /// to and including this one from this relay, so an imported blob can keep its id only if that is higher.
     pub(super) floor: u64,
     last_inbox: Option<[u8; 32]>,
 }
