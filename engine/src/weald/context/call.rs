@@ -59,15 +59,15 @@ pub(crate) enum Call<'a> {
         #[b(2)]
         groups: &'a ByteSlice,
     },
-    /// Asks which of the node's workspaces the device is founding, that is, joining as its first member. Answered by
-    /// `FoundingReply`.
+    /// Asks which of the called node's workspaces the device is founding, that is, joining as its first member.
+    /// Answered by `FoundingReply`.
     #[n(4)]
     Founding {
         #[n(0)]
         device: ByteArray<32>,
     },
-    /// Asks the realm's new owner to wake its absent devices. The former owner sends this for a record whose commit
-    /// ended after it had stopped serving the realm.
+    /// Asks the realm's new owner to send push notifications to the devices that are not connected. The former owner
+    /// sends this if it stopped serving the realm while the record that they are about was being committed.
     #[n(5)]
     Wake {
         #[b(0)]
@@ -94,9 +94,9 @@ pub(crate) enum Call<'a> {
         #[n(1)]
         depth: Depth,
     },
-    /// Announces a collector pass that lists the object store, and asks for the restore marker. The marker is the
-    /// number of such passes that must still spare media objects without a record, after a restore. The called node
-    /// decrements the marker, and replies whether it was set.
+    /// Announces a collector pass that lists the object store, and asks for the restore marker. After a restore, the
+    /// store may lack the records of media objects that are in use. The marker counts how many more passes must keep
+    /// such objects. The called node decrements it, and replies whether it was set.
     #[n(17)]
     SpendRestoreMarker,
     /// The node that led a collector pass over all workspaces reports that the pass has ended.
@@ -121,13 +121,13 @@ pub(crate) fn decode_groups(bytes: &[u8]) -> Option<Box<[GroupId]>> {
 /// A [`ControlResponse`] as it travels between nodes.
 #[derive(Encode, Decode)]
 enum ControlReply<'a> {
-    /// The body of a JOIN's answer, with the name of a cause if it is empty because the request was declined.
+    /// The body of a JOIN's answer. If the request was declined with an empty answer, the second field names the cause.
     #[n(0)]
     Join(#[b(0)] &'a ByteSlice, #[b(1)] Option<&'a str>),
     #[n(1)]
     Access(#[b(0)] &'a ByteSlice),
-    /// The request was refused. A refusal of JOIN or ACCESS can have only a number or a hash as its detail, so no other
-    /// kind is encoded.
+    /// The request was refused. The detail of a refusal of JOIN or ACCESS can only be a number or a hash, so other
+    /// kinds of detail have no field here.
     #[n(2)]
     Refused {
         #[b(0)]
@@ -192,7 +192,7 @@ pub(crate) fn decode_response(reply: &[u8]) -> Option<ControlResponse> {
     })
 }
 
-/// Looks up the cause of a refusal that another node has sent by name. That node may run a release that has other
+/// Turns the name of a cause, as another node has sent it, into a `Cause`. That node may run a release that has other
 /// causes or sends none, so an unknown or missing name becomes `Cause::RefusedByOwner`.
 pub(crate) fn owners_cause(name: Option<&str>) -> Cause {
     name.and_then(Cause::named).unwrap_or(Cause::RefusedByOwner)

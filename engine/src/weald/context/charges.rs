@@ -51,8 +51,8 @@ impl Env {
     }
 
     /// Checks a commit of control records against the workspace's limits on the size of those records and on incoming
-    /// bytes per minute. The realm's stored records must have been counted (its *census*), or the commit is refused. A
-    /// commit that adds nothing fits even if the records are over their limit.
+    /// bytes per minute. Every commit is refused until the workspace's stored records have been counted (its
+    /// *census*). After that, a commit that does not raise their total size fits even if they are over their limit.
     pub(crate) fn require_control_room(
         &self,
         realm: &mut Realm,
@@ -64,6 +64,7 @@ impl Env {
         let used = stored.ok_or(Refusal::STORE_UNAVAILABLE)? + footprint.pending_bytes;
         let growth = footprint.growth(commit);
 
+        // If the log has a limit, control records get a separate one of that size, and share its error code.
         let log_limit = realm.terms.log_bytes.or(self.config.max_log_bytes);
         let limit = self.directory.defaults().control_limit(log_limit);
         if growth > 0 && !realm.allowances.control.fits(used, growth, limit, purpose) {
@@ -119,13 +120,14 @@ impl Env {
         let ledger = &realm.ledger;
         let room_bytes = self.directory.disk_room.for_objects().saturating_sub(bytes);
 
-        // The workspace's uploads that are still under way will take some of that room too. Finding them takes a pass
-        // over its objects, which is not needed if the disk could hold all its reservations.
+        // Uploads that are still under way will use up some of `room_bytes`. Finding them takes a pass over the
+        // workspace's objects, which is skipped if the disk is not short even with all of the workspace's reservations.
         if room_bytes.saturating_sub(ledger.usage.reserved_bytes) >= DISK_SHORT_BYTES {
             return Ok(());
         }
         let left_bytes = room_bytes.saturating_sub(ledger.uploadable_bytes(self.now.wall_ms));
 
+        // A disk that would be short after all these uploads admits the object only within the workspace's share.
         // The new object counts as held, because a single one can be larger than all the room that is kept for others.
         if left_bytes >= DISK_SHORT_BYTES
             || self.is_within_disk_share(realm, ledger.bytes() + bytes, left_bytes)
@@ -135,6 +137,8 @@ impl Env {
         Err(self.disk_share_taken(realm))
     }
 
+    /// Whether a workspace that holds `held_bytes` of a disk may take more, if `left_bytes` would remain free. A
+    /// workspace that has the relay to itself always may, and `may_take_more` has the rule for the others.
     fn is_within_disk_share(&self, realm: &Realm, held_bytes: u64, left_bytes: u64) -> bool {
         may_take_more(held_bytes, left_bytes) || !self.directory.has_neighbours(&realm.id)
     }

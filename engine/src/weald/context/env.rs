@@ -44,7 +44,8 @@ impl Challenges {
         }
     }
 
-    /// Returns the secret, and a nonce that no other caller gets.
+    /// Returns the process's secret and a nonce that no other caller gets, from which the caller derives an
+    /// unpredictable value such as an AUTH challenge.
     pub(crate) fn next(&self) -> (&[u8; 32], u64) {
         (&self.secret, self.nonce.fetch_add(1, Ordering::Relaxed))
     }
@@ -57,12 +58,13 @@ impl Challenges {
 pub(crate) struct Holds(Vec<(RealmId, Option<Held>)>);
 
 impl Holds {
-    /// Starts keeping `realm` out of memory. `reply` is called by the next [`Self::settled`].
+    /// Notes that `realm` must not be served until `remove` is called, but does not unload it. The next
+    /// [`Self::settled`] calls `reply` to tell the requesting thread that it may write to the realm.
     pub(crate) fn add(&mut self, realm: RealmId, reply: Held) {
         self.0.push((realm, Some(reply)));
     }
 
-    /// Stops keeping this realm out of memory, however often that was asked for.
+    /// Lets the shard serve this realm again, even if it was added several times.
     pub(crate) fn remove(&mut self, realm: &RealmId) {
         self.0.retain(|(held, _)| held != realm);
     }
@@ -71,14 +73,14 @@ impl Holds {
         self.0.iter().any(|(held, _)| held == realm)
     }
 
-    /// Whether this node still owns every realm that is held for another thread's writes. A realm's slot must not be
-    /// handed to another node while those writes go on.
+    /// Whether this node still owns every realm that it keeps out of memory for a writer such as an import. A realm's
+    /// slot must not be handed to another node while that writer is at work.
     pub(crate) fn are_served(&self, placement: &Placement) -> bool {
         self.0.iter().all(|(realm, _)| placement.is_here(realm))
     }
 
-    /// Tells the waiting threads that they may now write to their realms. Call it once every store request from before
-    /// the holds has been answered.
+    /// Calls the replies given to `add`, which tell writers such as an import that they may begin. Call it once the
+    /// store has answered every request that was made before their realms were added.
     pub(crate) fn settled(&mut self) {
         for reply in self.0.iter_mut().filter_map(|(_, reply)| reply.take()) {
             reply(true);
@@ -110,7 +112,7 @@ pub(crate) struct Env {
 
 impl Env {
     /// The ownership generation under which this node serves the realm. Returns `None` if another node owns it, if this
-    /// node's lease is overdue, or if the realm is kept out of memory for another thread's writes.
+    /// node's lease is overdue, or while the realm is kept out of memory so that an import or the like can write to it.
     pub(crate) fn serving(&self, realm: &RealmId) -> Option<Generation> {
         match self.placement.owner(realm) {
             Owner::Here(generation) if !self.is_lease_overdue() && !self.holds.has(realm) => Some(generation),
@@ -169,7 +171,7 @@ impl Env {
         self.now.wall_ms / 1000
     }
 
-    /// The origin of a request from a connection of this shard.
+    /// The return address for the answer to a request from a connection of this shard.
     pub(crate) fn origin(&self, conn: ConnId) -> Origin {
         Origin {
             shard: self.shard,

@@ -205,7 +205,7 @@ impl<'a, P: Part> Context<'a, P> {
     }
 
     /// Claims relay-wide names, such as group ids, for the realm of the running operation. The first claim of a name
-    /// wins, so `then` is called with the realm that owns each name afterwards.
+    /// wins, so a name may turn out to be another realm's. `then` is called once, with the owner of each name.
     pub(crate) fn claim(
         &mut self,
         realm: &Realm,

@@ -83,16 +83,16 @@ impl Commit {
         self
     }
 
-    /// Has a relay-wide name claimed for the realm before the commit is made, but only after the limits have allowed
-    /// the commit.
+    /// Makes the commit claim a relay-wide name for the realm. The claim happens after the limits have allowed the
+    /// commit, and before the commit is sent to the store.
     pub(crate) fn after_claim(mut self, name: DirectoryKey) -> Self {
         self.claim = Some(name);
         self
     }
 
-    /// Responds with `refusal` if another realm owns the name given to [`Self::after_claim`], or a name that the batch
-    /// enters in the directory. Without this, a refused commit means that memory and store disagree, and the realm is
-    /// reloaded.
+    /// Responds with `refusal` if another realm owns the name given to [`Self::after_claim`], or a name, such as an
+    /// invite token, that the batch enters in the directory. If no `refusal` is set and the store reports a conflict,
+    /// memory and store are taken to disagree, and the realm is reloaded.
     pub(crate) fn on_conflict(mut self, refusal: Refusal) -> Self {
         self.conflict = Some(refusal);
         self

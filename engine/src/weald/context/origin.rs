@@ -38,7 +38,8 @@ impl Origin {
 #[derive(Debug)]
 pub(crate) enum ResponseBody {
     Join(Vec<u8>),
-    /// The empty record or list that a JOIN gets for an invite that cannot be used, and why it cannot.
+    /// The encoded answer, with an empty record or list, that a JOIN gets for an invite that cannot be used. The cause
+    /// is for the relay's own reports, and is not sent to the client.
     EmptyJoin(Vec<u8>, Cause),
     Access(Vec<u8>),
 }

@@ -10,8 +10,8 @@ use crate::weald::ids::RealmIdx;
 use drover_storage::internal::shares::{Bounds, Shares};
 use hashbrown::HashMap;
 
-/// The most requests that are at the store at once, for the whole shard and for one workspace. A database runs 32 reads
-/// at a time, so one workspace alone can still keep it busy.
+/// The most requests that are at the store at once, for the whole shard and for one workspace. Drover's ScyllaDB store
+/// runs 32 reads at a time, so the limit for a workspace does not slow down one that has the store to itself.
 const IN_FLIGHT: Bounds = Bounds {
     total: 128,
     tenant: 32,
@@ -20,7 +20,7 @@ const IN_FLIGHT: Bounds = Bounds {
 /// A workspace's queue counts as long from this many waiting requests on.
 const LONG_QUEUE: usize = 4096;
 
-/// The store requests that a shard makes for single connections, from their submission until their answer.
+/// The small reads that a shard makes on behalf of individual connections, from their submission until their answer.
 #[derive(Default)]
 pub(crate) struct StoreQueue {
     shares: Shares<RealmIdx, (Ticket, Request)>,
