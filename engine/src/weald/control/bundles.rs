@@ -26,11 +26,11 @@ pub(crate) struct BundleRead {
     record: Option<Vec<u8>>,
     /// When the invite was stored, which counts as the upload time of the bundles in its record.
     stored_ms: u64,
-    /// The group's refreshed bundles, in the order in which their ciphertexts are read.
+    /// The group's bundles that were uploaded after the invite was created, in the order of the store request's keys.
     refreshed: Vec<Refreshed>,
 }
 
-/// One bundle of the requested group, with the time by which the answer is sorted.
+/// One bundle of the requested group, with its upload time. The answer lists the newest upload first.
 struct Upload<'a> {
     uploaded_ms: u64,
     epoch: u64,
@@ -78,7 +78,8 @@ pub(super) fn read_bundles(
         return;
     };
 
-    // Read the refreshed bundles, and last the record unless it is in memory. `bundles_read` relies on this order.
+    // The keys of the refreshed bundles come first. The key of the invite's signed record follows, unless that record
+    // is in memory. `bundles_read` relies on this order.
     let refreshed: Vec<Refreshed> = invite
         .refreshed
         .iter()
@@ -118,6 +119,8 @@ fn bundles_read(
         return;
     };
 
+    // A record that is not in memory was read as one more key after the refreshed bundles. If it is missing or damaged,
+    // the refreshed bundles are still sent.
     let stored = read
         .record
         .as_deref()
@@ -160,11 +163,13 @@ fn bundles_read(
     );
 }
 
-/// Serves a JOIN that asks for an invite's signed record. A large record is read from the store.
+/// Serves a JOIN that asks for an invite's signed record. A record of more than `RECORD_INLINE_BYTES` is read from the
+/// store, and any other is in memory.
 pub(super) fn read_record(realm: &Realm, origin: Origin, token: &[u8], cx: &mut Context<'_, Control>) {
     let wall_ms = cx.now.wall_ms;
     let live = Token::from_slice(token).and_then(|t| Some((t, realm.live_invite(&t, wall_ms)?)));
     match live {
+        // An empty `record` means that the record is too large to be kept in the invite.
         Some((token, invite)) if invite.record.is_empty() => {
             let partition = invites_partition(&realm.id);
             cx.multi_get(partition, vec![record_key(&token)], move |_, values, cx| {
@@ -194,8 +199,9 @@ fn why_no_invite(realm: &Realm, token: &[u8], wall_ms: u64) -> Cause {
     Token::from_slice(token).map_or(Cause::JoinMalformed, |token| realm.why_not_live(&token, wall_ms))
 }
 
-/// Responds with the record. On the embedded store a failed read gives an empty record, like an unknown or
-/// expired invite. On a shared one it may be due to a failover, so the client is told to retry.
+/// Responds with an invite's signed record, once the store has read it. On a shared store a failed read may be due to a
+/// failover, so the client is told to retry. On the embedded store it gives an empty record, as for an unknown invite
+/// (docs/protocol/invites.md).
 fn record_read(
     origin: Origin,
     values: Result<Vec<Option<Bytes>>, StoreError>,

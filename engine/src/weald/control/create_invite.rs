@@ -57,8 +57,9 @@ impl Operation for Creation {
                 body: creation.body,
             };
             if existing.state != InviteState::Live {
-                // The token of a spent or revoked invite is refused, whatever the record.
-                answer_repetition(repetition, Ok(Vec::new()), cx);
+                // A spent or revoked invite cannot be repeated. With no stored record to match, the request is refused.
+                let no_stored_record = Ok(Vec::new());
+                answer_repetition(repetition, no_stored_record, cx);
             } else if !existing.record.is_empty() {
                 let stored = Bytes::from(existing.record.clone());
                 answer_repetition(repetition, Ok(vec![Some(stored)]), cx);
@@ -76,7 +77,8 @@ impl Operation for Creation {
         }
 
         if creation.invite.record.is_empty() {
-            // The record is too large to be kept in the invite, so it is stored first.
+            // The client's signed record is too large to be kept in the relay's `Invite`. It is stored under a separate
+            // key before the invite is committed.
             let partition = invites_partition(&realm.id);
             let writes = vec![records::put_raw(record_key(&token), creation.body.clone())];
             let commit = Commit::writes(origin, writes).in_partition(partition);

@@ -17,7 +17,7 @@ use crate::weald::context::origin::{ControlResponse, Origin, ResponseBody};
 use crate::weald::context::{Context, Operation};
 use crate::weald::ids::RealmIdx;
 use crate::weald::limits::{CODE_COOLDOWN_MS, CODE_TRIES_PER_SOURCE, CODE_TRIES_PER_TOKEN, RESERVATION_MS};
-use crate::weald::realm::records::{Attempt, Grant, Invite, InviteState, Seat};
+use crate::weald::realm::records::{Attempt, Grant, Invite, Seat};
 use crate::weald::realm::{Realm, records};
 use crate::weald::refusal::Refusal;
 use drover_storage::control::Write;
@@ -41,7 +41,7 @@ pub(crate) struct Reserve {
     code: Option<[u8; 12]>,
 }
 
-/// A reservation whose code is being hashed.
+/// A request for a seat that waits while the invite code in it is being hashed.
 #[derive(Clone)]
 pub(crate) struct CodeAttempt(Reserve);
 
@@ -55,21 +55,23 @@ impl CodeAttempt {
         }
     }
 
-    /// Continues when the code was not hashed because the queue of hashes is full. The attempt, which was counted as a
-    /// wrong code in advance, is taken back.
+    /// Gives up on a code that was not hashed because the queue of hashes is full. The attempt, which was counted as a
+    /// wrong code in advance, is taken back, and the client is told to retry.
     pub(crate) fn unchecked(self, realm: RealmIdx, cx: &mut Context<'_, Control>) {
         cx.enqueue(realm, Refund(self.0));
     }
 }
 
-/// An attempt at an invite's code whose commit is in flight. It is counted as a wrong code before the code is checked.
+/// An attempt at an invite's code, while its count is being committed. Every attempt is counted as a wrong code before
+/// the code is checked, so that no guess goes uncounted. A right code takes the count back.
 pub(crate) struct CountedAttempt {
     pub(crate) reserve: Reserve,
     attempt: Attempt,
-    /// The sources whose expired attempt records the commit removes.
-    swept: Vec<[u8; 32]>,
+    /// The hashed client addresses whose attempts at this invite have expired. The commit that counts this attempt
+    /// also deletes their records.
+    expired_sources: Vec<[u8; 32]>,
     /// Whether the attempt is within the limits, so that its code is checked.
-    proceed: bool,
+    is_within_limits: bool,
 }
 
 /// The decision on a seat and the records that it changes, applied to memory after the commit.
@@ -77,6 +79,7 @@ pub(crate) struct SeatDecision {
     pub(crate) reserve: Reserve,
     attempt: Option<Attempt>,
     invite: Option<Invite>,
+    /// The invite's expired reservations that are released, and the new seat.
     seats: Vec<(Nonce, Seat)>,
     grant: Option<Grant>,
     /// When the reservation expires, or why the device gets no seat.
@@ -112,6 +115,7 @@ pub(super) fn serve_join(
         },
         Some(join::Request::Bundles { token, group }) => read_bundles(realm, origin, token, group, cx),
         Some(join::Request::Record { token }) => read_record(realm, origin, token, cx),
+        // A seat's holder reports that it has joined one of the invite's groups, which are called its scopes.
         Some(join::Request::Commit {
             token,
             nonce,
@@ -121,6 +125,7 @@ pub(super) fn serve_join(
             Some((seat, group)) => cx.enqueue(realm.index, CommitScope { seat, group }),
             None => cx.respond(origin, malformed()),
         },
+        // Parking extends a seat's reservation until its invite expires.
         Some(join::Request::Park { token, nonce, device }) => {
             match seat_request(realm, origin, token, nonce, device) {
                 Some(seat) => cx.enqueue(realm.index, Park(seat)),
@@ -136,17 +141,17 @@ fn attempt_counted(realm: &mut Realm, counted: CountedAttempt, cx: &mut Context<
     let CountedAttempt {
         reserve,
         attempt,
-        swept,
-        proceed,
+        expired_sources,
+        is_within_limits,
     } = counted;
-    for source in swept {
+    for source in expired_sources {
         realm.attempts.remove(&(reserve.token, source));
     }
     realm.attempts.insert((reserve.token, reserve.source), attempt);
 
     let code_hash = realm.invites.get(&reserve.token).map(|invite| invite.code_hash);
     let check = match (reserve.code, code_hash) {
-        _ if !proceed => Err(Cause::TooManyWrongCodes),
+        _ if !is_within_limits => Err(Cause::TooManyWrongCodes),
         (None, _) => Err(Cause::CodeMalformed),
         (Some(_), None) => Err(Cause::InviteUnknown),
         (Some(code), Some(code_hash)) => Ok(CodeCheck {
@@ -161,8 +166,8 @@ fn attempt_counted(realm: &mut Realm, counted: CountedAttempt, cx: &mut Context<
     }
 }
 
-/// Applies to memory the committed record in which an attempt no longer counts as a wrong code, and tells the client to
-/// retry.
+/// Applies the committed refund of an attempt to memory. The code was never checked, because the queue of hashes was
+/// full, so the client is told to retry.
 fn refunded(realm: &mut Realm, reserve: &Reserve, attempt: Attempt, cx: &mut Context<'_, Control>) {
     realm.attempts.insert((reserve.token, reserve.source), attempt);
     cx.respond(
@@ -194,6 +199,7 @@ fn apply_seat(realm: &mut Realm, decision: SeatDecision, cx: &mut Context<'_, Co
     if let Some(grant) = grant {
         realm.grants.insert(reserve.device_hash, grant);
     }
+    // A seat on the bootstrap invite makes its device a founder, so the directory's list of founders may have changed.
     realm.note_founders(&cx.directory, cx.now.wall_ms);
 
     let answer = match answer {
@@ -234,8 +240,8 @@ fn failed_attempts(realm: &Realm, token: &Token, except: Option<&[u8; 32]>, wall
         .sum()
 }
 
-/// Each attempt is counted as a wrong code before its code is checked. Returns the attempt record of the request's
-/// source address and invite with this request's count taken back.
+/// Takes back the wrong code that was counted for this request in advance. Returns the updated attempt record, of which
+/// there is one for each pair of invite and source address.
 fn refund(realm: &Realm, reserve: &Reserve) -> Attempt {
     let mut attempt = realm
         .attempts
@@ -253,37 +259,39 @@ fn refund(realm: &Realm, reserve: &Reserve) -> Attempt {
 fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> SeatDecision {
     // The code was right, so the attempt no longer counts as a wrong code, even if the device gets no seat.
     let attempt = Some(refund(realm, &reserve));
-    let refused = |reserve: Reserve, cause| SeatDecision {
+    let refund_only = |reserve: Reserve, answer| SeatDecision {
         reserve,
         attempt,
         invite: None,
         seats: Vec::new(),
         grant: None,
-        answer: Err(cause),
+        answer,
     };
 
+    // A grant is voided when its invite is revoked or its device is removed. No other invite admits that device again.
     let existing = realm.grants.get(&reserve.device_hash);
     if existing.is_some_and(|g| g.voided.is_some()) {
         let cause = realm.why_not_admitted(&reserve.device_hash);
-        return refused(reserve, cause);
+        return refund_only(reserve, Err(cause));
     }
 
     if let Some(seat) = realm.seats.get(&(reserve.token, reserve.nonce)) {
         // A retry with the same nonce gets the same seat. It is refused if the seat belongs to another device or is no
         // longer reserved.
         if seat.device_hash != reserve.device_hash.0 {
-            return refused(reserve, Cause::SeatNotHeld);
+            return refund_only(reserve, Err(Cause::SeatNotHeld));
         }
-        let mut decision = refused(reserve, Cause::SeatExpired);
-        if seat.is_reserved(wall_ms) {
-            decision.answer = Ok(seat.expires_ms);
-        }
-        return decision;
+        let answer = if seat.is_reserved(wall_ms) {
+            Ok(seat.expires_ms)
+        } else {
+            Err(Cause::SeatExpired)
+        };
+        return refund_only(reserve, answer);
     }
 
     let Some(invite) = realm.live_invite(&reserve.token, wall_ms) else {
         let cause = realm.why_not_live(&reserve.token, wall_ms);
-        return refused(reserve, cause);
+        return refund_only(reserve, Err(cause));
     };
     let mut invite = invite.clone();
 
@@ -304,8 +312,8 @@ fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> SeatDecision {
         .collect();
     let released = seats.len().min(usize::from(u8::MAX)) as u8;
     invite.remaining = invite.uses.min(invite.remaining.saturating_add(released));
-    if invite.remaining == 0 || invite.state != InviteState::Live {
-        return refused(reserve, Cause::InviteUsedUp);
+    if invite.remaining == 0 {
+        return refund_only(reserve, Err(Cause::InviteUsedUp));
     }
 
     invite.remaining -= 1;
@@ -327,6 +335,7 @@ fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> SeatDecision {
         .map_or(expires_ms, |g| g.expires_ms.max(expires_ms));
     let grant = Some(Grant {
         expires_ms: longest,
+        // The next access set that lists the device enters its version here.
         seen_version: None,
         voided: None,
     });
@@ -347,7 +356,8 @@ impl Operation for Reserve {
         self.origin.into()
     }
 
-    /// Checks the attempt limits and the invite, then commits the attempt as a failure before the code is hashed.
+    /// Checks the attempt limits and the invite, then commits the attempt as a failure before the code is hashed, so
+    /// that concurrent guesses cannot exceed the limits. `TakeSeat` takes the failure back if the code is right.
     fn decide(self: Box<Self>, _: &mut Control, realm: &mut Realm, cx: &mut Context<'_, Control>) {
         let reserve = *self;
         let wall_ms = cx.now.wall_ms;
@@ -373,7 +383,7 @@ impl Operation for Reserve {
         }
 
         // The token's expired attempt records are removed with this commit.
-        let swept: Vec<[u8; 32]> = realm
+        let expired_sources: Vec<[u8; 32]> = realm
             .attempts
             .iter()
             .filter(|((token, _), a)| *token == reserve.token && !a.is_live(wall_ms))
@@ -381,7 +391,7 @@ impl Operation for Reserve {
             .collect();
 
         // Count this attempt. A source without unexpired failures starts a new window.
-        let mut attempt = if swept.contains(&reserve.source) || own.failures == 0 {
+        let mut attempt = if expired_sources.contains(&reserve.source) || own.failures == 0 {
             Attempt {
                 failures: 0,
                 window_started_ms: wall_ms,
@@ -394,10 +404,12 @@ impl Operation for Reserve {
         if attempt.failures >= CODE_TRIES_PER_SOURCE {
             attempt.cooldown_until_ms = wall_ms + CODE_COOLDOWN_MS;
         }
-        let proceed =
+        // The checks above ensure this, unless a cooldown has ended before its window, as after the clock was turned
+        // back. Such an attempt is still committed, which starts a new cooldown, but its code is not checked.
+        let is_within_limits =
             attempt.failures <= CODE_TRIES_PER_SOURCE && attempt.failures + others <= CODE_TRIES_PER_TOKEN;
 
-        let mut writes: Vec<Write> = swept
+        let mut writes: Vec<Write> = expired_sources
             .iter()
             .filter(|s| **s != reserve.source)
             .map(|source| records::remove(records::attempt_key(&reserve.token, source)))
@@ -409,8 +421,8 @@ impl Operation for Reserve {
         let counted = CountedAttempt {
             reserve,
             attempt,
-            swept,
-            proceed,
+            expired_sources,
+            is_within_limits,
         };
         let commit = Commit::writes(counted.reserve.origin, writes);
         cx.commit(realm.index, commit, move |_, realm, cx| {
@@ -452,7 +464,7 @@ impl Operation for TakeSeat {
     }
 
     /// Takes back the attempt that was counted as a wrong code. If the device gets a seat, the same commit stores the
-    /// seat and the device's grant.
+    /// seat and the device's grant, and releases the invite's expired reservations.
     fn decide(self: Box<Self>, _: &mut Control, realm: &mut Realm, cx: &mut Context<'_, Control>) {
         let reserve = self.0;
         let wall_ms = cx.now.wall_ms;

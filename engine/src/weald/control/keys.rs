@@ -78,7 +78,7 @@ impl TakenPackages {
     }
 }
 
-/// Replaces a shelf in the store, then in memory, then calls `answer`.
+/// Replaces a device's list of key packages (its shelf) in the store, then in memory, then calls `answer`.
 fn commit_shelf(
     realm: &Realm,
     requester: Requester,
@@ -87,8 +87,8 @@ fn commit_shelf(
     cx: &mut Context<'_, Control>,
     answer: impl FnOnce(&mut Control, &mut Realm, &mut Context<'_, Control>) + Send + 'static,
 ) {
-    // The commit is exempt from the workspace's limits, because a shelf grows only by packages that were counted
-    // against them when they were stored.
+    // The commit is exempt from the workspace's limits. The list grows only by key packages that an earlier commit has
+    // stored, and the limits were checked for that commit.
     let commit = Commit::writes(requester, vec![shelf_write(&shelf, &record)]).exempt();
     cx.commit(realm.index, commit, move |control, realm, cx| {
         realm.shelves.insert(shelf, record);
@@ -96,7 +96,8 @@ fn commit_shelf(
     });
 }
 
-/// Answers a fetch with the packages that the store has read. If the read has failed, they go back on their shelf.
+/// Answers a fetch with the key packages that the store has read. If the read has failed, their ids are put back on
+/// their device's list, so that they can be fetched again.
 fn packages_read(
     conn: ConnId,
     taken: Arc<FetchedPackages>,
@@ -124,7 +125,7 @@ pub(crate) fn forget_packages(realm: &Realm, taken: &FetchedPackages, cx: &mut C
     delete_packages(realm, packages, cx);
 }
 
-/// Deletes packages that are on no shelf any more.
+/// Deletes these key packages from the store. The caller has already taken them off their devices' lists.
 pub(crate) fn delete_packages(realm: &Realm, packages: Vec<(Hash, u64)>, cx: &mut Context<'_, impl Part>) {
     let partition = packages_partition(&realm.id);
     let writes: Vec<Write> = packages
@@ -144,7 +145,7 @@ pub(crate) fn shelf_write(shelf: &Hash, record: &Shelf) -> Write {
     }
 }
 
-/// The operation for a KEYS publish: stores a device's key packages, and then the shelf that lists them.
+/// The operation for a KEYS publish: stores a device's key packages, and then the device's list of their ids.
 pub(crate) struct Publish {
     origin: Origin,
     shelf: Hash,
@@ -195,6 +196,7 @@ impl Operation for Publish {
 
         let mut record = stored_shelf(realm, &shelf);
         if record.live(cx.now.wall_ms) + packages.len() > KEY_PACKAGES_PER_SHELF {
+            // The protocol uses this code for a full shelf too (docs/protocol/keys.md).
             let refusal = Refusal::number(
                 Code::SeatsExhausted,
                 KEY_PACKAGES_PER_SHELF as u64,
@@ -312,6 +314,7 @@ impl Operation for Fetch {
                     shelf,
                     entries,
                 });
+                // The collector must keep these packages although no shelf lists them, since they may be put back.
                 control.taken.add(&taken);
                 cx.multi_get(partition, keys, move |_, values, cx| {
                     packages_read(origin.conn, taken, values, cx)

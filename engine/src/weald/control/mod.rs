@@ -124,7 +124,8 @@ pub(crate) enum Notice {
     Evict(ConnId, Origin),
     /// The answer to a KEYS fetch. Its packages are deleted from the store once it reaches the outbox.
     Packages(ConnId, Outbound, Arc<FetchedPackages>),
-    /// The store could not read these key packages. Put them back on their device's shelf.
+    /// The store could not read these key packages. Put their ids back on their device's list, so that they can be
+    /// fetched again.
     Unread(Arc<FetchedPackages>),
     /// A one-time code is to be hashed, off the shard.
     CheckCode(RealmIdx, CodeAttempt, CodeCheck),
@@ -141,7 +142,7 @@ impl Control {
         self.registered.entry(entry).or_default().charge(mono_ms)
     }
 
-    /// Drops the rate limiters of devices that have not registered for an hour.
+    /// Drops the rate limiters of devices whose last wake registration was at least an hour ago.
     pub(crate) fn sweep_registered(&mut self, mono_ms: u64) {
         self.registered
             .retain(|_, registered| !registered.is_idle(mono_ms));
