@@ -9,28 +9,29 @@ use drover_storage::control::ControlStore;
 use drover_storage::{RealmId, StoreError};
 
 impl Directory {
-    /// The earlier form of [`Directory::load`], with the same errors.
+    /// Like [`Directory::load`], with the same errors, but takes the separate control store of earlier releases' API.
     pub fn open(control: &dyn ControlStore) -> Result<Self, StoreError> {
         Self::from_entries(|kind| control.directory(kind))
     }
 
-    /// The earlier form of [`Directory::load_handoffs`], with the same errors.
+    /// Like [`Directory::load_handoffs`], with the same errors, but takes the separate control store of earlier
+    /// releases' API.
     pub fn read_handoffs(&self, control: &dyn ControlStore) -> Result<(), StoreError> {
         self.fill_handoffs(|realm, key, done| control.get(realm, key, done))
     }
 }
 
-/// The earlier form of [`read_report`], with the same errors.
+/// Like [`read_report`], with the same errors, but takes the separate stores of earlier releases' API.
 pub fn report(stores: &Stores, directory: &Directory, realm: &RealmId) -> Result<RealmReport, StoreError> {
     read_report(&stores.joined(), directory, realm)
 }
 
-/// The earlier form of [`read_log`], with the same errors.
+/// Like [`read_log`], with the same errors, but takes the separate stores of earlier releases' API.
 pub fn log(stores: &Stores, realm: &RealmId) -> Result<TransparencyLog, StoreError> {
     read_log(&stores.joined(), realm)
 }
 
-/// The earlier form of [`repeat_drops`], with the same errors.
+/// Like [`repeat_drops`], with the same errors, but takes the separate stores of earlier releases' API.
 pub fn reapply_drops(stores: &Stores) -> Result<u64, StoreError> {
     repeat_drops(&stores.joined())
 }

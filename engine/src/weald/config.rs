@@ -24,7 +24,7 @@ pub struct Config {
     pub send_frames_per_minute: u64,
     /// SEND ciphertext bytes per device and minute.
     pub send_bytes_per_minute: u64,
-    /// SEND bytes per device, group and minute.
+    /// The SEND bytes that one device may write to one group in a minute.
     pub group_ingress_bytes_per_minute: Option<u64>,
     /// SEND bytes per workspace and minute.
     pub workspace_ingress_bytes_per_minute: Option<u64>,

@@ -127,17 +127,18 @@ pub(crate) type Budget = fn(&mut Budgets) -> &mut Window;
 /// One condition that a frame must meet before its handler runs.
 #[derive(Clone, Copy)]
 pub(crate) enum Gate {
-    /// Neither the relay nor the workspace is read-only.
+    /// Neither the relay nor the workspace may be read-only.
     Writable,
-    /// The relay is not read-only. The handler decides what a read-only workspace may still do.
+    /// The relay as a whole must not be read-only. The workspace's state is left to the frame's handler, which allows
+    /// some requests in a read-only workspace.
     RelayWritable,
     /// If the device was admitted by a grant (an invite's temporary admission), the grant must still be valid, or the
     /// device must be in the access set by now. Otherwise the device is disconnected.
     Granted,
-    /// The check of `Granted`, but skipped while the workspace has no access set. A device that is founding the
-    /// workspace is thus not disconnected when its grant has expired; the ACCESS handler refuses its access set.
+    /// The check of `Granted`, but skipped while the workspace has no access set. If a founding device's grant has
+    /// expired, the ACCESS handler refuses its access set instead, so it gets an error and is not just disconnected.
     GrantedIfFounded,
-    /// The connection is within this budget's limit of frames per minute.
+    /// The frame is counted in this budget, and must not exceed the given number of frames per minute.
     Rate(Budget, u32),
     /// Every earlier frame has been answered. Until then the frame is parked: set aside, to be dispatched again later.
     InOrder,
@@ -161,8 +162,11 @@ pub(crate) fn gates(frame: &Frame<'_>) -> &'static [Gate] {
         Frame::Handshake { .. } => &[Writable, Granted, HANDSHAKE],
         Frame::Wrap { .. } => &[Writable, Granted, WRAP, InOrder],
         Frame::Drop { .. } => &[Writable, Granted, DROP, InOrder],
+        // The handler checks the workspace's state and the device's rights. A grant gives no right to manage invites.
         Frame::Invite { .. } => &[RelayWritable, INVITE, InOrder],
+        // JOIN needs no login. Only some of its requests write, and the handler checks `Writable` for those.
         Frame::Join { .. } => &[JOIN, InOrder],
+        // An empty body only asks for the state of the access set.
         Frame::Access { body: [] } => &[ACCESS, InOrder],
         Frame::Access { .. } => &[RelayWritable, GrantedIfFounded, ACCESS, InOrder],
         Frame::Keys(Keys::Publish { .. }) => &[Writable, Granted, KEYS, InOrder],
@@ -170,6 +174,7 @@ pub(crate) fn gates(frame: &Frame<'_>) -> &'static [Gate] {
             count: 1..=limits::KEYS_FETCH_MAX,
             ..
         }) => &[Granted, KEYS, InOrder],
+        // This is a fetch with a count out of range, which the handler refuses at once.
         Frame::Keys(_) => &[Granted],
         Frame::Recon { .. } => &[InOrder, RECON],
         Frame::Sub { .. } | Frame::Blob { .. } | Frame::Wake(Wake::Register { .. } | Wake::Clear) => {
@@ -230,8 +235,8 @@ pub(crate) struct ReconJob {
 /// The computation of a [`ReconJob`], by kind of request.
 #[derive(Debug)]
 pub(crate) enum Computation {
-    /// Computes the answer to a RECON whose payload is an encoded list of ranges. Both frame encodings have this
-    /// request.
+    /// Computes the answer to a RECON whose payload is an encoded list of ranges. Such a RECON can be encoded as a CBOR
+    /// array or as a CBOR map.
     Payload(Answering),
     /// Computes the answer to a RECON with a list of fingerprints, which only frames encoded as CBOR maps can carry.
     List(ListAnswering),
@@ -276,13 +281,13 @@ pub(crate) struct Replay {
     pub(crate) read: VecDeque<Record>,
     /// Which of the group's streams in the store is being read; `None` if no read waits or is in flight.
     pub(crate) reading: Option<Kind>,
-    /// The byte limit of the current store read, if that is less than the replay asked for. The backfill then takes
-    /// several reads, which are called pages.
+    /// The byte limit of the current store read, if the shard has granted less than the replay asked for. The replay's
+    /// backfill phase then takes several reads, which are called pages.
     pub(crate) page_bytes: Option<usize>,
     /// Whether the last read has reached `page_bytes`.
     pub(crate) was_page_full: bool,
-    /// How many more messages and bytes the backfill may send, after its earlier store reads. `None` during the first
-    /// read.
+    /// The messages and bytes that the backfill may still send, with those of its earlier store reads deducted. `None`
+    /// during the first read, when it is not computed yet.
     pub(crate) allowance: Option<crate::core::outbox::Room>,
 }
 
@@ -355,9 +360,8 @@ pub(crate) struct Budgets {
 pub(crate) struct AdmissionProgress {
     pub(crate) device: PublicKey,
     pub(crate) candidates: VecDeque<RealmId>,
-    /// The first workspace that was asked, with its answer. It is not recorded if the answer was `InSet` or
-    /// `Provisional`, since those admit the device. If no other workspace admits the device, this answer decides
-    /// whether the device enters as a founder, or else why it is refused.
+    /// The first candidate workspace that did not admit the device, with its verdict. If no later candidate admits the
+    /// device either, this verdict decides whether the device enters as a founder, or else why it is refused.
     pub(crate) first: Option<(RealmId, crate::weald::realm::Verdict)>,
     /// Whether one of the workspaces asked could not be loaded, or its node was not reached. If no other admits the
     /// device, the client is then told to retry.
@@ -366,8 +370,8 @@ pub(crate) struct AdmissionProgress {
     pub(crate) chosen: Option<(RealmId, EntryHash)>,
     /// Whether the groups named in CONNECT that had no owner have been claimed for the chosen realm.
     pub(crate) claimed: bool,
-    /// Whether the node that holds the socket is nearly out of connections, and the chosen realm has too many of them
-    /// to get another.
+    /// Whether the node that holds the socket is nearly out of connections, and the chosen realm already holds more
+    /// than its share of them (docs/reference/shares.md).
     pub(crate) is_over_share: bool,
 }
 
@@ -398,8 +402,8 @@ pub(crate) struct Session {
     pub(crate) map: bool,
     /// Whether an oversized message is answered with an ERROR before the connection closes. False for a WebSocket.
     pub(crate) answers_oversize: bool,
-    /// The groups that a SUB in the map encoding has named and that are not subscribed yet, each with its `from_seq`
-    /// and `no_backfill`.
+    /// The groups of the current SUB that are not subscribed yet, each with its `from_seq` and `no_backfill`. Only a
+    /// SUB that is encoded as a CBOR map can name several groups, which are subscribed one after the other.
     pub(crate) subs: VecDeque<(GroupId, u64, bool)>,
     /// Groups named in CONNECT, in order.
     pub(crate) named: Box<[GroupId]>,
@@ -423,8 +427,9 @@ pub(crate) struct Session {
     pub(crate) media: Option<Box<Sender>>,
     pub(crate) replies: Replies<Queued>,
     pub(crate) waiting: Waiting,
-    /// Set if the connection is still being read although its BLOB request is unanswered. It stays set until the frames
-    /// that arrived meanwhile have been served.
+    /// Set if the connection is being read while its BLOB request is unanswered. Reading normally stops during a
+    /// request, but the object store can take seconds. It stays set until the frames that arrived meanwhile have been
+    /// served.
     pub(crate) read_ahead: Option<Box<ReadAhead>>,
     /// Set once the current frame has been counted against the rate limits, so that it is not counted again if it has
     /// to wait and is dispatched a second time.
@@ -435,12 +440,13 @@ pub(crate) struct Session {
     pub(crate) paused: bool,
     /// How to close the connection once all queued replies are sent.
     pub(crate) closing: Option<(CloseHow, CloseReason, Cause)>,
-    /// The type of the last frame that had to wait for all earlier replies (`Gate::InOrder`). Only such a frame can be
-    /// refused later, when the session no longer has its bytes. The refusal is then reported with this type.
+    /// The type of the last frame that had to wait for all earlier replies (`Gate::InOrder`). Such a frame may be
+    /// refused asynchronously, when the frame itself is gone, so its type is kept for reporting the refusal.
     pub(crate) awaited_frame: FrameTag,
     /// The workspace that the JOIN or ACCESS in flight was sent to, which need not be the connection's own.
     pub(crate) awaited_realm: Option<RealmId>,
     /// The last write batch whose list of waiting connections includes this one. Prevents a second entry in that list.
+    /// Batches are numbered from 1, so 0 means none.
     pub(crate) listed_in: u64,
     /// When the connection was opened. This and the following times are on the monotonic clock.
     pub(crate) opened_ms: u64,
@@ -450,14 +456,16 @@ pub(crate) struct Session {
     pub(crate) probe_ms: Option<u64>,
     /// Since when a pending frame has been waiting for outbox room.
     pub(crate) stalled_ms: Option<u64>,
-    /// When a replay or RECON answer last left less than a quarter of the outbox free. For a while after that, a full
-    /// outbox is not taken as the sign of a slow reader.
+    /// The last time that a replay or RECON answer filled the outbox to more than three quarters. For a while after
+    /// that, a full outbox is not taken as the sign of a slow reader.
     pub(crate) filled_ms: Option<u64>,
     /// When the connection's deadlines are next checked. Timer entries for any other time are stale.
     pub(crate) armed_ms: Option<u64>,
 }
 
 impl Session {
+    /// The state of a connection that was opened at `mono_ms`. It has sent no frame yet, so it has named no groups in
+    /// CONNECT, has no frame that was counted against a rate limit or refused, and waits for no write batch.
     pub(crate) fn new(peer: Peer, mono_ms: u64) -> Self {
         Self {
             peer,
@@ -541,11 +549,11 @@ pub(crate) struct FetchedPackages {
 /// the object store.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAhead {
-    /// The object store's copy job that the BLOB request waits for, if any. If another frame arrives before the job has
-    /// ended, the request is refused so that it does not delay that frame.
+    /// The object store's copy job that the connection's unanswered BLOB request waits for, if any. If another frame
+    /// arrives first, the request is refused so that it does not delay that frame, and the job's result is ignored.
     pub(crate) copy: Option<Ticket>,
-    /// The frames that have arrived behind the BLOB request, and are served after it. `held_bytes` is their total
-    /// length.
+    /// The frames that arrived while the connection's BLOB request was unanswered, and are served once it has been
+    /// answered. `held_bytes` is their total length.
     pub(crate) held: VecDeque<Bytes>,
     pub(crate) held_bytes: usize,
     /// The peer has stopped sending.
@@ -572,8 +580,8 @@ impl Session {
             || matches!(self.state, State::Closed | State::Admitting)
     }
 
-    /// Whether the frames that arrived during a BLOB request may be served now. Returns `false` if the connection was
-    /// not read during such a request.
+    /// Whether the frames that arrived during a BLOB request may be served now: the request has been answered, and
+    /// nothing else blocks the session. Always `false` for a session that is not reading ahead.
     pub(crate) fn may_serve_held_frames(&self) -> bool {
         self.read_ahead.is_some() && matches!(self.waiting, Waiting::No) && !self.is_blocked()
     }
