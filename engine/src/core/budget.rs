@@ -100,7 +100,7 @@ pub struct Minute {
 }
 
 impl Minute {
-    /// Whether `amount` more fits under `limit` in this minute (inclusive).
+    /// Whether this minute's sum would be at most `limit` after adding `amount`.
     pub fn fits(&self, wall_ms: u64, amount: u64, limit: u64) -> bool {
         let used = if self.minute == wall_ms / 60_000 {
             self.used
@@ -161,7 +161,8 @@ impl TokenBucket {
     }
 
     /// Takes as many tokens as the bucket regains in the time `cost`, going into debt if there are too few. This is for
-    /// work that cannot be refused: the caller delays further work until [`Self::full_at`] is near.
+    /// work that cannot be refused. The caller chooses the bucket's size, as a time, and delays further work while
+    /// [`Self::full_at`] is further away than that.
     pub fn spend(&mut self, now: Duration, cost: Duration) {
         self.full_ns = self.full_ns.max(now.as_nanos()) + cost.as_nanos();
     }

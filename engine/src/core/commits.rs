@@ -42,7 +42,8 @@ impl<B: Default> Commits<B> {
         }
     }
 
-    /// Ends the batch in flight. If it failed, its replies must be replaced before any are sent.
+    /// Ends the batch in flight, which makes the replies that were queued for it due. If the batch failed, the caller
+    /// must replace them with errors (`Replies::fail_after`) before it sends any.
     pub fn finish(&mut self) -> Option<B> {
         let batch = self.in_flight.take()?;
         self.done += 1;

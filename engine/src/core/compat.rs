@@ -107,9 +107,11 @@ impl Stores {
 }
 
 /// Converts a request to the 0.1 form, if it has one. That form has no paging, so an index or partition is read whole.
+/// It has no fencing between nodes either, so generations are dropped.
 pub(super) fn old_request(request: Request) -> Option<StoreRequest> {
     Some(match request {
         Request::Append(parts) => StoreRequest::Append(old_batch(parts)?),
+        // Without fencing, `Take` only asks for the stream's head, as `Head` does. The index's last entry gives it.
         Request::Head(stream) | Request::Take(_, stream, _) | Request::Index { stream, .. } => {
             StoreRequest::Index(old_stream(stream)?)
         }

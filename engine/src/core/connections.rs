@@ -4,7 +4,8 @@ use super::ConnId;
 
 /// A table of sessions, indexed by [`ConnId::slot`]. A stale id, of an earlier connection with the same index, finds nothing.
 ///
-/// Sessions are boxed, since the entries of other protocols' connections stay empty here.
+/// All protocols of a shard share one range of indexes, so many entries may be empty. Sessions are boxed to keep those
+/// entries small.
 #[derive(Debug)]
 pub struct Connections<S> {
     /// Each session with the generation of its connection.

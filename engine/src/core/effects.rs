@@ -72,8 +72,8 @@ pub trait Effects {
         self.send(conn, out)
     }
 
-    /// Drops a stream's backlog, except for [`Lane::Essential`], and restarts it with `first`. Returns `false` and does
-    /// nothing if `stream` has no transport stream of its own.
+    /// Drops the messages queued for `stream`, except for [`Lane::Essential`], and restarts it with `first`. Returns
+    /// `false` and does nothing if its messages travel on the connection itself, and not on a separate QUIC stream.
     fn restart_stream(&mut self, _conn: ConnId, _stream: StreamNumber, _first: Outbound) -> bool {
         false
     }
@@ -125,7 +125,7 @@ pub trait Effects {
         super::invariant::violated("Effects::call is not implemented");
     }
 
-    /// Answers [`crate::Rules::called`], on the shard that was called.
+    /// Answers another node's request. It must be called on the shard whose [`crate::Rules::called`] got the request.
     fn reply(&mut self, _caller: Caller, _reply: Bytes) {
         super::invariant::violated("Effects::reply is not implemented");
     }
@@ -135,7 +135,8 @@ pub trait Effects {
         self.close(conn, how, reason);
     }
 
-    /// As [`Effects::close`], with the cause that the operator sees. Drover's own protocols close only in this way.
+    /// As [`Effects::close`], with the cause that the operator sees. Drover's own protocols always give a cause. Like
+    /// every `internal_` method, this one is not meant for protocols outside Drover.
     #[doc(hidden)]
     fn internal_close(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, _cause: Cause) {
         self.close(conn, how, reason);
@@ -167,8 +168,9 @@ pub trait Effects {
     #[doc(hidden)]
     fn internal_belongs_to(&mut self, _conn: ConnId, _tenant: &RealmId) {}
 
-    /// Counts a connection that is logging in as one of the tenant's on this node. Returns `false` if the tenant now holds
-    /// too many, which can happen only if it `has_neighbours` and the node is nearly out of connections.
+    /// Adds a connection that is logging in to the tenant's count of connections on this node. Returns `false` if that
+    /// count is too high for the number that the node has left. This can happen only if the node is nearly out of
+    /// connections and the relay has other tenants (`has_neighbours`).
     #[doc(hidden)]
     fn internal_count_for(&mut self, _conn: ConnId, _tenant: &RealmId, _has_neighbours: bool) -> bool {
         true
@@ -202,7 +204,7 @@ pub trait Effects {
         }
     }
 
-    /// The earlier form of [`Effects::request`]. Implement one of the two.
+    /// The form that [`Effects::request`] had in release 0.1. New code implements `request` instead.
     #[doc(hidden)]
     fn store(&mut self, _ticket: Ticket, _request: StoreRequest) {
         super::invariant::violated("Effects::request is not implemented");
@@ -211,7 +213,7 @@ pub trait Effects {
     /// Queues push notifications for absent devices, without waiting for their delivery. Called only if push is on.
     fn wake(&mut self, wakes: Vec<Wake>);
 
-    /// Runs a code check on another thread; answered by [`crate::Event::Offloaded`]. Returns `false` if too many are
-    /// running.
+    /// Checks an invite code against its hash on another thread; answered by [`crate::Event::Offloaded`]. Returns
+    /// `false` if too many checks are running.
     fn offload(&mut self, ticket: Ticket, check: CodeCheck) -> bool;
 }

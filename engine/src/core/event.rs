@@ -60,7 +60,7 @@ impl From<Peer> for Opening {
 /// so that the message can be forwarded without a copy.
 #[derive(Clone, Debug)]
 pub struct Inbound {
-    /// An optional header, then the message.
+    /// An outbound WebSocket header of `head_bytes`, which may be 0, followed by the message.
     bytes: Bytes,
     head_bytes: usize,
 }
@@ -119,7 +119,8 @@ impl From<Bytes> for Inbound {
 pub enum Flow {
     /// The next message may be delivered.
     Continue,
-    /// The next message may be delivered, but this one was answered with an ERROR, so it does not count as progress.
+    /// The next message may be delivered, but this one was answered with an ERROR. The transport's scheduler counts it
+    /// as unproductive work of the connection.
     Refused,
     /// The transport stops reading the connection until [`crate::Effects::resume`] (backpressure).
     Pause,
@@ -132,7 +133,7 @@ pub struct Ticket(pub u64);
 #[doc(hidden)]
 pub use super::compat::StoreAnswer;
 
-/// An event for a shard. Inbound messages go to [`crate::Shard::message`] instead.
+/// An event for a shard. Inbound messages are not events: they go to [`crate::Shard::message`], which returns a `Flow`.
 pub enum Event {
     /// A WebSocket upgrade, or another front end's handshake, has completed.
     Opened {
@@ -192,7 +193,8 @@ pub enum Event {
     Posted(Mail),
     /// Time has passed: [`crate::Shard::next_wake_ms`] is reached.
     Tick,
-    /// There is time for one step of a long computation ([`crate::Shard::is_answering`]).
+    /// There is time for one step of computing an expensive answer, such as that to a RECON
+    /// ([`crate::Shard::is_answering`]).
     Answer,
     /// Shut down: refuse new connections, finish work in flight, and send every client `retry/failover`. The transport
     /// stops once [`crate::Shard::drained`] returns `true`.

@@ -1,8 +1,8 @@
 //! The in-memory index of a stream: its sequence numbers, and the record id of each.
 //!
 //! The numbers ([`seqs`]) and a filter of the ids ([`ids`]) are always in memory. The full ids, 40 bytes per record, are
-//! in pages that can be evicted and read again. The filter nearly always recognises a new id without a page; confirming a
-//! duplicate needs one.
+//! in pages. A page, or its leading records, can be evicted and read again. The filter nearly always recognises a new
+//! id without a page; confirming a duplicate needs one.
 
 mod ids;
 mod seqs;
@@ -18,8 +18,8 @@ use std::ops::Range;
 /// A big-endian sequence number followed by the record's id, so that a slice of items can be hashed in place.
 type Item = [u8; 40];
 
-/// The number of newest pages that stay cached while an index is being loaded, because a client that retries sends a
-/// recent record again.
+/// The number of newest pages that a load leaves cached. A client that retries sends a recent record again, and
+/// confirming that duplicate needs the record's page.
 const PAGES_KEPT: usize = 4;
 /// The number of newest records that stay cached when all pages are evicted, because a client that retries sends a
 /// recent record again.
@@ -27,6 +27,8 @@ const ITEMS_KEPT: usize = 16;
 /// While the index has at most about this many pages, its id filter uses a single hash table, in which a lookup misses
 /// the CPU cache less often. Beyond that, the filter is spread over many tables.
 const PAGES_IN_ONE_TABLE: usize = 8;
+/// The initial capacity of a stream's first page, which is small so that a short stream takes little memory.
+const FIRST_PAGE_CAPACITY: usize = 4;
 /// The most digests of record ranges that are cached per stream. The cache is cleared when it is full.
 const DIGESTS_MAX: usize = 1024;
 
@@ -45,7 +47,7 @@ fn item_seq(item: &Item) -> u64 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Evicted(pub(crate) u64);
 
-/// The records from sequence number `from` up to the next page.
+/// The items of the records from sequence number `from` up to, but excluding, the next page's `from`.
 #[derive(Debug)]
 struct Page {
     from: u64,
@@ -77,7 +79,8 @@ pub(crate) struct Index {
     ids: Ids,
     pages: Vec<Page>,
     /// Cached digests of record ranges, keyed by a range's first sequence number, last sequence number and record
-    /// count. Records are never added within a range, so an entry cannot go stale: a deletion changes the key.
+    /// count. An entry cannot go stale: records are never added within a range, and after a deletion the range has
+    /// another key, so the old entry is not found again.
     digests: HashMap<(u64, u64, usize), Hash>,
     /// The number of records in a full page.
     page_items: usize,
@@ -145,15 +148,20 @@ impl Index {
         self.add(seq, id, Ids::insert);
     }
 
-    /// Appends a record. `insert` adds its id to the filter, in the way that suits a load or a single new record.
+    /// Appends a record. `insert` adds its id to the filter `ids`: it is `Ids::load` for stored records, and
+    /// `Ids::insert` for a new one.
     #[inline(always)]
     fn add(&mut self, seq: u64, id: &Hash, insert: impl Fn(&mut Ids, &[u8], usize)) {
         debug_assert!(self.seqs.end() <= seq, "numbers ascend");
 
+        // The last page may have had its leading records evicted. They still count towards its size.
         match self.pages.last_mut() {
             Some(page) if page.evicted + page.items.len() < self.page_items => page.items.push(item(seq, id)),
             last => {
-                let mut items = Vec::with_capacity(last.map_or(4, |full| full.items.len()));
+                // A new page reserves as much as the previous one has in memory, so it starts small again after an
+                // eviction.
+                let capacity = last.map_or(FIRST_PAGE_CAPACITY, |full| full.items.len());
+                let mut items = Vec::with_capacity(capacity);
                 items.push(item(seq, id));
                 self.pages.push(Page {
                     from: seq,
@@ -167,8 +175,8 @@ impl Index {
         insert(&mut self.ids, &id.0, self.pages.len() - 1);
 
         // The id filter is split into many hash tables once the index has more than `PAGES_IN_ONE_TABLE` pages. In the
-        // last two pages before that, one id in 2048 causes the split early. Streams that grow at the same rate thus do
-        // not all split in the same turn.
+        // last two pages below that threshold, one id in 2048 causes the split early. A split rehashes every id, and
+        // this jitter keeps streams that grow at the same rate from all doing so in the same turn.
         let is_due = |pages| {
             pages > PAGES_IN_ONE_TABLE || (pages > PAGES_IN_ONE_TABLE - 2 && id.0[31] == 0 && id.0[30] < 32)
         };
@@ -195,8 +203,8 @@ impl Index {
         debug_assert!(self.is_settled());
     }
 
-    /// Removes deleted records. `entries` must be ascending and exclude the newest durable record, so that no sequence
-    /// number is reused.
+    /// Removes deleted records. `entries` must be ascending. They must exclude the newest durable record, because
+    /// `next_seq` continues from the highest number in the index and would reuse that record's.
     pub(crate) fn remove(&mut self, entries: &[IndexEntry]) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return;
@@ -211,6 +219,7 @@ impl Index {
             let page_number = self.page_of(entry.seq);
             self.ids.remove(&entry.id.0, page_number);
 
+            // A page's evicted records all precede its cached ones.
             let page = &mut self.pages[page_number];
             let is_evicted = page.items.first().is_none_or(|first| entry.seq < item_seq(first));
             if is_evicted {
@@ -264,7 +273,7 @@ impl Index {
         self.digests.get(&self.digest_key(positions)?).copied()
     }
 
-    /// Caches the digest of these positions, if they cover more than a quarter of a page.
+    /// Caches the digest of the records at these positions, unless they are few enough to be hashed again cheaply.
     pub(crate) fn cache_digest(&mut self, positions: Range<usize>, digest: Hash) {
         if let Some(key) = self.digest_key(positions) {
             if self.digests.len() >= DIGESTS_MAX {
@@ -274,7 +283,7 @@ impl Index {
         }
     }
 
-    /// The key of these positions in `digests`, or `None` if they are too few to be cached.
+    /// The key under which `digests` caches the records at these positions, or `None` if they are too few to be cached.
     fn digest_key(&self, positions: Range<usize>) -> Option<(u64, u64, usize)> {
         if positions.len() <= self.page_items / 4 {
             return None;
@@ -298,8 +307,8 @@ impl Index {
             .map(|page| Evicted(page.from))
     }
 
-    /// Evicts fully cached pages, oldest first, until about `bytes` are freed. Pages from the newest committed record on
-    /// stay.
+    /// Evicts pages that are wholly in memory, oldest first, until about `bytes` are freed. The page of the newest
+    /// committed record and all later pages stay, because uncommitted records cannot be read from the store again.
     pub(crate) fn evict_bytes(&mut self, bytes: usize) {
         let mut cached = (0..self.pages.len()).filter(|page| self.pages[*page].is_whole());
         let page_bytes = self.page_items * size_of::<Item>();
@@ -312,8 +321,8 @@ impl Index {
     fn evict(&mut self, pages: Range<usize>) {
         let end = pages.end.min(self.head().map_or(0, |head| self.page_of(head)));
 
-        // Pages that are partly evicted are skipped: a read of such a page may be in flight, and its answer would lack
-        // the records that were added since it began.
+        // Pages that are partly evicted are skipped, because a read of such a page may be in flight. Its answer would
+        // lack the records that were added since it began, so it could not restore the page if those were evicted too.
         for page in self.pages[..end]
             .iter_mut()
             .skip(pages.start)
@@ -323,7 +332,8 @@ impl Index {
         }
     }
 
-    /// Evicts the items of all but the newest few records. No read of a page may be in flight.
+    /// Evicts all records but the uncommitted ones and the newest `ITEMS_KEPT` committed ones. The caller must ensure
+    /// that no read of a page is in flight.
     pub(crate) fn evict_all(&mut self) {
         let mut kept = ITEMS_KEPT + self.seqs.len() - self.durable;
         for page in self.pages.iter_mut().rev() {

@@ -1,4 +1,4 @@
-//! The schedule of a sweep over all stored realms of a protocol.
+//! The schedule of a sweep over all stored realms of a protocol, which visits each to delete what has expired.
 //!
 //! One shard in the cluster, the *lister*, lists the realms' names from the store, a page at a time: shard 0 of the
 //! node that serves the first cluster slot. It mails each shard of its own node a *share*, which is the names on the
@@ -22,28 +22,30 @@ const TAKEOVER_PAUSE_MS: u64 = 300_000;
 pub(crate) struct Lister<Name, Cursor> {
     /// Whether this is the shard with the index [`LISTER`], and its node is not shutting down.
     is_lister: bool,
-    /// Whether this shard lists realms at present. On a store that a cluster shares, its node must serve the first
-    /// cluster slot and must not have lapsed.
+    /// Whether this shard lists realms at present. In a cluster, its node must serve the first slot, and must have
+    /// renewed its lease in time (`Placement::is_lapsed`).
     is_active: bool,
-    /// The generation under which the node serves the first slot. It is set only on a shared store.
+    /// The generation under which the node serves the first cluster slot, whose owner does the listing. A change
+    /// restarts the listing. It is set only on a shared store.
     generation: Option<Generation>,
     interval_ms: u64,
     /// When the next page is to be listed, on the monotonic clock.
     due_ms: u64,
     /// The position in the store's listing after which the next page starts. `None` starts a new sweep.
     after: Option<Cursor>,
-    /// The number of unanswered requests within this node. While a page is being listed, it counts that store request.
-    /// Afterwards it counts the shards that were given realms of the page and have not finished visiting them.
+    /// The number of unanswered requests within this node: 1 while the store lists a page of realm names, and then one
+    /// for each shard that has not finished visiting its share of them.
     local: usize,
     /// The realms of the current page that belong to other nodes, and whose owners have not been asked to sweep them
     /// yet.
     remote: Vec<Name>,
-    /// The number of sweep requests to other nodes that are in flight.
+    /// The number of unanswered requests that ask another node to sweep one of its realms.
     calls: usize,
 }
 
 impl<Name, Cursor> Lister<Name, Cursor> {
-    /// The state of the shard with this index. On the embedded store, the first sweep starts at `first_ms`.
+    /// The state of the shard with this index. On the embedded store, the first sweep starts at `first_ms`. In a
+    /// cluster, `placed` schedules it instead.
     pub(crate) fn new(shard: usize, first_ms: u64, interval_ms: u64) -> Self {
         Self {
             is_lister: shard == LISTER,
@@ -58,8 +60,8 @@ impl<Name, Cursor> Lister<Name, Cursor> {
         }
     }
 
-    /// Updates whether this shard lists, which is the task of the node that serves the first cluster slot. When that
-    /// slot changes hands, the listing starts over. A lapse of the node only pauses it.
+    /// Updates whether this shard lists the stored realms, which is the task of the node that serves the first cluster
+    /// slot. When that slot changes hands, the listing starts over. While the node's lease is overdue, it only pauses.
     pub(crate) fn placed(&mut self, now: Now, placement: &Placement) {
         let generation = match placement.owner_of(|| Slot::FIRST) {
             Owner::Here(generation) if self.is_lister => Some(generation),
@@ -113,7 +115,7 @@ impl<Name, Cursor> Lister<Name, Cursor> {
         self.after = after;
         self.remote = remote;
         self.local += shares;
-        // `next_page` counted the store request in `local`, and that request has now been answered.
+        // The answered store request counts in `local` as one unanswered request, like a share, so it ends like one.
         self.share_done(now);
     }
 
@@ -128,7 +130,7 @@ impl<Name, Cursor> Lister<Name, Cursor> {
         Some(name)
     }
 
-    /// Records that a shard has visited all realms that it was mailed for the current page.
+    /// Records that a shard has visited its share of the current page's realms.
     pub(crate) fn share_done(&mut self, now: Now) {
         self.local -= 1;
         self.schedule(now);

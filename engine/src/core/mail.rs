@@ -13,11 +13,12 @@ pub struct Mail {
     body: Box<dyn Any + Send>,
 }
 
-/// The callback that is told whether a realm is [held](super::Rules::hold) now.
+/// The callback that answers a request to [hold](super::Rules::hold) a realm: with `true` once the realm is held, or
+/// with `false` if the caller has to ask again.
 pub type Held = Box<dyn FnOnce(bool) + Send>;
 
-/// Mail that every protocol takes. With a `reply`, it asks to keep `realm` out of memory so that another thread can
-/// write to it. Without one, it ends that hold.
+/// Mail that can be sent to any protocol. With a `reply` callback, it asks to keep `realm` out of memory so that
+/// another thread can write to the realm in the store. Without one, it ends that hold.
 pub(crate) struct Hold {
     pub(crate) realm: RealmId,
     pub(crate) reply: Option<Held>,

@@ -1,8 +1,9 @@
 //! One connection's bounded outbound queue (docs/internals/architecture.md). It does no I/O; the transport or the simulator drains
 //! it.
 //!
-//! It has two lanes. The durable lane is bounded and loses nothing. The MEDIA lane ([`Lane`]) is short, drops its oldest
-//! message when full, and goes first, waiting at most for the rest of one partly written message.
+//! It has two lanes, both in memory. The *durable* lane is so called because it drops nothing. It is bounded, and its
+//! free capacity is the outbox's *room*. The MEDIA lane ([`Lane`]) is short, drops its oldest message when full, and
+//! goes first, waiting at most for the rest of one partly written message.
 //!
 //! The unit of queueing is a *run*: whole WebSocket binary messages, back to back in one refcounted buffer. All
 //! recipients share the same bytes, and one turn's PUSHes are one slice in one write.
@@ -61,7 +62,8 @@ impl Room {
         self.messages >= MESSAGES_MAX / 4 && self.cost >= COST_MAX / 4
     }
 
-    /// Whether at least half of the outbox is free, in which case the transport need not flush to make room.
+    /// Whether at least half of the outbox is free. With less, the transport writes to the socket before it answers
+    /// `Effects::room`.
     pub fn is_half(self) -> bool {
         self.messages >= MESSAGES_MAX / 2 && self.cost >= COST_MAX / 2
     }
@@ -81,11 +83,12 @@ pub struct Outbox {
     runs: VecDeque<Outbound>,
     /// The number of bytes of the first entry of `runs` that are already written.
     written: usize,
-    /// The room that the first entry of `runs` has already given back. It grows in proportion to the bytes of that
-    /// entry that are written.
+    /// How much of the first entry of `runs` no longer counts in `messages` and `cost`. It grows in proportion to the
+    /// bytes of that entry that are written.
     released: ReleasedRoom,
-    /// The messages and cost that take room in the durable lane.
+    /// The number of queued messages that count against `MESSAGES_MAX`.
     messages: usize,
+    /// The total cost of those messages, which counts against `COST_MAX`.
     cost: usize,
     /// The MEDIA lane, which is allocated when MEDIA is first queued.
     media: Option<Box<Lane>>,
@@ -128,7 +131,8 @@ impl Outbox {
         self.waiting_media().is_some()
     }
 
-    /// Queues a message ahead of both lanes. It takes no room, and is never shed.
+    /// Queues a message ahead of the MEDIA lane and the durable lane. It does not count against the outbox's limits,
+    /// and is never dropped to make room.
     #[doc(hidden)]
     pub fn internal_put_first(&mut self, message: Bytes) {
         self.media.get_or_insert_default().internal_put_first(message);
@@ -144,8 +148,9 @@ impl Outbox {
         }
     }
 
-    /// Moves entries from the front of the durable lane ahead of the MEDIA lane, as long as
-    /// [`Self::internal_first_bytes`] stays within `bytes_max`. Does nothing while the first entry is partly written.
+    /// Lets short runs at the front of the durable lane overtake MEDIA, by queueing them with `internal_put_first`. It
+    /// stops before the bytes that go first ([`Self::internal_first_bytes`]) would exceed `bytes_max`. Does nothing
+    /// while the first run is partly written.
     #[doc(hidden)]
     pub fn internal_advance_short_runs(&mut self, bytes_max: usize) {
         while self.written == 0
@@ -187,7 +192,7 @@ impl Outbox {
         let lead = if media.is_some() { self.lead() } else { 0 };
         let from = self.written + lead;
 
-        // MEDIA must not land in the middle of a message.
+        // MEDIA must not land in the middle of a message, so the rest of a partly written one comes before it.
         let begun = match self.runs.front() {
             Some(run) if lead > 0 => Some(&run.bytes[self.written..from]),
             _ => None,
@@ -204,8 +209,8 @@ impl Outbox {
             .chain(rest)
     }
 
-    /// The number of bytes that remain of a partly written message in the durable lane, or 0 if there is none. They
-    /// must be written before anything else.
+    /// The number of bytes that remain of a partly written message in `runs`, or 0 if there is none. They must be
+    /// written before anything else.
     fn lead(&self) -> usize {
         if self.written == 0 {
             return 0;
@@ -252,15 +257,16 @@ impl Outbox {
             let cost = run.cost as usize;
 
             if bytes < left {
-                // A partly written run releases room in proportion, as if its messages were all of one size.
+                // A partly written run frees room in the outbox in proportion to its written bytes, as if its messages
+                // were all of one size.
                 self.written += bytes;
                 let gone = (messages as u64 * self.written as u64 / run.bytes.len() as u64) as usize;
-                self.release(gone, cost / messages.max(1) * gone);
+                self.release_up_to(gone, cost / messages.max(1) * gone);
                 return;
             }
 
             bytes -= left;
-            self.release(messages, cost);
+            self.release_up_to(messages, cost);
             self.written = 0;
             self.released = ReleasedRoom::default();
             self.runs.pop_front();
@@ -273,9 +279,9 @@ impl Outbox {
         }
     }
 
-    /// Frees room for the written part of the first entry of `runs`. `messages` and `cost` are that entry's totals so
-    /// far, not increments.
-    fn release(&mut self, messages: usize, cost: usize) {
+    /// Frees room for the written part of the first entry of `runs`. `messages` and `cost` cover all that has been
+    /// written of that entry; what earlier calls have freed is not freed again.
+    fn release_up_to(&mut self, messages: usize, cost: usize) {
         self.messages -= messages - self.released.messages;
         self.cost -= cost - self.released.cost;
         self.released = ReleasedRoom { messages, cost };

@@ -15,7 +15,8 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// The placement of a node with this view. It has lapsed if its last beat is too old.
+    /// The placement of a node with this view. `is_lapsed` says that the node's last successful heartbeat is too old
+    /// for it to rely on its lease.
     pub fn new(view: Arc<View>, is_lapsed: bool) -> Self {
         let view = Some(view);
         Self { view, is_lapsed }

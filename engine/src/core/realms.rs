@@ -15,7 +15,7 @@ pub fn shard_key(realm: &RealmId) -> u64 {
     u64::from_le_bytes(hash.as_bytes()[..8].try_into().unwrap_or_default())
 }
 
-/// Whether a realm `R` is in memory.
+/// Whether a realm `R` is in memory. `W` is a request that waits for the realm to be loaded.
 #[derive(Debug)]
 pub enum RealmState<R, W> {
     /// The realm is in the store only.
@@ -124,7 +124,7 @@ impl<R, W> Realms<R, W> {
 
     /// Takes a loaded realm out of memory. Its index stays valid.
     pub fn unload(&mut self, index: u32) -> Option<Box<R>> {
-        // A realm that is loading must keep its state, and with that its waiters.
+        // This returns unless the realm is `Ready`, because replacing a `Loading` state would lose its waiters.
         self.get(index)?;
         match std::mem::replace(&mut self[index].state, RealmState::Absent) {
             RealmState::Ready(realm) => Some(realm),

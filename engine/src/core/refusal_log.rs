@@ -6,8 +6,8 @@ use std::sync::{Mutex, PoisonError};
 /// What the log line shows in place of a setting's name if the limit is fixed, so that no setting raises it.
 pub const FIXED: &str = "none";
 
-/// Logs that a limit has refused a client, at most once a minute for each limit and setting. Their names are constants,
-/// so no line reveals anything about a client.
+/// Logs that a limit has refused a client. A line names the limit and the setting that raises it, and is written at
+/// most once a minute for each such pair. The names are constants, so no line reveals anything about a client.
 #[derive(Debug, Default)]
 pub struct RefusalLog(Mutex<Vec<([&'static str; 2], LogThrottle)>>);
 

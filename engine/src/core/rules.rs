@@ -20,7 +20,7 @@ pub type RulesFactory = Arc<dyn Fn(usize) -> Box<dyn Rules> + Send + Sync>;
 /// closed or moved; [`super::Connections`] then finds no session.
 #[allow(unused_variables)]
 pub trait Rules: Send {
-    /// The number that this protocol's tickets, mail and connections carry.
+    /// This protocol's id, by which the shard routes connections, mail and the answers to requests to it.
     fn protocol(&self) -> Protocol;
 
     /// A front end has finished its handshake.
@@ -54,9 +54,9 @@ pub trait Rules: Send {
     /// A sign of life that is not a message: a pong, part of a message, or a full socket that drains.
     fn activity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
 
-    /// Reports a sign of life other than a pong, such as part of a message or a full socket that drains. A transport
-    /// that does not tell these from pongs calls [`Rules::activity`] instead. Such a sign does not show that the peer's
-    /// application has read anything, because the peer's kernel empties a full socket too.
+    /// Reports a sign of life other than a pong, such as part of a message or a full socket that drains. It does not
+    /// show that the peer's application has read anything, because a socket also drains into the receive buffer of the
+    /// peer's kernel. A transport that cannot distinguish such signs from pongs calls [`Rules::activity`] instead.
     #[doc(hidden)]
     fn internal_progressed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.activity(now, conn, fx);
@@ -72,8 +72,8 @@ pub trait Rules: Send {
         );
     }
 
-    /// Reports a message that exceeds the size limit. Unless this call closes the connection, the message is dropped;
-    /// on QUIC, [`Rules::left`] follows instead.
+    /// Reports a message that exceeds the size limit, which ends the connection. If this call does not close it, the
+    /// transport does so or, on QUIC, calls [`Rules::left`].
     fn oversize(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
 
     /// The peer sends no more, but may still read. The protocol must close the connection, now or later.
@@ -93,7 +93,7 @@ pub trait Rules: Send {
     /// The answer to [`Effects::request`].
     fn stored(&mut self, now: Now, ticket: Ticket, answer: Answer, fx: &mut dyn Effects);
 
-    /// The answer to [`Effects::offload`].
+    /// The answer to [`Effects::offload`]: whether the invite code `matches` its hash.
     fn offloaded(&mut self, now: Now, ticket: Ticket, matches: bool, fx: &mut dyn Effects) {}
 
     /// Mail from a shard or from another thread.
@@ -108,18 +108,19 @@ pub trait Rules: Send {
     /// Ends a [`Rules::hold`], if there is one. The realm is read from the store on its next use.
     fn release(&mut self, now: Now, realm: RealmId, fx: &mut dyn Effects) {}
 
-    /// The placement has changed. On a shared store this is also the first call. A realm that is no longer served here
-    /// under the same generation stops: it starts no further write, closes its connections and leaves memory.
+    /// Reports a change in which realms this node serves. On a shared store it is also called at the start, before any
+    /// other event. A realm that is no longer served here under the same generation stops: it starts no further write,
+    /// closes its connections and leaves memory.
     fn placed(&mut self, now: Now, placement: &Placement, fx: &mut dyn Effects) {}
 
-    /// Whether the realms that [`Rules::placed`] has stopped are finished: none of them has a connection or a write in
-    /// flight.
+    /// Whether the realms that this node has stopped serving ([`Rules::placed`]) are finished: none of them has a
+    /// connection or a write in flight.
     fn is_settled(&self) -> bool {
         true
     }
 
-    /// Adds to `slots` the cluster slots of the realms that have a connection, or whose owning node still has to
-    /// receive something from this shard.
+    /// Adds to `slots` the cluster slots of the realms that have a connection, or whose owning node has yet to confirm
+    /// data that this shard has sent to it, such as usage totals.
     fn busy_slots(&self, slots: &mut SlotSet) {}
 
     /// Adds to `slots` the cluster slots of the realms in which clients have a realtime call.
@@ -145,8 +146,8 @@ pub trait Rules: Send {
         );
     }
 
-    /// Reports that no other node serves a connection that this shard has forwarded: none was reached, or it has gone
-    /// away. The protocol tells the client to try again, and closes the connection.
+    /// Reports that `conn`, which this shard has forwarded, is not being served: no owning node was reached, or that
+    /// node has gone away. The protocol tells the client to try again, and closes the connection.
     fn stranded(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         fx.internal_close(
             conn,
@@ -162,7 +163,8 @@ pub trait Rules: Send {
         fx.reply(caller, Bytes::new());
     }
 
-    /// The outcome of [`Effects::call`]. An empty reply means that the request was not understood.
+    /// The outcome of [`Effects::call`]. An empty reply means that the other node could not decode the request, or does
+    /// not handle it.
     fn replied(&mut self, now: Now, ticket: Ticket, reply: Result<Bytes, CallError>, fx: &mut dyn Effects) {}
 
     /// The monotonic time at which [`Rules::tick`] is due.

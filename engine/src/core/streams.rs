@@ -1,5 +1,8 @@
 //! Streams beside the connection itself. A front end that has them (QUIC) gives each its own queue, so that a stalled
 //! stream delays no other. On every other front end all streams share the connection's outbox.
+//!
+//! A *stream* here is a sequence of outbound messages that the protocol names with a `StreamNumber`. When the peer
+//! falls too far behind, the protocol may *restart* a stream (`Effects::restart_stream`), which drops its backlog.
 
 use super::outbox::{COST_MAX, MESSAGES_MAX, Outbound, Room, cost};
 use bytes::Bytes;
@@ -15,23 +18,26 @@ pub const SHARED_COST_MAX: usize = COST_MAX / 2 * 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamNumber(pub u32);
 
-/// What may happen to a message on a stream.
+/// The class of a message on an outbound stream. It decides whether the message may be dropped with the stream's
+/// backlog, and whether it may begin a separate QUIC stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// A newly arrived message, which is dropped when the stream restarts. If earlier messages of this stream were sent
-    /// on the connection itself, the transport may switch to a separate QUIC stream, starting with this message.
+    /// A newly arrived message, which `Effects::restart_stream` drops. If the earlier messages with its `StreamNumber`
+    /// were sent among the connection's other messages, the transport may move to a separate QUIC stream, starting with
+    /// this one.
     Live,
-    /// A replayed message, which is dropped when the stream restarts. It travels on the same transport stream as the
-    /// previous message.
+    /// A replayed message, which `Effects::restart_stream` drops. It travels on the same QUIC stream as the previous
+    /// message with its `StreamNumber`.
     Replay,
-    /// A message that the peer could not fetch again if it were lost. It is kept when the stream restarts, and messages
+    /// A message that the peer could not fetch again if it were lost. `Effects::restart_stream` keeps it, and messages
     /// of the other lanes cannot take its room in the queue.
     Essential,
 }
 
 /// The messages waiting for one stream, each with its WebSocket head.
 ///
-/// `shared` is the cost of all queues of the connection, which the methods keep up to date.
+/// The methods' parameter `shared` is the total cost of all queues of the connection, in bytes (`outbox::cost`). The
+/// caller stores it, and the methods keep it up to date.
 #[derive(Debug, Default)]
 pub struct StreamQueue {
     messages: VecDeque<(Bytes, Lane)>,
@@ -41,11 +47,12 @@ pub struct StreamQueue {
 }
 
 impl StreamQueue {
-    /// The queue's free capacity. `shared` is the cost of all queues of the connection, which [`SHARED_COST_MAX`]
-    /// limits. One queue may hold at most twice what is still free under that limit, so stalled streams never use all
-    /// of it.
+    /// The queue's free capacity. `shared` is the cost of all queues of the connection, this one included, which
+    /// [`SHARED_COST_MAX`] limits. A queue may take at most two thirds of what the other queues leave of that limit, so
+    /// stalled streams never use all of it.
     pub fn room(&self, shared: usize) -> Room {
-        // What is added also shrinks the shared room, so `cost + added <= 2 * (shared_room - added)` must hold.
+        // The other queues leave `cost + shared_room`. Two thirds of that, less the `cost` that this queue holds
+        // already, is `(2 * shared_room - cost) / 3`.
         let shared_room = SHARED_COST_MAX.saturating_sub(shared);
         Room {
             messages: MESSAGES_MAX.saturating_sub(self.messages.len()),
@@ -84,7 +91,7 @@ impl StreamQueue {
         self.messages.front()
     }
 
-    /// Takes the oldest message.
+    /// Takes the oldest message, and subtracts its cost from `shared`, the total of the connection's queues.
     pub fn pop(&mut self, shared: &mut usize) -> Option<(Bytes, Lane)> {
         let (message, lane) = self.messages.pop_front()?;
         self.cost -= cost(message.len());
@@ -99,7 +106,8 @@ impl StreamQueue {
         Some((message, lane))
     }
 
-    /// Drops all but the essential messages.
+    /// Drops the backlog of a stream that is being restarted, except for the messages in `Lane::Essential`. Subtracts
+    /// the dropped cost from `shared`, the total of the connection's queues.
     pub fn restart(&mut self, shared: &mut usize) {
         self.messages.retain(|(_, lane)| *lane == Lane::Essential);
         let kept = self.messages.iter().map(|(message, _)| cost(message.len())).sum();

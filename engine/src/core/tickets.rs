@@ -36,7 +36,7 @@ impl<P> Tickets<P> {
         }
     }
 
-    /// A second table of the same protocol, whose tickets differ from all of the first.
+    /// An empty table for a protocol that also has one from `new`. The two tables never issue the same ticket.
     pub(crate) fn second(protocol: Protocol) -> Self {
         let mut tickets = Self::new(protocol);
         tickets.next |= SECOND;

@@ -50,7 +50,7 @@ pub struct Wake {
     /// The realm that holds the device's push registration. The registration is deleted if the push gateway no longer
     /// knows the handle.
     pub realm: RealmId,
-    /// The device.
+    /// The opaque name under which the push gateway knows the device.
     pub handle: WakeHandle,
     /// The reason for the wake.
     pub category: Category,

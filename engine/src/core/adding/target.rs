@@ -23,11 +23,12 @@ pub struct Target<'a> {
     pub(crate) realm: RealmId,
     generation: Generation,
     is_held: bool,
-    /// The stream records that are not written yet.
+    /// The buffered records and deletions, which become the only part of the next append.
     part: Part,
     /// The size of `part`, in bytes.
     part_bytes: usize,
-    /// The size at which `part` is written, unless the relay is idle.
+    /// The size at which `part` is written. While nobody else waits for the store, it is raised in steps up to about
+    /// `IDLE_WRITE_BYTES`.
     part_bytes_max: usize,
 }
 
@@ -111,7 +112,8 @@ impl<'a> Target<'a> {
                 if self.part_bytes >= IDLE_WRITE_BYTES || self.host.pace().pauses() {
                     self.flush(None)?;
                 } else {
-                    // Nobody else waits for the store, so the write may grow. The pace is checked again at the new size.
+                    // Nobody else waits for the store, so `part` may grow. At the new size, the host is asked again
+                    // whether it wants pauses.
                     self.part_bytes_max = self.part_bytes + WRITE_BYTES;
                 }
             }
@@ -163,7 +165,8 @@ impl Drop for Target<'_> {
 pub(crate) struct Heads(pub(crate) std::collections::HashMap<Stream, u64>);
 
 impl Heads {
-    /// Notes the number of a record or a head, and fails unless it is above its stream's previous one. Ignores other items.
+    /// Notes the sequence number of a record, or of a head, which stands for a stream's deleted last record. Fails
+    /// unless the number is above the stream's previous one. Ignores other items.
     pub(crate) fn note(&mut self, item: Item<'_>) -> std::io::Result<()> {
         let (Item::Record { stream, seq, .. } | Item::Head(stream, seq)) = item else {
             return Ok(());

@@ -1,11 +1,15 @@
 //! Maps an id to the pages that may hold it, in about 12 bytes per record.
+//!
+//! An entry is a *tag*, which is 32 bits of the id's hash, and the number of a page of the index. A short stream keeps
+//! its entries in a single hash table. When the stream grows long, they are *spread* over many tables.
 
 use super::table::{Table, contains};
 
 /// A long stream's entries are spread over this many tables, so that growing one of them is a short pause.
 const TABLES_MAX: usize = 256;
-/// After a load, each hash table has a [`List`] of entries that are not hashed yet. One insert in this many merges that
-/// list into its table. A merge costs about as much as this many scans of the list.
+/// After a load, each hash table has a [`List`] of entries that are not hashed yet, which lookups have to scan. An
+/// insert merges the list into its table with a chance of one in `MERGE_ODDS`. A merge costs about that many scans, so
+/// on average it happens once scanning has cost as much as merging would.
 const MERGE_ODDS: u32 = 32;
 /// The entries in one [`Chunk`].
 const CHUNK_ENTRIES: usize = 64;
@@ -44,7 +48,7 @@ impl List {
         self.len += 1;
     }
 
-    /// The entries of every chunk for whose array of tags `wanted` returns `true`.
+    /// The (tag, page) entries of the list. A chunk is skipped unless `wanted` returns `true` for its tags.
     fn entries(&self, wanted: impl Fn(&[u32]) -> bool) -> impl Iterator<Item = (u32, u16)> {
         let chunks = self
             .chunks
@@ -67,13 +71,14 @@ impl List {
 /// A filter that maps a record's id to the index pages that may hold it. It has no false negatives. The caller confirms
 /// a hit against the whole id in the page.
 ///
-/// An entry is 32 bits of the id's hash and the low 16 bits of its page number. While there is only one table, page
-/// numbers fit in a byte, and the high byte names the table that the entry will move to.
+/// An entry is a tag, which is 32 bits of the id's hash, and a page field with the low 16 bits of its page number. The
+/// filter starts with a single hash table, and `spread` later divides that into `TABLES_MAX`. Until then page numbers
+/// fit in a byte, and the field's high byte names the table that the entry will move to.
 #[derive(Debug)]
 pub(super) struct Ids {
     tables: Box<[Table]>,
-    /// The loaded entries that are not merged into `tables` yet, in one list for each table. There are no lists unless
-    /// a stream was loaded that is long enough to use many tables.
+    /// The loaded entries that are not merged into `tables` yet, in one list for each table. The lists are created by
+    /// the first `load` after `spread`. Until then, loaded entries go straight into the single table.
     lists: Vec<List>,
     /// The key of the hash, which keeps clients from choosing which ids collide.
     secret: u64,
@@ -93,17 +98,19 @@ impl Ids {
         self.tables.len() > 1
     }
 
-    /// Moves from one table to many. There must be fewer than 256 pages.
+    /// Divides the entries of the single hash table among `TABLES_MAX` tables. The index must have fewer than 256
+    /// pages, because entries have only one byte for their page number until then.
     pub(super) fn spread(&mut self) {
         let all = std::mem::take(&mut self.tables[0]);
         self.tables = vec![Table::with_capacity(all.len() / TABLES_MAX); TABLES_MAX].into();
         for (tag, page) in all.entries() {
-            // In the single table, the high byte of `page` names the entry's new table.
+            // Until now, the high byte of `page` has held the number of the entry's new table.
             self.tables[usize::from(page >> 8)].insert(tag, page & 0xff);
         }
     }
 
-    /// Returns the number of an id's table, and the tag and page field of its entry there.
+    /// Returns the number of an id's table, its tag, and the page field of its entry. The field is the low 16 bits of
+    /// `page`, except that before `spread` its high byte is the number of the id's future table.
     fn locate(&self, id: &[u8], page: usize) -> (usize, u32, u16) {
         let word = u64::from_le_bytes(id[..8].try_into().unwrap_or_default());
         let wide = u128::from(word ^ self.secret) * 0x9E37_79B9_7F4A_7C15_u128;
@@ -146,8 +153,8 @@ impl Ids {
         let (number, tag, page) = self.locate(id, page);
         let table = &mut self.tables[number];
 
-        // Merge the table's list of loaded entries into the table, if there is such a list, on one insert in
-        // `MERGE_ODDS`. Tags are evenly distributed, so the tag serves as the random number.
+        // Entries that were loaded for this table may still wait in its list. One insert in `MERGE_ODDS` merges them,
+        // which spreads that work over time. The tag is part of a hash, so it serves as the random number.
         if let Some(list) = self.lists.get_mut(number)
             && list.len > 0
             && tag < u32::MAX / MERGE_ODDS
@@ -171,12 +178,13 @@ impl Ids {
 
     /// The pages, of `pages` in all, that may hold this id. Nearly always there is none.
     pub(super) fn candidates(&self, id: &[u8], pages: usize) -> Vec<usize> {
-        let (table, tag, first_page) = self.locate(id, 0);
+        // For page 0, the page field holds only the id's future table, or is 0 once the entries are spread.
+        let (table, tag, table_bits) = self.locate(id, 0);
         let mut found = Vec::new();
 
-        // The XOR clears the table number that an entry holds while there is only one table. An entry has only the low
-        // 16 bits of its page number, so every page with those bits is a candidate.
-        let mut add = |page: u16| found.extend((usize::from(page ^ first_page)..pages).step_by(1 << 16));
+        // The id's entry has the same `table_bits`, so the XOR leaves its page number. That is only the low 16 bits of
+        // the number, so every page with those bits is a candidate.
+        let mut add = |page: u16| found.extend((usize::from(page ^ table_bits)..pages).step_by(1 << 16));
 
         // This is on the path of every SEND. `for_each` is used because it runs these nested iterators as plain nested
         // loops.

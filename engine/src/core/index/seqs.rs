@@ -20,7 +20,7 @@ impl Seqs {
         self.runs.last().map_or(0, |(run, _)| run.end)
     }
 
-    /// Adds numbers above all others.
+    /// Adds `seqs`, which must be higher than every number in the set.
     pub(super) fn push(&mut self, seqs: Range<u64>) {
         if seqs.is_empty() {
             return;

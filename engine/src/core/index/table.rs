@@ -1,5 +1,5 @@
-//! A multimap from 32-bit tags to page numbers. A bucket is one cache line, so one prefetch covers a lookup and the insert
-//! that follows it.
+//! A multimap from tags, which are 32 bits of a record id's hash, to the numbers of index pages. A bucket is one cache
+//! line, so one prefetch covers a lookup and the insert that follows it.
 
 use prefetch_index::prefetch_index;
 
@@ -62,7 +62,8 @@ impl Table {
         (0..count).map(move |step| step.wrapping_add(tag as usize) & (count - 1))
     }
 
-    /// The buckets that can hold an entry with this tag: its probes, up to the first bucket that has not overflowed.
+    /// The buckets that can hold an entry with this tag, in probing order, up to and including the first one that has
+    /// not overflowed.
     fn chain(&self, tag: u32) -> impl Iterator<Item = usize> {
         let mut previous: Option<usize> = None;
         self.probes(tag).take_while(move |at| {
@@ -78,7 +79,7 @@ impl Table {
         }
     }
 
-    /// The pages of all entries with this tag.
+    /// The page numbers that are stored under this tag.
     pub(super) fn pages(&self, tag: u32) -> impl Iterator<Item = u16> {
         let buckets = self
             .chain(tag)
@@ -132,6 +133,7 @@ impl Table {
         bucket.pages.swap(gone, bucket.len.into());
         self.len -= 1;
 
+        // With less than one entry per bucket, the table shrinks to the size that has room for twice its entries.
         if self.len < self.buckets.len() {
             self.resize(2 * self.len);
         }
