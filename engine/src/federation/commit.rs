@@ -1,4 +1,5 @@
-//! Submitting a batch, finishing or undoing it, and dropping the realm when its state cannot be trusted.
+//! Submitting a batch, finishing or undoing it, and unloading the hub, which is one realm, when its state in memory
+//! cannot be trusted.
 
 use super::edge::EdgeId;
 use super::journal::Batch;
@@ -13,9 +14,9 @@ use drover_wire::federation::{Code, Frame, close};
 /// What is known about batches that did not become durable.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum BatchFate {
-    /// The store holds nothing of them.
+    /// The store holds none of the batches' records.
     NotCommitted,
-    /// The store may hold them, so the hub's memory cannot be trusted.
+    /// The store may hold some or all of the batches' records, so the hub's memory cannot be trusted.
     Unknown,
 }
 
@@ -53,10 +54,14 @@ impl Hub {
                 edge: &edge.name,
                 numbering: edge.outbox.numbering,
             };
+            // `released` holds the journal positions of removed entries and of earlier numbering records. A load needs
+            // those records to recover the numbering only until this batch has stored it.
             edge.outbox.releasing = edge.outbox.released.len();
-            // The new numbering record will itself be obsolete once the numbering is stored again. Its position is
-            // therefore added to `released`, after the positions that this batch makes obsolete.
-            let (position, _) = self.journal.push(None, Some(change));
+
+            // The new record will itself be obsolete once the numbering is stored again. It joins `released` only after
+            // `releasing` was counted, so that it outlives this batch.
+            let route = None;
+            let (position, _bytes) = self.journal.push(route, Some(change));
             edge.outbox.released.push(position);
         }
 
@@ -72,6 +77,7 @@ impl Hub {
             return;
         };
 
+        // The connections that waited for the batch now have something to send: its replies, or refusals if it failed.
         self.writable.append(&mut self.awaiting_commit);
         self.metrics.ready.set(outcome.is_ok().into());
         if let Err(error) = outcome {
@@ -88,6 +94,8 @@ impl Hub {
             self.edges[origin].metrics.accepted.add(rows.len() as u64);
         }
 
+        // These outboxes' numberings are durable now, so the records that they had released when the batch was
+        // submitted can be deleted. `commit` counts those in `releasing`, anew for each batch.
         for id in &batch.renumbered {
             let outbox = &mut self.edges[*id].outbox;
             if outbox.releasing > outbox.released.len() {
@@ -102,7 +110,7 @@ impl Hub {
         }
     }
 
-    /// Drops the realm and reports that the invariant `what` does not hold.
+    /// Unloads the hub and reports that the invariant `what` does not hold.
     pub(super) fn broken(&mut self, now: Now, what: &'static str) {
         self.drop_realm(now);
         invariant::violated(what);
@@ -117,7 +125,8 @@ impl Hub {
         self.fail_replies(now, last_durable, BatchFate::Unknown);
     }
 
-    /// Undoes a failed batch, and the open batch that was built on it. After an unknown outcome the hub is loaded again.
+    /// Undoes a failed batch, and the open batch that was built on it. After an unknown outcome, `fail_replies` unloads
+    /// the hub, and a later tick loads it again.
     fn commit_failed(&mut self, now: Now, batch: Batch, error: StoreError) {
         self.metrics.commit_failures.add(1);
         self.failed_ms = Some(now.mono_ms);
@@ -126,8 +135,10 @@ impl Hub {
             tracing::error!(%error, suppressed, "the federation hub could not commit");
         }
 
+        // `done` counts the failed batch already.
         let last_durable = self.journal.commits.done() - 1;
-        for batch in [self.journal.commits.skip(), batch] {
+        let open_batch = self.journal.commits.skip();
+        for batch in [open_batch, batch] {
             self.undo(batch);
         }
         for id in self.edges.ids() {
@@ -146,11 +157,13 @@ impl Hub {
         self.fail_replies(now, last_durable, fate);
     }
 
-    /// Refuses the replies that wait for a batch after `last_durable`. If the fate of those batches is unknown, it also
-    /// closes every connection and drops the realm.
+    /// Replaces the replies that wait for a batch after `last_durable` with refusals. If the fate of those batches is
+    /// unknown, it also closes every connection and marks the hub as unloaded.
     pub(super) fn fail_replies(&mut self, now: Now, last_durable: u64, fate: BatchFate) {
         let unknown = fate == BatchFate::Unknown;
+        // The refusals wait for no batch, so the waiting connections can be flushed in this turn.
         self.writable.append(&mut self.awaiting_commit);
+        let retry_after_ms = None;
         let code = if unknown {
             Code::Internal
         } else {
@@ -163,8 +176,11 @@ impl Hub {
             };
             let mut fatal = unknown;
             session.replies.fail_after(last_durable, |reply| match reply {
-                Reply::Ack { id, event_id, .. } => refusal(id, Some(&event_id.to_string()), code, None),
+                Reply::Ack { id, event_id, .. } => {
+                    refusal(id, Some(&event_id.to_string()), code, retry_after_ms)
+                }
                 Reply::Welcome(_) => {
+                    // The handshake cannot complete without its welcome, whatever the batch's fate.
                     fatal = true;
                     Reply::Other(Frame::error(code).to_string())
                 }
@@ -180,7 +196,8 @@ impl Hub {
         }
     }
 
-    /// Reverts what a batch that was not committed has changed in memory, except for its outbox entries.
+    /// Reverts what a batch that was not committed has changed in memory. The caller removes its outbox entries, with
+    /// `Outbox::roll_back`.
     fn undo(&mut self, batch: Batch) {
         for (_, route) in batch.rows.iter().rev() {
             let origin = self.edges.intern(&route.origin_edge, &self.metrics);

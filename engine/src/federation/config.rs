@@ -18,7 +18,7 @@ pub struct Config {
     /// The limits that the hub announces to each edge: the largest sizes, and how many submits and deliveries may be
     /// unacknowledged.
     pub limits: Limits,
-    /// How long a repeated envelope is recognised.
+    /// How long after accepting an envelope the hub answers a repeat of it as a duplicate, without queueing it again.
     pub seen_retention_ms: u64,
     /// How long the routing log keeps a row.
     pub routing_log_retention_ms: u64,
@@ -28,9 +28,9 @@ pub struct Config {
     pub outbox_count_max: u64,
     /// The most envelope bytes that one outbox holds.
     pub outbox_bytes_max: u64,
-    /// Submits per second and edge.
+    /// The number of `submit` frames that each edge may send per second.
     pub submit_rate: u64,
-    /// Submits that an idle edge may send at once.
+    /// The number of `submit` frames that an edge may send in a burst after it has been idle.
     pub submit_burst: u64,
     /// How long a new connection may take to send a valid `edge_hello`.
     pub hello_timeout_ms: u64,
@@ -43,7 +43,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// The defaults, for one shard.
+    /// The default settings, for a process with a single shard.
     pub fn new(identity: Identity) -> Self {
         Self {
             identity,

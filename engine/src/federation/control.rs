@@ -9,19 +9,23 @@ use drover_wire::federation::json::Value;
 use drover_wire::federation::text::format_time;
 use drover_wire::federation::{CONTROL_PLANE, Draft, Envelope, body};
 
-/// The hub counts as degraded for this long after a failed commit, and tells an edge at most this often.
+/// The hub counts as degraded for this long after a failed commit. It is also the shortest time between two
+/// `hub_health` events to one edge.
 const HEALTH_MS: u64 = 60_000;
 
 impl Hub {
-    /// Journals an envelope for the hub and acts on it. An unknown type or unusable body has no effect.
+    /// Acts on an envelope that is addressed to the hub. Its route, which is its row in the routing log, is always
+    /// journalled, so that a repeat is recognised. An unknown type or unusable body has no other effect.
     pub(super) fn control(&mut self, now: Now, origin: EdgeId, route: Route, envelope: &Envelope) {
         let name = &*envelope.sender_agent;
         let request = envelope.body();
+        // `matches` gives `None` for a type without a schema, for which any object will do.
         let usable =
             request.as_object().is_some() && body::matches(&envelope.event_type, request) != Some(false);
         let event_type = if usable { &*envelope.event_type } else { "" };
 
-        // `set_agent` journals the route together with the change to the directory.
+        // These two types return early, because `set_agent` journals the route itself, in one record with the change to
+        // the directory.
         match event_type {
             "agent_registered" => {
                 let fields = ["role", "capabilities"]
@@ -38,7 +42,8 @@ impl Hub {
             _ => {}
         }
 
-        self.journal.push(Some(route), None);
+        let change = None;
+        self.journal.push(Some(route), change);
         match (event_type, request.string("nonce")) {
             ("hub_ping", Some(nonce)) => {
                 let pong = [
@@ -76,8 +81,8 @@ impl Hub {
         ])
     }
 
-    /// Tells a connected edge if the hub's health has changed. The report goes through the journal like any event, so
-    /// none is made while commits fail.
+    /// Sends `hub_health` to a connected edge when the hub has become degraded or has recovered. The report goes
+    /// through the journal like any event, so an edge hears of failed commits only once commits succeed again.
     pub(super) fn report_health(&mut self, now: Now, id: EdgeId) {
         let degraded = self
             .failed_ms
@@ -98,7 +103,7 @@ impl Hub {
         }
     }
 
-    /// Signs an event of the hub and queues it.
+    /// Signs an event of the hub and queues it in the outbox of `target`. `hint` is the kind of event.
     pub(super) fn originate(&mut self, now: Now, target: EdgeId, hint: Hint, body: Value) {
         let event_id = self.new_id(now);
         let draft = Draft {

@@ -115,6 +115,8 @@ impl Hub {
             fx.resume(conn);
         }
 
+        // A node whose lease has lapsed delivers nothing, because another node may have taken over the outboxes. Its
+        // replies are still sent, since they confirm only what is durable.
         if let State::Open(id) = state
             && session.welcomed
             && !self.placement.is_lapsed()
@@ -135,6 +137,8 @@ impl Hub {
         match state {
             State::Closing(code, cause) if owed == 0 => self.close_now(conn, code, cause, fx),
             State::Closing(..) if run.full && self.stopping => {
+                // The hub cannot finish stopping until its connections are gone, so a slow reader gets a short
+                // deadline.
                 self.close_soon(now, conn);
                 fx.watch_room(conn);
             }
@@ -185,6 +189,7 @@ impl Hub {
                 continue;
             };
 
+            // Stored numbers never restart, but the edge counts from the start of its epoch, which is at `base`.
             let frame = Frame::Deliver {
                 epoch: (&epoch).into(),
                 seq: seq - outbox.numbering.base,
@@ -194,8 +199,10 @@ impl Hub {
                 return;
             }
 
+            // The cached record is freed now. If the entry has to be sent again, it is read from the journal.
             let edge = &mut self.edges[id];
             edge.outbox.entries[index].record = None;
+            // A newer event of the hub may replace an entry only if that was never sent.
             edge.outbox.ever_sent = edge.outbox.ever_sent.max(seq);
             edge.metrics.delivered.add(1);
             if let Some(session) = self.sessions.get_mut(conn) {
@@ -231,7 +238,8 @@ impl Hub {
     pub(super) fn fetched(&mut self, id: EdgeId, first: u64, records: Result<Vec<log::Record>, StoreError>) {
         let edge = &mut self.edges[id];
         edge.reading = false;
-        // After an error other than damage, the next sweep retries.
+        // Damage counts as an empty answer, so the first entry is dropped below. After any other error, the next sweep
+        // retries.
         let (Some(conn), Ok(_) | Err(StoreError::Damaged)) = (edge.conn, &records) else {
             return;
         };
@@ -249,7 +257,8 @@ impl Hub {
         self.writable.insert(conn);
     }
 
-    /// Removes the entries that an edge has acknowledged. An acknowledgement that is repeated or of another epoch is ignored.
+    /// Removes the entries that an edge has acknowledged. `rejected` is how many of them the edge says it has refused.
+    /// An acknowledgement that is repeated or of another epoch is ignored.
     pub(super) fn acknowledge(
         &mut self,
         now: Now,
@@ -271,9 +280,12 @@ impl Hub {
             return;
         }
 
+        // An edge cannot have rejected more entries than it acknowledges, whatever it claims.
         edge.metrics.rejected.add((rejected as u64).min(up_to - acked));
         edge.outbox.acknowledge(up_to);
         self.save_numbering(id);
+
+        // The delivery window has moved, so further entries may be sent.
         self.writable.insert(conn);
     }
 
@@ -282,9 +294,14 @@ impl Hub {
     /// numbering of the outbox under a new id, for which older cursors do not count.
     pub(super) fn resume_from(&mut self, now: Now, id: EdgeId, cursor: Option<Cursor>) {
         let epoch = self.new_id(now);
+        // The store's first sequence number is never 0, and changes when the store is copied or repaired. Each epoch
+        // records it, to detect such a change.
         let first_seq = self.config.first_seq;
         let edge = &mut self.edges[id];
         let numbering = edge.outbox.numbering;
+
+        // The cursor counts from the start of its epoch, and adding `base` gives the stored sequence number. The sum
+        // cannot overflow, because the JSON parser accepts only integers below 2^53.
         let cursor = cursor.filter(|cursor| Uuid::parse(&cursor.epoch) == Some(edge.outbox.epoch()));
         let seq = cursor.map_or(0, |cursor| cursor.seq + numbering.base);
 

@@ -16,11 +16,11 @@ use std::time::Duration;
 const LISTINGS_BYTES_MAX: usize = 256 << 10;
 /// An upper bound for the fields of a hub event other than its body.
 const ENVELOPE_OVERHEAD_BYTES: usize = 640;
-/// The rate at which copies of the agent directory are signed and journalled: about 2 MB a second. A copy counts as at
-/// least one millisecond.
+/// The rate at which copies of the agent directory are signed and journalled: about 2 MB a second. Each copy is charged
+/// in whole milliseconds, so at most 1000 are signed a second, however small they are.
 const BYTES_PER_MS: usize = 2000;
-/// How many milliseconds' worth of [`BYTES_PER_MS`] one turn of the event loop may spend on copies of the agent
-/// directory. That is 128 KB or 64 signatures, and at least one copy.
+/// The burst size of the rate limit on copies of the agent directory, as a time at the rate [`BYTES_PER_MS`]. One turn
+/// of the event loop may thus sign about 128 KB in at most 64 copies, or a single larger copy.
 const SLICE_MS: u64 = 64;
 
 /// Tracks whether edges are owed a copy of the agent directory, and when the rate limit lets the copies be sent.
@@ -28,13 +28,14 @@ const SLICE_MS: u64 = 64;
 pub(super) struct Directory {
     /// The journal position of the latest change.
     pub(super) revision: u64,
-    /// Whether a connected edge may be waiting for a copy of the directory.
+    /// Set when a connected edge might need a copy of the agent directory, and cleared once a pass over the edges has
+    /// served them all.
     due: bool,
-    /// Whether the rate limit stopped the last pass over the edges before each had its copy.
+    /// Whether the rate limit stopped the last pass over the edges before each had its copy of the agent directory.
     backlog: bool,
-    /// The rate limit, charged with the copies sent so far.
+    /// The rate limit on sending the agent directory to edges, which all edges share.
     bucket: TokenBucket,
-    /// The edge that was last sent a copy in a pass over the edges. The next pass starts after it.
+    /// The last edge to which `publish_directory` has sent the agent directory. Its next pass starts after that edge.
     last: Option<EdgeId>,
 }
 
@@ -50,9 +51,9 @@ pub(super) enum DirectoryState {
     /// The edge is offline, and no copy of the directory of agents is due to it.
     #[default]
     Offline,
-    /// The edge knows this revision, and needs a copy once the directory has another.
+    /// The edge knows this revision of the agent directory, and needs a copy once there is a newer revision.
     Revision(u64),
-    /// The edge needs a copy now or, if it is offline, when it returns.
+    /// The edge needs a copy of the agent directory now or, if it is offline, when it returns.
     Outdated,
 }
 
@@ -73,7 +74,8 @@ fn row(edge: &Edge) -> String {
     Value::object(fields).to_string()
 }
 
-/// The length of an edge's row with its separator, without writing it. At most two bytes too high.
+/// The length of an edge's JSON row in the agent directory, with its comma, without writing it. It may be two bytes too
+/// high, because it assumes `false` for `connected` and a comma after the last agent.
 fn row_bytes(edge: &Edge) -> usize {
     r#"{"agents":[],"connected":false,"edge_id":""},"#.len()
         + edge.name.len()
@@ -82,8 +84,9 @@ fn row_bytes(edge: &Edge) -> usize {
 }
 
 impl Hub {
-    /// Journals an agent's registration, or its removal if `listing` is `None`. If that changes nothing or exceeds
-    /// [`LISTINGS_BYTES_MAX`], only the envelope's route is journalled.
+    /// Journals an agent's registration, or its removal if `listing` is `None`. `route` is the routing log's row for
+    /// the envelope that asked for it. If the request changes nothing or exceeds [`LISTINGS_BYTES_MAX`], it is
+    /// acknowledged but has no effect.
     pub(super) fn set_agent(&mut self, origin: EdgeId, route: Route, name: &str, listing: Option<String>) {
         let edge = &mut self.edges[origin];
         let old = edge.agents.get(name).map(|agent| &*agent.listing);
@@ -91,7 +94,9 @@ impl Hub {
         let old_bytes = old.map_or(0, str::len);
         let new_bytes = new.map_or(0, str::len);
         if old == new || edge.listings_bytes + new_bytes > LISTINGS_BYTES_MAX + old_bytes {
-            self.journal.push(Some(route), None);
+            // The envelope still counts as accepted, and its route lets a repeat be recognised after a load.
+            let change = None;
+            self.journal.push(Some(route), change);
             return;
         }
 
@@ -102,6 +107,8 @@ impl Hub {
         };
         let (position, _) = self.journal.push(Some(route), Some(change));
 
+        // Once the batch is durable, the agent's previous record can be deleted. A removal's own record, a tombstone,
+        // can be deleted only after that.
         let batch = &mut self.journal.commits.open;
         if listing.is_none() {
             batch.tombstones.push(position);
@@ -110,9 +117,10 @@ impl Hub {
         if let Some(previous) = &previous {
             batch.obsolete.push(previous.position);
         }
+        // The previous entry is restored if the batch fails.
         batch.agents.push((origin, name.into(), previous));
 
-        // An edge is not told of its own change.
+        // An edge that was up to date knows its own change, so it counts as having the new revision and gets no copy.
         if edge.directory_state == DirectoryState::Revision(self.directory.revision) {
             edge.directory_state = DirectoryState::Revision(position);
         }
@@ -120,8 +128,8 @@ impl Hub {
         self.directory.due = true;
     }
 
-    /// Answers an edge's request for the directory: at once if the rate limit allows it, and otherwise when a pass over
-    /// the edges reaches this one.
+    /// Answers an edge's request for the directory: at once if the rate limit allows it, and otherwise when
+    /// `publish_directory`, which runs before each commit, reaches the edge.
     pub(super) fn request_directory(&mut self, now: Now, id: EdgeId) {
         if !self.directory.backlog && self.directory.may_send(now) {
             self.send_directory(now, id, &self.directory_body());
@@ -135,8 +143,8 @@ impl Hub {
         self.directory.due = true;
     }
 
-    /// Updates the directory state of an edge that has connected or disconnected. If the directory of agents changed
-    /// while the edge was connected and the edge has not had a copy since, that copy stays due.
+    /// Updates the directory state of an edge that has connected or disconnected. An edge that disconnects while it is
+    /// owed a copy of the agent directory gets one when it returns.
     pub(super) fn reset_directory_state(&mut self, id: EdgeId) {
         let edge = &mut self.edges[id];
         let revision = self.directory.revision;
@@ -149,8 +157,8 @@ impl Hub {
         }
     }
 
-    /// When the rate limit lets further copies of the directory be sent. `None` if it holds none back, or if the hub
-    /// cannot commit now.
+    /// The time at which the next copies of the agent directory may be sent to edges. `None` if no copy waits for the
+    /// rate limit, or if the hub cannot commit now.
     pub(super) fn next_slice_ms(&self) -> Option<u64> {
         (self.directory.backlog && self.can_commit()).then_some(self.directory.bucket.full_ms())
     }

@@ -35,13 +35,14 @@ pub(super) struct Edge {
     pub(super) listings_bytes: usize,
     pub(super) directory_state: DirectoryState,
     pub(super) bucket: crate::core::budget::TokenBucket,
-    /// The total size of the submits that the rate limit has refused since the last sweep, each counted as at least 1
-    /// KiB.
+    /// The total size of the submits that the rate limit has refused, each counted as at least 1 KiB. It decides
+    /// `is_flooding`, and `Hub::sweep` resets it every second.
     pub(super) excess_bytes: usize,
     pub(super) conn: Option<ConnId>,
     /// The number of the commit batch that holds the edge's latest accepted envelope.
     pub(super) accepted_in: u64,
-    /// The number of the commit batch that stores the latest state of `outbox.numbering`.
+    /// The number of the commit batch that stores the outbox's latest epoch and sequence numbers. The edge's welcome
+    /// and pongs wait for that batch.
     pub(super) numbered_in: u64,
     /// Whether records of the edge's outbox entries are being read from the journal.
     pub(super) reading: bool,

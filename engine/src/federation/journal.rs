@@ -2,6 +2,9 @@
 //!
 //! A store may apply only part of a batch, so each step waits until the previous one is durable: a record is appended, its
 //! route is copied to the routing log, a later record makes it obsolete, and only then is it deleted.
+//!
+//! A *route* says which edge sent an envelope to which, and when. It is one *row* of the routing log, whose records are
+//! *pages* of rows. *Garbage* is the obsolete journal records that have not been deleted yet.
 
 use super::edge::{Agent, EdgeId};
 use super::records::{self, Change, JOURNAL, ROUTING_LOG, Record, Route, Row, append};
@@ -14,7 +17,13 @@ use std::mem;
 
 /// Once this many routes (rows of the routing log) are only in the journal, the next batch copies them to the routing
 /// log without waiting for the periodic sweep.
-const PAGE_ROWS_MAX: usize = 1024;
+const FULL_PAGE_ROWS: usize = 1024;
+/// The most rows in one page of the routing log. It exceeds `FULL_PAGE_ROWS`, so that a backlog can be caught up.
+const PAGE_ROWS_MAX: usize = 4 * FULL_PAGE_ROWS;
+/// An estimate of one encoded row's size. It only sets a buffer's initial capacity.
+const ROW_BYTES_ESTIMATE: usize = 96;
+/// A cutoff time that no page of the routing log is older than, for a compaction that is to prune none.
+const PRUNE_NOTHING_MS: u64 = 0;
 /// The most journal records, and the most pages of the routing log, that one batch deletes.
 const DELETES_MAX: usize = 4096;
 
@@ -40,11 +49,14 @@ pub(super) struct Batch {
     pub(super) tombstones: Vec<u64>,
 }
 
-/// How many entries at the front of the journal's `unlogged`, `garbage` and `pages` a batch copies or deletes. They are
-/// removed from memory once the batch is durable.
+/// What one batch compacts, as counts of entries at the front of the journal's queues. They are removed from memory
+/// once the batch is durable.
 struct Compaction {
+    /// The routes of `unlogged` that are copied to a new page of the routing log.
     rows: usize,
+    /// The journal records that are deleted.
     garbage: usize,
+    /// The expired pages that are deleted from the routing log.
     pages: usize,
 }
 
@@ -55,14 +67,14 @@ pub(super) struct Journal {
     pub(super) last: u64,
     /// Every record up to this position is durable or was rolled back.
     pub(super) durable: u64,
-    /// Durable routes that are not in the routing log yet.
+    /// The routes that are durable in journal records, but have not been copied to the routing log yet.
     pub(super) unlogged: Vec<Row>,
     /// The pages of the routing log, oldest first.
     pub(super) pages: VecDeque<PageSummary>,
     /// The positions of the obsolete journal records, which a compaction will delete.
     pub(super) garbage: Vec<u64>,
-    /// The positions of the durable records that remove an agent. Such a tombstone moves to `garbage` only when all
-    /// older garbage is deleted; otherwise a crash could bring its agent back.
+    /// The positions of the durable records that remove an agent. Such a tombstone is deleted only after all older
+    /// obsolete records. Otherwise a crash could leave the agent's registration without its removal.
     pub(super) tombstones: Vec<u64>,
     /// If set, the next batch compacts the journal, and prunes the pages of the routing log that are older than this
     /// time. The periodic sweep sets it.
@@ -118,16 +130,19 @@ impl Journal {
         self.commits.in_flight().is_none() && open.appends.is_empty() && open.renumbered.is_empty()
     }
 
-    /// Puts the open batch in flight, unless there is nothing to write. A batch that is in flight already must end first.
+    /// Puts the open batch in flight, and returns what to write. Returns `None` if there is nothing to write, or if
+    /// another batch is still in flight.
     pub(super) fn submit(&mut self, generation: Generation) -> Option<Part> {
         if self.commits.in_flight().is_some() {
             return None;
         }
 
-        // A compaction also starts when enough routes wait to fill a page of the routing log. Unless a sweep has set a
-        // cutoff time, the cutoff is then 0, so that no old page is pruned.
-        let full_page = self.unlogged.len() >= PAGE_ROWS_MAX;
-        let before_ms = self.compact_before_ms.take().or(full_page.then_some(0));
+        // Only a compaction copies routes to the routing log, so one also starts once there are enough for a full page.
+        let full_page = self.unlogged.len() >= FULL_PAGE_ROWS;
+        let before_ms = self
+            .compact_before_ms
+            .take()
+            .or(full_page.then_some(PRUNE_NOTHING_MS));
         if before_ms.is_none() && self.is_idle() {
             return None;
         }
@@ -148,21 +163,24 @@ impl Journal {
     /// Adds a compaction to `part`: it copies routes to a new page of the routing log, deletes obsolete records, and prunes
     /// the pages older than `before_ms`. The journal's queues shrink only in [`Self::committed`].
     fn compact(&mut self, before_ms: u64, part: &mut Part) -> Compaction {
-        let rows = &self.unlogged[..self.unlogged.len().min(4 * PAGE_ROWS_MAX)];
+        let rows = &self.unlogged[..self.unlogged.len().min(PAGE_ROWS_MAX)];
         if let Some((position, _)) = rows.last() {
             part.appends.push(append(
                 ROUTING_LOG,
                 *position,
-                records::encode(rows, rows.len() * 96),
+                records::encode(rows, rows.len() * ROW_BYTES_ESTIMATE),
             ));
         }
 
+        // A tombstone must outlast the registration that it cancels, or a load would bring the agent back. That
+        // registration is certain to be deleted once no garbage is older than the tombstone.
         let oldest = self.garbage.iter().min().copied().unwrap_or(u64::MAX);
         self.garbage
             .extend(self.tombstones.extract_if(.., |position| *position < oldest));
         self.garbage.sort_unstable();
 
-        // A record must stay until its route is durable in the routing log.
+        // An obsolete journal record holds the only copy of its route until that is durable in the routing log, so
+        // deleting stops at the first route that is not.
         let first_unlogged = rows.first().map_or(u64::MAX, |(position, _)| *position);
         let garbage = self
             .garbage
@@ -190,7 +208,8 @@ impl Journal {
         }
     }
 
-    /// Accounts for a batch that is now durable. Fails if it compacted more than the journal holds.
+    /// Accounts for a batch that is now durable. Fails if the batch's `Compaction` counts more entries than the
+    /// journal's queues hold, which is a bug.
     pub(super) fn committed(&mut self, batch: Batch) -> Result<(), &'static str> {
         self.durable = batch.last_position;
 
@@ -202,14 +221,15 @@ impl Journal {
                 return Err("a batch compacted more than the journal holds");
             }
 
+            // The compaction has deleted the routing log's expired pages, and appended one with the copied routes.
             self.pages.drain(..done.pages);
             self.pages.extend(page_summary(&self.unlogged[..done.rows]));
             self.unlogged.drain(..done.rows);
             self.garbage.drain(..done.garbage);
 
-            // More garbage may be left, so the next batch compacts too.
+            // More garbage may be left. Setting any cutoff time makes the next batch compact too.
             if done.garbage == DELETES_MAX {
-                self.compact_before_ms.get_or_insert(0);
+                self.compact_before_ms.get_or_insert(PRUNE_NOTHING_MS);
             }
         }
 

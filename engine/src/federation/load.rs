@@ -14,7 +14,8 @@ use crate::core::{Answer, Effects, Now, Request, invariant};
 use drover_storage::StoreError;
 use std::mem;
 
-/// The steps of a load, in order. `logged` is the position up to which routes were copied to the routing log.
+/// The steps of loading the hub from the store, in order. `from` is the next record to read. `logged` is the journal
+/// position up to which routes have been copied from the journal to the routing log.
 #[derive(Clone, Copy)]
 pub(super) enum Step {
     TakeLog,
@@ -32,7 +33,8 @@ impl Hub {
 
     /// Frees the state. No store request may be outstanding.
     pub(super) fn clear(&mut self) {
-        // Batch numbers continue, since a closing connection may still hold replies.
+        // Batch numbers must not restart, because a closing connection may still hold replies that are sent only once
+        // the batch with their number has ended. `skip` ends the open batch and discards its contents.
         let mut commits = mem::take(&mut self.journal.commits);
         commits.skip();
         self.journal = Journal {
@@ -94,14 +96,19 @@ impl Hub {
             (Step::TakeJournal, Answer::Head(head)) => {
                 // The previous step stored the routing log's highest number in `journal.last`.
                 let logged = self.journal.last;
+
+                // New positions must be at least the store's `first_seq`. They must also exceed `logged`, or a later
+                // load would take their routes as copied already.
                 let last = head?.unwrap_or(0).max(logged).max(self.config.first_seq - 1);
                 self.journal.last = last;
                 self.journal.durable = last;
+                // A revision is the position of the directory's latest change, whose record may have been deleted. No
+                // earlier revision is above `last`.
                 self.directory.revision = last;
                 Ok(Some(Step::Log { from: 0, logged }))
             }
             (Step::Log { logged, .. }, Answer::Read(pages)) => {
-                // An empty answer marks the end of the routing log.
+                // `next` stays at the journal only if the answer has no pages, which marks the end of the routing log.
                 let mut next = Step::Journal { from: 0, logged };
                 for page in pages? {
                     let rows: Vec<Row> = records::decode(&page.bytes)?;
@@ -129,6 +136,7 @@ impl Hub {
                 Ok(next)
             }
             _ => {
+                // `loaded` does this after every error, but in a debug build `violated` panics first.
                 self.phase = Phase::Unloaded;
                 invariant::violated("the answer to a load has the wrong type");
                 Err(StoreError::Unknown)
@@ -181,7 +189,8 @@ impl Hub {
         }
     }
 
-    /// Applies the change of the journal record at `position` to its edge. A record without a change is garbage.
+    /// Applies the change of the journal record at `position` to its edge. A record without a change is obsolete, and
+    /// is queued for deletion.
     fn replay(
         &mut self,
         position: u64,
@@ -208,8 +217,11 @@ impl Hub {
                 ..
             } => {
                 if let Some(index) = replaces.and_then(|position| edge.outbox.find(position)) {
+                    // This adds the replaced entry's position to `released`.
                     edge.outbox.remove(index);
                 }
+                // Only the hub's own events have a `hint`, which is their kind. Any other entry has a route, which
+                // names its origin.
                 let source = hint
                     .map(Source::Hub)
                     .or(origin.map(Source::Edge))
@@ -226,6 +238,8 @@ impl Hub {
             Change::Number { numbering, .. } => {
                 edge.outbox.numbering = numbering;
                 edge.outbox.acknowledge(numbering.acked);
+                // This record makes the removed entries and the previous numbering record obsolete. It is itself needed
+                // until the next numbering record, so it waits in `released`.
                 self.journal.garbage.append(&mut edge.outbox.released);
                 edge.outbox.released.push(position);
             }
@@ -240,6 +254,7 @@ impl Hub {
                 if let Some(previous) = previous {
                     self.journal.garbage.push(previous.position);
                 }
+                // A removal is not garbage yet, because it must outlast the registration that it cancels.
                 if listing.is_none() {
                     self.journal.tombstones.push(position);
                 }

@@ -52,8 +52,8 @@ impl Metrics {
         self.elsewhere.get() == 0
     }
 
-    /// Whether the node may report itself ready, as far as the hub is concerned. In a cluster it always may, so that a
-    /// node does not lose the clients of its other realms while it loads the hub.
+    /// Whether the node may report itself ready, as far as the hub is concerned. In a cluster it always may. Otherwise
+    /// a load balancer would turn away the node's other clients too, just because the hub is loading.
     pub fn is_node_ready(&self) -> bool {
         self.ready.get() == 1 || !self.is_served_here() || self.has_peers.get() == 1
     }
