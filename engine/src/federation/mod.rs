@@ -99,9 +99,11 @@ pub struct Hub {
     phase: Phase,
     draining: bool,
     placement: Placement,
-    /// The generation under which this node serves the hub, if it does.
+    /// The generation (fencing token) of the hub's cluster slot, under which this node writes. `None` while the node
+    /// does not own that slot.
     generation: Option<Generation>,
-    /// Set while the hub's slot has left this node, and its connections or a store request have yet to end.
+    /// Set from a change in the owner or generation of the hub's slot until the hub's connections and store requests
+    /// have ended.
     stopping: bool,
     edges: Edges,
     journal: Journal,
@@ -113,8 +115,9 @@ pub struct Hub {
     directory: Directory,
     /// When a commit last failed.
     failed_ms: Option<u64>,
-    /// Set after a failed commit, so that the next commit waits for the next sweep.
+    /// Set after a failed commit, so that the hub does not commit again before `sweep_ms`.
     backing_off: bool,
+    /// When the periodic work is next due, which also loads a hub that is unloaded. 0 means at once.
     sweep_ms: u64,
     timers: Timers<ConnId>,
     tickets: Tickets<Purpose>,
@@ -144,6 +147,7 @@ impl Hub {
             random: blake3::Hasher::new_keyed(&seed).finalize_xof(),
             draining: false,
             placement: Placement::default(),
+            // This matches the default placement, in which this node owns every slot.
             generation: Some(Generation::FIRST),
             stopping: false,
             edges: Edges::default(),
@@ -172,8 +176,8 @@ impl Hub {
         Uuid::new(now.wall_ms, self.random())
     }
 
-    /// Returns the cutoff time for duplicate detection. The ids of envelopes that were accepted up to this time expire
-    /// from each edge's `seen` set, so a repeat of such an envelope is no longer recognised.
+    /// Returns the cutoff time for duplicate detection. A repeat of an envelope that was accepted at or before the
+    /// cutoff is no longer recognised.
     fn seen_since_ms(&self, now: Now) -> u64 {
         now.wall_ms.saturating_sub(self.config.seen_retention_ms)
     }
@@ -247,8 +251,8 @@ impl Rules for Hub {
         self.receive(now, conn, message.payload(), fx)
     }
 
-    /// Rejects a binary message. The transport calls this for the wrong type of WebSocket message, and the hub's
-    /// protocol uses text.
+    /// Rejects a WebSocket message of the wrong type. The method is named for the protocols that expect binary
+    /// messages. The hub expects text, so here the offending message is binary.
     fn text(&mut self, now: Now, conn: ConnId, _: &mut dyn Effects) {
         self.fail(now, conn, Code::BadFrame, Cause::WrongMessageType);
     }

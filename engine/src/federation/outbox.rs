@@ -35,10 +35,10 @@ pub(super) struct Outbox {
     pub(super) bytes: u64,
     /// The highest sequence number sent on any connection since the hub was loaded.
     pub(super) ever_sent: u64,
-    /// The journal positions of removed entries and of earlier numbering records. They become obsolete once `numbering`
-    /// has been stored again.
+    /// The journal positions of removed entries and of the records with earlier values of `numbering`. A load needs
+    /// these records to recover the sequence numbers, so they are kept until `numbering` has been stored again.
     pub(super) released: Vec<u64>,
-    /// How many positions at the front of `released` become obsolete when the batch in flight is durable.
+    /// How many of the journal records at the front of `released` may be deleted once the batch in flight is durable.
     pub(super) releasing: usize,
     metrics: Arc<EdgeMetrics>,
 }
@@ -65,7 +65,8 @@ impl Outbox {
     }
 
     /// Starts a new epoch: the edge will see the outbox numbered anew under the id `epoch`, with the first waiting
-    /// entry as number 1.
+    /// entry as number 1. `first_seq` plays no part in the numbers: it is the store's `first_seq`, which is recorded to
+    /// detect a later copy or repair of the store.
     pub(super) fn renew(&mut self, epoch: Uuid, first_seq: u64) {
         let last = self.numbering.last;
         let base = self.entries.front().map_or(last, |entry| entry.seq - 1);
@@ -116,7 +117,7 @@ impl Outbox {
         pending.last().map_or(self.numbering.last, |entry| entry.seq - 1)
     }
 
-    /// Removes the entries of failed batches.
+    /// After a failed commit, removes every entry beyond `durable`, the journal's last durable position.
     pub(super) fn roll_back(&mut self, durable: u64) {
         while let Some(entry) = self.entries.pop_back_if(|entry| entry.position > durable) {
             self.numbering.last = entry.seq - 1;

@@ -29,8 +29,8 @@ impl Hub {
             && !self.placement.is_lapsed()
     }
 
-    /// Brings a connection that this node has accepted to the hub: opens it here, moves it to the hub's shard, or
-    /// forwards it to the hub's node. It is closed if the node has lapsed or the hub is stopping.
+    /// Hands a new connection to the hub: opens it here, moves it to the hub's shard, or forwards it to the hub's node.
+    /// It is closed if the hub is stopping, or if this node has lapsed (its cluster heartbeat is overdue).
     pub(super) fn route(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         match self.owner() {
             _ if self.placement.is_lapsed() => {
@@ -61,10 +61,15 @@ impl Hub {
             .has_peers
             .set(self.placement.peers().next().is_some().into());
 
+        // This also holds if the hub does not run here. Stopping then has nothing to close, and `finish_stopping`
+        // adopts the generation if the slot has just come to this node.
         if self.generation.map(Owner::Here) != Some(owner) {
             self.stopping = true;
             self.metrics.ready.set(0);
-            if owner == Owner::Nobody && !self.placement.is_lapsed() {
+            // Only an orderly handover is announced as a shutdown. If another node has the slot already, or this node's
+            // heartbeat is overdue, the edges see an internal error.
+            let is_handing_over = owner == Owner::Nobody && !self.placement.is_lapsed();
+            if is_handing_over {
                 self.say_bye(now);
             }
             for conn in self.sessions.ids() {
@@ -74,7 +79,8 @@ impl Hub {
             self.finish_stopping();
         }
 
-        // A lapsed node neither delivers nor loads the hub. A lapse may just have ended, so both are tried again now.
+        // While this node is lapsed, deliveries and the loading of the hub are suspended. A lapse may just have ended,
+        // so both are tried again now. The sweep starts the load, and is therefore made due at once.
         self.writable.extend(self.sessions.ids());
         if self.phase == Phase::Unloaded {
             self.sweep_ms = 0;
@@ -93,7 +99,7 @@ impl Hub {
     }
 
     /// Once a stopping hub has no connection and no store request left, frees its memory. If this node owns the hub's
-    /// slot, the hub adopts that slot's current generation.
+    /// slot, the next sweep loads the hub again, under the slot's current generation (the fencing token for writes).
     pub(super) fn finish_stopping(&mut self) {
         if self.phase != Phase::Unloaded || !self.tickets.is_empty() || self.sessions.iter().next().is_some()
         {

@@ -79,13 +79,13 @@ pub(super) struct Numbering {
     pub(super) acked: u64,
     #[n(3)]
     pub(super) last: u64,
-    /// The store's `first_seq` when the epoch began; 0 without an epoch, and `u64::MAX` after an import. If it differs
-    /// from the store's current value, the edge's next connection starts a new epoch.
+    /// The store's `first_seq` when the current numbering (epoch) began. If the store's value differs, the edge's next
+    /// connection starts a new epoch. It is 0 before the first epoch, and an import sets `u64::MAX` to force a new one.
     #[n(4)]
     pub(super) first_seq: u64,
 }
 
-/// One journal record: an accepted envelope's route together with its effect, or an effect alone.
+/// One journal record. It holds the routing log's row for an accepted envelope, a change to an edge's state, or both.
 #[derive(Encode, Decode)]
 pub(super) struct Record<'a> {
     #[n(0)]
@@ -119,7 +119,8 @@ pub(super) enum Change<'a> {
         #[n(5)]
         replaces: Option<u64>,
     },
-    /// Stores the outbox's epoch and its last and acknowledged sequence numbers. It replaces the previous such record.
+    /// Stores the outbox's epoch, the last sequence number assigned and the highest one acknowledged. It replaces the
+    /// previous such record.
     #[n(1)]
     Number {
         #[b(0)]
@@ -207,7 +208,8 @@ pub fn routing_log(store: &dyn Store, after: u64) -> Result<Vec<Row>, StoreError
         })
     };
 
-    // The newest routes are only in the journal, which is searched if the log has nothing after `after`.
+    // A route is written to the journal first, and a later compaction moves it to the routing log. The journal is
+    // therefore searched if the routing log has nothing after `after`.
     let mut pages = read(ROUTING_LOG, after)?;
     let mut rows = Vec::new();
     let mut position = after;
@@ -219,7 +221,8 @@ pub fn routing_log(store: &dyn Store, after: u64) -> Result<Vec<Row>, StoreError
                 rows.push((position, route));
             }
         }
-        // Rows may have moved from the journal to the log meanwhile.
+        // A compaction between the reads of the two streams may have moved rows to the routing log, so that both reads
+        // missed them.
         pages = read(ROUTING_LOG, after)?;
         if records.is_empty() {
             break;

@@ -8,9 +8,11 @@ use drover_wire::federation::{Code, Cursor, Frame, FrameError, Handshake, Role, 
 
 /// How long a closing connection may wait for its outstanding replies.
 const CLOSE_TIMEOUT_MS: u64 = 5000;
-/// How long a hub that moves to another node waits for an edge to read enough for its last replies to fit. It is short
+/// How long a hub that moves to another node waits for room to send its last replies on a connection. It is short
 /// because all other edges wait for the move too.
 const HANDOVER_TIMEOUT_MS: u64 = 250;
+/// The batch number for a reply that waits for no commit. Batches are numbered from 1.
+pub(super) const NO_BATCH: u64 = 0;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum State {
@@ -56,8 +58,8 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Whether to stop reading the connection: more than `window` replies wait to be sent, because its edge submits too
-    /// far ahead or does not read, or the edge floods the hub.
+    /// Whether to stop reading the connection. One reason is that more than `window` replies wait to be sent. The other
+    /// is that its edge is far over the rate limit.
     pub(super) fn must_pause(&self, window: u64, edges: &Edges) -> bool {
         self.replies.len() as u64 > window || matches!(self.state, State::Open(id) if edges[id].is_flooding())
     }
@@ -78,7 +80,7 @@ impl Hub {
                 ..Session::default()
             },
         );
-        self.arm(conn);
+        self.arm_timer(conn);
         if self.draining {
             self.close(now, conn, close::SHUTDOWN, Cause::RelayStopping);
         } else if self.phase == Phase::Serving {
@@ -117,9 +119,12 @@ impl Hub {
                 session.deadline_ms = now.mono_ms + self.config.idle_timeout_ms;
                 self.dispatch(now, conn, edge, frame);
             }
+            // Before the login, well-formed JSON that is not a valid hello counts as a failed handshake, below.
             (State::Open(_), Err(_)) | (_, Err(FrameError::Syntax)) => {
                 self.fail(now, conn, Code::BadFrame, Cause::FrameMalformed)
             }
+            // A node whose cluster heartbeat is overdue admits no edge. Open connections stay, but their submits are
+            // refused and their deliveries wait.
             _ if self.placement.is_lapsed() => self.close(now, conn, close::INTERNAL, Cause::NodeNotServing),
             (
                 State::Challenged(hub_nonce),
@@ -138,7 +143,9 @@ impl Hub {
                     edge_nonce,
                 };
                 let transcript = handshake.transcript(Role::Edge);
-                if edge_id != handshake.hub_edge
+                // The hub originates envelopes under an edge id of its own, which no edge may use.
+                let poses_as_hub = edge_id == handshake.hub_edge;
+                if !poses_as_hub
                     && self
                         .trust
                         .authenticates(&edge_id, now.wall_ms, &transcript, &signature)
@@ -190,7 +197,7 @@ impl Hub {
             Frame::Bye { .. } => self.close(now, conn, close::NORMAL, Cause::ClientLeft),
             _ => {
                 let error = Frame::error(Code::UnknownFrame).to_string();
-                self.reply_after(conn, 0, Reply::Refused(error, Code::UnknownFrame));
+                self.reply_after(conn, NO_BATCH, Reply::Refused(error, Code::UnknownFrame));
             }
         }
     }
@@ -204,6 +211,7 @@ impl Hub {
         self.resume_from(now, id, cursor);
 
         let session_id = self.new_id(now).to_string().into();
+        // The caller has found this session, and nothing above removes it.
         let Some(session) = self.sessions.get_mut(conn) else {
             return;
         };
@@ -217,6 +225,7 @@ impl Hub {
         tracing::debug!(edge = %edge.name, "federation edge connected");
 
         // The `welcome` states the outbox's epoch and sequence numbers, so it waits for the batch that stores them.
+        // The edge counts from the start of the epoch, which is `base` in the stored numbers.
         let numbering = edge.outbox.numbering;
         let batch = edge.numbered_in;
         let welcome = Frame::Welcome {
@@ -227,12 +236,14 @@ impl Hub {
             next_seq: edge.outbox.last_durable(self.journal.durable) + 1 - numbering.base,
         };
         self.reply_after(conn, batch, Reply::Welcome(welcome.to_string()));
+
+        // From here on, a change to the directory of agents makes a copy of it due to this edge.
         self.reset_directory_state(id);
-        self.arm(conn);
+        self.arm_timer(conn);
     }
 
     pub(super) fn reply(&mut self, conn: ConnId, frame: &Frame) {
-        self.reply_after(conn, 0, Reply::Other(frame.to_string()));
+        self.reply_after(conn, NO_BATCH, Reply::Other(frame.to_string()));
     }
 
     /// Queues a reply that is sent once `batch` is durable.
@@ -243,7 +254,8 @@ impl Hub {
         }
     }
 
-    fn arm(&mut self, conn: ConnId) {
+    /// Sets the connection's timer for its deadline or its next ping, whichever is earlier.
+    fn arm_timer(&mut self, conn: ConnId) {
         if let Some(session) = self.sessions.get_mut(conn) {
             self.timers.arm(
                 &mut session.armed_ms,
@@ -262,6 +274,7 @@ impl Hub {
 
         if now.mono_ms >= session.deadline_ms {
             let (code, cause) = match session.state {
+                // The hub has not been loaded from the store in time to send its challenge.
                 State::Waiting => (close::INTERNAL, Cause::StoreUnavailable),
                 State::Challenged(_) => (close::TIMEOUT, Cause::LoginTooSlow),
                 State::Open(_) => (close::TIMEOUT, Cause::PeerSilent),
@@ -280,7 +293,7 @@ impl Hub {
                 },
             );
         }
-        self.arm(conn);
+        self.arm_timer(conn);
     }
 
     /// Closes every connection in the way that tells an edge to come back soon.
@@ -316,7 +329,7 @@ impl Hub {
             session.deadline_ms = now.mono_ms + CLOSE_TIMEOUT_MS;
             session.ping_ms = u64::MAX;
             self.writable.insert(conn);
-            self.arm(conn);
+            self.arm_timer(conn);
         }
     }
 
@@ -325,7 +338,7 @@ impl Hub {
     pub(super) fn close_soon(&mut self, now: Now, conn: ConnId) {
         if let Some(session) = self.sessions.get_mut(conn) {
             session.deadline_ms = session.deadline_ms.min(now.mono_ms + HANDOVER_TIMEOUT_MS);
-            self.arm(conn);
+            self.arm_timer(conn);
         }
     }
 

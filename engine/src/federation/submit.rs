@@ -1,10 +1,10 @@
-//! Accepting an envelope. The first check that fails decides the error code, and the cheap checks come first.
+//! Accepting an envelope. The first check that fails decides the error code, and the rate and size limits come first.
 
 use super::Hub;
 use super::edge::EdgeId;
 use super::outbox::{Entry, Source};
 use super::records::{Change, Route};
-use super::session::Reply;
+use super::session::{NO_BATCH, Reply};
 use crate::core::{Cause, ConnId, Now};
 use drover_wire::federation::{CONTROL_PLANE, Code, Envelope, Frame, Uuid, close, json};
 
@@ -77,6 +77,8 @@ impl Hub {
         } else {
             self.refusals
                 .refused(now.mono_ms, "submit_rate", "DROVER_FEDERATION_SUBMIT_RATE");
+            // An edge with too many excess bytes is no longer read. Even a short submit costs CPU to refuse, hence the
+            // minimum.
             self.edges[origin].excess_bytes += text.len().max(EXCESS_BYTES_MIN);
             Err(Code::RateLimited)
         };
@@ -102,7 +104,11 @@ impl Hub {
             Err(code) => {
                 edge.metrics.refused.add(1);
                 let event_id = json::peek(text, "event_id").filter(|id| id.len() <= ECHO_BYTES_MAX);
-                self.reply_after(conn, 0, refusal(&id, event_id.as_deref(), code, retry_after_ms));
+                self.reply_after(
+                    conn,
+                    NO_BATCH,
+                    refusal(&id, event_id.as_deref(), code, retry_after_ms),
+                );
 
                 if !code.is_retryable()
                     && let Some(session) = self.sessions.get_mut(conn)
@@ -114,7 +120,8 @@ impl Hub {
         }
     }
 
-    /// Checks an envelope and, unless it is a duplicate, adds it to the open batch.
+    /// Checks an envelope and, unless it is a duplicate, adds it to the open batch. `after` is the id of an earlier
+    /// envelope of `origin` that must have been accepted already.
     fn accept(
         &mut self,
         now: Now,
@@ -154,12 +161,15 @@ impl Hub {
         }
         let in_order = after.is_none_or(seen);
         let target = self.target(now, &envelope, text.len() as u64)?;
+        // The hub backs off for a while after a failed commit. Both conditions only ask for a retry, so an error of the
+        // target, which may be permanent, takes precedence.
         if !in_order || self.backing_off {
             return Err(Code::Unavailable);
         }
 
         let edge = &mut self.edges[origin];
         edge.seen.insert(envelope.event_id.0, now.wall_ms);
+        // The acknowledgement waits for this batch.
         edge.accepted_in = self.journal.commits.open_number();
         let route = Route {
             event_id: envelope.event_id.0,
@@ -170,6 +180,7 @@ impl Hub {
         };
         match target {
             Some(target) => self.enqueue(now, target, Source::Edge(origin), Some(route), text),
+            // The envelope is addressed to the hub itself.
             None => self.control(now, origin, route, &envelope),
         }
         Ok(Acceptance {
@@ -178,8 +189,8 @@ impl Hub {
         })
     }
 
-    /// Returns the envelope's target edge, or `None` if the envelope is addressed to the hub itself. Fails if the
-    /// target may not receive it, or its outbox has no room.
+    /// Returns the envelope's target edge, or `None` if the target is `CONTROL_PLANE`, the hub's only address. The
+    /// hub's own edge id serves only as an origin. Fails if the target may not receive the envelope, or has no room.
     fn target(&mut self, now: Now, envelope: &Envelope, bytes: u64) -> Result<Option<EdgeId>, Code> {
         let name = &*envelope.target_edge;
         if name == CONTROL_PLANE {
@@ -196,7 +207,7 @@ impl Hub {
         if outbox.bytes + bytes > self.config.outbox_bytes_max {
             self.refusals
                 .refused(now.mono_ms, "outbox_bytes", "DROVER_FEDERATION_OUTBOX_MAX_BYTES");
-            // A retry helps only if an empty outbox has room for it.
+            // An envelope that would not fit even into an empty outbox is refused for good.
             let may_fit = bytes <= self.config.outbox_bytes_max;
             return Err(if may_fit { Code::OutboxFull } else { Code::TooLarge });
         }
@@ -208,7 +219,8 @@ impl Hub {
         Ok(Some(id))
     }
 
-    /// Appends to an outbox. An event of the hub replaces an undelivered one of its kind.
+    /// Appends an envelope to `target`'s outbox. `route` is its row for the routing log, and is `None` for an event
+    /// that the hub itself originates. Such an event replaces an unsent one of the same type.
     pub(super) fn enqueue(
         &mut self,
         now: Now,
@@ -217,6 +229,8 @@ impl Hub {
         route: Option<Route>,
         envelope: &str,
     ) {
+        // The protocol calls the hub's own events hints. The record keeps the type, so that a load can restore
+        // `source`.
         let mut hint = None;
         let mut replaces = None;
         if let Source::Hub(kind) = source {
