@@ -22,8 +22,8 @@ fn queue(key: &[u8], value: &[u8]) -> Option<Stream> {
 
 /// Fails unless the namespace is absent or empty, and returns the header of an empty one. `queues` are those in the
 /// imported file. Their keys are random, so a stored namespace that has one of them came from that file, and the error
-/// is [`Problem::Added`].
-fn vacancy(target: &Target<'_>, queues: &HashSet<Stream>) -> Result<Option<Bytes>, Problem> {
+/// is [`Problem::Added`]. For any other namespace that is in use, it is `Problem::Exists`.
+fn require_absent_or_empty(target: &Target<'_>, queues: &HashSet<Stream>) -> Result<Option<Bytes>, Problem> {
     let records = target.read(|store, done| store.load(target.main(), done))?;
     let Some((_, header)) = records.iter().find(|(key, _)| key == HEADER_KEY) else {
         return Ok(None);
@@ -45,49 +45,50 @@ fn vacancy(target: &Target<'_>, queues: &HashSet<Stream>) -> Result<Option<Bytes
     Ok(Some(header.clone()))
 }
 
-/// Checks whether the namespace can be added. When an import is repeated, `frames` names the queues of the namespace in
-/// the file. A stored namespace with one of these queues was added by the earlier import. If `frames` names no queue,
-/// any stored namespace counts as existing, even an empty one.
+/// Checks whether the namespace of `target` can be added. When an import is repeated, `frames` holds archive items that
+/// name the queues in the file, and a stored namespace with one of them fails with `Problem::Added`. If `frames` names
+/// no queue, any stored namespace fails with `Problem::Exists`, even an empty one.
 pub fn check(target: &Target<'_>, frames: &Frames) -> Result<(), Problem> {
     let mut named = Heads::default();
     frames.items(|item, _| named.note(item))?;
-    match vacancy(target, &named.0.keys().copied().collect())? {
+    match require_absent_or_empty(target, &named.0.keys().copied().collect())? {
         Some(_) if named.0.is_empty() => Err(Problem::Exists),
         _ => Ok(()),
     }
 }
 
-/// Writes the namespace.
+/// Writes the namespace whose archive items are in `frames` to the store and realm of `target`.
 pub fn add(mut target: Target<'_>, frames: &Frames) -> Result<(), Problem> {
     let mut records = Vec::new();
-    let mut queues = HashSet::new();
-    let mut heads = Heads::default();
+    let mut member_queues = HashSet::new();
+    let mut stream_heads = Heads::default();
     frames.items(|item, _| match item {
         Item::Control {
             partition,
             key,
             value,
         } if partition == &*target.realm.0 => {
-            queues.extend(queue(key, value));
+            member_queues.extend(queue(key, value));
             records.push(Write {
                 key: key.into(),
                 value: Some(Bytes::copy_from_slice(value)),
             });
             Ok(())
         }
-        _ => heads.note(item),
+        _ => stream_heads.note(item),
     })?;
 
     let has_header = records.iter().any(|record| record.key == HEADER_KEY);
-    if !has_header || !heads.0.keys().all(|it| queues.contains(it)) {
+    let every_stream_has_member = stream_heads.0.keys().all(|it| member_queues.contains(it));
+    if !has_header || !every_stream_has_member {
         return Err(invalid("it has no header, or a queue without a member").into());
     }
 
     // Holding the namespace closes its connections. It is therefore checked before the hold too, so that a namespace
     // which is in use is refused without being disturbed.
-    vacancy(&target, &queues)?;
+    require_absent_or_empty(&target, &member_queues)?;
     target.hold()?;
-    let unchanged = match vacancy(&target, &queues)? {
+    let unchanged = match require_absent_or_empty(&target, &member_queues)? {
         None => Check::Absent(HEADER_KEY.into()),
         Some(header) => {
             // Keep the stored header, which is newer than the one in the file. The file's header could make the
@@ -99,7 +100,12 @@ pub fn add(mut target: Target<'_>, frames: &Frames) -> Result<(), Problem> {
 
     // The queues are marked for purging while they are written, so that the relay deletes what a crash leaves behind.
     let batch = |mut writes: Vec<Write>, is_marked| {
-        writes.extend(heads.0.keys().map(|queue| purge_mark(queue.key, is_marked)));
+        writes.extend(
+            stream_heads
+                .0
+                .keys()
+                .map(|queue| purge_mark(queue.key, is_marked)),
+        );
         ControlBatch {
             checks: vec![unchanged.clone()],
             writes,
@@ -107,11 +113,13 @@ pub fn add(mut target: Target<'_>, frames: &Frames) -> Result<(), Problem> {
         }
     };
     target.commit(target.main(), batch(Vec::new(), true))?;
-    for queue in heads.0.keys() {
+    // An interrupted import of the same file may have used these streams' sequence numbers already.
+    for queue in stream_heads.0.keys() {
         target.reset(*queue)?;
     }
     frames.items(|item, chunk| target.push(item, chunk))?;
-    target.flush(None)?;
+    let realm_usage = None;
+    target.flush(realm_usage)?;
 
     target.commit(target.main(), batch(records, false))
 }

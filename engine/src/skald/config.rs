@@ -29,7 +29,7 @@ pub struct Config {
     pub queue_ttl_ms: u64,
     /// Lifetime of a namespace without connections.
     pub namespace_ttl_ms: u64,
-    /// Lifetime of a paired device that is not authorized.
+    /// How long a device that has paired may await the agent's authorization before it is forgotten.
     pub pending_ttl_ms: u64,
     /// Lifetime of a pairing window if the agent names none.
     pub pairing_ttl_default_secs: u32,

@@ -48,8 +48,8 @@ pub(super) enum Job {
     /// Deletes this device's push token, because the push service no longer knows it. A token that has been replaced
     /// meanwhile stays.
     ForgetToken(PublicKey, String),
-    /// Deletes what has expired in the namespace, for the periodic sweep. It holds the caller to answer if another node
-    /// has asked for it.
+    /// Deletes what has expired in the namespace, for the periodic sweep. If another node has requested the sweep,
+    /// the `Caller` is where the reply goes.
     Sweep(Option<Caller>),
 }
 
@@ -79,7 +79,7 @@ pub(super) enum Outcome {
 type Plan = (Vec<Change>, Outcome);
 
 impl Namespace {
-    /// Runs expiry and the waiting jobs until one needs a commit.
+    /// Runs the waiting jobs, each preceded by `housekeeping`, until a change needs a commit.
     pub(super) fn run_jobs(&mut self, cx: &mut Context) {
         while !self.committing && !self.failed {
             let mut changes = self.housekeeping(cx);
@@ -110,7 +110,8 @@ impl Namespace {
         }
     }
 
-    /// Takes the store's answer to a commit.
+    /// Handles the store's answer to a commit. `self.failed` is set if the namespace was abandoned meanwhile, and
+    /// `self.stopped` is set as well if the reason is that this node gave it up.
     pub(super) fn committed(
         &mut self,
         changes: Vec<Change>,
@@ -128,6 +129,8 @@ impl Namespace {
                 Outcome::Connect(conn, _) | Outcome::Paired(conn, _) => {
                     cx.close(conn, self.refusal(), CloseHow::Flush);
                 }
+                // A `Reply` is for a member, whose connection is closed when the namespace is abandoned. The remaining
+                // outcomes have no changes to commit, or nobody to answer.
                 _ => {}
             }
             if !self.failed {
@@ -143,9 +146,9 @@ impl Namespace {
         self.run_jobs(cx);
     }
 
-    /// Returns the changes that no job asks for: it removes the marks of finished purges, records since when the
-    /// namespace has had no connection, and removes expired pending devices or the whole expired namespace. These
-    /// changes are committed before every job, so that no job sees expired state.
+    /// Returns the changes that no job asks for. They delete the purge records of queues that have been emptied, record
+    /// since when the namespace has had no connection, and remove expired pending devices or the whole expired
+    /// namespace. They are committed before every job, so that no job sees expired state.
     fn housekeeping(&self, cx: &Context) -> Vec<Change> {
         let config = &cx.shard.config;
         let now_ms = cx.now.wall_ms;
@@ -154,7 +157,10 @@ impl Namespace {
             .purges
             .iter()
             .filter(|purge| purge.batch <= cx.shard.commits.done());
-        let mut changes: Vec<_> = finished.map(|purge| Change::Purge(purge.queue, false)).collect();
+        let is_marked = false;
+        let mut changes: Vec<_> = finished
+            .map(|purge| Change::Purge(purge.queue, is_marked))
+            .collect();
         let Some(header) = self.header else { return changes };
 
         let idle_since_ms = (!self.has_connections()).then(|| header.idle_since_ms.unwrap_or(now_ms));
@@ -195,6 +201,7 @@ impl Namespace {
             Job::Command(conn, command) if cx.shard.sessions.get(*conn).is_some() => (*conn, command),
             // The connection has ended while its command waited.
             Job::Command(..) => return Ok((Vec::new(), Outcome::Nothing)),
+            // `housekeeping` has just removed the expired records, and the outcome has the expired messages dropped.
             Job::Sweep(caller) => return Ok((Vec::new(), Outcome::Swept(*caller))),
             Job::ForgetToken(key, token) => {
                 let member = self
@@ -205,6 +212,8 @@ impl Namespace {
             }
         };
 
+        // The namespace stays in memory for a while, because a client may retry even if its command is refused. The
+        // jobs above come from no client.
         self.cached_until_ms = cx.now.mono_ms + CACHE_MS;
         Ok(match command {
             Command::Login {
@@ -273,6 +282,8 @@ impl Namespace {
                 .member(&key)
                 .is_some_and(|member| member.is(MemberKind::Agent));
             if !is_agent {
+                // The namespace's id derives from the agent's key, so this takes a namespace without its agent's
+                // record. Despite its name, the cause covers any key that is no member in the role that it claims.
                 return Err(End::Error(Code::NotFound, Cause::PhoneNotPaired));
             }
             let header = Header {
@@ -285,14 +296,16 @@ impl Namespace {
         if !may_create {
             return Err(End::Error(Code::Unauthorized, Cause::NamespaceTokenWrong));
         }
+        let pairing_window = None;
         let header = Header {
             created_ms: cx.now.wall_ms,
             idle_since_ms: None,
-            window: None,
+            window: pairing_window,
         };
+        let new_queue_key = cx.random();
         let agent = Membership {
             kind: MemberKind::Agent,
-            queue: cx.random(),
+            queue: new_queue_key,
             ..Membership::default()
         };
         Ok(vec![
@@ -334,6 +347,7 @@ impl Namespace {
         let header = self.header.ok_or(NO_NAMESPACE)?;
         let known = self.member(&key);
         if known.is_some_and(|member| member.is(MemberKind::Agent)) {
+            // The agent's key cannot pair as a phone. The cause covers any key that claims the wrong role.
             return Err(End::Error(Code::BadRequest, Cause::PhoneNotPaired));
         }
 
@@ -352,14 +366,16 @@ impl Namespace {
             };
             return Err(End::Error(Code::PairingClosed, cause));
         }
+        // `members` includes the agent, which does not count against the limit. No setting raises the limit.
         if known.is_none() && self.members.len() > MEMBERS_MAX {
             cx.log_limit("paired_devices", FIXED);
             return Err(End::Error(Code::PairingClosed, Cause::NamespaceFull));
         }
 
+        let new_queue_key = cx.random();
         let mut record = Membership {
             kind: MemberKind::Pending,
-            queue: cx.random(),
+            queue: new_queue_key,
             seen_ms: cx.now.wall_ms,
             x25519,
             ..known.map(|member| member.record.clone()).unwrap_or_default()
@@ -419,9 +435,10 @@ impl Namespace {
                     }
                 }
             },
-            // Nothing is to be done for a new purge record: the same commit removes the queue's member, and `remove`
-            // starts emptying the queue.
+            // The record that marks a queue for emptying was written. The same commit removes the queue's member, and
+            // `remove` starts emptying the queue.
             Change::Purge(_, true) => {}
+            // The record was deleted, because the queue is empty.
             Change::Purge(queue, false) => self.purges.retain(|purge| purge.queue != queue),
         }
     }
@@ -455,6 +472,8 @@ impl Namespace {
         match outcome {
             Outcome::Nothing => {}
             Outcome::Connect(conn, key) => {
+                // The connection may have closed during the commit. The member still exists, because the login has
+                // found or added it and no other job has run since.
                 if let (Ok(at), Some(_)) = (self.search(&key), cx.shard.sessions.get(conn)) {
                     self.connect(at, conn, cx);
                 }
@@ -464,6 +483,8 @@ impl Namespace {
                 if let (Some(agent), Some(device)) = (agent.and_then(|agent| agent.conn), self.member(&key)) {
                     cx.notify(agent, encoded(&device.paired()));
                 }
+                // A pairing connection ends with its confirmation, and the device logs in once it is authorized. It has
+                // no queue of replies as a member's connection does, so the frame is sent directly.
                 cx.fx.send(conn, encoded(&self.auth_ok()));
                 cx.close(conn, End::Done, CloseHow::Flush);
             }
@@ -492,7 +513,7 @@ fn set_device(record: &mut Membership, device: &Device) {
     }
 }
 
-/// The change that `edit` makes, if any.
+/// Applies `edit` to a copy of the member's record. Returns the change that stores the copy, if it differs.
 fn update(member: &Member, edit: impl FnOnce(&mut Membership)) -> Option<Change> {
     let mut record = member.record.clone();
     edit(&mut record);

@@ -21,17 +21,19 @@ use drover_wire::skald::{Code, Device, Frame, Sealed, Status, proto};
 /// out.
 const BATCH_BYTES_MAX: usize = 8 << 20;
 /// While more than this many bytes wait for all the sockets of a shard, a recipient that has more than
-/// [`BACKED_UP_BYTES_ALLOWED`] waiting is disconnected.
+/// [`MEMBER_BACKED_UP_BYTES_MAX`] waiting is disconnected.
 ///
 /// A recipient within its allowance stays, whatever others hold.
-const BACKED_UP_BYTES_MAX: usize = 64 << 20;
-/// Each recipient's allowance of bytes that wait for its socket.
-const BACKED_UP_BYTES_ALLOWED: usize = 1 << 20;
+const SHARD_BACKED_UP_BYTES_MAX: usize = 64 << 20;
+/// A recipient with more than this many bytes waiting for its socket is disconnected if its shard is over
+/// `SHARD_BACKED_UP_BYTES_MAX` too.
+const MEMBER_BACKED_UP_BYTES_MAX: usize = 1 << 20;
 /// How long deletions wait for a batch that stores messages, so that they need no disk sync of their own.
 const TRIM_DELAY_MS: u64 = 10;
 
 impl Namespace {
-    /// Accepts a message from the member on `conn`, or answers that a live one cannot be delivered.
+    /// Queues a message from the member on `conn` for its recipient. A *live* message is never stored, so it is
+    /// answered with `PeerOffline` if the recipient is offline or too far behind.
     pub(super) fn route(
         &mut self,
         conn: ConnId,
@@ -44,6 +46,7 @@ impl Namespace {
         let recipient = &mut self.members[at];
         let horizon = cx.horizon();
         let shard = &mut *cx.shard;
+        // The caller has checked that `conn` is a member's connection.
         let Some(sender) = shard.sessions.get_mut(conn).and_then(Session::link) else {
             return Ok(());
         };
@@ -53,6 +56,7 @@ impl Namespace {
 
         if message.live {
             if !is_online || !queue.has_live_room() {
+                // This only reports the refusal to the operator.
                 cx.fx
                     .internal_refused(conn, RefusedRequest::new(Cause::RecipientOffline));
                 cx.reply(
@@ -67,16 +71,20 @@ impl Namespace {
         } else {
             let limit = shard.config.queue_max;
             queue.expire(horizon);
+            // An online recipient is not blamed for messages that await their commit or are in its outbox, so for it
+            // only the rest, the backlog, counts.
             if queue.stored_messages() >= limit && (!is_online || queue.backlog(horizon.durable) >= limit) {
                 cx.log_limit("queue", "DROVER_SKALD_QUEUE_MAX_PER_DEST");
                 return Err((Code::QueueFull, Cause::RecipientQueueFull));
             }
 
             let open = &mut shard.commits.open;
-            if std::mem::replace(&mut sender.batch, batch) != batch {
+            let is_senders_first_in_batch = std::mem::replace(&mut sender.batch, batch) != batch;
+            if is_senders_first_in_batch {
                 open.waiters.push(conn);
             }
             open.bytes += message.encoded_len();
+            // A batch with a message is due at once. Only a batch of deletions waits.
             open.due_ms = Some(0);
             // If the batch or the queue is full because commits lag behind the sender, the sender is paused until this
             // batch is durable, instead of having its next message refused.
@@ -93,7 +101,8 @@ impl Namespace {
             cx.now.wall_ms,
         );
         if recipient.conn == Some(conn) {
-            // A message to the sender itself precedes the reply to its next frame.
+            // The sender has addressed itself. The message must precede the reply to the sender's next frame, so it
+            // cannot wait for the end of the turn.
             self.deliver(at, cx);
         } else {
             self.mark_dirty(at, cx);
@@ -109,8 +118,8 @@ impl Namespace {
         }
     }
 
-    /// Stores and sends what is due in a member's queue now, without waiting for the end of the turn, and schedules
-    /// [`Self::flush`].
+    /// Stores and sends what is due in a member's queue, without waiting for the end of the turn. Also schedules
+    /// [`Self::flush`], which asks the transport to confirm the write.
     pub(super) fn deliver(&mut self, at: usize, cx: &mut Context) {
         self.advance(at, cx);
         self.mark_dirty(at, cx);
@@ -119,7 +128,7 @@ impl Namespace {
     /// Stores and sends what is due in a member's queue, and asks the transport to report when the sent messages have
     /// been written. Disconnects the member if too much waits for its socket.
     pub(super) fn flush(&mut self, at: usize, cx: &mut Context) {
-        let has_room = self.advance(at, cx);
+        let outbox_has_room = self.advance(at, cx);
         let member = &mut self.members[at];
         member.dirty = false;
 
@@ -133,10 +142,13 @@ impl Namespace {
 
         let Some(conn) = member.conn else { return };
         if member.writing.is_some() {
-            if bytes > BACKED_UP_BYTES_ALLOWED && cx.shard.backed_up_bytes > BACKED_UP_BYTES_MAX {
+            // A slow reader is tolerated as long as the shard has memory to spare.
+            if bytes > MEMBER_BACKED_UP_BYTES_MAX && cx.shard.backed_up_bytes > SHARD_BACKED_UP_BYTES_MAX {
                 self.close(conn, End::SlowReader, cx);
             }
-        } else if member.queue.sent() > 0 || !has_room {
+        } else if member.queue.sent() > 0 || !outbox_has_room {
+            // The `written` event confirms the sent runs (groups of messages). It also resumes sending, so it is needed
+            // even if a full outbox took none.
             member.writing = Some(WatchedWrite {
                 runs: member.queue.sent(),
                 since_ms: cx.now.mono_ms,
@@ -146,11 +158,13 @@ impl Namespace {
     }
 
     /// Does what is due in a member's queue: stores new messages, deletes finished ones, and sends to the member or, if
-    /// it is offline, issues push notifications. Returns `false` if the member's outbox is full.
+    /// it is offline, issues push notifications. For a connected member, it also reads the next messages from the store
+    /// and announces the login when that is due. Returns `false` if the member's outbox is full.
     fn advance(&mut self, at: usize, cx: &mut Context) -> bool {
         self.persist(at, cx);
 
         let member = &mut self.members[at];
+        // The horizon limits sending to messages that are durable and have not expired.
         let horizon = cx.horizon();
         let Some(conn) = member.conn else {
             self.push_notifications(at, cx);
@@ -167,8 +181,9 @@ impl Namespace {
 
         let has_room = member.queue.send(horizon, |run| cx.fx.send(conn, run));
 
-        // A ping follows the stored messages that a phone is sent without a push notification. If the connection ends
-        // before the pong, a notification is sent after all.
+        // A connected phone gets no push notification, so a ping checks that it reads its stored messages. If the
+        // connection ends before the pong, a notification is sent after all. `receipt.sent` records the messages, and
+        // returns `false` if an earlier ping is still unanswered.
         let now_ms = cx.now.mono_ms;
         if let Some(run) = member.queue.take_sent_directly()
             && !member.record.push_token.is_empty()
@@ -191,11 +206,13 @@ impl Namespace {
                 Request::ReadSeqs {
                     stream: stream(member.record.queue),
                     seqs,
+                    // `runs_to_read` has already bounded the size.
                     bytes_max: usize::MAX,
                 },
             );
         }
 
+        // The others are told that the member is online only after it has received what was queued before its login.
         if let Some(seq) = member.announce_after
             && member.queue.has_passed(seq)
         {
@@ -230,7 +247,8 @@ impl Namespace {
         self.members[at].queue.park(durable, notify);
     }
 
-    /// Sends a push notification for the newest message in `run`, which the phone was sent and may not have read.
+    /// Sends the member at index `at` a push notification for the newest message in `run`. The run is a buffer of
+    /// messages that were sent to the phone, and that it has not confirmed reading.
     pub(super) fn push_unconfirmed(&self, at: usize, run: &[u8], cx: &Context) {
         if let Some(newest) = messages_of(run).last() {
             self.notifier(at, cx.shard)(newest);
@@ -277,8 +295,8 @@ impl Namespace {
         part.or_insert_with(|| Part::new(self.realm.clone(), self.generation))
     }
 
-    /// Removes the messages for which [`Self::flush`] awaited a write, now that the socket has taken them, and sends
-    /// the next ones.
+    /// Handles the confirmation that [`Self::flush`] asked for: removes the messages that the socket has taken from the
+    /// member's queue, and sends the next ones.
     pub(super) fn written(&mut self, at: usize, cx: &mut Context) {
         let member = &mut self.members[at];
         if let (Some(WatchedWrite { runs, .. }), Some(conn)) = (member.writing.take(), member.conn) {
@@ -320,6 +338,7 @@ impl Namespace {
             }
             (_, None) => return,
             (Ok(records), _) => member.queue.fill(requested, &records),
+            // `fill` logs and drops the messages that it is not given, so damaged ones do not block the queue.
             (Err(StoreError::Damaged), _) => member.queue.fill(requested, &[]),
             (Err(_), Some(conn)) => {
                 cx.log_store_failure();

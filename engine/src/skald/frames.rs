@@ -10,7 +10,7 @@ use drover_wire::skald::{Code, Frame, Sealed, fixed};
 
 /// Why a frame was refused.
 enum Refusal {
-    /// The connection stays open.
+    /// The frame is answered with an error, and the connection stays open.
     Reply(Code, Cause),
     Close(End),
 }
@@ -37,7 +37,8 @@ impl Namespace {
         false
     }
 
-    /// Routes a message, answers a presence request, or queues a control frame of the agent as a job.
+    /// Routes a message, answers a presence request, or queues a control frame of the agent as a job. The
+    /// protocol's rate limit counts only the first two.
     fn dispatch(&mut self, conn: ConnId, bytes: &[u8], cx: &mut Context) -> Result<(), Refusal> {
         let Some(link) = cx.shard.sessions.get_mut(conn).and_then(Session::link) else {
             return Ok(());
@@ -75,6 +76,8 @@ impl Namespace {
             return Ok(self.route(conn, message, cx)?);
         }
 
+        // Invalid protobuf closes the connection. Valid protobuf without a known frame decodes to `None`, and only gets
+        // an error reply.
         let frame = Frame::decode(bytes).map_err(|code| fatal(code, Cause::FrameMalformed))?;
         check_size(matches!(&frame, Some(Frame::Message(message)) if message.live))?;
         let command = match frame.ok_or(malformed(Code::BadRequest))? {
@@ -91,6 +94,8 @@ impl Namespace {
                 let keys = list.clients.iter().map(|key| fixed(key).map(PublicKey));
                 Command::Authorize {
                     list: keys.collect::<Result<_, _>>().map_err(malformed)?,
+                    // An agent sends its first list at login, before the user has decided on pending devices, so that
+                    // list does not remove them.
                     is_first: !std::mem::replace(&mut link.has_authorized, true),
                 }
             }
@@ -106,6 +111,7 @@ impl Namespace {
         if !is_agent {
             return Err(Refusal::Reply(Code::BadRequest, Cause::OnlyForAgent));
         }
+        // The connection is not read until the job has replied, so it has at most one job at a time.
         link.busy = true;
         self.jobs.push_back(Job::Command(conn, command));
         self.run_jobs(cx);

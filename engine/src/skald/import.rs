@@ -15,9 +15,9 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// Writes the namespace's header and its agent's record. `window` is an unused pairing token and its expiry. The
-    /// keys of the queues are derived from `seed`, which no client may know. The namespace's idle time starts anew,
-    /// because the agent may have been connected to the other relay until it stopped.
+    /// Writes the namespace's header and its agent's record. `window` is a pairing token that no device has redeemed
+    /// yet, and its expiry. The keys of the queues are derived from `seed`, which no client may know. The namespace's
+    /// idle time starts anew, because the agent may have been connected until the old relay was shut down.
     pub fn new(
         sink: &mut dyn Sink,
         agent: PublicKey,
@@ -86,7 +86,8 @@ impl Namespace {
         control(sink, &self.partition, &Change::Member(key, Some(member)).encode());
     }
 
-    /// Writes a message that waits for the agent or an authorized device, after `before` others. It must not be live.
+    /// Writes a message to the queue of `to`, which is the agent or an authorized device. `before` is the number of
+    /// messages ahead of it in that queue. `message.live` must be false, because live messages are never stored.
     pub fn message(
         &self,
         sink: &mut dyn Sink,

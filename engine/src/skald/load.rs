@@ -11,9 +11,10 @@ const INDEX_PAGE: usize = 4096;
 
 pub(super) struct Loading {
     pub(super) namespace: Namespace,
-    /// The queues still to read, last first. Each has its member's index, or `None` if it is to be purged.
+    /// A stack of the queues still to read. Each has its member's index, or `None` if the member was removed and the
+    /// queue is to be purged.
     queues: Vec<(QueueKey, Option<usize>)>,
-    /// Purges that a crash interrupted, each with its queue's head.
+    /// The queues whose purge a crash interrupted, each with its highest sequence number, through which it is deleted.
     purges: Vec<(QueueKey, u64)>,
 }
 
@@ -30,7 +31,8 @@ impl Loading {
         );
     }
 
-    /// Takes an answer. Returns the namespace once it is complete or has failed.
+    /// Handles an answer of the store. While a further request is needed, `self` is kept with that request's ticket and
+    /// the result is `None`. Otherwise returns the namespace, with `failed` set if it could not be loaded.
     pub(super) fn answered(mut self: Box<Self>, answer: Answer, cx: &mut Context) -> Option<Namespace> {
         if !self.namespace.is_served(&cx.shard.placement) {
             self.namespace.stop(cx);
@@ -81,6 +83,7 @@ impl Loading {
                 self.queues
                     .extend(members.map(|(at, member)| (member.record.queue, Some(at))));
             }
+            // A queue without a member is deleted through its head, so its index is not needed.
             (Answer::Head(head), Some((queue, None))) => self.purges.push((queue, head?.unwrap_or(0))),
             (Answer::Head(head), Some((queue, Some(at)))) => {
                 if let Some(head) = head? {

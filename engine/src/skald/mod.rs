@@ -55,20 +55,21 @@ use std::sync::Arc;
 /// Skald's number among the protocols of a shard.
 pub const PROTOCOL: Protocol = Protocol(1);
 
-/// Skald's mail.
+/// The internal messages that are posted to a shard's Skald state.
 enum Posted {
-    /// Moves a connection to the shard with this index. A shard mails this to itself, so that the connection is paused
-    /// by the time it moves.
+    /// Moves a connection to the shard with this index. A shard mails this to itself, which delays the move until
+    /// the handler of the connection's first message has returned `Flow::Pause`.
     Migrate(ConnId, usize, Box<Admission>),
     ForgetToken(NamespaceId, PublicKey, String),
-    /// Reports that a pipe end waits for its peer on another shard. An end that waits here under the same id is in a
-    /// different namespace, so both are closed.
+    /// Reports that the pipe end `conn` has begun to wait on `shard`. A namespace lives on one shard, so an end that
+    /// waits here under the same id is in another namespace. Such ends are a mismatch, and both are closed.
     PipeWaiting {
         id: [u8; 32],
         shard: usize,
         conn: ConnId,
     },
-    /// The peer that came for this waiting pipe end does not match it, so the end is to be closed.
+    /// Closes this waiting pipe end. Another end has used its connection id, but the two are in different namespaces or
+    /// do not name each other.
     PipeMismatch(ConnId),
     /// The namespaces that this shard is to visit for the periodic sweep.
     Sweep(Vec<NamespaceId>),
@@ -77,14 +78,14 @@ enum Posted {
     Reconfigure(Arc<Config>),
 }
 
-/// Mail for every shard that replaces its settings. A larger frame size applies to new connections only, and the sweep keeps
-/// its interval.
+/// Returns the mail that replaces a shard's settings. It is to be posted to every shard. A larger frame size applies to
+/// new connections only, and the sweep keeps its interval.
 pub fn reconfigure(config: Arc<Config>) -> Mail {
     Mail::new(PROTOCOL, Posted::Reconfigure(config))
 }
 
-/// The mail that removes a dead push token unless the device has replaced it, and which of `shards` to post it to. If
-/// another node serves the namespace by then, that shard passes it on.
+/// Returns a shard's index and the mail to post there, which removes a dead push token unless the device has replaced
+/// the token. `shards` is the number of shards. If another node serves the namespace, the shard passes the request on.
 pub fn forget_token(
     namespace: NamespaceId,
     device: PublicKey,
@@ -131,6 +132,7 @@ impl Skald {
             backed_up_bytes: 0,
             placement: Placement::default(),
             busy: Default::default(),
+            // No namespace is being stopped, or held out of memory for an import.
             stopping: 0,
             held: Vec::new(),
             failure_log: Default::default(),
@@ -207,7 +209,7 @@ impl Rules for Skald {
             cost: 0,
         };
         if cx.link(conn).is_some() {
-            // Like any reply to a member, the pong waits until its earlier messages are durable.
+            // Like any reply, the pong waits until the messages that the member sent before the ping are durable.
             cx.reply(conn, pong);
         } else {
             cx.fx.send(conn, pong);
@@ -283,8 +285,8 @@ impl Rules for Skald {
         self.router(now, fx)
             .with_conn(conn, |namespace, cx| match namespace.owner(conn, cx) {
                 Some(at) => namespace.written(at, cx),
-                // `watch_written` is called for a pipe end only after its peer has closed. Its last output is now
-                // written, so it closes too.
+                // `watch_written` is called for a pipe end only after the other end has closed. Everything that was
+                // forwarded to this end is now written, so it closes too.
                 None => namespace.close(conn, End::Done, cx),
             });
     }

@@ -27,7 +27,8 @@ pub(super) struct Namespace {
     pub(super) index: NamespaceIdx,
     /// The namespace's slot in the cluster. On the embedded store it is not computed, and is always the first slot.
     pub(super) cluster_slot: cluster::Slot,
-    /// The generation under which the namespace was loaded.
+    /// The generation (fencing token) that the cluster slot had when the namespace was loaded. Every write carries it,
+    /// and the namespace is stopped once the slot's generation differs.
     pub(super) generation: Generation,
     /// `None` if the namespace does not exist.
     pub(super) header: Option<Header>,
@@ -59,7 +60,7 @@ pub(super) struct Namespace {
     pub(super) armed_ms: Option<u64>,
 }
 
-/// A queue that has lost its member and is being emptied.
+/// A queue that is being emptied, because its member was removed or has paired again.
 pub(super) struct Purge {
     pub(super) queue: QueueKey,
     /// The number of the commit batch that empties the queue.
@@ -69,7 +70,7 @@ pub(super) struct Purge {
 /// A wait for the transport's `written` event, which confirms that the output to a member has reached the socket.
 #[derive(Clone, Copy)]
 pub(super) struct WatchedWrite {
-    /// How many runs (groups of messages) at the front of the member's queue have been written once the event comes.
+    /// How many runs (groups of messages) at the front of the member's queue the `written` event will confirm.
     pub(super) runs: usize,
     /// When the wait began.
     pub(super) since_ms: u64,
@@ -134,6 +135,7 @@ impl Namespace {
     ) -> Self {
         Self {
             id,
+            // Outside a cluster this node serves every slot, so the realm's need not be computed.
             cluster_slot: if placement.is_shared() {
                 cluster::Slot::of(&realm)
             } else {
@@ -215,6 +217,7 @@ impl Namespace {
         self.close_member(at, End::Evicted(Cause::ReplacedByNewerLogin), cx);
         let member = &mut self.members[at];
         member.conn = Some(conn);
+        // The other members get the ONLINE event only after this one has received everything that is queued now.
         member.announce_after = Some(member.queue.head);
         self.online += 1;
         cx.shard.metrics.members.add(1);
@@ -266,8 +269,8 @@ impl Namespace {
         self.run_jobs(cx);
     }
 
-    /// Closes a member's connection once the messages that it has sent are durable. If their commit fails, the member
-    /// thus still sees the close status 1011 (internal error).
+    /// Closes a member's connection once the messages that it has sent are durable. If their commit fails, the close
+    /// status is 1011 (internal error) instead of that of `end`. An immediate close would hide the loss.
     pub(super) fn close_when_durable(&mut self, conn: ConnId, end: End, cx: &mut Context) {
         let Some(link) = cx.link(conn) else {
             self.close(conn, end, cx);
@@ -314,12 +317,12 @@ impl Namespace {
         let member = &mut self.members[at];
         let Some(conn) = member.conn.take() else { return };
 
-        // Messages that are not confirmed as written return to the member's queue, to be sent at its next login. If
-        // there are such messages and the connection is evicted, slow or idle, its outbox is discarded instead of
-        // flushed. In those three cases no error frame has to follow the messages.
+        // Messages that are not confirmed as written return to the member's queue, to be sent at its next login.
+        // Discarding the outbox keeps them from arriving twice. That is done only for an evicted, slow or idle
+        // connection, which is owed no error frame that would be discarded with them.
         let discard =
             member.queue.sent() > 0 && matches!(end, End::Evicted(_) | End::SlowReader | End::Idle(_));
-        let unconfirmed = cx.link(conn).and_then(|link| link.receipt.take_unconfirmed());
+        let unconfirmed_messages = cx.link(conn).and_then(|link| link.receipt.take_unconfirmed());
         cx.close(conn, end, if discard { CloseHow::Evict } else { CloseHow::Flush });
 
         member.queue.rewind();
@@ -329,16 +332,16 @@ impl Namespace {
         self.online -= 1;
         cx.shard.metrics.members.sub(1);
 
-        // If stored messages have returned to the queue, the next flush sends push notifications for them, and none is
-        // needed here. A failed namespace is not flushed, though.
+        // At the end of the turn, `Self::flush` sends the push notifications that the queue's stored messages have not
+        // had yet. That does not happen in a namespace that has been abandoned.
         let is_pushed_anyway = member.queue.has_unannounced() && !self.failed;
-        // If the phone has not confirmed reading a message, it gets a push notification, unless the next flush sends
+        // If the phone has not confirmed reading a message, it gets a push notification, unless `Self::flush` sends
         // one anyway. An evicted phone needs none: it has either logged in again or been revoked.
-        if let Some(run) = unconfirmed
+        if let Some(messages) = unconfirmed_messages
             && !matches!(end, End::Evicted(_))
             && !is_pushed_anyway
         {
-            self.push_unconfirmed(at, &run, cx);
+            self.push_unconfirmed(at, &messages, cx);
         }
     }
 

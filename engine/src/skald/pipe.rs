@@ -26,7 +26,8 @@ pub(super) struct PipeEnd {
     pub(super) hello: Hello,
     /// The other end, once it has arrived.
     pub(super) peer: Option<ConnId>,
-    /// A message from this end that waits for the peer, for room or for the rate limit.
+    /// A message from this end that cannot be forwarded yet: the other end has not arrived, that end's outbox is full,
+    /// or the rate limit is exceeded.
     pub(super) held: Option<Outbound>,
     /// The rate limit, charged with everything read so far.
     bucket: TokenBucket,
@@ -54,10 +55,11 @@ impl Namespace {
             } else {
                 Cause::PipeLimit
             };
+            // A pipe's client gets no error frame, so it never sees the code. The operator sees the cause.
             cx.close(conn, End::Error(Code::Unauthorized, cause), CloseHow::Flush);
             match peer {
-                // The end that was already waiting may belong to another namespace. It is therefore not closed here,
-                // but by a message that this shard posts to itself.
+                // A mismatch closes both ends. The waiting one may be listed in another namespace, which `self` cannot
+                // update, so the shard posts itself a message to close it.
                 Some(peer) => cx
                     .fx
                     .post(cx.shard.index, Mail::new(PROTOCOL, Posted::PipeMismatch(peer))),
@@ -111,6 +113,8 @@ impl Namespace {
             ends.push(conn);
             waiting.peer = Some(conn);
         }
+
+        // The idle timeout replaces the deadline for the rendezvous, and the first end may hold a message already.
         cx.pipe_activity(conn);
         cx.forward(peer);
     }
@@ -185,7 +189,8 @@ impl Context<'_> {
             end.bucket.spend(now, cost);
         }
 
-        // The cost is capped at a quarter of the outbox, because `watch_room` promises no more room than that.
+        // The cost is the message's charge against the peer's outbox, and includes the read buffer that it keeps
+        // allocated. `watch_room` waits only for a quarter of the outbox, so a higher cost might still not fit then.
         let cost = (len + READ_BUFFER_BYTES).min(outbox::COST_MAX / 4) as u32;
         end.held = Some(Outbound {
             bytes: message.into_framed().0,

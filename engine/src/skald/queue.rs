@@ -3,6 +3,9 @@
 //! Messages of one class that arrive in one turn form a *run*: one buffer of outbound WebSocket messages, which is
 //! also one record of the queue's stream. The record's index id holds the time of acceptance (8 bytes) and the number
 //! of messages (4 bytes), big-endian, so a queue loads without reading any message.
+//!
+//! The two classes are stored messages and *live* ones, which are never written to the store. A run is *unannounced*
+//! until it is handed over for push notifications.
 
 use super::records::QueueKey;
 use crate::core::outbox::{self, Outbound};
@@ -14,6 +17,8 @@ use drover_wire::skald::Sealed;
 use drover_wire::ws;
 use std::collections::VecDeque;
 
+/// The batch number of a run that waits for no commit. Batches are numbered from 1, so it always counts as durable.
+const NO_BATCH: u64 = 0;
 const RUN_MESSAGES_MAX: usize = 64;
 const RUN_BYTES_MAX: usize = 72 << 10;
 /// No further run (group of messages) is sent while this many bytes are in the recipient's outbox and not confirmed as
@@ -44,7 +49,7 @@ enum Body {
 struct Run {
     /// The run's number in the stream; `None` for live messages.
     seq: Option<u64>,
-    /// The number of the commit batch that makes the run durable; 0 if it needs none.
+    /// The number of the commit batch that makes the run durable; `NO_BATCH` if it needs none.
     batch: u64,
     accepted_ms: u64,
     messages: usize,
@@ -88,13 +93,13 @@ pub(super) struct Queue {
     sent: usize,
     stored_messages: usize,
     live_cost: usize,
-    /// The size of the stored messages that also have a copy in memory. The copy is kept until the message is
-    /// delivered, or until the relay has decided whether to send a push notification for it.
+    /// The size of the stored messages that have been neither delivered nor handed over for push notifications. Until
+    /// one of the two happens, a message keeps the copy in memory that it was accepted with.
     unannounced_bytes: usize,
     /// If set, the stream's records up to and including this number are to be deleted.
     trim: Option<u64>,
-    /// The newest stored run that was sent to the connected recipient without a push notification. It is kept until
-    /// [`Self::take_sent_directly`] takes it.
+    /// The newest run (group) of stored messages that was sent to the connected recipient without a push notification.
+    /// [`Self::take_sent_directly`] passes it on, so that a notification can follow if the phone does not read it.
     sent_directly: Option<Bytes>,
 }
 
@@ -125,7 +130,7 @@ impl Queue {
         self.stored_messages += messages;
         self.runs.push_back(Run {
             seq: Some(entry.seq),
-            batch: 0,
+            batch: NO_BATCH,
             accepted_ms,
             messages,
             bytes: entry.bytes as usize,
@@ -139,14 +144,14 @@ impl Queue {
         self.stored_messages
     }
 
-    /// The number of stored messages that wait for the recipient, as opposed to waiting for a commit or being in its outbox.
+    /// The number of stored messages that are durable, but have not yet been put into the recipient's outbox.
     pub(super) fn backlog(&self, durable: u64) -> usize {
         let waiting = self.runs.range(self.sent..).filter(|run| run.batch <= durable);
         waiting.map(Run::stored_messages).sum()
     }
 
-    /// The memory that is used by the live messages in the queue, and by the stored messages that are counted in
-    /// `unannounced_bytes`.
+    /// The memory that the queue's messages have occupied since they were accepted. Messages that were read back from
+    /// the store are left out, because `WINDOW_BYTES` bounds them.
     pub(super) fn buffered_bytes(&self) -> usize {
         self.live_cost + self.unannounced_bytes
     }
@@ -168,14 +173,16 @@ impl Queue {
         self.sent
     }
 
-    /// Accepts a message. Unless it is live, it becomes durable with `batch`.
+    /// Adds a message to the queue. `batch` is the number of the commit that will store it. A live message is never
+    /// stored, and waits for no commit.
     pub(super) fn push(&mut self, message: &Sealed<'_>, batch: u64, wall_ms: u64) {
         let frame_bytes = message.encoded_len();
         let bytes = ws::head_len(frame_bytes) + frame_bytes;
 
         let fits = self.runs.back().is_some_and(|run| {
+            let run_is_live = run.seq.is_none();
             matches!(run.body, Body::Open(_))
-                && run.seq.is_none() == message.live
+                && run_is_live == message.live
                 && run.messages < RUN_MESSAGES_MAX
                 && run.bytes + bytes <= RUN_BYTES_MAX
         });
@@ -185,11 +192,12 @@ impl Queue {
             }
             self.runs.push_back(Run {
                 seq: (!message.live).then_some(self.head),
-                batch: if message.live { 0 } else { batch },
+                batch: if message.live { NO_BATCH } else { batch },
                 accepted_ms: wall_ms,
                 messages: 0,
                 bytes: 0,
                 body: Body::Open(Vec::with_capacity(bytes)),
+                // This leads to no push notification for a live run, which is dropped when its recipient goes offline.
                 unannounced: true,
             });
         }
@@ -215,8 +223,8 @@ impl Queue {
         }
     }
 
-    /// Closes the runs that could still take messages. Each one that is to be stored is handed to `append` as a record
-    /// of the queue's stream.
+    /// Closes the runs (groups of messages) that could still grow. Each run, except those of live messages, is handed
+    /// to `append` as one record of the queue's stream.
     pub(super) fn seal(&mut self, key: QueueKey, mut append: impl FnMut(Append)) {
         for run in self.suffix(|run| matches!(run.body, Body::Open(_))) {
             let Body::Open(buffer) = &mut run.body else {
@@ -267,13 +275,17 @@ impl Queue {
                 let outbound = Outbound {
                     bytes: body.clone(),
                     messages: run.messages as u32,
+                    // The charge against the outbox is capped, so that any run can enter an empty outbox.
                     cost: run.cost().min(outbox::COST_MAX) as u32,
                 };
                 if !send(outbound) {
                     return false;
                 }
                 self.sent += 1;
-                if run.unannounced && run.seq.is_some() {
+
+                // If the phone does not confirm reading, only the newest stored message gets a push notification.
+                let is_stored = run.seq.is_some();
+                if run.unannounced && is_stored {
                     self.sent_directly = Some(body.clone());
                 }
             }
@@ -284,7 +296,8 @@ impl Queue {
     }
 
     /// Takes the newest run (group of stored messages) that [`Self::send`] has sent to the connected recipient without
-    /// a push notification. Returns `None` if no such run was sent since the last call.
+    /// a push notification, or `None` if there was none since the last call. Older runs are not kept, because a phone
+    /// that does not confirm reading is notified only of the newest message.
     pub(super) fn take_sent_directly(&mut self) -> Option<Bytes> {
         self.sent_directly.take()
     }
@@ -309,8 +322,8 @@ impl Queue {
         self.trim.take()
     }
 
-    /// The sequence numbers of the records to read from the store before sending can continue. They cover about as much
-    /// as may be sent at once ([`WINDOW_BYTES`]).
+    /// The sequence numbers of the runs, each one record in the store, to read before sending can continue. They cover
+    /// about as much as may be sent at once ([`WINDOW_BYTES`]).
     pub(super) fn runs_to_read(&self) -> Vec<u64> {
         let mut bytes = 0;
         let mut seqs = Vec::new();

@@ -20,7 +20,7 @@ struct Unconfirmed {
     run: Bytes,
     /// When the unanswered ping was sent.
     pinged_ms: u64,
-    /// Whether the run was sent after the unanswered ping, so that its pong does not confirm the run.
+    /// Whether the messages in `run` were sent after the unanswered ping. The pong to that ping does not confirm them.
     needs_another_ping: bool,
 }
 
@@ -41,7 +41,8 @@ impl Receipt {
         true
     }
 
-    /// Takes a pong. Returns whether another ping has to be sent.
+    /// Handles a pong, which confirms the messages sent before its ping. Returns whether another ping is needed, for
+    /// messages that were sent after it.
     pub(super) fn confirm(&mut self, now_ms: u64) -> bool {
         match self.0.take() {
             Some(unconfirmed) if unconfirmed.needs_another_ping => self.sent(unconfirmed.run, now_ms),
@@ -58,7 +59,7 @@ impl Receipt {
             .take_if(|unconfirmed| now_ms < unconfirmed.pinged_ms + ORDERLY_CLOSE_MS);
     }
 
-    /// The newest run that the phone may not have read.
+    /// Removes and returns the newest run (buffer of messages) that the phone has not confirmed reading.
     pub(super) fn take_unconfirmed(&mut self) -> Option<Bytes> {
         self.0.take().map(|unconfirmed| unconfirmed.run)
     }

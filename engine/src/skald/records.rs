@@ -39,7 +39,7 @@ pub fn is_namespace(realm: &RealmId) -> bool {
     namespace_of(realm).is_some()
 }
 
-/// The key of a member's queue, if this is a member's record.
+/// If `key` and `value` are a member's control record, returns the key of the stream that holds the member's queue.
 pub fn queue_of(key: &[u8], value: &[u8]) -> Option<[u8; 32]> {
     match Change::decode(key, value)? {
         Change::Member(_, member) => Some(member?.queue),
@@ -47,7 +47,8 @@ pub fn queue_of(key: &[u8], value: &[u8]) -> Option<[u8; 32]> {
     }
 }
 
-/// Sets or clears the mark that has a queue emptied when its namespace is next loaded.
+/// Returns the write that sets or clears a queue's purge mark. A marked queue is emptied when its namespace is next
+/// loaded.
 pub fn purge_mark(queue: [u8; 32], is_set: bool) -> Write {
     Change::Purge(queue, is_set).encode()
 }

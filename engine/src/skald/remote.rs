@@ -10,7 +10,8 @@ use drover_wire::skald::{Device, Login, NamespaceId, Role};
 use minicbor::bytes::ByteArray;
 use minicbor::{Decode, Encode};
 
-/// The largest session or call that is accepted from another node: twice the longest push token.
+/// The largest encoded `Verified` or `Call` that is accepted from another node. It is twice the longest push token,
+/// which is their only field of variable length.
 const BYTES_MAX: usize = 8 << 10;
 
 type Id = ByteArray<32>;
@@ -29,7 +30,7 @@ struct Verified {
 
 #[derive(Encode, Decode)]
 enum Purpose {
-    /// The agent's login, with whether its URL had the token that allows a new namespace.
+    /// The agent's login. The flag is true if the agent may create its namespace.
     #[n(0)]
     Agent(#[n(0)] bool),
     #[n(1)]
@@ -61,7 +62,8 @@ impl PushAddress {
         Self(device.platform.into(), device.token)
     }
 
-    fn device(self) -> Option<Device> {
+    /// Returns `None` if the platform's number is unknown.
+    fn into_device(self) -> Option<Device> {
         let Self(platform, token) = self;
         Some(Device {
             platform: platform.try_into().ok()?,
@@ -107,8 +109,8 @@ impl Admission {
         })
     }
 
-    /// Decodes an admission from another node. Returns `None` if it is malformed, or if an agent names a namespace that is
-    /// not its own.
+    /// Decodes an admission from another node. Returns `None` if it is malformed, names an unknown push platform, or
+    /// is an agent's login to a namespace that is not its own.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let verified: Verified = codec::decode(bytes, BYTES_MAX)?;
         let namespace = NamespaceId(*verified.namespace);
@@ -121,14 +123,14 @@ impl Admission {
         let command = match verified.purpose {
             Purpose::Agent(_) if namespace != NamespaceId::of(&key) => return None,
             Purpose::Agent(may_create) => login(Role::Agent, may_create),
-            Purpose::Client(address) => login(Role::Client(address.device()?), false),
+            Purpose::Client(push_address) => login(Role::Client(push_address.into_device()?), false),
             Purpose::Pairing {
                 address,
                 x25519,
                 token,
             } => {
                 let role = Role::Pairing {
-                    device: address.device()?,
+                    device: address.into_device()?,
                     x25519: *x25519,
                     token: *token,
                 };

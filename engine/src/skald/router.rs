@@ -40,8 +40,9 @@ pub(super) struct Router<'a> {
 impl Router<'_> {
     /// Acts on a loaded namespace, and unloads it if nothing needs it afterwards.
     ///
-    /// If this node has lapsed, another may have taken over, and the namespace's memory may be stale. Any use then
-    /// abandons the namespace, as a store failure would. A namespace that is not used during the lapse stays loaded.
+    /// If this node has lapsed (its cluster heartbeat is overdue), another may have taken over, and the namespace's
+    /// memory may be stale. Any use then abandons the namespace, as a store failure would. `act` still runs, so that it
+    /// can refuse a job or finish a store request. A namespace that is not used during the lapse stays loaded.
     fn with<T>(
         &mut self,
         index: NamespaceIdx,
@@ -49,6 +50,7 @@ impl Router<'_> {
     ) -> Option<T> {
         let namespace = self.namespaces.get_mut(index)?;
         let cx = &mut self.cx;
+        // A namespace that is known to have moved is left to `stop_moved`, which tells its clients to reconnect.
         if cx.shard.placement.is_lapsed() && !namespace.failed && namespace.is_served(&cx.shard.placement) {
             namespace.abandon(cx);
         }
@@ -91,8 +93,8 @@ impl Router<'_> {
         self.with(index, Namespace::stop);
     }
 
-    /// On a lapsed node, closes a connection that holds replies or a pipe message. Those would be sent without passing
-    /// through [`Self::with`], which otherwise keeps a lapsed node from serving.
+    /// If this node's cluster heartbeat is overdue, closes a connection that has replies or a pipe message waiting.
+    /// Those would be sent without passing through [`Self::with`], which otherwise keeps such a node from serving.
     pub(super) fn close_if_holding_while_lapsed(&mut self, conn: ConnId) {
         let cx = &mut self.cx;
         if cx.shard.placement.is_lapsed()
@@ -131,10 +133,12 @@ impl Router<'_> {
         let realm = realm_of(&id);
         let placement = &self.cx.shard.placement;
         let generation = match placement.owner(&realm) {
+            // A held realm must stay out of memory while an import writes to it.
             _ if placement.is_lapsed() || self.cx.shard.held.contains(&realm) => {
                 job.refuse(End::Error(Code::Internal, Cause::NodeNotServing), &mut self.cx);
                 return;
             }
+            // Only a job from another node can arrive on the wrong shard.
             Owner::Here(generation)
                 if !placement.is_shared()
                     || shard_of(&realm, self.cx.shard.shards) == self.cx.shard.index =>
@@ -154,8 +158,10 @@ impl Router<'_> {
                 &mut self.cx,
             );
         }
-        let job = self.namespaces.wait(index, job);
-        self.run(index, job);
+
+        // While the namespace is loading, the job is kept until the load ends. Otherwise it is handed back.
+        let ready_job = self.namespaces.wait(index, job);
+        self.run(index, ready_job);
     }
 
     fn run(&mut self, index: NamespaceIdx, jobs: impl IntoIterator<Item = Job>) {
@@ -188,6 +194,7 @@ impl Router<'_> {
     /// Handles a message according to the stage of its connection.
     pub(super) fn message(&mut self, conn: ConnId, message: Inbound) -> Flow {
         let Some(session) = self.cx.shard.sessions.get_mut(conn) else {
+            // The connection has been closed, or has left this shard.
             return Flow::Pause;
         };
         match &session.stage {
@@ -197,10 +204,14 @@ impl Router<'_> {
                 let accepted = self.with(index, |namespace, cx| {
                     namespace.receive(conn, message.payload(), cx)
                 });
+                // `Some(false)` means that the frame caused an error, and `None` that the namespace is not loaded.
+                // `Flow::Refused` lets the transport read on, so a pause takes precedence.
                 if accepted == Some(false) && self.cx.flow(conn) == Flow::Continue {
                     return Flow::Refused;
                 }
             }
+            // A node whose cluster heartbeat is overdue relays nothing. Pipe messages bypass `with`, so the pipe is
+            // closed here as `with` would close it.
             Stage::Pipe(_) if self.cx.shard.placement.is_lapsed() => self.close(conn, End::StoreFailed),
             Stage::Pipe(_) => self.cx.pipe_message(conn, message),
             Stage::Challenged { nonce, may_create } => {
@@ -221,12 +232,15 @@ impl Router<'_> {
     pub(super) fn admit(&mut self, conn: ConnId, admission: Admission, arrival: Arrival) {
         let cx = &mut self.cx;
         let realm = realm_of(&admission.namespace);
+        // The old session's timer is still pending, so the new session takes it over.
         let armed_ms = cx
             .shard
             .sessions
             .remove(conn)
             .and_then(|session| session.armed_ms);
 
+        // A connection is forwarded only once, so it cannot circle between nodes that disagree about the owner. A node
+        // whose cluster heartbeat is overdue admits nobody, so `submit` refuses the connection where it is.
         let may_move = arrival != Arrival::Forwarded && !cx.shard.placement.is_lapsed();
         if may_move && !matches!(cx.shard.placement.owner(&realm), Owner::Here(_)) {
             cx.fx
@@ -239,6 +253,7 @@ impl Router<'_> {
         cx.shard.sessions.insert(
             conn,
             Session {
+                // A connection that has moved arrives paused. An accepted one is paused when `message` returns.
                 paused: arrival != Arrival::Accepted,
                 armed_ms,
                 ..session
@@ -251,8 +266,8 @@ impl Router<'_> {
             self.close(conn, End::Shutdown);
         } else if may_move && owner != cx.shard.index {
             // The connection's next message must not be read before the namespace has admitted it. A connection stays
-            // paused through a migration only if it was paused beforehand. So the shard posts itself a message, and
-            // moves the connection in a later turn.
+            // paused through a migration only if it was paused beforehand, which happens when `message` returns
+            // `Flow::Pause`. So the shard posts itself a message, and moves the connection in a later turn.
             let migrate = Posted::Migrate(conn, owner, Box::new(admission));
             cx.fx.post(cx.shard.index, Mail::new(PROTOCOL, migrate));
         } else {
@@ -359,6 +374,8 @@ impl Router<'_> {
             }
             Posted::ForgetToken(namespace, key, token) => self.forget_token(namespace, key, token),
             Posted::PipeWaiting { id, shard, conn } => {
+                // Both ends of a pipe are in one namespace, and so on one shard. The same id on two shards is a
+                // mismatch.
                 if let Some(&waiting) = self.cx.shard.rendezvous.get(&id) {
                     self.posted(Posted::PipeMismatch(waiting));
                     self.cx
@@ -369,8 +386,9 @@ impl Router<'_> {
             Posted::PipeMismatch(conn) => {
                 self.close(conn, End::Error(Code::Unauthorized, Cause::PipeEndsMismatch))
             }
-            Posted::Sweep(share) => self.cx.shard.sweep.unvisited = Some(share),
+            Posted::Sweep(namespaces) => self.cx.shard.sweep.unvisited = Some(namespaces),
             Posted::Reconfigure(config) => self.cx.shard.config = config,
+            // This shard lists the namespaces for the sweep, and a shard has visited all that it was given.
             Posted::Swept => self.cx.shard.sweep.lister.share_done(self.cx.now),
         }
     }

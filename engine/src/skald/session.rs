@@ -58,8 +58,8 @@ pub(super) struct Link {
     pub(super) window_start_ms: u64,
     /// The frames counted in the rate limit's window.
     pub(super) window_frames: u64,
-    /// The number of the commit batch that holds the last stored message that this connection sent. Replies wait for
-    /// that batch, so any reply acknowledges the messages before it.
+    /// The number of the commit batch that holds the last stored message from this member. Replies wait for that batch,
+    /// so any reply acknowledges the messages that the member sent before its request.
     pub(super) batch: u64,
     /// If set, the connection is not read until `batch` is durable.
     pub(super) throttled: bool,
@@ -142,7 +142,8 @@ impl Session {
         }
     }
 
-    /// Whether the connection's next message has to wait. That keeps replies in request order and their number bounded.
+    /// Whether the connection must not be read, because it is closing or its earlier messages are still being handled.
+    /// That keeps replies in request order and their number bounded.
     fn is_blocked(&self) -> bool {
         match &self.stage {
             Stage::Challenged { .. } => false,
@@ -249,7 +250,8 @@ impl Context<'_> {
         }
     }
 
-    /// Sends the held replies that are due. Returns how the connection ends, if it was waiting to and now can.
+    /// Sends the held replies that are due. If a close was deferred until the member's messages are durable, and they
+    /// now are, returns the `End` with which the caller is to close the connection.
     pub(super) fn release(&mut self, conn: ConnId) -> Option<End> {
         let link = self.shard.sessions.get_mut(conn)?.link()?;
         let durable = self.shard.commits.done();
@@ -265,11 +267,14 @@ impl Context<'_> {
             link.replies.pop();
         }
         if link.replies.is_empty() {
+            // This frees the queue's buffer.
             link.replies = Replies::default();
         }
 
+        // A deferred close waits only for the commit, and not for replies that lack room in the outbox.
         let mut end = None;
-        if link.batch <= durable {
+        let are_messages_durable = link.batch <= durable;
+        if are_messages_durable {
             link.throttled = false;
             end = link.closing;
         }
@@ -284,7 +289,9 @@ impl Context<'_> {
             && !session.is_pipe
         {
             self.shard.metrics.errors.add(1);
-            self.fx.send(conn, encoded(&code.frame(session.link().is_some())));
+            // The frame is an `Error` after the login, and an `AuthError` before it.
+            let is_logged_in = session.link().is_some();
+            self.fx.send(conn, encoded(&code.frame(is_logged_in)));
         }
 
         let (reason, mut code) = match end {
@@ -303,7 +310,8 @@ impl Context<'_> {
             End::Shutdown => (CloseReason::Shutdown, status::GOING_AWAY),
             End::Moved => (CloseReason::Shutdown, status::SERVICE_RESTART),
         };
-        // A pipe's client is not told why it was refused, so all but two statuses become a normal close.
+        // The protocol refuses a pipe by closing it without a reason. Only two statuses are kept, which tell the client
+        // that its message was too large, or that it should reconnect because the namespace has moved.
         if session.is_pipe && !matches!(code, status::TOO_LARGE | status::SERVICE_RESTART) {
             code = status::NORMAL;
         }

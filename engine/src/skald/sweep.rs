@@ -40,7 +40,8 @@ impl Sweep {
     }
 }
 
-/// The namespace to visit now, if any. Lists the next page and calls other nodes when that is due.
+/// Returns the namespace to visit now, if any. When that is due, it also lists the next page of stored namespaces, and
+/// asks other nodes to visit the listed ones that they own.
 pub(super) fn next(cx: &mut Context) -> Option<NamespaceId> {
     if cx.shard.draining {
         return None;
@@ -88,6 +89,7 @@ pub(super) fn listed(page: Result<Vec<Partition>, StoreError>, cx: &mut Context)
             Owner::Here(_) => &mut shares[shard_of(realm, cx.shard.shards)],
             _ => &mut remote,
         };
+        // Only realms with Skald's prefix are listed, so this skips nothing but a malformed name.
         names.extend(namespace_of(realm));
     }
 
