@@ -127,7 +127,7 @@ impl Shard {
         slots
     }
 
-    /// The cluster slots of the realms in which clients have a realtime call.
+    /// The cluster slots of the realms in which clients are in a realtime media call, such as a voice call.
     #[doc(hidden)]
     pub fn internal_call_slots(&self, now: Now) -> SlotSet {
         let mut slots = SlotSet::default();
@@ -222,7 +222,10 @@ impl Shard {
                 self.with(ticket.protocol(), |r| r.offloaded(now, ticket, matches, fx));
             }
             Event::Posted(mail) => self.with(mail.protocol(), |r| match mail.into_hold() {
+                // This is not a failure: all other mail is the protocol's own.
                 Err(mail) => r.posted(now, mail, fx),
+                // A hold keeps a realm out of memory while another thread writes to it. `Mail::hold` carries a reply
+                // callback, and `Mail::release` does not.
                 Ok(hold) => match hold.reply {
                     Some(reply) => r.hold(now, hold.realm, reply, fx),
                     None => r.release(now, hold.realm, fx),
@@ -233,6 +236,7 @@ impl Shard {
                     rules.tick(now, fx);
                 }
             }
+            // The event loop has time for one step of each long computation, such as the answer to a RECON.
             Event::Answer => {
                 for rules in self.all_mut() {
                     rules.work(now, fx);
