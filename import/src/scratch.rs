@@ -34,7 +34,8 @@ impl Scratch {
         Ok(Self::of(tempfile::tempfile_in(folder)?, is_gentle))
     }
 
-    /// Takes a file that is open for writing.
+    /// Wraps a file that is open for writing. If `is_gentle`, it is written and freed in small steps with pauses, so as
+    /// not to delay a relay on the same disk.
     pub fn of(file: File, is_gentle: bool) -> Self {
         Self {
             paced: PacedFile::new(file),

@@ -193,7 +193,8 @@ impl Sorter {
 /// Visits the entries of `runs` in order. Only the next key of each run, and one value, are in memory at a time.
 fn merge(file: &File, runs: &[Range<u64>], mut visit: impl FnMut(&[u8], &[u8]) -> Result<()>) -> Result<()> {
     let mut readers = Vec::new();
-    // The run's index comes last in each tuple, so that of equal keys the earlier one is visited first.
+    // Each tuple begins with the key's prefix, which is faster to compare than the key. The run's index comes last, so
+    // that of equal keys the earlier one is visited first.
     let mut keys = BinaryHeap::new();
     for run in runs {
         let mut reader = BufReader::with_capacity(RUN_BYTES / runs.len(), Section::new(file, run.clone()));
@@ -206,11 +207,11 @@ fn merge(file: &File, runs: &[Range<u64>], mut visit: impl FnMut(&[u8], &[u8]) -
 
     let mut value = Vec::new();
     while let Some(mut least) = keys.peek_mut() {
-        let Reverse((start, key, run)) = &mut *least;
+        let Reverse((key_prefix, key, run)) = &mut *least;
         read_framed(&mut readers[*run], &mut value)?;
         visit(key, &value)?;
         if read_framed(&mut readers[*run], key)? {
-            *start = prefix(key);
+            *key_prefix = prefix(key);
         } else {
             PeekMut::pop(least);
         }

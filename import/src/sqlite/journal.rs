@@ -32,7 +32,8 @@ pub(super) fn copy_beside(path: &Path, folder: &Path, job: &mut Job<'_>) -> Resu
             let mut word = [0; 8];
             file.read_exact_at(&mut word, offset).map_or([0; 8], |()| word)
         };
-        // Zeros mark a journal that is not in use.
+        // Zeros mark a journal that is not in use. A file that is too short to read counts as such, and any other read
+        // error is left for the copy below to report.
         if read(0) != [0; 8] && !read(0).starts_with(magic) {
             return Err(Error::file(format!(
                 "{} is compressed or damaged: it does not begin as SQLite writes it. Decompress it, or copy it again",
@@ -40,7 +41,7 @@ pub(super) fn copy_beside(path: &Path, folder: &Path, job: &mut Job<'_>) -> Resu
             )));
         }
         // A rollback journal that ends with the magic bytes names a super-journal, which SQLite would open and delete.
-        // Such a journal is refused, so that the import touches no other file.
+        // Skald's and TrueSeal's relays write no such journal. It is refused, so that the import touches no other file.
         if suffix == "-journal" && read(bytes.saturating_sub(8)) == JOURNAL_MAGIC {
             return Err(Error::file(
                 "its journal is of a commit to several databases, which neither relay makes",
@@ -62,8 +63,8 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// Fails if the database at `path` has a non-empty journal under a name that does not match, because the database or
-/// the journal was compressed. Such a journal may hold the last writes, but it cannot simply be read, because it may
+/// Fails if a non-empty journal lies beside the database at `path`, but is not named `path` plus `suffix` because one
+/// of the two files was compressed. Such a journal may hold the last writes. It cannot simply be read, since it may
 /// belong to a newer database: `relay.db.gz` may be last week's copy, beside `relay.db` and `relay.db-wal`.
 fn refuse_other_names(path: &Path, suffix: &str) -> Result<()> {
     let plain = match path.extension() {

@@ -26,7 +26,8 @@ const PAGE_BYTES_MIN: u64 = 512;
 const SETTINGS: &str = "PRAGMA hard_heap_limit = 67108864; PRAGMA trusted_schema = OFF; PRAGMA cell_size_check = ON; \
                         PRAGMA synchronous = OFF";
 
-/// Copies the database in `content` and the journal beside `path`, checks the copy, and converts it.
+/// Copies the database in `content` to a scratch folder, checks the copy, and converts it. If the database's `path` is
+/// known, a journal that lies beside it is copied too.
 pub(crate) fn convert(content: &mut dyn Read, path: Option<&Path>, job: &mut Job<'_>) -> Result<()> {
     let folder = tempfile::Builder::new()
         .prefix("import-")
@@ -51,7 +52,8 @@ pub(crate) fn convert(content: &mut dyn Read, path: Option<&Path>, job: &mut Job
             .note("a journal or log beside the database is read only if FILE is a path".into()),
     }
 
-    keep_owners();
+    // SQLite may call `fchown` when it opens a journal, and a system call filter may kill the process for that.
+    disable_fchown();
     let database = Connection::open_with_flags(copied, OpenFlags::SQLITE_OPEN_READ_WRITE).map_err(damaged)?;
     database.execute_batch(SETTINGS).map_err(damaged)?;
     let verdict: String = database
@@ -82,13 +84,14 @@ pub(crate) fn convert(content: &mut dyn Read, path: Option<&Path>, job: &mut Job
 /// that call. SQLite makes the call when it runs as root, to give a journal the same owner as its database. Our copies
 /// of the two files have the same owner already.
 #[allow(unsafe_code)]
-fn keep_owners() {
+fn disable_fchown() {
     type Fchown = extern "C" fn(c_int, u32, u32) -> c_int;
     extern "C" fn succeed(_: c_int, _: u32, _: u32) -> c_int {
         0
     }
     static ONCE: Once = Once::new();
-    // SAFETY: the default file system of SQLite is a static. SQLite casts the pointer back to the type of `fchown`.
+    // SAFETY: SQLite's default VFS is a static, so `files` stays valid. SQLite casts `call` back to the type of
+    // `fchown` before calling it.
     ONCE.call_once(|| unsafe {
         let files = rusqlite::ffi::sqlite3_vfs_find(std::ptr::null());
         if let Some(replace) = files.as_ref().and_then(|files| files.xSetSystemCall) {

@@ -35,7 +35,9 @@ pub(super) fn scan(
     columns: &[&str],
     mut visit: impl FnMut(&Row<'_>) -> Result<()>,
 ) -> Result<()> {
+    // The table itself is read, because `quick_check` does not verify that an index agrees with its table.
     let query = format!("SELECT {}, rowid FROM {table} NOT INDEXED", columns.join(", "));
+    // `prepare` alone would also accept a view. If it fails for a real table, a column is presumably missing.
     let statement = if has_table(database, table)? {
         database.prepare(&query).ok()
     } else {

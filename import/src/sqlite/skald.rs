@@ -48,7 +48,7 @@ impl SortKey {
     }
 }
 
-/// Sorts a row by namespace, member, table and rowid. `write` encodes its other values.
+/// Adds a row to `sorter`, with its namespace, member, table and rowid as the key. `write` encodes its other values.
 fn push(
     sorter: &mut Sorter,
     row: &Row<'_>,
@@ -109,6 +109,7 @@ fn sort_namespaces(database: &Connection, sorter: &mut Sorter) -> Result<()> {
         // A member key of zeros sorts the namespace's own row before those of its members.
         push(sorter, row, [0; 32], NAMESPACE, |out| {
             out.bytes(agent).uint(row.number("created_at")?);
+            // Only an unused pairing token is imported. `namespace` tells that there is none by the value ending here.
             if row.is_set("pairing_token")
                 && row.is_set("pairing_expiry")
                 && row.number("pairing_consumed")? == 0
@@ -189,6 +190,7 @@ struct Member {
 /// Converts a Skald database. The names of the queues are derived from `seed`.
 pub(super) fn convert(database: &Connection, seed: [u8; 32], job: &mut Job<'_>) -> Result<()> {
     job.report.source = "a database of skald-relay-server".into();
+    // The report lists these labels in this order, even if their counts stay 0.
     for what in ["namespaces", "phones", "messages"] {
         job.report.take(what, 0);
     }
@@ -221,6 +223,8 @@ pub(super) fn convert(database: &Connection, seed: [u8; 32], job: &mut Job<'_>) 
                 (None, _) => return Err(refuse("it refers to no row of namespaces")),
                 (Some((_, namespace)), _) => {
                     member.take_if(|member| member.key != member_key);
+                    // The agent always has a queue. A phone gets one if its row in `clients` says that it is
+                    // authorized, and that row sorts before its messages.
                     let has_queue = member_key == namespace.agent();
                     let member = member.get_or_insert(Member {
                         key: member_key,
@@ -259,6 +263,8 @@ fn namespace(values: &mut Reader<'_>, seed: [u8; 32], job: &mut Job<'_>) -> Deco
     Ok(Namespace::new(&mut job.spool, agent, created_ms, window, seed))
 }
 
+/// Converts a phone's row of `clients`, whose `values` were encoded by `sort_clients`. A row with the agent's own key
+/// is counted as left out, but sets `has_row` all the same, so that a duplicate of it is refused.
 fn client(
     values: &mut Reader<'_>,
     namespace: &Namespace,
@@ -278,20 +284,24 @@ fn client(
     } else {
         Platform::Ios
     };
-    member.has_queue = values.bool()?;
+    let is_authorized = values.bool()?;
+    member.has_queue = is_authorized;
+    let last_seen_ms = values.uint()?;
 
     namespace.device(
         &mut job.spool,
         member.key,
         x25519,
         Device { platform, token },
-        member.has_queue,
-        values.uint()?,
+        is_authorized,
+        last_seen_ms,
     );
     job.report.take("phones", 1);
     Ok(())
 }
 
+/// Converts a row of `queue`, whose `values` were encoded by `sort_messages`, and counts it in the report as imported
+/// or left out. `member` is the recipient.
 fn message(
     values: &mut Reader<'_>,
     namespace: &Namespace,
@@ -309,12 +319,13 @@ fn message(
         peer: PublicKey(*values.fixed()?),
         live: false,
     };
+    let accepted_ms = values.uint()?;
     namespace.message(
         &mut job.spool,
         &member.key,
         member.messages,
         &message,
-        values.uint()?,
+        accepted_ms,
     );
     member.messages += 1;
     job.report.take("messages", 1);

@@ -40,6 +40,7 @@ pub(super) fn read(content: &mut dyn Read, rows: &mut Rows, job: &mut Job<'_>) -
     let mut objects = List::new(&job.options.scratch)?;
     let mut object_count = 0;
     let mut long_name = None;
+    let allow_any = |_: &[u8]| true;
 
     // The entries are read raw, because the library would read a long name of any length into memory.
     for entry in archive.entries().map_err(Error::input)?.raw(true) {
@@ -88,16 +89,17 @@ pub(super) fn read(content: &mut dyn Read, rows: &mut Rows, job: &mut Job<'_>) -
             .strip_prefix("database/")
             .and_then(|name| name.strip_suffix(".copy"))
         {
-            // The first line is the COPY statement, which names no columns.
+            // The first line is the COPY statement, which names no columns, so they are in the schema's order.
             read_line(&mut member, &mut Vec::new()).map_err(Error::input)?;
-            rows.read(&mut member, table, None, job)?;
-            if skip(&mut member, |_| true)? > 0 {
+            let column_positions = None;
+            rows.read(&mut member, table, column_positions, job)?;
+            if skip(&mut member, allow_any)? > 0 {
                 return Err(Error::file(format!(
                     "{name:?} goes on after the end of its table"
                 )));
             }
         } else if object.is_some() {
-            skip(&mut member, |_| true)?;
+            skip(&mut member, allow_any)?;
         } else {
             return Err(Error::file(format!("{name:?} does not belong in a backup")));
         }
@@ -105,6 +107,7 @@ pub(super) fn read(content: &mut dyn Read, rows: &mut Rows, job: &mut Job<'_>) -
         let digest = member.get_ref().hasher.finalize().into();
         members.found(name, bytes, &digest)?;
         match object {
+            // Only the name of a finished object splits into a realm, a scope and a hash.
             Some(object) if object.split().is_some() => {
                 objects.push(&object, offset, bytes, &digest)?;
                 object_count += 1;

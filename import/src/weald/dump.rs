@@ -20,6 +20,7 @@ pub(super) fn read(content: &mut dyn Read, rows: &mut Rows, job: &mut Job<'_>) -
             // Columns that are in the table's order already need no rearranging.
             let positions = positions.filter(|positions| !positions.is_sorted());
             rows.read(&mut input, name, positions.as_deref(), job)?;
+            // The closing comment shows that nothing is cut off only if it comes after the last table.
             is_complete = false;
         } else if let Some(statement) = line.strip_prefix("INSERT INTO ")
             && statement

@@ -53,7 +53,7 @@ fn place(number: u64) -> Place {
     }
 }
 
-/// An envelope of a batch.
+/// Describes one envelope of a `Batch`: what it is sorted by, and where its converted item lies in `Batch::items`.
 struct Entry {
     /// The group's id in big-endian halves, which compare faster than bytes.
     group: [u128; 2],
@@ -81,6 +81,7 @@ impl Batch {
             group: GroupId(row.fixed(group)?),
             v: row.number(v)?,
             enc: row.number(enc)?,
+            // `wealdrelay` cast the epoch and the time from `u64` to `i64` to store them, which `cast` undoes.
             epoch: row.cast(epoch)?,
             seq: row.number(seq)?,
             ts_ms: row.cast(ts)?,
@@ -93,6 +94,7 @@ impl Batch {
         row.place.require(envelope.enc <= 1, "enc is neither 0 nor 1")?;
 
         if self.items.capacity() == 0 {
+            // The last envelope takes the batch past `BATCH_BYTES`. The margin usually saves a reallocation for it.
             self.items.reserve(BATCH_BYTES + EXTENT_BYTES as usize);
         }
         let start = self.items.len() as u32;
@@ -100,6 +102,7 @@ impl Batch {
         envelope.encode(&mut self.encoded);
         import::envelope(&envelope, &self.encoded).write(&mut self.items);
         self.entries.push(Entry {
+            // Big-endian halves sort in the same order as the id's bytes, but compare faster.
             group: std::array::from_fn(|at| u128::from_be_bytes(envelope.group.0.as_chunks().0[at])),
             seq: envelope.seq,
             row: row.place.number,
@@ -114,7 +117,8 @@ impl Batch {
     }
 
     /// Sorts the batch by group and sequence number, and moves it to `spool`. For each [`Span`] of consecutive
-    /// envelopes, calls `visit` with the group's id, the source row of the first envelope, and the span.
+    /// envelopes, calls `visit` with the group's id, the source row of the first envelope, and the span. The span
+    /// holds the source row of the last one, so that an error about either sequence number can name its row.
     pub(super) fn drain(
         &mut self,
         spool: &mut Spool,
@@ -142,11 +146,8 @@ impl Batch {
                 span.extent.end = keep(next.item).end;
             }
 
-            visit(
-                first.group.map(u128::to_be_bytes).as_flattened(),
-                place(first.row),
-                span,
-            )?;
+            let group_id = first.group.map(u128::to_be_bytes);
+            visit(group_id.as_flattened(), place(first.row), span)?;
         }
         self.items.clear();
         Ok(())

@@ -164,7 +164,9 @@ impl Group {
                     manifest.digest().0 == row.fixed("digest")?,
                     "digest is not that of the manifest",
                 )?;
-                if self.chain.manifest(manifest) {
+                // Only the latest manifest is kept, so the one that is left out is the earlier one.
+                let replaces_earlier = self.chain.manifest(manifest);
+                if replaces_earlier {
                     Outcome::LeftOut("superseded manifests")
                 } else {
                     Outcome::Taken("manifests")
@@ -177,13 +179,16 @@ impl Group {
                 let policy = Policy {
                     group,
                     version: row.cast("version")?,
+                    // The days are `u32`s in signed 32-bit columns, whereas `cast` is for 64-bit ones.
                     media_after_days: row.number::<i32>("media_after_days")?.cast_unsigned(),
                     text_after_days: row.number::<i32>("text_after_days")?.cast_unsigned(),
                     not_before_s: row.cast_time_s("not_before")?,
+                    // Only the terms of an accepted policy are stored, not who signed it.
                     authorizers: Vec::new(),
                     sigs: Vec::new(),
                 };
-                if self.chain.policy(policy) {
+                let replaces_earlier = self.chain.policy(policy);
+                if replaces_earlier {
                     Outcome::LeftOut("superseded policies")
                 } else {
                     Outcome::Taken("policies")

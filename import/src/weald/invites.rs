@@ -17,6 +17,7 @@ pub(super) struct Invite {
 }
 
 impl Invite {
+    /// Starts converting the invite that `row` defines, and has `out` file the following items under its workspace.
     pub(super) fn new(row: &Row<'_>, out: &mut Deferred<'_, '_>) -> Result<Self> {
         let body = row.bytes("body", FRAME_BYTES_MAX)?;
         let record = Record::decode(&body).map_err(|_| row.place.refuse("body is not an invite record"))?;

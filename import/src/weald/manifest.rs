@@ -17,8 +17,11 @@ const VALUE_BYTES_MAX: usize = 64 << 10;
 /// The suffix of the sort key for a file that the manifest lists. Such a key sorts directly before the key for the same
 /// name with the suffix [`FOUND`], so that the two can be compared.
 const LISTED: &[u8] = b"\0a";
-/// The suffix of the sort key for a file that was actually found in the backup's tar archive.
+/// The suffix of a file's key in the sorter of `Members` if the file was found in the tar archive, as opposed to being
+/// listed in the manifest.
 const FOUND: &[u8] = b"\0b";
+/// The most characters that are kept of the relay's version. Any limit that a real version fits in would do.
+const VERSION_CHARS_MAX: usize = 40;
 
 /// Collects the files that a backup's manifest lists, and the files that its tar archive actually has, so that they can
 /// be compared.
@@ -27,6 +30,8 @@ pub(super) struct Members(Sorter);
 impl Members {
     /// Reads the manifest and checks its versions. Also returns the version of the relay that wrote it.
     pub(super) fn new(manifest: impl Read, sorter: Sorter) -> Result<(Self, String)> {
+        // The reader uses up the allowance and the parser renews it after each listed member, so it does not limit the
+        // length of the list.
         let allowance = Cell::new(VALUE_BYTES_MAX);
         let mut members = Self(sorter);
         let limited = Limited {
@@ -60,8 +65,9 @@ impl Members {
         }
         check_migrations(&head.migrations)?;
 
+        // The version is untrusted text that will be printed in the report.
         let printable = head.relay_version.chars().filter(char::is_ascii_graphic);
-        Ok((members, printable.take(40).collect()))
+        Ok((members, printable.take(VERSION_CHARS_MAX).collect()))
     }
 
     /// Notes a member that the manifest lists.
@@ -70,7 +76,7 @@ impl Members {
             .push(&[name.as_bytes(), LISTED], &[&bytes.to_be_bytes(), digest])
     }
 
-    /// Notes a member that the backup has.
+    /// Notes a file that was found in the backup's tar archive.
     pub(super) fn found(&mut self, name: &str, bytes: u64, digest: &[u8; 32]) -> io::Result<()> {
         self.0
             .push(&[name.as_bytes(), FOUND], &[&bytes.to_be_bytes(), digest])
@@ -79,8 +85,8 @@ impl Members {
     /// Fails unless exactly the listed members were found.
     pub(super) fn verify(self) -> Result<()> {
         let refuse = |name: &[u8], cause| Error::file(format!("{} {cause}", name.escape_ascii()));
-        // The file that the manifest lists and whose entry from the tar archive must come next. The pair holds its
-        // name, and its encoded length and digest.
+        // The sorter yields each listed file directly before the found file of the same name. Between the two, this
+        // holds the listed name, and the encoded length and digest.
         let mut listed: Option<(Vec<u8>, Vec<u8>)> = None;
         self.0.drain(
             |_, _| {},

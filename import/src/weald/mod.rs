@@ -69,7 +69,7 @@ impl Owner {
 /// order of their names, while the relay was serving; the inconsistencies that this can cause are tolerated.
 fn convert(rows: Rows, is_snapshot: bool, job: &mut Job<'_>) -> Result<()> {
     let SortedRows {
-        owned,
+        by_group_or_invite,
         mut by_workspace,
         first_workspace,
     } = rows.finish()?;
@@ -78,10 +78,10 @@ fn convert(rows: Rows, is_snapshot: bool, job: &mut Job<'_>) -> Result<()> {
     let mut owner = Owner::None;
     let mut out = Deferred::new(&mut by_workspace, job);
     rows::walk(
-        owned,
+        by_group_or_invite,
         |done, total| progress("converting groups", done, total),
-        |is_new, place, payload| {
-            if is_new {
+        |is_new_owner, place, payload| {
+            if is_new_owner {
                 owner.finish(&mut out)?;
             }
 
@@ -100,6 +100,7 @@ fn convert(rows: Rows, is_snapshot: bool, job: &mut Job<'_>) -> Result<()> {
                 }
                 (Owner::Group(group), _) => group.row(&Row::split(place, payload)?, &mut out)?,
                 (Owner::Invite(invite), _) => invite.row(&Row::split(place, payload)?, &mut out)?,
+                // A count of wrong codes is of no use without its invite, so it is just reported as left out.
                 (Owner::None, Id::Attempt) => out.job.report.leave("attempts on unknown invites"),
                 (Owner::None, id) => {
                     let parent = if id.table().used == Use::Group {
@@ -108,9 +109,9 @@ fn convert(rows: Rows, is_snapshot: bool, job: &mut Job<'_>) -> Result<()> {
                         Id::Invite
                     };
                     let parent = parent.table().name;
-                    // A group or invite that was created during a backup can be missing, but only if its table was read
-                    // before this row's table. Tables are read in the order of their names. In any other case the file
-                    // is inconsistent.
+                    // A backup reads its tables in the order of their names, so it can lack this row's parent if that
+                    // was created after the parent's table had been read, and before this row's table was. A snapshot
+                    // shows all tables at one instant, so it must have every parent.
                     if is_snapshot || id.table().name < parent {
                         return Err(place.refuse(format_args!("it refers to no row of {parent}")));
                     }
@@ -124,5 +125,6 @@ fn convert(rows: Rows, is_snapshot: bool, job: &mut Job<'_>) -> Result<()> {
     )?;
     owner.finish(&mut out)?;
 
+    // The relay marks one workspace as its first: the one that is named after its host, or else the oldest.
     workspaces::convert(by_workspace, first_workspace.as_deref(), is_snapshot, job)
 }

@@ -27,12 +27,17 @@ const WORKSPACE_BYTES_MAX: usize = 256;
 /// The most rows that are read from the table of database migrations. It bounds the memory that a file with an unknown
 /// schema can take.
 const MIGRATIONS_MAX: usize = 256;
-/// A row's sort key contains the number of its table. A [`Part::Bytes`] entry has this value in that position. It is
-/// above all table numbers, so that these entries sort after the workspace's own rows.
+/// Takes the place of the table's number in the sort key of a [`Part::Bytes`] entry. It is above all table numbers, so
+/// that these entries sort after the workspace's own rows.
 const PART: u8 = 254;
-/// A row's sort key contains the number of its table. A [`Part::Item`] entry has this value in that position. It is the
-/// highest value, so that the records of groups and invites sort last in their workspace.
+/// Takes the place of the table's number in the sort key of a [`Part::Item`] entry, which is a converted record of a
+/// group or an invite. It is above all table numbers, so that the workspace's own row has been converted by then.
 const ITEM: u8 = 255;
+/// The class of owner that `owner_key` is given for a workspace. Workspaces have a sorter to themselves, so the value
+/// does not matter.
+const WORKSPACE_CLASS: u8 = 0;
+/// The most characters that are kept of a migration's name, to bound memory. Every known name is shorter.
+const MIGRATION_CHARS_MAX: usize = 80;
 
 /// The prefixes of the diagnostic lines that `pg_dump` and its client library write to standard error.
 pub(super) const MESSAGES: [&str; 5] = ["pg_dump: ", "WARNING:  ", "NOTICE:  ", "DETAIL:  ", "HINT:  "];
@@ -95,9 +100,9 @@ fn owner_key(key: &mut Vec<u8>, class: u8, name: &[u8]) {
 
 /// The rows of a whole file, ready to be walked in order.
 pub(super) struct SortedRows {
-    /// The rows of groups and invites.
-    pub(super) owned: Sorter,
-    /// The rows of workspaces.
+    /// The rows that belong to a group or an invite, keyed by that owner.
+    pub(super) by_group_or_invite: Sorter,
+    /// The rows of all tables that belong directly to a workspace, keyed by that workspace.
     pub(super) by_workspace: Sorter,
     /// The id of the workspace that is to be marked as the relay's first workspace: the one that is named after the
     /// relay's host, or else the oldest.
@@ -106,10 +111,11 @@ pub(super) struct SortedRows {
 
 /// The rows that have been read so far.
 pub(super) struct Rows {
-    /// The rows of groups and invites, and the entries that [`Self::claim`] adds to detect duplicates of unique values.
-    owned: Sorter,
+    /// The rows that belong to a group or an invite. It also holds the entries that [`Self::require_unique`] adds for
+    /// the hashes of envelopes and handshakes, the tags of wraps, and push handles.
+    by_group_or_invite: Sorter,
     by_workspace: Sorter,
-    is_read: [bool; TABLES.len()],
+    has_table: [bool; TABLES.len()],
     pub(super) migrations: Vec<String>,
     hostname: String,
     /// The best candidate so far for the relay's first workspace, with its rank; the lowest rank wins. The rank is
@@ -124,9 +130,9 @@ impl Rows {
             job.report.take(what, 0);
         }
         Self {
-            owned: job.sorter(),
+            by_group_or_invite: job.sorter(),
             by_workspace: job.sorter(),
-            is_read: [false; TABLES.len()],
+            has_table: [false; TABLES.len()],
             migrations: Vec::new(),
             hostname: workspace_id(&job.options.hostname).0.to_string(),
             first: None,
@@ -146,10 +152,10 @@ impl Rows {
     ) -> Result<()> {
         let table = TABLES.iter().find(|table| table.name == name);
         if let Some(table) = table {
-            if self.is_read[table.id as usize] {
+            if self.has_table[table.id as usize] {
                 return Err(Error::file(format!("table {name} occurs twice")));
             }
-            self.is_read[table.id as usize] = true;
+            self.has_table[table.id as usize] = true;
         }
 
         let name = format!("{:.80}", name.escape_debug().to_string());
@@ -157,11 +163,12 @@ impl Rows {
         let mut envelopes = Batch::default();
         let mut line = Vec::new();
         for number in 1.. {
-            let is_read = loop {
-                let is_read = read_line(input, &mut line)
+            // Skip the diagnostics that `pg_dump` wrote to standard error, which a terminal mixes in with the rows.
+            let has_line = loop {
+                let has_line = read_line(input, &mut line)
                     .map_err(|error| Error::row(&name, number, Error::input(error)))?;
                 if !is_message(&line) {
-                    break is_read;
+                    break has_line;
                 }
             };
 
@@ -169,7 +176,7 @@ impl Rows {
             let is_cut = |input: &mut dyn BufRead| input.fill_buf().is_ok_and(<[u8]>::is_empty);
             match table {
                 _ if line == b"\\." => break,
-                _ if !is_read || is_cut(input) => {
+                _ if !has_line || is_cut(input) => {
                     return Err(Error::row(&name, number, "the file is truncated or damaged"));
                 }
                 None => report.leave("rows of tables that are not wealdrelay's"),
@@ -191,7 +198,7 @@ impl Rows {
                     }
 
                     let hash = envelopes.push(&row)?;
-                    self.claim(row.place, &hash.0)?;
+                    self.require_unique(row.place, &hash.0)?;
                     if envelopes.is_full() {
                         self.push_spans(&mut envelopes, &mut job.spool)?;
                     }
@@ -203,9 +210,9 @@ impl Rows {
 
     /// Records a value, `name`, that no other row of the same table may have. It adds a sort entry without a payload,
     /// so that [`walk`] finds a duplicate as a repeated key.
-    fn claim(&mut self, place: Place, name: &[u8]) -> Result<()> {
+    fn require_unique(&mut self, place: Place, name: &[u8]) -> Result<()> {
         owner_key(&mut self.key, place.id as u8, name);
-        Ok(self.owned.push(&[&self.key], &[&place.encode()])?)
+        Ok(self.by_group_or_invite.push(&[&self.key], &[&place.encode()])?)
     }
 
     /// Moves a batch of envelopes to `spool`, the scratch file for the output. For each span of consecutive envelopes,
@@ -215,20 +222,23 @@ impl Rows {
             owner_key(&mut self.key, Id::Group as u8, group);
             let key = [&self.key[..], &[place.id as u8], &span.first_seq.to_be_bytes()];
             Ok(self
-                .owned
+                .by_group_or_invite
                 .push(&key, &[&place.encode(), span.encode().as_flattened()])?)
         })
     }
 
-    /// Sorts a row other than an envelope under its owner.
+    /// Adds a row other than an envelope to a sorter, with a key that begins with the group, invite or workspace that
+    /// the row belongs to. Of a database migration, only the name is noted.
     fn push(&mut self, row: &Row<'_>) -> Result<()> {
         let table = row.place.id.table();
         let place = row.place.encode();
 
+        // These values must be unique in their whole table, whereas a row's own key reveals only a duplicate within
+        // one owner.
         match table.id {
-            Id::Handshake => self.claim(row.place, &row.fixed::<32>("hash")?)?,
-            Id::Wrap => self.claim(row.place, &row.fixed::<32>("tag")?)?,
-            Id::PushHandle => self.claim(row.place, &row.fixed::<16>("handle")?)?,
+            Id::Handshake => self.require_unique(row.place, &row.fixed::<32>("hash")?)?,
+            Id::Wrap => self.require_unique(row.place, &row.fixed::<32>("tag")?)?,
+            Id::PushHandle => self.require_unique(row.place, &row.fixed::<16>("handle")?)?,
             _ => {}
         }
 
@@ -236,17 +246,19 @@ impl Rows {
         let sorter = match table.used {
             Use::Group => {
                 owner_key(key, Id::Group as u8, &row.fixed::<32>("group_id")?);
-                &mut self.owned
+                &mut self.by_group_or_invite
             }
             Use::Invite => {
                 owner_key(key, Id::Invite as u8, &row.fixed::<16>("token")?);
-                &mut self.owned
+                &mut self.by_group_or_invite
             }
             Use::Workspace => {
                 let realm = workspace(row)?;
-                owner_key(key, 0, realm.0.as_bytes());
+                owner_key(key, WORKSPACE_CLASS, realm.0.as_bytes());
                 if table.id == Id::Workspace {
-                    let candidate = ((*realm.0 != *self.hostname, row.time_ms("created_at")?), realm);
+                    // The relay's first workspace is the one that is named after its host, or else the oldest.
+                    let has_other_name = *realm.0 != *self.hostname;
+                    let candidate = ((has_other_name, row.time_ms("created_at")?), realm);
                     self.first = self.first.take().into_iter().chain([candidate]).min();
                 }
                 &mut self.by_workspace
@@ -255,7 +267,8 @@ impl Rows {
             _ => {
                 row.place
                     .require(self.migrations.len() < MIGRATIONS_MAX, "unknown schema version")?;
-                self.migrations.push(row.text("name")?.chars().take(80).collect());
+                self.migrations
+                    .push(row.text("name")?.chars().take(MIGRATION_CHARS_MAX).collect());
                 return Ok(());
             }
         };
@@ -268,6 +281,7 @@ impl Rows {
             table.id
         };
         key.push(sorted_as as u8);
+        // In `table.order`, the prefix `#` marks a column that sorts as a `u64`, and `<` one that sorts as a time.
         for &column in table.order {
             if let Some(column) = column.strip_prefix('#') {
                 key.extend(row.cast(column)?.to_be_bytes());
@@ -284,8 +298,8 @@ impl Rows {
             }
         }
         key.push(table.id as u8);
-        // Two attempts to rotate a recovery key can have the same millisecond. The row's number is added to the key, so
-        // that `walk` does not refuse them as duplicates.
+        // Two attempts to rotate a recovery key can have the same millisecond. The row's number is appended to the
+        // sort key, so that `walk` does not refuse them as duplicates.
         if table.id == Id::Rotation {
             key.extend(place);
         }
@@ -299,21 +313,22 @@ impl Rows {
         if let Some(table) = TABLES
             .iter()
             .filter(is_needed)
-            .find(|table| !self.is_read[table.id as usize])
+            .find(|table| !self.has_table[table.id as usize])
         {
             return Err(Error::file(format!("table {} is missing", table.name)));
         }
 
         Ok(SortedRows {
-            owned: self.owned,
+            by_group_or_invite: self.by_group_or_invite,
             by_workspace: self.by_workspace,
             first_workspace: self.first.map(|(_, realm)| realm.0.to_string()),
         })
     }
 }
 
-/// Visits the entries in order, and refuses a repeated key. `visit` is given whether the entry is its owner's first, the
-/// row's place, and the rest of the value.
+/// Visits the sorter's entries in order, and refuses a repeated key. `visit` is given whether the entry is the first of
+/// its group, invite or workspace, the place of the row that the entry was made from, and the entry's payload, which is
+/// usually that row's text.
 pub(super) fn walk(
     sorter: Sorter,
     progress: impl Fn(u64, u64),
@@ -337,11 +352,12 @@ pub(super) fn walk(
     })
 }
 
-/// A result of converting a group or an invite. It is sorted in among the rows of its workspace, and handled later when
-/// that workspace is converted. It is stored with the [`Place`] of the group's or invite's own row.
+/// What a converted group or invite passes on to its workspace. It is added to the sorter that holds the workspace's
+/// rows, and read back when the workspace is converted. It is stored with the [`Place`] of the group's or invite's own
+/// row.
 pub(super) enum Part<'a> {
-    /// Marks that the group or invite exists. Holds the bytes of its messages, which count towards the workspace's
-    /// storage quota for messages.
+    /// The total size of a group's messages, which counts towards the workspace's storage quota. An invite passes on a
+    /// size of 0, so that its workspace is checked to exist too.
     Bytes(u64),
     /// An encoded archive item of the group or invite: a control record, or an entry for the relay-wide directory of
     /// names.
@@ -361,8 +377,8 @@ impl<'a> Part<'a> {
 }
 
 /// Receives the archive items that converting groups and invites produces. Items of message streams go straight to the
-/// output. The other items are deferred, by sorting them among the rows of their workspace, because a store commits the
-/// control records of a partition together.
+/// output. The other items are added to the sorter of the workspaces' rows, and so reach the output only when their
+/// workspace is converted. They are deferred because a store commits the control records of a partition together.
 pub(super) struct Deferred<'a, 'b> {
     pub(super) job: &'a mut Job<'b>,
     by_workspace: &'a mut Sorter,
@@ -390,7 +406,7 @@ impl<'a, 'b> Deferred<'a, 'b> {
     /// workspace. Returns that workspace.
     pub(super) fn begin(&mut self, row: &Row<'_>) -> Result<RealmId> {
         let realm = workspace(row)?;
-        owner_key(&mut self.owner, 0, realm.0.as_bytes());
+        owner_key(&mut self.owner, WORKSPACE_CLASS, realm.0.as_bytes());
         self.place = row.place.encode();
         Ok(realm)
     }

@@ -49,7 +49,8 @@ struct Workspace {
 }
 
 /// Converts the `sorted` rows of all workspaces. `first` is the id of the workspace that is to be marked as the relay's
-/// first workspace.
+/// first workspace. `is_snapshot` says that all tables were read at one instant, as in a `pg_dump`, so that the
+/// recorded size of each workspace's messages must be exact.
 pub(super) fn convert(
     sorted: Sorter,
     first: Option<&str>,
@@ -71,8 +72,9 @@ pub(super) fn convert(
                     current = Some(Workspace::new(&Row::split(place, payload)?, first, job)?)
                 }
                 (None, _) => return Err(place.refuse("it refers to no row of relay_workspace")),
+                // Groups and invites were converted in the earlier pass, which left `Part`s in place of their rows.
                 (Some(workspace), Id::Group | Id::Invite) => match Part::decode(payload) {
-                    Part::Bytes(bytes) => workspace.log_bytes += bytes,
+                    Part::Bytes(size) => workspace.log_bytes += size,
                     Part::Item(item) => job.spool.encoded(item),
                 },
                 (Some(workspace), _) => workspace.row(&Row::split(place, payload)?, job)?,
@@ -149,9 +151,10 @@ impl Workspace {
             Id::Probation => {
                 let device = PublicKey(row.fixed("device")?);
                 let cleared = row.optional("cleared_version", Row::cast)?;
+                let introduced_version = row.cast("introduced_at")?;
                 out.probation(
                     &device,
-                    row.cast("introduced_at")?,
+                    introduced_version,
                     &row.ids("pending", EntryHash)?,
                     cleared,
                 );
@@ -235,6 +238,7 @@ impl Workspace {
                 if let Some(bytes) = limit
                     && limit != job.options.media_limit_bytes
                 {
+                    // In older releases, the stored limit was only a copy of the relay-wide setting.
                     let verdict = if has_own_limits(report.relay_version()) {
                         out.quota(bytes);
                         "and keeps it as its own"
@@ -247,6 +251,7 @@ impl Workspace {
                     ));
                 }
             }
+            // `finish` compares this total with the size of the messages that were found.
             Id::LogBudget => self.counted = Some((place, row.cast("used_bytes")?)),
             // Only `Id::Object` is left.
             _ => {
@@ -294,8 +299,9 @@ impl Workspace {
                 "the log budget of {} counts {counted} bytes, and its messages have {}",
                 self.realm.0, self.log_bytes
             );
-            // A dump has no checksums, so this difference is the only sign of a missing message, and the dump is
-            // refused. In a backup, writes that happened while it was taken can cause the difference.
+            // A snapshot (a `pg_dump`) has no checksums, so unequal totals are the only sign of a missing message, and
+            // it is refused, naming the row at `place`. A backup is not a snapshot: writes that happened while it was
+            // taken can make the totals differ.
             place.require(!is_snapshot, &cause)?;
             job.report
                 .note(format!("{cause}: the relay was writing during the backup"));
