@@ -81,6 +81,9 @@ impl<P: Copy + PartialEq> Calls<P> {
     /// exist. The process may have `calls_max` open calls. A connection that is already in `calls_max / 4` calls (at
     /// least one) may not open another. Joining the same call again only resets its idle timer.
     ///
+    /// The process-wide table decides whether the call exists, and this shard keeps its participants. The two share the
+    /// call's `LastActivity`.
+    ///
     /// # Errors
     /// See [`JoinRefused`]. The connection has not joined.
     pub fn join(
@@ -130,6 +133,7 @@ impl<P: Copy + PartialEq> Calls<P> {
                     return Err(JoinRefused::OtherGroup);
                 };
                 if !call.has(who.id) {
+                    // The cap is lifted only for experiments.
                     if call.participants.len() >= PARTICIPANTS_MAX && !self.table.is_uncapped() {
                         return Err(JoinRefused::CallFull);
                     }

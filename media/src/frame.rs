@@ -10,7 +10,7 @@ const BEFORE_CALL_ID: [u8; 5] = [0x82, 0x18, 0x18, 0x84, 0x50];
 const BEFORE_STREAM: u8 = 0x44;
 /// The offset of the call id.
 const CALL_ID_AT: usize = BEFORE_CALL_ID.len();
-/// The offset of the stream's CBOR head.
+/// The offset of the CBOR head of the frame's stream id field.
 const STREAM_HEAD_AT: usize = CALL_ID_AT + 16;
 /// The offset of the CBOR head of `seq`. Everything before it has a fixed length.
 const SEQ_AT: usize = STREAM_HEAD_AT + 5;

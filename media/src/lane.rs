@@ -49,7 +49,7 @@ impl Lane {
         }
     }
 
-    /// Queues a message that is not MEDIA ahead of the frames. It is never shed.
+    /// Queues a message that is not MEDIA ahead of the waiting MEDIA frames. It is never shed.
     #[doc(hidden)]
     pub fn internal_put_first(&mut self, message: Bytes) {
         let place = self.kept();

@@ -14,8 +14,8 @@ pub const BYTE_WINDOW_MS: u64 = 60_000;
 pub const FRAMES_PER_STREAM: u32 = 60;
 /// The length of the time window to which the rate limit [`FRAMES_PER_STREAM`] applies, in ms.
 pub const STREAM_WINDOW_MS: u64 = 1_000;
-/// The most audio streams on which one connection may send at once. A stream counts for [`STREAM_WINDOW_MS`] from the
-/// frame that began its rate-limit window.
+/// The most audio streams on which one connection may send at once. A stream counts towards this limit until
+/// [`STREAM_WINDOW_MS`] after the frame that began its rate-limit window.
 pub const STREAMS_MAX: usize = 32;
 /// The shortest time between two MEDIA errors sent to one connection, in ms.
 pub const COMPLAINT_MS: u64 = 1_000;

@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// The value of [`LastActivity`] for a call that was dropped for being idle.
 const DROPPED: u64 = u64::MAX;
 
-/// The time of a call's last activity, in monotonic ms. The call's shard writes it, and any shard reads it during a join.
-/// The same atomic marks a dropped call, so that no frame is accepted in a call that another shard has dropped.
+/// The time of a call's last activity, in monotonic ms. Only the call's own shard refreshes it. Any shard that handles
+/// a join drops an idle call by replacing the time with `DROPPED`, after which the call accepts no frame.
 #[derive(Debug)]
 pub(crate) struct LastActivity(AtomicU64);
 
@@ -25,8 +25,8 @@ impl LastActivity {
             return true;
         }
 
-        // The exchange needs no retry: between the load and the exchange, the value can change only because another
-        // shard has dropped the call for being idle.
+        // The exchange needs no retry: only this shard refreshes the call, so the value can have changed since the load
+        // only to `DROPPED`.
         seen != DROPPED
             && (self.0)
                 .compare_exchange(seen, mono_ms, Ordering::Relaxed, Ordering::Relaxed)
@@ -37,13 +37,13 @@ impl LastActivity {
         self.0.load(Ordering::Relaxed) == DROPPED
     }
 
-    /// Whether the call has been dropped, or would be at the next join.
+    /// Whether the call has been dropped, or has been idle for so long that the next join of any call would drop it.
     pub(crate) fn is_idle(&self, mono_ms: u64) -> bool {
         let seen = self.0.load(Ordering::Relaxed);
         seen == DROPPED || mono_ms.saturating_sub(seen) >= IDLE_MS
     }
 
-    /// Drops the call if it has been idle for [`IDLE_MS`].
+    /// Marks the call as dropped if it has been idle for [`IDLE_MS`]. Returns whether it did so.
     fn drop_if_idle(&self, mono_ms: u64) -> bool {
         let seen = self.0.load(Ordering::Relaxed);
         mono_ms.saturating_sub(seen) >= IDLE_MS

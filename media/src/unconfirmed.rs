@@ -18,8 +18,9 @@ const PING_MS: u64 = 500;
 const WINDOW_PING_MS: u64 = 100;
 /// The most pings that may be unanswered at once. At this number, no further ping is sent until the peer answers.
 const PINGS_MAX: usize = 64;
-/// The size of a ping. If a ping's answer confirms at most this many bytes, no other data was in flight ahead of the
-/// ping. Such a ping is a *probe*: it measures the round trip of the path when none of our bytes are queued on it.
+/// An upper bound for the size of a ping. An answer confirms the bytes up to the end of its ping, so if it confirms no
+/// more than this, the ping travelled alone. Such a ping is a *probe*: it measures the round trip of the path when none
+/// of our bytes are queued on it.
 const PROBE_BYTES_MAX: u64 = 16;
 /// The queueing delay that the send window allows on top of the round trip, when the round trip is near zero.
 /// [`queue_ms`] adds to it for longer round trips.
@@ -30,15 +31,16 @@ const WINDOW_BYTES_MIN: u64 = 600;
 /// While at most this many bytes are unconfirmed, an overdue answer to a ping does not make the sender limit itself.
 /// With this little data in flight, even a long delay does not show that the path lacks bandwidth.
 const HARMLESS_BYTES: u64 = 4096;
-/// How long the send window applies before the round trip is measured again, not counting an addition for long round
-/// trips. A path's own delay can rise, and a window sized for the old delay would starve the call.
+/// The send window applies for this long plus five round trips, and then the round trip is measured again. A path's own
+/// delay can rise, and a window sized for the old delay would starve the call.
 const WINDOW_FOR_MS: u64 = 5_000;
 /// One late WebSocket pong may shrink the send window to no less than this percentage of its size. A late pong says
 /// little about the path's rate: a path with a short queue loses many TCP segments, and each loss delays the pongs
 /// behind it.
 const WINDOW_KEPT_PERCENT: u64 = 85;
-/// The length of two kinds of inactivity. If the send window has not held back any bytes for this long, sending becomes
-/// unlimited when the window expires. If no MEDIA frame is sent for this long, the call counts as ended.
+/// If no MEDIA frame is sent for this long, the call counts as ended. Likewise, if the send window has held nothing
+/// back for this long when `State::Windowed` reaches its `until_ms`, it is no longer needed and sending becomes
+/// unlimited.
 const QUIET_MS: u64 = 2_000;
 /// How long the sender waits for an overdue answer to a ping. If the peer answers nothing for this long, the sender
 /// stops limiting itself, so that the peer still hears its call.
@@ -49,7 +51,7 @@ enum State {
     /// The sender may write without limit.
     #[default]
     Free,
-    /// Nothing but pings is sent until everything is confirmed.
+    /// Nothing but pings is sent until the peer's answers have confirmed all bytes in flight.
     Draining,
     /// The probe, a ping that measures the round trip of the empty path, was sent at `at_ms`. Nothing else is sent in
     /// that millisecond, because bytes in the same packet would lengthen the measured round trip.
@@ -76,8 +78,9 @@ struct Ping {
     confirmed_before: Confirmed,
 }
 
-/// Flow control for a voice call: tracks the bytes that one sender has sent to one peer and that the peer has not
-/// confirmed by answering a ping, and limits them if the path is too slow. Times are monotonic milliseconds.
+/// Flow control for a voice call: tracks the bytes that one end of a connection, the relay or a client, has sent and
+/// that its peer has not confirmed by answering a ping, and limits them if the path is too slow. Times are monotonic
+/// milliseconds.
 ///
 /// Before each write, the sender calls [`Self::advance`], sends a ping if [`Self::wants_ping`], and then writes what
 /// [`Self::allowance`] lets it.
@@ -97,8 +100,8 @@ pub struct Unconfirmed {
     /// When the call counts as ended, unless another frame is sent.
     call_until_ms: u64,
     /// Whether pings are answered by WebSocket pongs rather than by QUIC acknowledgements. TCP delays a pong behind
-    /// each lost segment, so one late pong may shrink the window only a little. A loss does not delay QUIC's
-    /// acknowledgements.
+    /// each lost segment, so one late pong is allowed to shrink the window only a little. A loss does not delay
+    /// QUIC's acknowledgements.
     has_pongs: bool,
 }
 
@@ -132,7 +135,8 @@ impl Unconfirmed {
     pub fn allowance(&self) -> usize {
         match self.state {
             State::Free => usize::MAX,
-            // A window is written in parts with pings between them, so that the answers do not come all at once.
+            // A window's worth of bytes is written in parts with pings between them, so that room in the window is
+            // freed gradually rather than all at once.
             State::Windowed { .. } if self.bytes() < self.window_bytes => {
                 (self.window_bytes / 3).max(WINDOW_BYTES_MIN) as usize
             }
@@ -146,9 +150,9 @@ impl Unconfirmed {
         self.allowance() == 0
     }
 
-    /// Starts, continues or ends the limiting of the sender as time passes. The state changes when the answer to a ping
-    /// is overdue, the probe (the ping that measures the empty path) has been sent, the send window has expired, or the
-    /// call has ended.
+    /// Starts, continues or ends the limiting of the sender as time passes. Limiting starts when the answer to a ping
+    /// is overdue. It ends when the call does, when the peer stops answering, or when the send window has expired
+    /// without having been needed lately.
     #[inline]
     pub fn advance(&mut self, now_ms: u64) {
         if self.state == State::Free && self.pings.is_empty() {
@@ -158,17 +162,20 @@ impl Unconfirmed {
             return;
         };
 
+        // A full window is meant to cause one queueing delay, so twice that leaves a margin for a timely answer.
         let limit_ms = round_trip_ms + 2 * queue_ms(round_trip_ms);
         let due_ms = self.pings.front().map_or(now_ms, |ping| ping.at_ms + limit_ms);
-        let is_abandoned = now_ms > due_ms.max(self.confirmed.at_ms) + PATIENCE_MS;
+        // A peer that has stopped answering pings would otherwise never hear its call again.
+        let has_stopped_answering = now_ms > due_ms.max(self.confirmed.at_ms) + PATIENCE_MS;
 
         self.state = match self.state {
-            _ if is_abandoned || now_ms >= self.call_until_ms => State::Free,
+            _ if has_stopped_answering || now_ms >= self.call_until_ms => State::Free,
             State::Free if self.bytes() <= HARMLESS_BYTES => State::Free,
             _ if now_ms > due_ms => State::Draining,
+            // The probe only needs a packet to itself. Later bytes queue behind it, so they need not await its answer.
             State::Probing { at_ms } if now_ms > at_ms => State::Windowed {
-                // Each new measurement leaves the path idle for a round trip, so a path with a long round trip is
-                // measured less often.
+                // Before each probe, nothing is sent for a round trip while the bytes in flight are confirmed. A path
+                // with a long round trip is therefore probed less often.
                 until_ms: now_ms + WINDOW_FOR_MS + 5 * round_trip_ms,
                 full_ms: now_ms,
             },
@@ -177,7 +184,9 @@ impl Unconfirmed {
                 full_ms: now_ms,
             },
             State::Windowed { until_ms, full_ms } if now_ms >= until_ms => {
-                if now_ms < full_ms + QUIET_MS {
+                // A window that is still needed is renewed, which begins with draining the path for a new probe.
+                let was_full_lately = now_ms < full_ms + QUIET_MS;
+                if was_full_lately {
                     State::Draining
                 } else {
                     State::Free
@@ -187,7 +196,7 @@ impl Unconfirmed {
         };
     }
 
-    /// Whether a ping should be sent now, ahead of the next write and whatever the allowance.
+    /// Whether a ping should be sent now, before any other data. A ping is sent even if `allowance` is 0.
     #[inline]
     pub fn wants_ping(&self, now_ms: u64) -> bool {
         if now_ms >= self.call_until_ms || self.pings.len() >= PINGS_MAX {
@@ -203,7 +212,7 @@ impl Unconfirmed {
             State::Draining => new_bytes > 0 || self.pings.is_empty(),
             State::Probing { .. } => false,
             // The window is full. If an earlier ping is still unanswered, the next ping waits for that answer, so that
-            // it can share a packet with the write that the answer allows.
+            // it can share a packet with the held frames for which the answer makes room.
             State::Windowed { .. } if self.is_holding() => self.pings.is_empty(),
             State::Windowed { .. } => {
                 new_bytes >= self.window_bytes / 4 || (new_bytes > 0 && now_ms >= last.at_ms + WINDOW_PING_MS)
@@ -216,8 +225,8 @@ impl Unconfirmed {
         self.last_ping.map_or(0, |last| last.number.wrapping_add(1))
     }
 
-    /// Records that a ping is being sent. `queued_bytes` are bytes up to the end of the ping that have not been passed
-    /// to [`Self::sent`] yet; the ping's answer confirms them too.
+    /// Records that a ping is being sent. `queued_bytes` counts what is still to be written up to the end of the ping.
+    /// The ping's answer confirms those bytes too, but they must still be passed to [`Self::sent`] once written.
     pub fn pinged(&mut self, queued_bytes: usize, now_ms: u64) {
         if self.bytes() + queued_bytes as u64 <= PROBE_BYTES_MAX {
             // The path is empty. Restart the interval over which its delivery rate is measured, because idle time says
@@ -277,9 +286,11 @@ impl Unconfirmed {
         let known_ms = self.round_trip_ms.unwrap_or(taken_ms);
         let delivered_bytes = ping.bytes.saturating_sub(ping.confirmed_before.bytes);
         if delivered_bytes <= PROBE_BYTES_MAX {
-            // The ping was a probe, so it has measured the empty path.
+            // No data of ours was in flight ahead of this ping, so it has measured the path's own round trip.
             self.round_trip_ms = Some(taken_ms);
-            if taken_ms > known_ms + queue_ms(known_ms) / 2 {
+            // Half of the allowed queueing delay is tolerated as ordinary variation of the round trip.
+            let has_slowed = taken_ms > known_ms + queue_ms(known_ms) / 2;
+            if has_slowed {
                 // Even the empty path has become slower, so our own queued bytes did not cause the delay. Holding
                 // frames back would gain nothing.
                 self.state = State::Free;
@@ -292,12 +303,14 @@ impl Unconfirmed {
         let target_ms = round_trip_ms + queue_ms(round_trip_ms);
         let elapsed_ms = now_ms.saturating_sub(ping.confirmed_before.at_ms).max(1);
         let mut window_bytes = (delivered_bytes * target_ms / elapsed_ms).max(WINDOW_BYTES_MIN);
+        // Unlike a QUIC acknowledgement, a WebSocket pong is delayed by each lost TCP segment, so a late one says
+        // little about the path's rate.
         if self.has_pongs {
             window_bytes = window_bytes.max(self.window_bytes * WINDOW_KEPT_PERCENT / 100);
         }
 
-        // A timely answer shows only a lower bound of the path's rate, so it may grow the window. Only a late answer
-        // may shrink it.
+        // A timely answer shows only a lower bound of the path's rate, so it can only grow the window. It takes a late
+        // answer to shrink it.
         if taken_ms > target_ms || window_bytes > self.window_bytes {
             self.window_bytes = window_bytes;
         }
