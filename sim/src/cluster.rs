@@ -139,7 +139,7 @@ impl World {
             Event::Arrives(request) => io.serve(request),
             Event::Answered(process, reply, response) => {
                 drop(reply.send(response));
-                io.wake(process, 1);
+                io.wake_soon(process);
             }
             Event::Delivered(line, Delivery::Message(message)) => {
                 if let Some(client) = io.receive(line, &message) {
@@ -153,6 +153,7 @@ impl World {
                 self.workloads[workload].act(number, io);
             }
             Event::CallExpires(call) => io.abandon_call(call),
+            // The peers of a dead or paused process time out their links to it.
             Event::Silence(process) => {
                 for peer in 0..io.processes.len() {
                     io.sever(process, peer);

@@ -129,7 +129,7 @@ pub(super) struct Io {
     pub(super) trial: Trial,
     pub(super) deletions: Deletions,
     pub(super) conns: Vec<Conn>,
-    /// The connections that no relay has ended.
+    /// The connections that no relay has ended yet. One that its client has closed stays here until a relay notices.
     pub(super) open: BTreeSet<Line>,
     pub(super) clients: Vec<Client>,
     /// The index of the current client: the one that is now acting or receiving, and to which `connect`, `send` and
@@ -144,14 +144,18 @@ pub(super) struct Io {
 impl Io {
     pub(super) fn new(plan: Plan, saboteur: Option<&str>, with_text: bool) -> Self {
         let mut faults = Rng::new(plan.seed.seed, "faults");
+        // The shape of the cluster is drawn from `faults`, since `rng` is for the clients. Leases are short, so that
+        // many of them run out within the faulty phase.
+        let lease_ms = 2_000 * faults.between(1, 2);
+        let machines = faults.between(2, 4) as usize;
         Self {
-            lease_ms: 2_000 * faults.between(1, 2),
+            lease_ms,
             now_ms: 0,
             phase: Phase::Setup,
             rng: Rng::new(plan.seed.seed, "scenario"),
             coverage: Coverage::default(),
             violation: None,
-            wall_offsets_ms: vec![0; faults.between(2, 4) as usize],
+            wall_offsets_ms: vec![0; machines],
             stale: Vec::new(),
             processes: Vec::new(),
             server: Server::new(saboteur),
@@ -283,6 +287,8 @@ impl Io {
         });
         self.open.insert(line);
 
+        // The client hangs up once it has heard nothing for its patience. A fault can last four leases, so while faults
+        // strike, some clients wait long enough to outlast it.
         let patience_ms_max = if self.phase == Phase::Faulty {
             5 * self.lease_ms
         } else {
@@ -330,7 +336,7 @@ impl Io {
         }
     }
 
-    /// Whether the connection's client still uses it.
+    /// Whether the client still has this connection: it has neither hung up nor learned that the connection has ended.
     pub(super) fn is_held(&self, line: Line) -> bool {
         self.clients[self.conns[line].client].line == Some(line)
     }

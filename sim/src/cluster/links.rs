@@ -105,8 +105,8 @@ impl Io {
         self.links.cuts.push(cut);
     }
 
-    /// The nodes that this process's membership is told it can reach. A cut link still counts until it has been silent
-    /// for half a lease.
+    /// The nodes for which the simulation answers yes when this process's membership task calls `Host::reaches`. A cut
+    /// link still counts until it has been silent for half a lease.
     pub(super) fn reachable(&self, process: usize) -> Vec<NodeId> {
         let is_claimed = self.server.saboteur.is("claimed-links");
         let peers = (0..self.processes.len())
@@ -140,8 +140,9 @@ impl Io {
         });
 
         let old = mem::replace(&mut self.processes[process].view, view.clone());
-        self.coverage
-            .add("rejoins", (old.me != view.me && old.map.version > 0).into());
+        // A node gets a new id each time it joins, and its map has version 0 until the first time.
+        let has_rejoined = old.me != view.me && old.map.version > 0;
+        self.coverage.add("rejoins", has_rejoined.into());
 
         for member in old
             .map
@@ -151,8 +152,9 @@ impl Io {
         {
             if let Some(peer) = self.find(process, member.id) {
                 self.sever(process, peer);
-                if let Some((_, node)) = &self.processes[peer].store {
-                    node.removed(member.id);
+                // Tell the peer that it was fenced. If it cannot reach the database, it has no other way to find out.
+                if let Some((_, membership)) = &self.processes[peer].store {
+                    membership.removed(member.id);
                 }
             }
         }
@@ -180,10 +182,11 @@ impl Io {
     }
 
     /// Sends those of the shard's waiting sessions and calls whose destination can be reached. The others keep waiting,
-    /// and fail once `RETRY_MS` has passed.
+    /// and fail once `RETRY_MS` has passed. A session fails by being stranded, which sends its client away to retry.
     pub(super) fn route(&mut self, from: At) {
         for route in mem::take(&mut self.shard(from).routes) {
             match (self.resolve(from.0, route.to), &route.cargo) {
+                // The connection was stranded while its session waited here.
                 (_, &Cargo::Session(line)) if !self.conns[line].is_forwarded => {}
                 (None, _) if self.now_ms < route.until_ms => self.shard(from).routes.push(route),
                 (None, &Cargo::Session(line)) => self.strand(line),
@@ -359,7 +362,7 @@ impl Effects for ShardEffects<'_> {
     fn resume(&mut self, conn: ConnId) {
         if let Some(line) = self.line(conn) {
             self.io.conns[line].is_paused = false;
-            self.io.wake(self.at.0, 1);
+            self.io.wake_soon(self.at.0);
         }
     }
 

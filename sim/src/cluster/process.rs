@@ -28,8 +28,8 @@ use tokio::sync::oneshot;
 /// shards share it, and the last one to finish calls it.
 pub(super) type Settled = Rc<Box<dyn FnOnce() + Send>>;
 
-/// The membership's query for the node's load, while the shards answer it. Each shard adds its busy slots to `so_far`,
-/// and the last one calls `done`.
+/// A query for the node's load that not all shards have answered yet. Each shard adds the slots that it has in use to
+/// `so_far`, and the last one calls `done`.
 pub(super) struct PendingSurvey {
     pub(super) so_far: Cell<Survey>,
     pub(super) done: Box<dyn FnOnce(Survey) + Send>,
@@ -161,6 +161,7 @@ pub(super) struct ShardState {
     pub(super) view: Arc<View>,
     pub(super) lease_until_ms: u64,
     pub(super) is_lapsed: bool,
+    /// The callbacks of the views that this shard has received, until it has stopped using the slots they take away.
     pub(super) unsettled: Vec<Settled>,
     pub(super) hung_until_ms: u64,
 }
@@ -185,7 +186,7 @@ pub(super) struct Process {
     /// When the process runs next.
     pub(super) due_ms: u64,
     pub(super) paused_until_ms: u64,
-    /// The time during which the process has no links.
+    /// The period in which the process's links to other nodes are down, because it is paused or dead.
     pub(super) unlinked: Range<u64>,
 }
 
@@ -296,6 +297,8 @@ impl Io {
             format!("process {process} starts on machine {machine}")
         });
 
+        // A slow request can be copied to a second coordinator only if there are several, so both cases are covered.
+        let coordinators = if process.is_multiple_of(2) { 1 } else { 3 };
         let boundary = Arc::new(Boundary {
             surroundings: Mutex::new(Surroundings {
                 now: Now {
@@ -305,7 +308,7 @@ impl Io {
                 reachable: Vec::new(),
                 rng: Rng::new(self.plan.seed.seed, &format!("process {process}")),
             }),
-            coordinators: 1 + 2 * (process % 2),
+            coordinators,
             outputs: sender,
         });
 
@@ -341,6 +344,7 @@ impl Io {
             unsettled: Vec::new(),
             hung_until_ms: 0,
         };
+        let never = 0..0;
         self.processes.push(Process {
             machine,
             runtime: Some(runtime),
@@ -354,9 +358,9 @@ impl Io {
             origin_ms: self.now_ms,
             due_ms: u64::MAX,
             paused_until_ms: 0,
-            unlinked: 0..0,
+            unlinked: never,
         });
-        self.wake(process, 1);
+        self.wake_soon(process);
     }
 
     /// Ends a process. Its requests may still reach the database, and its machine starts another.
@@ -366,7 +370,8 @@ impl Io {
         dead.runtime = None;
         dead.store = None;
         dead.shards.clear();
-        // Dropping the receiver frees what waits in it, which may refer to the process itself.
+        // A dead process stays in `processes`, so its receiver is replaced to free the outputs that wait in it, which
+        // can hold on to its store and node.
         dead.outputs = mpsc::channel().1;
         let machine = dead.machine;
 
@@ -385,8 +390,8 @@ impl Io {
         self.after(pause_ms, Event::Start(machine));
     }
 
-    /// Notes that the process sends nothing until `until_ms`. If that is more than half a lease away, schedules the end
-    /// of its links for when half a lease has passed.
+    /// Notes that the process sends nothing until `until_ms`. Its links to other nodes end if the silence lasts longer
+    /// than half a lease, which is when the real transport times out a link.
     pub(super) fn fall_silent(&mut self, process: usize, until_ms: u64) {
         let unlinked = self.now_ms + self.lease_ms / 2..until_ms;
         if !unlinked.is_empty() {
@@ -419,6 +424,11 @@ impl Io {
         }
     }
 
+    /// Schedules the process to run in the next millisecond, which is the earliest possible, or when its pause ends.
+    pub(super) fn wake_soon(&mut self, process: usize) {
+        self.wake(process, 1);
+    }
+
     pub(super) fn shard(&mut self, at: At) -> &mut ShardState {
         &mut self.processes[at.0].shards[at.1]
     }
@@ -434,7 +444,7 @@ impl Io {
     pub(super) fn post(&mut self, at: At, input: Input) {
         if let Some(shard) = self.processes[at.0].shards.get_mut(at.1) {
             shard.mailbox.push_back(input);
-            self.wake(at.0, 1);
+            self.wake_soon(at.0);
         }
     }
 }

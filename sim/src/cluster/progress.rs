@@ -52,6 +52,7 @@ impl Io {
         let last = &self.progress;
         let is_new_fault = cuts != last.cuts || last.working.iter().any(|it| !working.contains(it));
         // While faults strike, any single database request can fail, so no deadline is enforced in that phase.
+        // The faults that are timed are those that outlast it, and those of the trials.
         let is_excused = self.phase == Phase::Faulty
             || now_ms < self.server.no_quorum_until_ms
             || !has_connected_majority(&working, &cuts);

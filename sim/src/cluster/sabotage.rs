@@ -50,9 +50,13 @@ impl Saboteur {
         process: usize,
         mut batch: Batch,
     ) -> Result<Outcome, &'static str> {
-        if self.name.as_deref() == Some("no-stamp") && self.drops_stamp(&mut batch) {
-            return Ok(Outcome::of_write(true));
+        let pretend_applied = || Ok(Outcome::of_write(true));
+
+        // A new owner's stamp, the write that shuts out earlier writers, is dropped.
+        if self.is("no-stamp") && self.drops_stamp(&mut batch) {
+            return pretend_applied();
         }
+        // These two statements write a node's settings, from which other nodes learn the rules that it enforces.
         if self.is("hidden-rules") && ["AddNode", "Beat"].contains(&batch.calls[0].name()) {
             for value in &mut batch.calls[0].values {
                 hide_rules(value);
@@ -61,27 +65,34 @@ impl Saboteur {
 
         let first = &batch.calls[0];
         match (self.name.as_deref(), first.name()) {
+            // A node confirms a write by checking that it has not been fenced. Here that check always passes.
             (Some("no-confirm"), "IsFenced") => {
-                let rows = vec![vec![Value::Int(0)]];
+                let not_fenced = Value::Int(0);
+                let rows = vec![vec![not_fenced]];
                 return Ok(Outcome {
                     is_applied: true,
                     rows,
                 });
             }
+            // Listing the streams, which should only read, closes the buckets that their owners still append to.
             (Some("listing-seals"), "Streams") => seal_all(database),
+            // The fence is not stored, but its sender is shown the node as fenced, so that it goes on to take the slots
+            // of a node that still serves them.
             (Some("no-fence"), "FenceNode") => {
                 self.fences.insert((process, first.values[0].clone()));
-                return Ok(Outcome::of_write(true));
+                return pretend_applied();
             }
             (Some("no-fence"), "RemoveNode") => _ = self.fences.remove(&(process, first.values[0].clone())),
             (Some("no-fence"), "Nodes") => {
+                const ID: usize = 0;
+                const FENCED: usize = 1;
                 let mut outcome = database.execute(&batch)?;
                 for row in outcome
                     .rows
                     .iter_mut()
-                    .filter(|row| self.fences.contains(&(process, row[0].clone())))
+                    .filter(|row| self.fences.contains(&(process, row[ID].clone())))
                 {
-                    row[1] = Value::Int(1);
+                    row[FENCED] = Value::Int(1);
                 }
                 return Ok(outcome);
             }
@@ -90,9 +101,9 @@ impl Saboteur {
         database.execute(&batch)
     }
 
-    /// Returns whether the saboteur `no-stamp` drops this batch. It drops a batch that replaces the version of an
-    /// existing partition in order to shut out earlier writers, or that seals a stream. It also rewrites the version in
-    /// the conditions of later batches, so that their sender does not notice.
+    /// Returns whether the saboteur `no-stamp` drops this batch. It drops *stamps*, the batches with which a node
+    /// replaces an existing partition's version to shut out earlier writers, including those that seal a stream. It
+    /// also rewrites the version in the conditions of later batches, so that their sender does not notice.
     fn drops_stamp(&mut self, batch: &mut Batch) -> bool {
         let is_stamp = match &batch.calls[..] {
             [only] => only.name() == "Fence",
@@ -105,7 +116,8 @@ impl Saboteur {
             return false;
         };
 
-        // Each of these statements sets the version with its first value, and tests it with its last.
+        // The statement's first value is the partition's new version, and its last is the version that it expects. If
+        // a dropped stamp was to set the expected one, the stored one is substituted, so that the condition holds.
         let new = call.values[0].clone();
         let old = call.values.last_mut().expect("a condition");
         *old = self.versions.get(old).unwrap_or(old).clone();
@@ -118,8 +130,8 @@ impl Saboteur {
     }
 }
 
-/// Removes `RULE`, the made-up rule of the policy trials, from the settings that a node writes to its row, so that
-/// other nodes cannot see that it enforces that rule.
+/// Removes `RULE`, the made-up rule of `Io::policy`, from the settings that a node writes to its row. A node that does
+/// not enforce the rule is then admitted to the cluster, which the trial `other_policies` must detect.
 fn hide_rules(value: &mut Value) {
     if let Value::Bytes(text) = value {
         *text = String::from_utf8_lossy(text)

@@ -89,17 +89,25 @@ impl Io {
         self.phase == Phase::Faulty && self.faults.chance(self.plan.probability(fault) / 3.0)
     }
 
+    /// Draws the delay of a late request or answer, log-uniformly. It can exceed a lease, so that the sender may have
+    /// lost its slots by then.
+    fn draw_late_ms(&mut self) -> u64 {
+        self.faults.skewed(20, 3 * self.lease_ms)
+    }
+
     /// Sends a request on its way, and decides whether it arrives in time, late or never, and whether its sender gets an error.
     pub(super) fn submit(&mut self, process: usize, request: Request, reply: Reply) {
         let until_ms = self.server.silent_until_ms;
         let silent_until_ms = (request.coordinator == self.server.silent_coordinator).then_some(&until_ms);
         let batch = Batch::decode(request);
         let is_read = batch.is_read();
+        // CQL allows no client timestamp on a conditional write, and the store gives one to every other write.
         let is_conditional = !is_read && batch.timestamp.is_none();
 
         let soon_ms = self.faults.skewed(1, 6);
-        let late_ms = self.faults.skewed(20, 3 * self.lease_ms);
-        // If the request is cut off or fails, this decides whether it still takes effect: never, soon or late.
+        let late_ms = self.draw_late_ms();
+        // If the request fails, this decides whether it still takes effect: never, soon or late. A request that is cut
+        // off arrives either never or soon after the cut ends.
         let perhaps_ms = [None, Some(soon_ms), Some(late_ms)][self.faults.below(3)];
 
         let cut_ms = self
@@ -175,6 +183,7 @@ impl Io {
         let Server {
             database, saboteur, ..
         } = &mut self.server;
+        // Unless the run has a saboteur, this just executes the batch. Either way, only an invalid statement fails.
         let outcome = match saboteur.execute(database, process, batch.clone()) {
             Ok(outcome) => outcome,
             Err(why) => {
@@ -209,8 +218,9 @@ impl Io {
         }
 
         if is_awaited && let Some(reply) = reply {
+            // Despite its name, this fault delays the answers to reads too.
             let latency_ms = if self.strikes(Fault::SlowWrite) {
-                self.faults.skewed(20, 3 * self.lease_ms)
+                self.draw_late_ms()
             } else {
                 0
             };

@@ -8,8 +8,8 @@ use crate::plan::Fault;
 use drover_backends::internal::Policy;
 use drover_storage::cluster::{SLOTS, Slot, SlotSet};
 
-/// How the settings of the processes that start on machine 0 from now on differ from those of the other nodes. `Lax`
-/// does not enforce a rule that the others do, and `ReadOnly` runs in read-only mode.
+/// How the settings of a process that starts on machine 0 differ from those of the other nodes. `Lax` does not enforce
+/// the made-up rule `RULE`, which the others do, and `ReadOnly` runs in read-only mode.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Oddity {
     #[default]
@@ -35,7 +35,8 @@ impl Io {
         policy
     }
 
-    /// The slots that are busy although no simulated client uses them.
+    /// The slots that the nodes falsely report as used by clients: all of them in the trial `join_a_crowd`, and
+    /// otherwise none.
     pub(super) fn crowded_slots(&self) -> SlotSet {
         let mut slots = SlotSet::default();
         if self.trial.is_crowded {
@@ -44,8 +45,8 @@ impl Io {
         slots
     }
 
-    /// The slots that a node reports to its membership as having a Weald call in progress. The saboteur `hidden-calls`
-    /// reports none, and `endless-calls` every busy slot.
+    /// The answer when a node's membership task asks which slots have a Weald call in progress: every eighth of the
+    /// `crowded_slots`. The saboteur `hidden-calls` reports none of those, and `endless-calls` all of them.
     pub(super) fn reported_calls(&self) -> SlotSet {
         let saboteur = &self.server.saboteur;
         let mut slots = SlotSet::default();
@@ -56,11 +57,16 @@ impl Io {
     }
 
     /// The index of the newest process on machine 0, the machine whose settings the trials vary.
-    fn odd(&self) -> usize {
+    fn newest_on_machine_0(&self) -> usize {
         self.processes
             .iter()
             .rposition(|it| it.machine == 0)
             .expect("it has started")
+    }
+
+    /// Shuts down a process as SIGTERM does. Once it has exited, its machine starts another.
+    fn shut_down(&mut self, process: usize) {
+        self.processes[process].terminate = None;
     }
 
     /// The number of slots that a process owns in its own view.
@@ -126,11 +132,13 @@ impl World {
             return;
         };
         self.pass(ms);
+        // A broken link between nodes must not cost any node its membership. A fenced node would rejoin with a new id.
         let is_unchanged = fault != Fault::Cut || ids(&self.io) == before;
         self.io.require(is_unchanged, "nobody is fenced for a link", || {
             format!("{before:?}")
         });
 
+        // Other faults end by themselves, but a shard may have been made to hang for good.
         for process in self.io.running() {
             let now_ms = self.io.now_ms;
             for shard in &mut self.io.processes[process].shards {
@@ -142,36 +150,40 @@ impl World {
 
     /// Shuts down the process on machine 0 as SIGTERM does. The processes that start there afterwards get the settings
     /// that `oddity` selects.
-    fn replace(&mut self, oddity: Oddity) {
-        let odd = self.io.odd();
-        self.io.processes[odd].terminate = None;
+    fn restart_machine_0(&mut self, oddity: Oddity) {
+        let process = self.io.newest_on_machine_0();
+        self.io.shut_down(process);
         self.io.trial.oddity = oddity;
     }
 
+    /// Checks that a node which does not enforce the others' rule is refused, and that a read-only node gets no slots
+    /// beside writable ones. At the start, all nodes are strict: they enforce the rule.
     fn other_policies(&mut self) {
         self.io.coverage.add("other policies", 1);
-        let strict = self.io.odd();
-        self.replace(Oddity::Lax);
+        let strict = self.io.newest_on_machine_0();
+        self.restart_machine_0(Oddity::Lax);
         self.wait("a laxer node is decided on", |world| {
             let io = &world.io;
-            let odd = io.odd();
-            let is_decided = odd != strict && (io.processes[odd].runtime.is_none() || io.is_ready(odd));
-            (!is_decided).then(|| format!("process {odd} waits"))
+            let newest = io.newest_on_machine_0();
+            let is_decided =
+                newest != strict && (io.processes[newest].runtime.is_none() || io.is_ready(newest));
+            (!is_decided).then(|| format!("process {newest} waits"))
         });
 
-        let lax = self.io.odd();
+        let lax = self.io.newest_on_machine_0();
         let is_refused = self.io.processes[lax].runtime.is_none();
         self.io.require(is_refused, "a laxer node is refused", || {
             format!("process {lax} has joined")
         });
 
-        self.replace(Oddity::ReadOnly);
+        self.restart_machine_0(Oddity::ReadOnly);
         self.await_calm();
-        let read_only = self.io.odd();
-        // The read-only node runs first beside writable nodes, then alone for a while, and then beside their successors.
+        let read_only = self.io.newest_on_machine_0();
+        // The read-only node runs first beside writable nodes, then alone while they are shut down, and then beside
+        // the processes that their machines start in their place.
         for process in self.io.running().into_iter().filter(|it| *it != read_only) {
             self.require_no_slots(read_only);
-            self.io.processes[process].terminate = None;
+            self.io.shut_down(process);
         }
         self.await_calm();
         self.require_no_slots(read_only);
@@ -195,12 +207,14 @@ impl World {
         }
     }
 
+    /// Restarts machine 0 with ordinary settings while every slot is busy, and checks which slots move to the new node,
+    /// and when.
     fn join_a_crowd(&mut self) {
         self.io.coverage.add("joins of a busy cluster", 1);
         self.io.trial.is_crowded = true;
-        self.replace(Oddity::None);
+        self.restart_machine_0(Oddity::None);
         self.await_calm();
-        let new = self.io.odd();
+        let new = self.io.newest_on_machine_0();
         let before = self.io.processes[new].view.map.clone();
 
         self.pass(25_000);

@@ -7,7 +7,7 @@ use super::links::{ShardEffects, conn_id};
 use super::process::{Input, Output, PendingSurvey};
 use crate::harness::Line;
 use drover_backends::scylla::NodeState;
-use drover_engine::core::{CloseHow, CloseReason, Placement};
+use drover_engine::core::{Caller, CloseHow, CloseReason, Placement};
 use drover_engine::{Effects, Event, Flow, Now, Shard};
 use drover_storage::cluster::Survey;
 use std::cell::Cell;
@@ -29,13 +29,16 @@ impl World {
         }
         state.due_ms = u64::MAX;
         if io.now_ms < state.paused_until_ms {
-            io.wake(process, 1);
+            // This postpones the run to the end of the pause.
+            io.wake_soon(process);
             return;
         }
         io.wake(process, TICK_MS);
 
+        // Give the process's tasks the current time, and the nodes that the process has links to.
         io.processes[process].observe(now, io.reachable(process));
         for (&at, shard) in self.engines.range_mut((process, 0)..(process + 1, 0)) {
+            // A shard that a fault has made hang misses its turn.
             if io.is_turning(at) {
                 Turn {
                     shard,
@@ -70,11 +73,15 @@ impl World {
                 self.start_shards(process);
             }
             Output::Publish(view, settled) => {
+                // Each shard holds the callback until it has stopped using the slots that the view takes away, and the
+                // last one calls it.
                 let settled = Rc::new(settled);
                 post_to_all(io, &|| Input::View(view.clone(), settled.clone()));
                 io.follow(process, view);
             }
             Output::Renew(until_ms) => post_to_all(io, &|| Input::Renew(until_ms)),
+            // A hanging shard should leave the survey unanswered, which stops the node's heartbeats. This saboteur
+            // answers anyway, so that the node keeps its lease.
             Output::Survey(done)
                 if io.server.saboteur.is("beat-while-hung") && !io.are_all_turning(process) =>
             {
@@ -90,6 +97,7 @@ impl World {
                     connections,
                     busy: io.crowded_slots(),
                 });
+                // The last shard to answer calls `done`.
                 let survey = Rc::new(PendingSurvey { so_far, done });
                 post_to_all(io, &|| Input::Survey(survey.clone()));
             }
@@ -182,16 +190,21 @@ impl Turn<'_> {
 
         let io = &mut *self.fx.io;
         io.route(at);
+        // Once this shard has stopped using the slots that it lost, it lets go of the views' callbacks. Each shard has
+        // a reference, so `Rc::into_inner` succeeds only for the last one, which reports to the membership.
         if !io.shard(at).unsettled.is_empty() && self.shard.is_settled() {
             for settled in io.shard(at).unsettled.drain(..).filter_map(Rc::into_inner) {
                 settled();
             }
         }
 
+        // A long computation, such as the answer to a RECON, takes one step in each turn. Otherwise the process runs
+        // again at the engine's next timer, or at the tick that even an idle process gets.
+        let (process, _) = at;
         if self.shard.is_answering() {
-            io.wake(at.0, 1);
+            io.wake_soon(process);
         } else if let Some(at_ms) = self.shard.next_wake_ms() {
-            io.wake(at.0, at_ms.saturating_sub(self.now.mono_ms).min(TICK_MS));
+            io.wake(process, at_ms.saturating_sub(self.now.mono_ms).min(TICK_MS));
         }
     }
 
@@ -225,11 +238,13 @@ impl Turn<'_> {
                 state.unsettled.push(settled);
                 self.place();
 
+                // A node that no longer takes clients sends away those that it has accepted. For a forwarded
+                // connection, the forwarding is ended first. A session without a holder is on its way to this shard.
                 for line in self.fx.io.lines(|conn| !has_clients && conn.accepted == at) {
                     let conn = &self.fx.io.conns[line];
                     match (conn.is_forwarded, conn.holder) {
                         (true, _) => self.fx.io.strand(line),
-                        (false, Some(_)) => self.strand(line),
+                        (false, Some(_)) => self.send_away(line),
                         (false, None) => {}
                     }
                 }
@@ -242,6 +257,7 @@ impl Turn<'_> {
                 let mut all = survey.so_far.get();
                 all.busy.extend(shard.busy_slots().iter());
                 survey.so_far.set(all);
+                // Each shard that has yet to answer holds a reference, so only the last one reports.
                 if let Some(PendingSurvey { done, .. }) = Rc::into_inner(survey) {
                     done(all);
                 }
@@ -268,7 +284,9 @@ impl Turn<'_> {
             // Ignore a forwarded session if the link that carried it has ended in the meantime.
             Input::Joined(line, ..) if fx.io.conns[line].owner != Some(at.0) => {}
             Input::Joined(line, to, _) if !fx.io.serves(at, to) => {
-                fx.io.refresh(fx.io.conns[line].accepted.0);
+                // This node does not serve the slot, so the node that forwarded the session rereads the cluster map.
+                let (forwarder, _) = fx.io.conns[line].accepted;
+                fx.io.refresh(forwarder);
                 fx.io.strand(line);
             }
             Input::Joined(line, _, session) => {
@@ -276,12 +294,12 @@ impl Turn<'_> {
                 fx.io.coverage.add("forwarded connections", 1);
                 shard.joined(now, conn_id(line), fx.io.conns[line].protocol, session, fx);
             }
-            Input::Stranded(line) => self.strand(line),
+            Input::Stranded(line) => self.send_away(line),
             Input::Written(line) if fx.io.conns[line].holder == Some(at) => {
                 shard.written(now, conn_id(line), fx)
             }
             Input::Written(_) => {}
-            Input::Called(_, caller, to, _) if !fx.io.serves(at, to) => fx.io.refuse_call(caller.0),
+            Input::Called(_, Caller(call), to, _) if !fx.io.serves(at, to) => fx.io.refuse_call(call),
             Input::Called(protocol, caller, _, request) => shard.called(now, protocol, caller, request, fx),
             Input::Replied(ticket, reply) => shard.replied(now, ticket, reply, fx),
             Input::Stored(ticket, answer) => shard.stored(now, ticket, answer, fx),
@@ -290,7 +308,7 @@ impl Turn<'_> {
     }
 
     /// Has the protocol tell the client to try again, and closes the connection.
-    fn strand(&mut self, line: Line) {
+    fn send_away(&mut self, line: Line) {
         if self.fx.io.open.contains(&line) {
             self.fx.io.conns[line].holder = Some(self.fx.at);
             self.shard.stranded(self.now, conn_id(line), &mut self.fx);

@@ -60,6 +60,8 @@ impl Edges {
         }
     }
 
+    /// Carries out the output of the edge `own`. An envelope that it queues is owed to the other edge, and one that it
+    /// adds to its inbox must be the next that is owed to it.
     fn poll(&mut self, own: usize, io: &mut Io) {
         let output = self.edges[own].machine.poll();
         for change in output.changes {
@@ -110,11 +112,13 @@ impl Workload for Edges {
 
     fn act(&mut self, own: usize, io: &mut Io) {
         let edge = &mut self.edges[own];
+        // The simulated time serves as both the monotonic clock and the wall clock.
         edge.machine.set_time(io.now_ms, io.now_ms);
         if !io.is_connected() {
             edge.machine.disconnected("lost");
             if io.connect(PROTOCOL, opening(own)) {
-                edge.machine.dialed(io.rng.bytes());
+                let nonce = io.rng.bytes();
+                edge.machine.dialed(nonce);
             }
         }
 
@@ -122,18 +126,17 @@ impl Workload for Edges {
         // hub works.
         if edge.sent_in < io.phase || io.phase == Phase::Faulty && io.rng.chance(0.3) {
             edge.sent_in = io.phase;
-            let key = u128::from_le_bytes(io.rng.bytes()).to_string();
+            let idempotency_key = u128::from_le_bytes(io.rng.bytes()).to_string();
             let draft = Draft {
                 target_edge: NAMES[1 - own],
                 sender_agent: AGENT,
                 recipient_agent: AGENT,
                 event_type: "message_sent",
-                body: body::message("text", &key),
+                body: body::message("text", &idempotency_key),
                 causal_refs: None,
             };
-            edge.machine
-                .send(draft, io.rng.bytes())
-                .expect("a valid envelope");
+            let id_randomness = io.rng.bytes();
+            edge.machine.send(draft, id_randomness).expect("a valid envelope");
         }
 
         self.poll(own, io);
