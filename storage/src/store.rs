@@ -13,8 +13,8 @@ use std::time::Duration;
 
 /// How often a store runs [`Store::erase`] by itself, unless it is told otherwise. A pass can rewrite the whole store.
 pub const ERASE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// The longest time between a store's opening and its first run of [`Store::erase`]. The embedded store also waits this
-/// long before it retries a pass that failed, unless damage was the cause.
+/// The longest time that a store waits to run [`Store::erase`] by itself when a run may be overdue. That is the case
+/// after the store is opened and, in the embedded store, after a run has failed for a reason other than damage.
 pub const ERASE_RETRY: Duration = Duration::from_secs(600);
 
 /// A set of ordered control records, and the unit of an atomic commit.
@@ -107,8 +107,9 @@ pub trait Store: Send + Sync {
     /// number that only another stream has used.
     fn head(&self, stream: Stream, done: Done<Option<u64>>);
 
-    /// Like [`Self::head`], but the result is not raised to the [floor](Kind::floor) of the stream's kind. A store that
-    /// cannot tell a stream's own head from the floor answers as [`Self::head`] does.
+    /// Like [`Self::head`], but counts only the numbers that this stream has used. It ignores the [floor](Kind::floor),
+    /// which stands in for removed streams of the same kind. A store that cannot tell the two apart answers as
+    /// [`Self::head`] does.
     #[doc(hidden)]
     fn internal_own_head(&self, stream: Stream, done: Done<Option<u64>>) {
         self.head(stream, done);
@@ -118,8 +119,9 @@ pub trait Store: Send + Sync {
     /// before its first use of the stream under this generation, and again after [`StoreError::Unknown`].
     ///
     /// A store that several nodes share first makes the stream's end final, so that no earlier write lands late. On
-    /// such a store, no other read changes a stream, and a read that follows no `take` can end in records that are
-    /// never acknowledged. A former owner's deletion can still land after a `take`.
+    /// such a store, `take` is the only read that may change a stream. Without a `take` before it, the last records
+    /// that a read returns may be ones that are never acknowledged. A former owner's deletion can still land after a
+    /// `take`.
     fn take(&self, _realm: RealmId, stream: Stream, _generation: Generation, done: Done<Option<u64>>) {
         self.head(stream, done);
     }
@@ -153,13 +155,15 @@ pub trait Store: Send + Sync {
     /// Lists the realms whose [usage](Self::usage) is not 0, each with its usage in bytes.
     fn usages(&self, after: Option<RealmId>, max: usize, done: Done<Vec<(RealmId, u64)>>);
 
-    /// The lowest number for a new record of a stream that allows gaps. Above 1 in a repaired or copied store, which
-    /// cannot know every number that the original has used.
+    /// The lowest number for a new record of a stream whose protocol allows gaps in its numbers, such as a group's
+    /// envelopes. A repaired or copied store cannot know every number that the original has used, so it derives a
+    /// higher one from the clock.
     fn first_seq(&self) -> u64 {
         1
     }
 
-    /// The partition's records with `from <= key`, and no further one once keys and values reach `bytes_max`.
+    /// The partition's records with `from <= key`, up to and including the one with which the total size of keys and
+    /// values reaches `bytes_max`.
     fn scan(&self, partition: Partition, from: Vec<u8>, bytes_max: usize, done: Done<Records>);
 
     /// Every record of the partition.
@@ -191,8 +195,8 @@ pub trait Store: Send + Sync {
         done(all.map(|all| all.into_iter().filter(|entry| names.contains(entry)).collect()));
     }
 
-    /// Every directory entry of a kind, ascending by name. This call blocks, since it is meant for filling the relay's
-    /// cache of the directory at start.
+    /// Every directory entry of a kind, ascending by name. This call blocks. It is meant for the relay's start, when it
+    /// fills its cache of the directory.
     ///
     /// # Errors
     /// If the directory cannot be read.
@@ -211,8 +215,8 @@ pub trait Store: Send + Sync {
     /// commands.
     fn reclaim(&self) {}
 
-    /// Removes the empty streams of [transient](Kind::floor) kinds. A store that owns its files also erases from them
-    /// everything that was deleted or overwritten before this call. Blocks.
+    /// Removes the empty queues and inboxes (the [transient](Kind::TRANSIENT) kinds of stream). A store that owns its
+    /// files also erases from them everything that was deleted or overwritten before this call. Blocks.
     ///
     /// # Errors
     /// If some deleted data is still left, or the store does not support erasure.

@@ -109,7 +109,8 @@ impl<T, W: Wake> WakeQueue<T, W> {
         self.queue.pop()
     }
 
-    /// The wake action of a consumer, to prepare it on the consumer's thread.
+    /// The action that wakes a consumer. The consumer uses this to set the action up on its own thread, for example to
+    /// register its thread handle with a `Parked`.
     ///
     /// # Panics
     /// If there is no such consumer.

@@ -21,10 +21,11 @@ const CACHED_BYTES_PER_S: u64 = 1 << 30;
 /// as readers keep up with them.
 const CACHED_PER_BYTE_READ: u64 = 2;
 
-/// When writes bypass the page cache.
+/// The thresholds that decide whether a write bypasses the page cache.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// How many bytes may be written in excess of the allowed rate before writes begin to bypass the cache.
+    /// How many bytes a burst may write in excess of the rate set for cached writes (by default `CACHED_BYTES_PER_S`)
+    /// before writes begin to bypass the page cache.
     pub(crate) burst_bytes: u64,
     /// Writes below this size always use the cache, because a direct write adds a wait for the disk to the commit.
     pub(crate) write_bytes_min: usize,
@@ -55,7 +56,8 @@ struct Level {
 /// sustained high rate of writes, during which large writes bypass the cache.
 pub(super) struct Bypass {
     limits: Limits,
-    /// The rate at which the bucket leaks.
+    /// The highest sustained write rate that still goes through the page cache. Writes fill the leaky bucket in
+    /// `level`, and it leaks at this rate.
     cached_bytes_per_s: AtomicU64,
     level: Mutex<Level>,
     direct_bytes: AtomicU64,
@@ -85,7 +87,8 @@ impl Bypass {
         self.cached_bytes_per_s.store(bytes_per_s, Relaxed);
     }
 
-    /// Notes that this many bytes of records were read, which lets more writes go through the page cache.
+    /// Notes that this many bytes of records were read. Reads drain the leaky bucket, so that writes stay in the page
+    /// cache as long as readers keep up with them.
     pub(super) fn was_read(&self, bytes: usize) {
         let mut level = self.level.lock().unwrap_or_else(PoisonError::into_inner);
         level.bytes = level.bytes.saturating_sub(bytes as u64 * CACHED_PER_BYTE_READ);
@@ -100,13 +103,14 @@ impl Bypass {
         let leaked = (seconds * rate as f64) as u64;
         let filled = level.bytes.saturating_sub(leaked) + bytes as u64;
 
-        // The level is capped so that writes return to the cache soon after the rate drops, however long it was high.
+        // The bucket's level is capped, so that writes return to the cache soon after even a long flood has ended.
         level.bytes = filled.min(2 * self.limits.burst_bytes);
         level.measured_at = now;
         filled > self.limits.burst_bytes && rate != u64::MAX
     }
 
-    /// Like [`DiskFile::write_at`]. To bypass the cache, `bytes` must begin where [`skip`] says.
+    /// Like [`DiskFile::write_at`]. The write goes through the page cache, even in a flood, unless the memory address
+    /// of `bytes` is aligned with the file offset `at` (see [`skip`]).
     pub(super) fn write_at(
         &self,
         file: &dyn DiskFile,
@@ -116,11 +120,13 @@ impl Bypass {
     ) -> io::Result<()> {
         let page = self.limits.page_bytes;
         let head_bytes = (at.next_multiple_of(page as u64) - at) as usize;
-        // A commit's trailer is written last and in one piece, so that a failed write leaves no valid commit.
+        // The commit's trailer (`COMMIT_END` bytes) is kept out of the direct write. It is written last and in one
+        // piece, so that a failed write leaves no valid commit.
         let direct_bytes = bytes.len().saturating_sub(head_bytes + COMMIT_END) / page * page;
+        let is_memory_aligned = skip(bytes, at) == 0;
         if !self.is_flood(bytes.len(), Instant::now())
             || direct_bytes < self.limits.write_bytes_min.max(page)
-            || skip(bytes, at) != 0
+            || !is_memory_aligned
         {
             return file.write_at(bytes, at);
         }

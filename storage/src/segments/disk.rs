@@ -64,7 +64,8 @@ pub(crate) enum System {
     Plain,
     /// Opens files only for reading.
     ReadOnly,
-    /// Refuses to open or change files while the folder is moved or replaced, since its path may now name another store.
+    /// Refuses to open or change files as long as the folder is not at its original path, since that path may now name
+    /// another store.
     Anchored(Anchor),
 }
 
@@ -187,7 +188,7 @@ impl DiskFile for File {
 }
 
 /// Writes and syncs in pieces, so that a commit's sync never waits behind a large flush. After each piece, `throttle` is
-/// called with the piece's start time and may pause.
+/// called with the time at which the writing of that piece began, and may pause.
 pub(super) fn write_paced(
     file: &dyn DiskFile,
     bytes: &[u8],

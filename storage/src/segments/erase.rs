@@ -35,11 +35,11 @@ impl LogEraser {
     pub(crate) fn erase(&self) -> Result<(), StoreError> {
         let core = &self.0;
 
-        // Find the unsealed segments that may hold deleted records. They must be ended and sealed before they can be
-        // rewritten. If only one writer was ever used, segments are sealed in order. A deleted record in an unsealed
-        // segment then has its deletion in an unsealed segment too, so it is enough to end the segments with deletions.
-        // With several writers (`has_spilled`), the deletion may be in a sealed segment, so every unsealed segment with
-        // records must end.
+        // A segment can be rewritten only after its writer has ended it, by moving on to a new one, and the maintenance
+        // thread has sealed it, by writing its index file. If only one writer was ever used, a deleted record is in the
+        // segment of its deletion or in an earlier one, which has ended already. So it is enough to end the segments
+        // with deletions. With several writers (`has_spilled`), the record may be in another writer's open segment, so
+        // every unsealed segment with records must end.
         let has_spilled = core.has_spilled.load(Ordering::Relaxed);
         let ends = |hot: &&Hot| !hot.held.deletes.is_empty() || (has_spilled && hot.held.entries > 0);
         let ending: Vec<(u64, usize)> = {
@@ -49,16 +49,18 @@ impl LogEraser {
         };
 
         for &(number, writer) in &ending {
-            // This writer may not exist, if the log had more writers before a restart. Its segments need no request,
+            // This writer may not exist, if the log had more writers before a restart. Its segments need not be ended,
             // because they were queued for sealing when the log was opened.
             let Some(writer) = core.writers.get(writer) else {
                 continue;
             };
             writer.end_through.fetch_max(number, Ordering::Relaxed);
             self.wait(|waiter| {
+                // An empty batch makes the writer act on `end_through`, and is answered once it has done so.
+                let no_realms = Vec::new();
                 let request = Request::new(
                     Batch::default(),
-                    Vec::new(),
+                    no_realms,
                     Box::new(move |result| _ = waiter.send(result)),
                 );
                 if let Err(done) = writer.push(request) {
@@ -73,8 +75,8 @@ impl LogEraser {
             core.maintenance.request(Task::Compact);
         })?;
 
-        // An erasure pass covers only sealed segments, so the erasure has failed if one of the ended segments is still
-        // unsealed.
+        // An erasure pass covers only sealed segments, so the erasure has failed if a segment in `ending` could not be
+        // sealed.
         let view = core.view.read();
         let is_unsealed = |(number, _): &(u64, usize)| view.hot.iter().any(|hot| hot.of.number == *number);
         if ending.iter().any(is_unsealed) {
@@ -132,8 +134,8 @@ pub(super) fn serve(core: &Arc<Core>) {
 fn pass(core: &Arc<Core>) -> Result<(), Stopped> {
     maintenance::seal_complete(core)?;
     let counted = compact::count_all(core);
-    // Deleted records are removed first, because a deletion cannot be dropped while another segment still holds its
-    // records.
+    // Deleted records are removed first, because a deletion (a tombstone) cannot be dropped while another segment still
+    // holds the records that it deletes.
     let records = rewrite_each(core, |segment| Ok(segment.dead_bytes.load(Ordering::Relaxed) > 0));
     let streams = rewrite_each(core, has_transient_deletions);
     core.files.disk.sync_folder(&core.files.folder)?;
@@ -153,6 +155,7 @@ fn rewrite_each(core: &Arc<Core>, matches: fn(&Sealed) -> Result<bool, StoreErro
             Err(error) => result = Err(error.into()),
         }
     }
+    // A clone of the list would keep the files of compacted segments from being freed, here and in the loop below.
     drop(sealed);
 
     for number in pending {
@@ -175,6 +178,7 @@ fn rewrite_each(core: &Arc<Core>, matches: fn(&Sealed) -> Result<bool, StoreErro
             Err(io::Error::from(io::ErrorKind::StorageFull).into())
         };
         result = result.and(rewritten);
+        // This frees the files of the replaced segment. After a failure the view still holds it, so it is left alone.
         super::release::release(core, vec![segment]);
     }
 

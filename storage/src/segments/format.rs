@@ -19,15 +19,19 @@ use drover_wire::id::Hash;
 pub(super) const VERSION: u32 = 1;
 /// Length of a segment's header: its first commit begins here.
 pub(super) const SEGMENT_HEAD: usize = 64;
+/// The offset of the checksum in a segment's header. The checksum is the last field, and covers all bytes before it.
+const SEGMENT_CRC_AT: usize = SEGMENT_HEAD - 4;
 const SEGMENT_MAGIC: &[u8; 8] = b"DROVRSEG";
 const COMMIT_MAGIC: u32 = u32::from_le_bytes(*b"CMT1");
 const END_MAGIC: u32 = u32::from_le_bytes(*b"END1");
 /// Length of a commit's head.
 const COMMIT_HEAD: usize = 48;
+/// The offset in a commit from which its checksum is computed: just past the magic number and the checksum itself.
+const COMMIT_CHECKED_FROM: usize = 8;
 /// Length of a commit's trailer.
 pub(super) const COMMIT_END: usize = 16;
 /// Commits begin and end at multiples of this.
-const ALIGN: usize = 8;
+pub(super) const ALIGN: usize = 8;
 const RUN_HEAD: usize = 48;
 const RECORD_HEAD: usize = 20;
 const DELETE_HEAD: usize = 40;
@@ -166,8 +170,8 @@ impl SegmentHead {
         bytes[32..40].copy_from_slice(&self.number.to_le_bytes());
         bytes[40..44].copy_from_slice(&self.writer.to_le_bytes());
         bytes[48..56].copy_from_slice(&self.salt.to_le_bytes());
-        let crc = crc_of_head(&bytes[..60]);
-        bytes[60..].copy_from_slice(&crc);
+        let crc = crc_of_head(&bytes[..SEGMENT_CRC_AT]);
+        bytes[SEGMENT_CRC_AT..].copy_from_slice(&crc);
         bytes
     }
 
@@ -190,7 +194,7 @@ impl SegmentHead {
         rest.zeros(4)?;
         let salt = rest.u64()?;
         rest.zeros(4)?;
-        (rest.array()? == crc_of_head(&bytes[..60])).then_some(Self {
+        (rest.array()? == crc_of_head(&bytes[..SEGMENT_CRC_AT])).then_some(Self {
             kind,
             store,
             number,
@@ -226,8 +230,9 @@ pub(super) struct Encoder {
     /// I/O.
     buffer: Vec<u8>,
     start: usize,
-    /// The offset at which the last record's payload contained its id. The next record's id is looked for there first.
-    id_at: usize,
+    /// The offset at which a record's id was last found within its payload, where the next search starts. An envelope
+    /// contains its own id, which then need not be stored a second time.
+    last_id_at: usize,
     /// Buffers recycled from an earlier commit.
     spare: Contents,
 }
@@ -270,7 +275,8 @@ impl Encoder {
         contents.previous = if back > 0 { previous } else { None };
         contents.deletes = deletes;
 
-        // The head is filled in last, when the lengths and the checksum are known.
+        // The commit begins `start` bytes into the buffer, which aligns its memory for direct I/O. Its head is filled
+        // in last, when the lengths and the checksum are known.
         let out = &mut self.buffer;
         let start = direct::skip(out, at);
         self.start = start;
@@ -293,9 +299,10 @@ impl Encoder {
                 let mut separate_ids = Vec::new();
                 for append in run {
                     let crc = crc32c::crc32c(&append.bytes);
-                    let id_at = match find_id(&append.bytes, &append.id, self.id_at) {
+                    // An id that occurs in the payload is stored only as its offset there.
+                    let id_at = match find_id(&append.bytes, &append.id, self.last_id_at) {
                         Some(at) => {
-                            self.id_at = at;
+                            self.last_id_at = at;
                             at as u32
                         }
                         None => {
@@ -365,7 +372,8 @@ fn run_length(first: &Append, appends: &[Append]) -> usize {
     appends.iter().take_while(is_in_run).count()
 }
 
-/// Encodes the stream of a run or a deletion, with its number of records or ranges.
+/// Encodes the start of a run (consecutive records of one stream) or of a deletion: the stream's kind and key, and the
+/// `count` of records or deleted ranges that follow.
 fn encode_stream(out: &mut Vec<u8>, stream: Stream, count: usize) {
     out.extend_from_slice(&u32::from(stream.kind.0).to_le_bytes());
     out.extend_from_slice(&(count as u32).to_le_bytes());
@@ -401,8 +409,8 @@ fn encode_usage(out: &mut Vec<u8>, batches: &[&Batch], contents: &mut Contents) 
     }
 }
 
-/// Fills in the head and the trailer of an otherwise complete commit. `back` is the distance from the writer's previous
-/// commit number.
+/// Fills in the head and the trailer of an otherwise complete commit. `back` is this commit's number minus that of the
+/// writer's previous commit, or 0 if that is not recorded.
 fn encode_head_and_trailer(
     commit: &mut [u8],
     contents: &Contents,
@@ -428,7 +436,7 @@ fn encode_head_and_trailer(
     commit[40..48].copy_from_slice(&salt.to_le_bytes());
 
     // The checksum covers the rest of the head and the metadata, which holds the checksum of each record.
-    let crc = crc32c::crc32c(&commit[8..metadata_end]).to_le_bytes();
+    let crc = crc32c::crc32c(&commit[COMMIT_CHECKED_FROM..metadata_end]).to_le_bytes();
     commit[4..8].copy_from_slice(&crc);
 
     let trailer = &mut commit[total - COMMIT_END..];
@@ -469,8 +477,10 @@ impl Commit {
         let runs = rest.u32()?;
         let deletes = rest.u32()?;
         let usages = rest.u32()?;
+        // `back` is `lsn` minus the number of the writer's previous commit, or 0 if that is not recorded.
         let back = u64::from(rest.u32()?);
         let lsn = rest.u64()?;
+        // Clients do not know the segment's random salt, so the bytes of a record cannot pass for a commit.
         if rest.u64()? != salt || !total.is_multiple_of(ALIGN) {
             return None;
         }
@@ -479,7 +489,7 @@ impl Commit {
         let bytes = &bytes[..total.min(bytes.len())];
         let mut is_whole = bytes.len() == total;
         let mut meta = FieldReader(rest.take(metadata)?);
-        if crc32c::crc32c(bytes.get(8..COMMIT_HEAD + metadata)?) != crc {
+        if crc32c::crc32c(bytes.get(COMMIT_CHECKED_FROM..COMMIT_HEAD + metadata)?) != crc {
             return None;
         }
 

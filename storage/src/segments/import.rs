@@ -28,9 +28,9 @@ pub(crate) trait Origin {
     /// Each realm's usage in bytes.
     fn usage(&self) -> Result<Vec<(RealmId, u64)>, OpenError>;
 
-    /// The source's lowest sequence number for new envelopes, if the source may have lost envelopes. The new log is
-    /// then marked as a copy, so that it skips ahead at its first opening and does not reuse the lost envelopes'
-    /// numbers.
+    /// The source's `Store::first_seq`, or `None` if the source has lost no envelopes. Given a number, the new log is
+    /// marked as a copy. At its first opening it then skips far past that number (see `manifest::beyond`), so that it
+    /// does not reuse the numbers of lost envelopes.
     fn lost_from(&self) -> Option<u64> {
         None
     }
@@ -87,9 +87,10 @@ pub(crate) fn import(
     };
     let next_number = || next(&number);
     let next_lsn = || next(&lsn);
-    let mut rewriter = Rewriter::new(&files, store, segment_bytes, &next_number, &next_lsn, None);
+    let no_throttle = None;
+    let mut rewriter = Rewriter::new(&files, store, segment_bytes, &next_number, &next_lsn, no_throttle);
 
-    let keep = |finished: Option<Finished>, cursor: &[u8], mut change: Change| {
+    let commit_checkpoint = |finished: Option<Finished>, cursor: &[u8], mut change: Change| {
         if let Some(finished) = finished {
             change.set(finished.sealed.of.number, finished.state);
         }
@@ -103,7 +104,8 @@ pub(crate) fn import(
         let (append, cursor) = record?;
         copied += append.bytes.len() as u64;
         if let Some(finished) = rewriter.add(append).map_err(failed)? {
-            keep(Some(finished), &cursor, Change::default())?;
+            // The finished segment includes this record, so a resumed import continues after it.
+            commit_checkpoint(Some(finished), &cursor, Change::default())?;
             progress(copied);
         }
     }
@@ -112,11 +114,12 @@ pub(crate) fn import(
     for (realm, bytes) in origin.usage()? {
         change.usage(&realm, next_lsn(), bytes);
     }
-    if let Some(first) = origin.lost_from() {
-        change.copied(first);
+    if let Some(origin_first_seq) = origin.lost_from() {
+        // Like a copy, a log that has lost records must skip the sequence numbers that its origin may have used.
+        change.copied(origin_first_seq);
     }
     let last = rewriter.finish().map_err(failed)?;
-    keep(last, END, change)?;
+    commit_checkpoint(last, END, change)?;
     progress(copied);
     Ok(())
 }

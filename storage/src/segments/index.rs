@@ -45,7 +45,7 @@ pub(super) struct MemoryIndex {
     /// Each stream's entries, in ascending order of their numbers.
     pub(super) streams: HashMap<Stream, Vec<Entry>>,
     pub(super) deletes: HashMap<Stream, Ranges>,
-    /// The streams that have records or deletions here.
+    /// The streams that have records or deletions in this segment, in the order in which listings return them.
     pub(super) order: BTreeSet<Position>,
     /// Number of records in all streams.
     pub(super) entries: usize,
@@ -323,10 +323,11 @@ fn encode_pages(out: &mut Vec<u8>, rows: &[Row]) -> Vec<u8> {
     fences
 }
 
-/// Encodes the header of an index file whose pages of rows begin at offset `rows_at`.
+/// Encodes the header of an index file whose pages of rows begin at offset `rows_at`. `version` identifies the indexed
+/// segment.
 fn encode_head(
-    held: &MemoryIndex,
-    of: &SegmentVersion,
+    memory_index: &MemoryIndex,
+    version: &SegmentVersion,
     rows: &[Row],
     rows_at: u64,
     file_length: u64,
@@ -337,14 +338,14 @@ fn encode_head(
     head.extend_from_slice(MAGIC);
     head.extend_from_slice(&VERSION.to_le_bytes());
     head.extend_from_slice(&(rows.len() as u32).to_le_bytes());
-    head.extend_from_slice(&of.store);
+    head.extend_from_slice(&version.store);
     let numbers = [
-        of.number,
-        of.salt,
-        of.length,
-        held.last_lsn,
-        held.entries as u64,
-        held.record_bytes,
+        version.number,
+        version.salt,
+        version.length,
+        memory_index.last_lsn,
+        memory_index.entries as u64,
+        memory_index.record_bytes,
         rows_at,
         file_length,
     ];
@@ -355,7 +356,8 @@ fn encode_head(
     head.extend_from_slice(&crc32c::crc32c(fences).to_le_bytes());
 
     head.resize(HEAD - CRC_BYTES, 0);
-    append_crc(&mut head, 0);
+    let checked_from = 0;
+    append_crc(&mut head, checked_from);
     head
 }
 
@@ -400,7 +402,8 @@ impl Summary {
         Ok(Some(summary))
     }
 
-    /// Decodes the header of an index file of `length` bytes. Returns the summary without its fences, and their checksum.
+    /// Decodes the header of an index file of `length` bytes. Returns the summary, whose `fences` (the start of each
+    /// page's first key) are still empty, and the checksum that the fences in the file must have.
     fn decode(head: &[u8; HEAD], of: &SegmentVersion, length: u64) -> Option<(Self, u32)> {
         let crc = crc32c::crc32c(&head[..HEAD - CRC_BYTES]).to_le_bytes();
         if head[HEAD - CRC_BYTES..] != crc {
@@ -470,7 +473,8 @@ impl Summary {
             .collect()
     }
 
-    /// Reads a stream's rows: those of entries in ascending order, then that of deletions.
+    /// Reads a stream's index rows. The rows that locate its records come first, in ascending order. If the stream has
+    /// deletions, one last row locates them all.
     pub(super) fn lookup(&self, file: &dyn DiskFile, stream: Stream) -> Result<Vec<Row>, StoreError> {
         let mark = fence(&stream.key);
         let mut page = self.first_page(&stream.key);

@@ -26,7 +26,8 @@ impl Reader {
         Ok(own.max(floor))
     }
 
-    /// The highest number among the stream's records and deletions.
+    /// The highest sequence number that the stream holds or has deleted. Unlike `head`, it ignores the floor of the
+    /// stream's kind, which reflects the numbers of other streams.
     pub(super) fn own_head(&self, stream: Stream) -> Result<Option<u64>, StoreError> {
         self.with_route(stream, |route, view| {
             let sealed = route.rows.iter().map(|(_, row)| row.last);
@@ -86,11 +87,15 @@ impl Reader {
             // The merge has just found the stream's rows in all sealed segments (its route). Caching them saves a
             // lookup in every segment, here and for a caller that reads the stream next.
             self.remember(stream, generation, Route::of(rows)?, RouteUse::Listing);
+
+            // The stream has no head if a compaction has removed it meanwhile.
             if let Some(head) = self.own_head(stream)? {
+                let from_seq = 0;
+                let entries_max = 1;
                 listed.push(Listed {
                     stream,
                     head,
-                    is_empty: self.index(stream, 0, 1)?.is_empty(),
+                    is_empty: self.index(stream, from_seq, entries_max)?.is_empty(),
                 });
             }
         }

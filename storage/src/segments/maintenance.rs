@@ -33,13 +33,15 @@ const TRANSIENT: [ErrorKind; 4] = [
     ErrorKind::QuotaExceeded,
     ErrorKind::FileTooLarge,
 ];
-/// Minimum preallocation of a spare segment, so that creating it shows whether a commit would find space.
+/// Minimum preallocation of a spare segment. After a failed write, the log creates a spare segment to test whether
+/// writes work again, and that test must fail on a disk that is still full.
 const PROBE_BYTES: u64 = 1 << 20;
 /// An index encoding buffer larger than this is freed after use.
 const INDEX_BYTES_KEPT: usize = 32 << 20;
 /// Index buffers are kept for reuse by the next segment only while segments fill up in less than this time.
 const BUSY_SEGMENT: Duration = Duration::from_secs(20);
-/// Sealing does not pause when more than this many segments wait for it.
+/// Sealing normally pauses between its steps, to leave the CPU to other threads. It stops pausing while more than this
+/// many segments wait to be sealed.
 const THROTTLED_BACKLOG_MAX: usize = 2;
 /// Sealing pauses as long as each step took, up to 5 ms, so that it works about half of the time.
 const PACE: Pace = Pace::pausing(1).at_most_ms(5);
@@ -52,7 +54,8 @@ pub(super) enum Task {
     /// Create a spare segment, to be used next, for the writer with this number. It is requested when the writer's open
     /// segment is half full, and after a failed write, to test whether writes work again.
     NextSegment(usize),
-    /// Count new deletions, compact the segments that are worth it, and run an erasure pass if one is waited for.
+    /// Add newly deleted records to their segments' `dead_bytes`, and compact the segments that are worth it. Then run
+    /// an erasure pass if a caller of `LogEraser::erase` is waiting for one.
     Compact,
 }
 
@@ -144,7 +147,7 @@ impl Maintenance {
     /// Waits for the next sealing attempt, for at most 20 ms.
     pub(super) fn wait_for_sealing(&self) {
         let guard = lock(&self.seal_wait);
-        // The timeout covers a notification that came just before the wait.
+        // A notification that came just before the wait is missed, so the timeout bounds the delay.
         drop(self.seal_attempted.wait_timeout(guard, Duration::from_millis(20)));
     }
 
@@ -167,7 +170,8 @@ impl Maintenance {
         lock(&self.held).pop().unwrap_or_default()
     }
 
-    /// Recycles a sealed segment's in-memory index, unless it is still shared or the log is not busy.
+    /// Keeps a sealed segment's in-memory index for reuse by a new segment, if nothing else refers to it. A log whose
+    /// segments take longer than `BUSY_SEGMENT` to fill frees that memory instead.
     fn recycle_memory_index(&self, held: Arc<MemoryIndex>) {
         let mut last_sealed = lock(&self.last_sealed);
         let previous_sealing = std::mem::replace(&mut *last_sealed, Instant::now());
@@ -222,8 +226,8 @@ pub(super) fn run(core: &Arc<Core>) {
     }
 }
 
-/// Lowers this thread's priority. Under load it uses much of a core, which would delay a shard on the same core. Failure
-/// is harmless.
+/// Lowers this thread's priority. Under load it uses much of a core, which would delay a shard on the same core. If the
+/// priority cannot be lowered, only latency suffers, so the error is ignored.
 fn lower_priority() {
     #[cfg(target_os = "linux")]
     if crate::internal::priority::may_set_priority() {
@@ -255,6 +259,7 @@ fn perform(core: &Arc<Core>, task: Task) -> bool {
             }
             core.maintenance.seal_attempted.notify_all();
             if let Err(error) = sealed {
+                // The next start is the latest retry: a later `Seal` or `Compact` task tries again too.
                 tracing::error!(%error, "a segment could not be sealed; it is tried again at the next start");
             }
             sealed.is_ok()
@@ -331,7 +336,7 @@ pub(super) fn run_compaction(core: &Arc<Core>) {
         }
     }
 
-    let mut mended = core.reader.rebuild_indexes();
+    let mut rebuilt_total = core.reader.rebuild_indexes();
     loop {
         let inputs = compact::candidates(core);
         if inputs.is_empty() || core.tasks_closed() {
@@ -339,14 +344,15 @@ pub(super) fn run_compaction(core: &Arc<Core>) {
         }
 
         let compacted = compact::compact(core, &inputs);
-        let before = std::mem::replace(&mut mended, core.reader.rebuild_indexes());
+        let total_before = std::mem::replace(&mut rebuilt_total, core.reader.rebuild_indexes());
         match compacted {
             Ok(()) => tracing::debug!(segments = inputs.len(), "rewrote segments"),
             // The compaction met a damaged index, which has now been rebuilt.
-            Err(compact::Stopped::Store(StoreError::Damaged)) if mended > before => {}
+            Err(compact::Stopped::Store(StoreError::Damaged)) if rebuilt_total > total_before => {}
             Err(stopped) => {
                 report(&stopped, "segments could not be rewritten");
-                // After a transient error the inputs stay candidates; after any other they are excluded.
+                // After a transient error, a later compaction tries these segments again. After any other error, they
+                // are not chosen again until the log is reopened.
                 let is_transient = match &stopped {
                     compact::Stopped::Io(error) => TRANSIENT.contains(&error.kind()),
                     compact::Stopped::Store(error) => *error == StoreError::NotCommitted,
@@ -397,14 +403,14 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
         let hot = view.hot.iter().find(|hot| hot.of.number == number);
         hot.map(|hot| (hot.of, hot.writer, hot.file.clone(), hot.held.clone()))
     };
-    let Some((of, writer, file, held)) = found else {
+    let Some((version, writer, file, memory_index)) = found else {
         return Ok(());
     };
     if core.health.has_failed() {
         return Err(StoreError::NotCommitted);
     }
 
-    file.set_length(of.length).map_err(io)?;
+    file.set_length(version.length).map_err(io)?;
     // A failed sync is fatal: a retry could succeed although the data was lost.
     if let Err(error) = file.sync() {
         core.health.fail();
@@ -412,12 +418,14 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
     }
 
     let path = core.files.index_path(number);
-    write_index(core, &path, &held, &of).map_err(io)?;
+    write_index(core, &path, &memory_index, &version).map_err(io)?;
     let index = core.files.disk.open(&path).map_err(io)?;
-    let summary = Summary::read(&*index, &of)
+    let summary = Summary::read(&*index, &version)
         .map_err(io)?
         .ok_or(StoreError::Damaged)?;
 
+    // Recovery does not read sealed segments, so the usages that this segment's commits have set must be saved in the
+    // manifest. All unsaved usages are saved with them.
     let mut change = Change::default();
     let usage: Vec<_> = {
         let view = core.view.read();
@@ -431,22 +439,26 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
     }
     let state = State::Sealed {
         writer: writer as u64,
-        salt: of.salt,
-        length: of.length,
+        salt: version.salt,
+        length: version.length,
         last_lsn: summary.last_lsn,
     };
     change.set(number, state);
-    if summary.last_lsn > 0 {
+
+    // Recovery needs the writer's last commit number even after a compaction has removed this segment's entry.
+    let has_commits = summary.last_lsn > 0;
+    if has_commits {
         change.wrote(writer as u32, number, summary.last_lsn);
     }
     change.commit(&*core.control)?;
 
-    let mut sealed = Sealed::new(of, summary, core.files.clone());
+    let mut sealed = Sealed::new(version, summary, core.files.clone());
+    // Reads and snapshots may still hold this handle, and `release` must not shrink the file while they do.
     sealed.hot_file = Some(Arc::downgrade(&file));
     let sealed = Arc::new(sealed);
     sealed
         .dead_bytes
-        .store(dead_bytes(core, &sealed, &held), Ordering::Relaxed);
+        .store(dead_bytes(core, &sealed, &memory_index), Ordering::Relaxed);
 
     let mut view = core.view.write();
     view.switch(&[number], [sealed]);
@@ -463,9 +475,10 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
     }
     drop(view);
 
-    // An import writes different streams to each segment, so the in-memory index is not worth recycling.
+    // Recycling keeps each stream's allocation for the next segment. That is of no use in an import, which writes
+    // different streams to each segment.
     if !core.is_importing.load(Ordering::Relaxed) {
-        core.maintenance.recycle_memory_index(held);
+        core.maintenance.recycle_memory_index(memory_index);
     }
     Ok(())
 }

@@ -16,22 +16,24 @@ const USAGE: &[u8] = b"usage/";
 const WRITER: &[u8] = b"writer/";
 /// Key of the cursor from which an interrupted import into this log resumes.
 const MIGRATED: &[u8] = b"migrated";
-/// Key of the lowest sequence number for new envelopes, set after a repair or in a copy.
+/// Key of the lowest sequence number for new envelopes. It is set in a store that was repaired or copied from another
+/// one, and must not reuse numbers that the original has assigned.
 const FIRST_SEQ: &[u8] = b"first-seq";
 /// Key that marks a repaired or copied store until it is first opened.
 const COPIED: &[u8] = b"copied";
 
-/// How many sequence numbers a repaired or copied store skips if the clock cannot be used to pick its first number. No
-/// log can have held this many records, so the skip passes every number that the original has used.
+/// How many sequence numbers a repaired or copied store skips if the number that `beyond` derives from the clock is too
+/// low. No log can have held this many records, so the skip passes every number that the original has used.
 const SKIPPED_SEQS: u64 = 1 << 32;
-/// The factor that turns the Unix time in milliseconds into a copied store's first sequence number. No stream can use
-/// this many numbers in one millisecond.
+/// A copy of a store, such as a restored backup, numbers new envelopes from the Unix time in milliseconds times this
+/// factor. No stream can use this many numbers in one millisecond, so the copy starts above the original's numbers.
 const SEQS_PER_MS: u64 = 1 << 10;
 
 /// The first sequence number for new envelopes in a repaired or copied store that is first opened at `now`.
 ///
 /// It derives from the time, so it exceeds every number assigned earlier by the original or by another copy. `first` is
-/// the original's own first number. If the clock is behind that, a fixed distance is added to `first` instead.
+/// the original's `Store::first_seq`, which may be an earlier result of this function. If the clock is so far behind
+/// that the derived number is too low, a fixed distance is added to `first` instead.
 pub fn beyond(first: u64, now: SystemTime) -> u64 {
     let now_ms = now
         .duration_since(UNIX_EPOCH)
@@ -162,7 +164,8 @@ impl Change {
         });
     }
 
-    /// Records a writer's newest sealed segment and its last commit. The entry stays when that segment is rewritten.
+    /// Records the numbers of a writer's newest sealed segment and of the last commit in it. The entry outlives the
+    /// segment, because recovery checks that the writer's later commits continue from that one.
     pub(super) fn wrote(&mut self, writer: u32, number: u64, last_lsn: u64) {
         self.0.push(Write {
             key: [WRITER, &writer.to_be_bytes()].concat(),
@@ -186,14 +189,14 @@ impl Change {
         });
     }
 
-    /// Marks the store as a copy of one whose envelope numbers began at `first`. Its first opening then picks a new first
-    /// number with [`beyond`].
+    /// Marks the store as a copy. `first` is the original's `Store::first_seq`. When the copy is next opened, it picks
+    /// a higher one with [`beyond`], so that it reuses no number that the original has assigned.
     pub(super) fn copied(&mut self, first: u64) {
         self.begins_with(first, Some(Bytes::new()));
     }
 
-    /// Records the lowest number for new envelopes that a copied store picked at its first opening, and clears its mark
-    /// as a copy.
+    /// Records that new envelopes are numbered from `first` on, and clears the store's mark as a copy. A copy calls
+    /// this when it is first opened, to skip the numbers that the original may have assigned.
     pub(super) fn resume_at(&mut self, first: u64) {
         self.begins_with(first, None);
     }
@@ -226,8 +229,8 @@ impl Change {
     }
 }
 
-/// Durably marks the store as a copy of one whose envelope numbers began at `first`, so that its next opening skips the
-/// numbers that the original may have used. See [`Change::copied`].
+/// Durably marks the store as a copy, so that its next opening skips the numbers that the original may have used.
+/// `first` is the original's `Store::first_seq`, a lower bound for where the copy resumes. See [`Change::copied`].
 pub(crate) fn mark_copied(first: u64, control: &dyn ManifestStore) -> Result<(), StoreError> {
     let mut change = Change::default();
     change.copied(first);
@@ -247,12 +250,13 @@ pub(super) struct Manifest {
     pub(super) migrated: Option<Bytes>,
     /// See [`super::SegmentLog::first_seq`]; 0 if nothing ever set it.
     pub(super) first_seq: u64,
-    /// Whether the store was copied or repaired and has not been opened since. It must then still pick the lowest
-    /// sequence number for new envelopes. See [`Change::copied`].
+    /// Whether the store was copied or repaired and has not been opened since. If so, it has yet to raise `first_seq`
+    /// past the numbers that the original may have used. See [`Change::copied`].
     pub(super) is_copied: bool,
 }
 
-/// Reads the whole manifest.
+/// Reads the whole manifest. Numbers in keys are big-endian, so that the keys sort by them, and numbers in values are
+/// little-endian.
 pub(super) fn load(control: &dyn ManifestStore) -> Result<Manifest, StoreError> {
     let mut list = Manifest::default();
     for (key, value) in wait(|done| control.load(partition(), done))? {
@@ -266,9 +270,11 @@ pub(super) fn load(control: &dyn ManifestStore) -> Result<Manifest, StoreError> 
             list.usage.insert(RealmId(realm.into()), Usage { lsn, bytes });
         } else if let Some(writer) = key.strip_prefix(WRITER) {
             let writer = writer.try_into().map_err(|_| StoreError::Damaged)?;
-            let newest = decode_pair(&value).ok_or(StoreError::Damaged)?;
-            list.writers.insert(u32::from_be_bytes(writer), newest);
+            let (newest_segment, last_lsn) = decode_pair(&value).ok_or(StoreError::Damaged)?;
+            list.writers
+                .insert(u32::from_be_bytes(writer), (newest_segment, last_lsn));
         } else if key == MIGRATED {
+            // The value is the cursor from which an interrupted import resumes.
             list.migrated = Some(value);
         } else if key == COPIED {
             list.is_copied = true;
@@ -301,8 +307,8 @@ pub(super) fn usage(control: &dyn ManifestStore, realm: &RealmId, done: crate::D
 }
 
 /// Lists the first `max` realms after `after` whose usage is not 0. `recent` holds the usages that are newer than the
-/// manifest's, and override them. The caller may cut `recent` short, but not before it has `max` realms with a usage
-/// above 0.
+/// manifest's, and override them. It need only hold those that follow `after`, up to and including the `max`th one
+/// that is above 0.
 pub(super) fn usages(
     scan: &dyn Fn(Vec<u8>, usize) -> Result<Records, StoreError>,
     recent: BTreeMap<RealmId, u64>,
@@ -325,14 +331,16 @@ pub(super) fn usages(
                 break;
             };
             let realm = std::str::from_utf8(realm).map_err(|_| StoreError::Damaged)?;
-            let (_, bytes) = decode_pair(&value).ok_or(StoreError::Damaged)?;
+            let (_lsn, bytes) = decode_pair(&value).ok_or(StoreError::Damaged)?;
             let newest_bytes = *all.entry(RealmId(realm.into())).or_insert(bytes);
             if newest_bytes > 0 {
                 stored += 1;
             }
             last = Some(key);
         }
-        if last.is_none() {
+
+        let found_no_more = last.is_none();
+        if found_no_more {
             break;
         }
     }

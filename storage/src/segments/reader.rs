@@ -17,12 +17,14 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The cache of [`Route`]s is cleared when it exceeds this many rows, deleted ranges and streams in total.
+/// The cache of [`Route`]s is cleared when its weight exceeds this. Each cached stream counts as one, and so does each
+/// of its index rows and each of its deleted ranges.
 ///
 /// Clearing it makes no read fail: the next read of a stream builds its route again.
 const ROUTE_ROWS_MAX: usize = 256 * 1024;
-/// The most [`Route`]s that stay cached only because a listing has visited their streams. It exceeds any caller's page
-/// size, so a caller that reads the streams of a page still finds their routes.
+/// The most [`Route`]s that listings of streams may keep in the cache. Routes that reads have added are limited only by
+/// `ROUTE_ROWS_MAX`. The value exceeds any caller's page size, so a caller that reads the streams of a page still finds
+/// their routes.
 pub(super) const LISTED_ROUTES_MAX: usize = 8192;
 
 /// Where one stream's records are in the sealed segments: its index rows there, and the numbers that those segments
@@ -54,10 +56,11 @@ impl Route {
 #[derive(Default)]
 struct Routes {
     generation: u64,
-    /// The sum of the cached routes' weights.
+    /// A measure of the cache's memory: the total number of streams, index rows and deleted ranges in `routes`.
     weight: usize,
     routes: HashMap<Stream, Arc<Route>>,
-    /// The streams whose routes were added by listings, oldest first.
+    /// The streams whose routes were added by `Reader::streams`, oldest first. They are evicted in this order, so that
+    /// listing all streams does not fill the cache.
     listed: VecDeque<Stream>,
 }
 
@@ -71,10 +74,10 @@ pub(super) enum RouteUse {
 /// Which records a read returns if some of them are damaged.
 #[derive(Clone, Copy)]
 enum OnDamage {
-    /// The records before the first damaged one.
-    Stop,
-    /// All intact records.
-    Skip,
+    /// The read returns the records before the first damaged one.
+    ReturnPrefix,
+    /// The read leaves out the damaged records and returns all others.
+    SkipDamaged,
 }
 
 /// The read path, shared by the reader threads and by compaction.
@@ -143,12 +146,13 @@ impl Reader {
         *mended
     }
 
-    /// Keeps the intact records that `on_damage` selects. Fails if damage leaves none.
+    /// Removes the damaged records, which are `None`. With `ReturnPrefix`, it also removes all records after the first
+    /// damaged one. Fails if that leaves none.
     fn intact(&self, records: Vec<Option<Record>>, on_damage: OnDamage) -> Result<Vec<Record>, StoreError> {
         let asked = records.len();
         let intact: Vec<Record> = match on_damage {
-            OnDamage::Stop => records.into_iter().map_while(|record| record).collect(),
-            OnDamage::Skip => records.into_iter().flatten().collect(),
+            OnDamage::ReturnPrefix => records.into_iter().map_while(|record| record).collect(),
+            OnDamage::SkipDamaged => records.into_iter().flatten().collect(),
         };
 
         if intact.len() < asked {
@@ -211,13 +215,15 @@ impl Reader {
             }
         }
 
-        let records = self.intact(cursor.fetch_each(&found)?, OnDamage::Stop)?;
+        let records = self.intact(cursor.fetch_each(&found)?, OnDamage::ReturnPrefix)?;
+        // Reading ahead is only a hint to the kernel, so it does not matter here if damage has shortened the page.
         let is_full = found.len() == records_max || bytes >= bytes_max;
         let ahead = if is_full { cursor.ahead_of(&found) } else { None };
         Ok((records, ahead))
     }
 
-    /// [`crate::Store::read_seqs`].
+    /// Implements [`crate::Store::read_seqs`], whose contract is to leave out damaged records like missing ones. The
+    /// damage still shows in `is_damaged`.
     pub(super) fn read_seqs(
         &self,
         stream: Stream,
@@ -247,7 +253,7 @@ impl Reader {
             }
         }
 
-        // The answer and its size limit follow the caller's order.
+        // The records are returned in the order of `seqs`, until their total size reaches `bytes_max`.
         let mut found = Vec::new();
         let mut bytes = 0;
         for location in seqs.iter().filter_map(|seq| locations.get(seq)) {
@@ -257,7 +263,7 @@ impl Reader {
                 break;
             }
         }
-        self.intact(cursor.fetch_each(&found)?, OnDamage::Skip)
+        self.intact(cursor.fetch_each(&found)?, OnDamage::SkipDamaged)
     }
 
     /// Opens a cursor on the stream's current state, which covers at least the `wanted` records.
@@ -320,9 +326,9 @@ impl Reader {
         Ok(self.remember(stream, generation, Route::of(rows)?, RouteUse::Read))
     }
 
-    /// Caches a route, unless the sealed segments have changed since `generation`. A route that a listing has built is
-    /// evicted after [`LISTED_ROUTES_MAX`] more such routes, so that listing all streams neither fills the cache nor
-    /// displaces the routes of busy streams.
+    /// Caches a stream's route (its place in the sealed segments), unless those have changed since `generation`. Of the
+    /// routes that listings have built, only the newest [`LISTED_ROUTES_MAX`] are kept, so that listing all streams
+    /// neither fills the cache nor displaces the routes of busy streams.
     pub(super) fn remember(
         &self,
         stream: Stream,
@@ -332,7 +338,12 @@ impl Reader {
     ) -> Arc<Route> {
         let route = Arc::new(route);
         let mut routes = self.routes.lock().unwrap_or_else(PoisonError::into_inner);
-        if routes.generation < generation || routes.weight > ROUTE_ROWS_MAX {
+
+        // An outdated or oversized cache is cleared as a whole. If that sets its generation back, no read gets a wrong
+        // route, because a lookup requires an equal generation.
+        let is_outdated = routes.generation < generation;
+        let is_oversized = routes.weight > ROUTE_ROWS_MAX;
+        if is_outdated || is_oversized {
             *routes = Routes {
                 generation,
                 ..Routes::default()
@@ -380,7 +391,8 @@ impl Reader {
         deleted
     }
 
-    /// Whether a segment outside `except` holds records of the stream in `from..=to`, deleted or not.
+    /// Whether a segment outside `except` holds records of the stream in `from..=to`, deleted or not. `except` may
+    /// name only sealed segments: the hot (unsealed) ones are always searched.
     pub(super) fn has_elsewhere(
         &self,
         stream: Stream,
@@ -412,7 +424,8 @@ impl Reader {
 
     /// Clears the route cache, which would keep replaced segments alive.
     pub(super) fn forget(&self) {
-        // Setting the generation prevents a read in progress from caching an old route again.
+        // The empty cache takes the view's current generation, so that `remember` rejects a route that a read in
+        // progress has built from the replaced segments.
         let generation = self.view.read().generation;
         *self.routes.lock().unwrap_or_else(PoisonError::into_inner) = Routes {
             generation,
@@ -421,8 +434,8 @@ impl Reader {
     }
 }
 
-/// Adds the stream's `wanted` entries in each unsealed segment to `sources`. Returns `deleted` together with the
-/// stream's deletions in those segments.
+/// Adds the stream's `wanted` entries in each unsealed segment to `sources`. Returns the union of the stream's
+/// deletions in those segments and `deleted`, its deletions in the sealed ones.
 fn add_hot(
     view: &View,
     stream: Stream,
@@ -437,10 +450,13 @@ fn add_hot(
     }
 
     // The entries of the unsealed segments need not be copied if one sealed segment can answer the whole request. That
-    // is so if it holds all the wanted numbers without a gap, and no number from `from` on is deleted.
+    // is so if it holds all the wanted numbers without a gap, and all deletions lie below `from`. A later deletion
+    // could make the read skip records and continue into the unsealed segments.
     if let Selection::From(from, count) = wanted
         && deleted.last() < Some(from)
     {
+        // `block_of` answers only for a row without gaps. The second test asks for one number more than is wanted,
+        // which at worst causes a needless copy.
         let has_all = |row: &Row| row.block_of(from).is_some() && row.last - from >= count as u64;
         if sources
             .iter()

@@ -65,7 +65,7 @@ pub(super) fn io_error(file: &Path, error: io::Error) -> OpenError {
 /// The result of parsing a whole segment.
 pub(super) struct Scan {
     pub(super) held: MemoryIndex,
-    /// Each usage that a commit has set, as the commit's number, the realm and its bytes.
+    /// Each update of a realm's total stored bytes, as the commit's number, the realm and the new total.
     pub(super) usage: Vec<(u64, RealmId, u64)>,
     /// Number and offset of each commit.
     pub(super) commits: Vec<(u64, usize)>,
@@ -91,6 +91,8 @@ pub(super) fn scan(bytes: &[u8], salt: u64) -> Scan {
         is_broken: false,
     };
 
+    // A commit names no predecessor if it is in a rewritten segment, or if their numbers are too far apart to encode.
+    // Then only the order of the numbers can be checked.
     let follows = |scan: &Scan, contents: &Contents| match scan.commits.last() {
         None => true,
         Some((last, _)) => contents.lsn > *last && contents.previous.is_none_or(|previous| previous == *last),
@@ -110,6 +112,8 @@ pub(super) fn scan(bytes: &[u8], salt: u64) -> Scan {
         scan.end += commit.bytes;
     }
 
+    // Zeros are unused preallocated space. A crash can tear only the last commit, so an intact commit after unparsable
+    // bytes shows that the segment is damaged.
     let rest = bytes.get(scan.end..).unwrap_or_default();
     scan.is_torn = rest.iter().any(|b| *b != 0);
     scan.is_broken = scan.is_torn && Commit::next_from(bytes, scan.end + 1, salt).is_some();
@@ -190,7 +194,10 @@ impl Scanned {
             };
             sealed.push(Arc::new(Sealed::new(of, summary, files.clone())));
         }
-        self.view.switch(&[], sealed);
+        let none_replaced = &[];
+        self.view.switch(none_replaced, sealed);
+
+        // The `SYNCED` file, which records each writer's last synced commit, must be initialised before any new commit.
         self.synced.begin()?;
 
         // Intact commits that were never acknowledged become visible now. They may exist only in the page cache, so
@@ -220,6 +227,8 @@ impl Scanned {
             files.remove(*number);
         }
         if self.is_copied {
+            // The original may have assigned more sequence numbers since it was copied. A number derived from the clock
+            // lies beyond all of them.
             self.first_seq = manifest::beyond(self.first_seq, SystemTime::now());
             self.change.resume_at(self.first_seq);
         }
@@ -247,7 +256,7 @@ impl Scanned {
 /// Rebuilds a sealed segment's index, replacing any existing file.
 ///
 /// # Errors
-/// [`OpenError::Unusable`] if the segment is damaged too, and any read or write error.
+/// [`OpenError::Unusable`] if the segment itself is damaged, and any read or write error.
 pub(super) fn reindex(files: &Files, of: &SegmentVersion) -> Result<Summary, OpenError> {
     let disk = &*files.disk;
     let path = files.segment_path(of.number);

@@ -15,7 +15,8 @@ const STEP_BYTES: u64 = 1 << 20;
 pub(super) fn release(core: &Arc<Core>, inputs: Vec<Arc<Sealed>>) {
     let first_number = core.next_number.load(Relaxed);
     let first_lsn = core.next_lsn.load(Relaxed);
-    for (released, segment) in (0..).zip(inputs.into_iter().filter_map(Arc::into_inner)) {
+    for (earlier_inputs, segment) in (0_u64..).zip(inputs.into_iter().filter_map(Arc::into_inner)) {
+        // A read or a snapshot that began before the segment was sealed holds its file without holding the `Sealed`.
         if segment
             .hot_file
             .as_ref()
@@ -24,18 +25,22 @@ pub(super) fn release(core: &Arc<Core>, inputs: Vec<Arc<Sealed>>) {
             continue;
         }
 
-        // Space must be freed as fast as the log takes it. So the gradual shrinking stops, and the rest of the file is
-        // freed at once, if new segments are created faster than old ones are released, the log is closing, or the disk
-        // is full.
+        // The log must not grow faster than space is freed. It may create one new segment for each input so far,
+        // including this one. If it creates more, or is closing, or the disk is full, the rest of the file is freed at
+        // once.
+        let new_segments_max = earlier_inputs + 1;
         let is_urgent = || {
-            core.next_number.load(Relaxed) > first_number + released + 1
+            core.next_number.load(Relaxed) > first_number + new_segments_max
                 || core.tasks_closed()
                 || !core.has_room(Purpose::Records)
         };
 
-        // Dropping a replaced segment unlinks its files, so open them first.
+        // Dropping a replaced segment unlinks its files. Open handles keep the file system from freeing them at once.
+        // Errors are ignored from here on, because at worst a file is freed in one step.
         let files = [segment.index(), segment.segment()];
         drop(segment);
+
+        // A file that still has a name, such as a hard link in another folder, must keep its contents.
         for file in files.into_iter().flatten().filter(|file| file.is_unlinked()) {
             let mut length = file.length().unwrap_or(0);
             while length > 0 && !is_urgent() {
@@ -44,7 +49,8 @@ pub(super) fn release(core: &Arc<Core>, inputs: Vec<Arc<Sealed>>) {
                 if file.set_length(length).is_err() {
                     break;
                 }
-                // Pause only if the log has had commits meanwhile: otherwise no sync needs the disk.
+                // A pause between steps leaves the disk to the writers' syncs, so it is needed only if they have made
+                // commits since this call began.
                 if core.next_lsn.load(Relaxed) > first_lsn {
                     compact::throttle(core, began);
                 }

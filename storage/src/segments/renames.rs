@@ -10,8 +10,8 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{PoisonError, RwLock};
 
-/// The control partition that records the resets. A record's key is a reset stream's kind and original key, and its
-/// value is the key that the stream now has in the log.
+/// The control partition that records the streams emptied by `Store::reset`. Such a stream reuses its numbers, so the
+/// log stores it under a new stream key. Each control record maps a stream's kind and original key to that new key.
 pub(crate) const PARTITION: &str = "drover:streams";
 
 /// Maps each stream that was reset to the random key under which it continues in the log, and back.
@@ -19,7 +19,7 @@ pub(crate) const PARTITION: &str = "drover:streams";
 pub(crate) struct Renames {
     /// Maps each reset stream to its replacement in the log, and each replacement to the original.
     pairs: RwLock<HashMap<Stream, Stream>>,
-    /// Whether any stream was reset. Most stores have no such stream, and so never lock `pairs`.
+    /// Whether `pairs` has any entries. Most stores never see a `Store::reset`, and so never lock `pairs`.
     has_any: AtomicBool,
 }
 
@@ -36,7 +36,8 @@ impl Renames {
         Ok(renames)
     }
 
-    /// Translates a client's stream to the log's name for it, or the log's name back to the client's.
+    /// Translates between the name by which the store's callers know a stream and its name in the log. The mapping
+    /// swaps the two, so it works in both directions. They differ only after a `Store::reset` of the stream.
     #[inline]
     pub(crate) fn other(&self, stream: Stream) -> Stream {
         if !self.has_any.load(Ordering::Acquire) {
@@ -46,7 +47,7 @@ impl Renames {
         pairs.get(&stream).copied().unwrap_or(stream)
     }
 
-    /// Replaces each reset stream in `parts` with the stream under which it continues in the log.
+    /// Translates the streams in `parts` to their names in the log, which differ only after a `Store::reset`.
     #[inline]
     pub(crate) fn apply(&self, parts: &mut [Part]) {
         if !self.has_any.load(Ordering::Acquire) {
@@ -65,7 +66,8 @@ impl Renames {
         }
     }
 
-    /// Moves a stream to a key that the log has never seen, durably. Blocks.
+    /// Durably gives a stream a new, random `Stream::key` in the log, so that it starts out empty and can reuse its
+    /// numbers. No records are moved. Blocks.
     pub(crate) fn renew(&self, control: &dyn ManifestStore, stream: Stream) -> Result<(), StoreError> {
         let mut new = [0; 32];
         getrandom::fill(&mut new).map_err(|_| StoreError::NotCommitted)?;

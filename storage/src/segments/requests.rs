@@ -19,7 +19,7 @@ impl SegmentLog {
     }
 
     /// Appends a batch that belongs to no realm. Order is kept only within a realm, so with several writer threads this
-    /// batch may be committed before an earlier one that is still unanswered.
+    /// batch may be committed before any earlier batch that is still unanswered, even another one without a realm.
     pub(crate) fn append(&self, batch: Batch, done: Done<()>) {
         self.core.append(Request::new(batch, Vec::new(), done));
     }
@@ -28,7 +28,8 @@ impl SegmentLog {
         self.ask(move |reader| reader.head(stream), done);
     }
 
-    /// The highest number that the stream itself has used, without raising it to the [floor](Kind::floor) of its kind.
+    /// The highest number that the stream itself has used. Unlike `head`, this ignores the [floor](Kind::floor), which
+    /// stands in for the numbers of removed streams of the same kind.
     pub(crate) fn own_head(&self, stream: Stream, done: Done<Option<u64>>) {
         self.ask(move |reader| reader.own_head(stream), done);
     }
@@ -60,6 +61,9 @@ impl SegmentLog {
             // manifest, so the other order could miss one.
             let view = reader.view.read();
             let rest = (after.clone().map_or(Unbounded, Excluded), Unbounded);
+
+            // A usage of 0 is not listed, so it does not count towards `max`. It is still kept, to override an older
+            // value in the manifest.
             let mut recent = BTreeMap::new();
             let mut non_zero = 0;
             for (realm, usage) in view.usage.range(rest) {

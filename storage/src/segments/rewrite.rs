@@ -28,21 +28,22 @@ pub(super) struct Rewriter<'a> {
     /// Allocators of segment numbers and commit numbers.
     next_number: &'a dyn Fn() -> u64,
     next_lsn: &'a dyn Fn() -> u64,
-    open: Option<Part>,
+    open: Option<OpenSegment>,
     pending: Batch,
     pending_deletes: Vec<(Stream, Ranges)>,
     pending_bytes: usize,
     encoder: Encoder,
-    /// Called after each synced piece with its start time, and may pause. If `None`, a segment's commits are synced only
-    /// when it is complete.
+    /// If set, files are written and synced in pieces of `PIECE_BYTES`, so that the writers' syncs never wait long.
+    /// After each piece this is called with the time at which its writing began, and may pause. If `None`, a segment's
+    /// commits are synced only when it is complete.
     throttle: Option<&'a dyn Fn(Instant)>,
 }
 
 /// The segment being built.
-struct Part {
-    of: SegmentVersion,
+struct OpenSegment {
+    version: SegmentVersion,
     file: Arc<dyn DiskFile>,
-    held: MemoryIndex,
+    index: MemoryIndex,
 }
 
 /// A complete, durable segment with its index.
@@ -84,7 +85,7 @@ impl<'a> Rewriter<'a> {
         }
         self.flush()?;
         match &self.open {
-            Some(part) if part.of.length >= self.segment_bytes => self.finish(),
+            Some(segment) if segment.version.length >= self.segment_bytes => self.finish(),
             _ => Ok(None),
         }
     }
@@ -97,14 +98,14 @@ impl<'a> Rewriter<'a> {
     /// Ends the segment, if anything was added since the last one ended.
     pub(super) fn finish(&mut self) -> io::Result<Option<Finished>> {
         self.flush()?;
-        let Some(part) = self.open.take() else {
+        let Some(segment) = self.open.take() else {
             return Ok(None);
         };
-        part.file.set_length(part.of.length)?;
-        part.file.sync()?;
+        segment.file.set_length(segment.version.length)?;
+        segment.file.sync()?;
 
-        let path = self.files.index_path(part.of.number);
-        let bytes = index::encode(&part.held, &part.of);
+        let path = self.files.index_path(segment.version.number);
+        let bytes = index::encode(&segment.index, &segment.version);
         match self.throttle {
             Some(throttle) => index::write_paced(&*self.files.disk, &path, &bytes, PIECE_BYTES, throttle)?,
             None => index::write(&*self.files.disk, &path, &bytes)?,
@@ -112,7 +113,7 @@ impl<'a> Rewriter<'a> {
 
         // The index is read back from its file, for the summary that readers keep in memory.
         let index = self.files.disk.open(&path)?;
-        let summary = Summary::read(&*index, &part.of)?.ok_or_else(|| {
+        let summary = Summary::read(&*index, &segment.version)?.ok_or_else(|| {
             io::Error::new(
                 io::ErrorKind::InvalidData,
                 "an index was just written and can't be read",
@@ -120,12 +121,12 @@ impl<'a> Rewriter<'a> {
         })?;
         let state = State::Sealed {
             writer: REWRITTEN,
-            salt: part.of.salt,
-            length: part.of.length,
+            salt: segment.version.salt,
+            length: segment.version.length,
             last_lsn: summary.last_lsn,
         };
         Ok(Some(Finished {
-            sealed: Sealed::new(part.of, summary, self.files.clone()),
+            sealed: Sealed::new(segment.version, summary, self.files.clone()),
             state,
         }))
     }
@@ -139,39 +140,46 @@ impl<'a> Rewriter<'a> {
         let deletes = std::mem::take(&mut self.pending_deletes);
         self.pending_bytes = 0;
 
-        let part = match &mut self.open {
-            Some(part) => part,
+        let segment = match &mut self.open {
+            Some(segment) => segment,
             None => {
-                let part = create(self.files, self.store, (self.next_number)())?;
-                self.open.insert(part)
+                let segment = create(self.files, self.store, (self.next_number)())?;
+                self.open.insert(segment)
             }
         };
 
-        let at = part.of.length;
-        let contents = self
-            .encoder
-            .encode(&[&batch], deletes, part.of.salt, None, (self.next_lsn)(), at);
+        // A rewritten segment continues no writer's chain of commits, so its commits name no predecessor.
+        let previous_lsn = None;
+        let at = segment.version.length;
+        let contents = self.encoder.encode(
+            &[&batch],
+            deletes,
+            segment.version.salt,
+            previous_lsn,
+            (self.next_lsn)(),
+            at,
+        );
         match self.throttle {
-            Some(throttle) => write_paced(&*part.file, self.encoder.bytes(), at, PIECE_BYTES, throttle)?,
-            None => part.file.write_at(self.encoder.bytes(), at)?,
+            Some(throttle) => write_paced(&*segment.file, self.encoder.bytes(), at, PIECE_BYTES, throttle)?,
+            None => segment.file.write_at(self.encoder.bytes(), at)?,
         }
 
-        part.of.length += self.encoder.bytes().len() as u64;
-        part.held.add(&contents);
+        segment.version.length += self.encoder.bytes().len() as u64;
+        segment.index.add(&contents);
         self.encoder.recycle(contents);
         Ok(())
     }
 
     /// Removes the unfinished segment.
     pub(super) fn abandon(mut self) {
-        if let Some(part) = self.open.take() {
-            self.files.remove(part.of.number);
+        if let Some(segment) = self.open.take() {
+            self.files.remove(segment.version.number);
         }
     }
 }
 
 /// Creates a segment without preallocation: on a nearly full disk, writers may need that space.
-fn create(files: &Files, store: [u8; 16], number: u64) -> io::Result<Part> {
+fn create(files: &Files, store: [u8; 16], number: u64) -> io::Result<OpenSegment> {
     let mut salt = [0; 8];
     getrandom::fill(&mut salt).map_err(io::Error::other)?;
     let head = SegmentHead {
@@ -187,14 +195,14 @@ fn create(files: &Files, store: [u8; 16], number: u64) -> io::Result<Part> {
     file.write_at(&head.encode(), 0)?;
     file.sync()?;
     files.disk.sync_folder(&files.folder)?;
-    Ok(Part {
-        of: SegmentVersion {
+    Ok(OpenSegment {
+        version: SegmentVersion {
             store,
             number,
             salt: head.salt,
             length: SEGMENT_HEAD as u64,
         },
         file,
-        held: MemoryIndex::default(),
+        index: MemoryIndex::default(),
     })
 }

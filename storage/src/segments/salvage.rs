@@ -5,7 +5,7 @@
 //! in memory, and each workspace's usage is recomputed from them.
 
 use super::disk::Disk;
-use super::format::{Commit, Entry, SEGMENT_HEAD, SegmentHead, SegmentKind};
+use super::format::{ALIGN, Commit, Entry, SEGMENT_HEAD, SegmentHead, SegmentKind};
 use super::import::{Origin, Records};
 use super::manifest::{self, State, Usage};
 use super::ranges::Ranges;
@@ -30,8 +30,8 @@ pub(crate) enum UnlistedRewrites {
     /// Ignore the segment. The manifest is complete, so the compaction was interrupted, and its inputs still have the
     /// records.
     Skip,
-    /// Search the segment for records. The manifest has lost commits, so the compaction may have finished: a lost
-    /// commit may have listed the segment. The compaction's inputs were then deleted, and only this segment has the
+    /// Search the unlisted output of a compaction for records. The latest changes to the manifest were lost, and one of
+    /// them may have listed this output. The compaction's inputs were then deleted, and only the output has the
     /// records.
     Search,
 }
@@ -50,7 +50,8 @@ pub(crate) struct Salvage {
 }
 
 impl Salvage {
-    /// Searches all segments for intact records.
+    /// Searches all segments for intact records. `control` is the control store that holds the log's manifest, and
+    /// `store` is the store's id.
     ///
     /// # Errors
     /// Only if the folder cannot be listed. Damage is counted in `lost`.
@@ -62,6 +63,7 @@ impl Salvage {
         unlisted: UnlistedRewrites,
     ) -> Result<Self, OpenError> {
         let files = Arc::new(Files::new(disk, folder));
+        // If the manifest cannot be read, every segment counts as unlisted. `verify` reports that damage.
         let list = manifest::load(control).unwrap_or_default();
         let listed: BTreeMap<u64, State> = list.segments.into_iter().collect();
         let mut salvage = Self {
@@ -87,21 +89,24 @@ impl Salvage {
             let listed = listed.get(&number);
             let salt = match (SegmentHead::decode(&bytes), listed) {
                 (Some(head), Some(State::Sealed { .. })) if head.store == *store => head.salt,
-                // A segment that a writer wrote and that was not sealed yet. The next arm handles a compaction's output
-                // that the manifest does not list, which is searched only if `unlisted` says so.
+                // A writer thread appended to this segment, and it was not sealed yet.
                 (Some(head), None) if head.store == *store && head.kind == SegmentKind::Written => head.salt,
+                // This is the unlisted output of a compaction or an import.
                 (Some(head), None) if head.store == *store && unlisted == UnlistedRewrites::Search => {
                     head.salt
                 }
-                // The manifest has the salt even if the header is damaged.
+                // The manifest has the salt even if the header is damaged or names another store. No commit of another
+                // store's segment matches that salt.
                 (_, Some(State::Sealed { salt, .. })) => *salt,
-                // Without the salt from the header or the manifest, no commit can be parsed, so the segment is lost. A
-                // file without data is no loss, since its creation was only interrupted.
+                // Without the salt from the header or the manifest, no commit can be parsed, so any data after the
+                // header is lost.
                 (None, None) if bytes.iter().skip(SEGMENT_HEAD).any(|byte| *byte != 0) => {
                     tracing::error!(file = %path.display(), "this segment's header is damaged");
                     salvage.lost += 1;
                     continue;
                 }
+                // The other files are no loss: removed segments, skipped outputs of a compaction, segments of another
+                // store, and files with only zeros after the header, whose creation was interrupted.
                 _ => continue,
             };
             salvage.search_segment(number, &bytes, salt, &mut deleted);
@@ -118,7 +123,7 @@ impl Salvage {
             }
             salvage.records += records.len() as u64;
         }
-        salvage.count(control);
+        salvage.recompute_usage(control);
         Ok(salvage)
     }
 
@@ -136,8 +141,8 @@ impl Salvage {
         while at < bytes.len() {
             let Some((commit, is_whole)) = Commit::parse_any(bytes, at, salt) else {
                 // Zeros are unused preallocated space, not a loss.
-                is_lost |= bytes[at..bytes.len().min(at + 8)].iter().any(|b| *b != 0);
-                at += 8;
+                is_lost |= bytes[at..bytes.len().min(at + ALIGN)].iter().any(|b| *b != 0);
+                at += ALIGN;
                 continue;
             };
             if is_lost {
@@ -148,6 +153,7 @@ impl Salvage {
                 self.lost += 1;
             }
 
+            // `parse_any` has already left out the records that fail their checksums.
             let mut entries = commit.contents.entries.iter();
             for (stream, count) in &commit.contents.runs {
                 let records = self.streams.entry((stream.key, stream.kind)).or_default();
@@ -161,7 +167,7 @@ impl Salvage {
                 let known = self.usage.entry(realm).or_default();
                 known.update(commit.contents.lsn, bytes);
             }
-            at += commit.bytes.max(8);
+            at += commit.bytes;
         }
 
         if is_lost {
@@ -170,7 +176,10 @@ impl Salvage {
     }
 
     /// Recomputes each workspace's usage, since the stored value includes the lost records.
-    fn count(&mut self, control: &dyn ManifestStore) {
+    ///
+    /// A read error does not stop the repair. Without the directory, the stored usages stay as they are. Without the
+    /// renames, the records of streams that were reset are not counted.
+    fn recompute_usage(&mut self, control: &dyn ManifestStore) {
         let groups = control.directory(DirectoryKind::Group).unwrap_or_default();
         let mut usage: HashMap<RealmId, u64> = HashMap::new();
         let mut counted = BTreeSet::new();
@@ -181,6 +190,7 @@ impl Salvage {
             };
             let used = usage.entry(entry.realm).or_default();
             for kind in [Kind::ENVELOPES, Kind::HANDSHAKES] {
+                // A stream that was reset has another key in the log than in the directory.
                 let key = renames.other(crate::stream::Stream { kind, key }).key;
                 let records = self.streams.get(&(key, kind)).into_iter().flatten();
                 *used += records.map(|(_, (_, e))| u64::from(e.budget_bytes)).sum::<u64>();
@@ -188,15 +198,18 @@ impl Salvage {
             }
         }
 
+        // The two kinds that groups have, `ENVELOPES` and `HANDSHAKES`, have the lowest numbers.
+        let is_of_group = |kind: Kind| kind <= Kind::HANDSHAKES;
         let strangers = self
             .streams
             .keys()
-            .filter(|&&(key, kind)| kind <= Kind::HANDSHAKES && !counted.contains(&(key, kind)))
+            .filter(|&&(key, kind)| is_of_group(kind) && !counted.contains(&(key, kind)))
             .count();
         if strangers > 0 {
             tracing::warn!(strangers, "there are records of groups that no workspace has");
         }
 
+        // The `lsn` of these usages is never read, because the import assigns new commit numbers.
         for (realm, bytes) in usage {
             self.usage.insert(realm, Usage { lsn: u64::MAX, bytes });
         }
@@ -216,8 +229,8 @@ impl Origin for Salvage {
             })
         });
 
-        // A repair imports these records into an empty store and is never resumed. So a cursor can only mean that the
-        // import has finished, and nothing is left.
+        // A repair imports these records into an empty store and is never resumed, so each record's resume cursor is
+        // empty. A cursor is passed in only if a finished import is run again, and then nothing is left to import.
         let skipped = if cursor.is_some() { usize::MAX } else { 0 };
         Box::new(all.skip(skipped).map(|(stream, (number, entry))| {
             let path = self.files.segment_path(*number);
@@ -232,7 +245,8 @@ impl Origin for Salvage {
                 bytes: Bytes::from(bytes),
                 budget_bytes: entry.budget_bytes,
             };
-            Ok((append, Vec::new()))
+            let resume_cursor = Vec::new();
+            Ok((append, resume_cursor))
         }))
     }
 

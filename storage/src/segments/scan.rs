@@ -38,7 +38,7 @@ pub(super) struct Scanned {
     /// Per writer: the number of the last commit found.
     pub(super) found: [u64; WRITERS_MAX],
     /// Per writer: the number of its last non-empty segment.
-    pub(super) newest: [u64; WRITERS_MAX],
+    pub(super) newest_segment: [u64; WRITERS_MAX],
     /// Per writer: the segment it was writing, unless that has a torn tail.
     pub(super) open: BTreeMap<usize, u64>,
     /// A segment without an intact header: either its creation was interrupted, or it lost its contents.
@@ -81,7 +81,8 @@ struct TornSegment {
 /// The last unsealed segment of each writer.
 type LastSegments = BTreeMap<usize, LastSegment>;
 
-/// Inspects a log without changing it.
+/// Inspects a log without changing it. `control` is the control store that holds its manifest, and `store` is the
+/// store's id.
 ///
 /// # Errors
 /// [`OpenError::Unusable`] if anything that cannot be rebuilt is damaged or missing.
@@ -114,7 +115,7 @@ pub(super) fn scan_log(
         first_seq: listed.first_seq,
         is_copied: listed.is_copied,
         found: [0; WRITERS_MAX],
-        newest: [0; WRITERS_MAX],
+        newest_segment: [0; WRITERS_MAX],
         open: BTreeMap::new(),
         headless: None,
         obsolete: Vec::new(),
@@ -131,10 +132,12 @@ pub(super) fn scan_log(
         unlisted.insert(number, path.clone());
     }
 
+    // Sealed segments are not read, so the manifest supplies each writer's newest segment and the last commit in it.
     for (writer, (number, last_lsn)) in &listed.writers {
         let writer = *writer as usize;
+        // Sealing records only valid writer numbers, so this test merely keeps the indexing from panicking.
         if writer < WRITERS_MAX {
-            scanned.newest[writer] = *number;
+            scanned.newest_segment[writer] = *number;
             scanned.found[writer] = *last_lsn;
         }
     }
@@ -167,9 +170,12 @@ pub(super) fn scan_log(
             }
         }
     }
+
+    // The manifest lists a segment only once it is sealed, so the unsealed ones are among the remaining files.
     scanned.unsealed(unlisted, &acknowledged)?;
 
-    // A usage saved in the manifest wins over one from an older commit.
+    // A realm's usage (its total stored bytes) is read from the manifest unless the view has one. So the view may keep
+    // only those usages that are from a later commit than the manifest's.
     let is_newer = |realm: &RealmId, lsn: u64| listed.usage.get(realm).is_none_or(|saved| saved.lsn < lsn);
     scanned
         .view
@@ -178,6 +184,7 @@ pub(super) fn scan_log(
     let saved = listed.usage.values().map(|usage| usage.lsn).max();
     scanned.last_lsn = scanned.last_lsn.max(saved.unwrap_or_default());
 
+    // An index is written to a `.new` file and then renamed, so a crash can leave such a file behind.
     scanned.leftovers = paths
         .into_iter()
         .filter(|path| has_extension(path, "new"))
@@ -238,12 +245,13 @@ impl Scanned {
                     return Err(damaged(path, "this segment's header, from byte 0 on, is damaged"));
                 }
                 self.obsolete.push(number);
+                // If acknowledged commits turn out to be missing, the error names one such file as the likely place.
                 self.headless = Some(path);
                 continue;
             };
             let writer = head.writer as usize;
             if head.kind == SegmentKind::Rewritten {
-                // An interrupted compaction has left this segment: it is rewritten, but the manifest does not list it.
+                // This is the output of a compaction that was interrupted before it could list it in the manifest.
                 self.obsolete.push(number);
                 continue;
             }
@@ -268,7 +276,8 @@ impl Scanned {
                 });
             }
             if scan.held.last_lsn == 0 {
-                // A segment without commits is removed. `check_acknowledged` notices if it should have had some.
+                // A segment without commits is obsolete. It is still noted in `last`, so that `check_acknowledged` can
+                // name it if acknowledged commits are missing.
                 last.entry(writer).or_insert(LastSegment {
                     number,
                     path,
@@ -278,6 +287,7 @@ impl Scanned {
                 continue;
             }
 
+            // The segment must continue from the last commit that was found for its writer so far.
             let before = self.found[writer];
             // If an earlier segment of this writer ends in unparsable bytes, that damage is reported below, instead of
             // the missing commits.
@@ -297,6 +307,7 @@ impl Scanned {
                 ));
             }
 
+            // Unacknowledged commits may exist only in the page cache, so recovery writes and syncs their bytes again.
             if let Some((_, from)) = scan.commits.iter().find(|(lsn, _)| *lsn > acknowledged[writer]) {
                 self.unacknowledged.push(Unacknowledged {
                     path: path.clone(),
@@ -306,7 +317,7 @@ impl Scanned {
                 });
             }
 
-            self.newest[writer] = self.newest[writer].max(number);
+            self.newest_segment[writer] = self.newest_segment[writer].max(number);
             self.found[writer] = self.found[writer].max(scan.held.last_lsn);
             self.last_lsn = self.last_lsn.max(scan.held.last_lsn);
             let torn_at = scan.is_torn.then_some(at);
@@ -339,7 +350,7 @@ impl Scanned {
 
         // Only a writer's last commit can be torn, so no later segment of that writer, sealed or not, may hold commits.
         for segment in torn {
-            if self.newest[segment.writer] > segment.number {
+            if self.newest_segment[segment.writer] > segment.number {
                 let at = segment.at;
                 return Err(damaged(
                     segment.path,

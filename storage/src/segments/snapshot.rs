@@ -33,7 +33,7 @@ const PACE: Pace = Pace::pausing(2).at_most_ms(20);
 /// A point-in-time view of a log.
 pub(crate) struct LogSnapshot {
     store: [u8; 16],
-    /// The original's files.
+    /// The files of the live log from which the snapshot was taken.
     files: Arc<Files>,
     sealed: Arc<Vec<Arc<Sealed>>>,
     prefixes: Vec<Prefix>,
@@ -87,7 +87,8 @@ impl LogSnapshot {
     }
 
     /// Copies the snapshot into an empty log created by [`SegmentLog::create`]. `control` is the copy's control store,
-    /// whose manifest is adjusted to match. Its contents must be from the same point in time.
+    /// whose manifest is adjusted to match. That control store must have been copied at the same point in time as this
+    /// snapshot was taken.
     ///
     /// # Errors
     /// Any read or write error.
@@ -129,6 +130,9 @@ impl LogSnapshot {
                 segment.of.length,
                 &files.segment_path(number),
             )?;
+
+            // An index that cannot be opened is rebuilt from its segment. If that fails, the second attempt to open it
+            // returns the error.
             let index = segment.index().or_else(|_| {
                 segment.rebuild_index();
                 segment.index()
@@ -154,6 +158,8 @@ impl LogSnapshot {
         for prefix in &self.prefixes {
             let path = files.segment_path(prefix.of.number);
             copy(&*files.disk, &*prefix.file, prefix.of.length, &path)?;
+            // The manifest can list a segment as sealed just before the view does. Its writer had then ended it before
+            // the snapshot, so the prefix is the whole segment and matches the index file.
             if is_sealed(prefix.of.number) {
                 let index = self.files.index_path(prefix.of.number);
                 copy_index(prefix.of.number, self.files.open(&index).map_err(failed)?)?;
@@ -170,6 +176,7 @@ impl LogSnapshot {
         for (realm, usage) in &self.usage {
             change.usage(realm, usage.lsn, usage.bytes);
         }
+        // The mark makes the copy skip, at its first opening, the sequence numbers that the original may have assigned.
         change.copied(list.first_seq);
         change.commit(control).map_err(store_failed)
     }

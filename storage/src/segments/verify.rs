@@ -7,7 +7,7 @@ use super::format::{Commit, SEGMENT_HEAD, SegmentHead, SegmentKind};
 use super::index::{self, SegmentVersion};
 use super::manifest::{self, Manifest, State};
 use super::recover::{Scan, read_all, scan, segment_paths, without_advice};
-use super::scan::{Scanned, scan_log};
+use super::scan::scan_log;
 use super::view::Files;
 use crate::report::{Damage, Findings, OpenError};
 use crate::segments::ManifestStore;
@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Checks every segment and index of a closed log. Whatever prevents opening is always reported as damage; whatever the
-/// relay repairs by itself is listed separately.
+/// Checks every segment and index of a closed log. `store` is the store's id. Anything that would keep the relay from
+/// opening the log is reported as damage, and whatever the relay repairs by itself is listed separately.
 pub(crate) fn verify(
     disk: Arc<dyn Disk>,
     folder: &Path,
@@ -32,10 +32,11 @@ pub(crate) fn verify(
             .as_ref()
             .map(|scanned| scanned.unindexed().collect())
             .unwrap_or_default(),
-        scanned: scanned.as_ref().ok(),
-        last: HashMap::new(),
+        can_open: scanned.is_ok(),
+        last_lsn_by_writer: HashMap::new(),
         findings: Findings::default(),
     };
+    // If the manifest cannot be read, `scan_log` has failed too, and its error is reported below.
     if let Ok(list) = manifest::load(control) {
         verification.segments(list);
     }
@@ -59,17 +60,17 @@ pub(crate) fn verify(
     findings
 }
 
-/// A check of a log in progress, with its findings so far.
+/// A running check of a closed log, with its findings so far.
 struct Verification<'a> {
     files: &'a Files,
     store: [u8; 16],
-    /// The result of the inspection that opening the log would run. `None` if it shows that the log cannot be opened.
-    scanned: Option<&'a Scanned>,
+    /// Whether the log has passed `scan_log`, the inspection that precedes every opening.
+    can_open: bool,
     /// Segments whose index the next opening rebuilds.
     unindexed: Vec<u64>,
     /// For each writer thread, by its number: the number of its last commit in the segments checked so far. The
     /// writer's next segment must continue from that commit.
-    last: HashMap<u32, u64>,
+    last_lsn_by_writer: HashMap<u32, u64>,
     findings: Findings,
 }
 
@@ -92,7 +93,7 @@ impl Verification<'_> {
     }
 
     fn segments(&mut self, list: Manifest) {
-        self.last
+        self.last_lsn_by_writer
             .extend(list.writers.iter().map(|(writer, (_, lsn))| (*writer, *lsn)));
         let listed: BTreeMap<u64, State> = list.segments.into_iter().collect();
         let paths = match segment_paths(self.files) {
@@ -131,7 +132,9 @@ impl Verification<'_> {
         let head =
             SegmentHead::decode(&bytes).filter(|head| head.store == self.store && head.number == number);
         let Some(head) = head else {
-            if self.scanned.is_some() && state.is_none() {
+            // An unlisted segment with a bad header lets the log open only if no data follows that header, and no
+            // acknowledged commit is missing.
+            if self.can_open && state.is_none() {
                 self.repairable(path, 0, "a segment whose creation was interrupted");
             } else {
                 self.damaged(path, 0, "the header is damaged");
@@ -149,7 +152,7 @@ impl Verification<'_> {
         match state {
             Some(State::Sealed { salt, length, .. }) => {
                 if scan.end as u64 != *length || bytes.len() as u64 != *length || head.salt != *salt {
-                    self.broken(
+                    self.report_damaged_stretches(
                         path,
                         &bytes,
                         &scan,
@@ -193,7 +196,7 @@ impl Verification<'_> {
     }
 
     /// Reports the damage at which `scan` stopped, and each later damaged stretch.
-    fn broken(&mut self, path: &Path, bytes: &[u8], scan: &Scan, salt: u64, what: &str) {
+    fn report_damaged_stretches(&mut self, path: &Path, bytes: &[u8], scan: &Scan, salt: u64, what: &str) {
         self.damaged(path, scan.end, what);
         let mut at = scan.end;
         while let Some(next) = Commit::next_from(bytes, at + 1, salt) {
@@ -211,7 +214,7 @@ impl Verification<'_> {
     fn unsealed(&mut self, path: &Path, bytes: &[u8], head: &SegmentHead, scan: &Scan) {
         if !scan.commits.is_empty() {
             let before = self
-                .last
+                .last_lsn_by_writer
                 .insert(head.writer, scan.held.last_lsn)
                 .unwrap_or_default();
             if scan.previous.is_some_and(|previous| previous != before) {
@@ -219,7 +222,9 @@ impl Verification<'_> {
             }
         }
 
-        if scan.is_torn && self.scanned.is_some() {
+        // `is_torn` means that unparsable bytes follow the parsed commits, and `is_broken` that an intact commit
+        // follows those bytes. The log opens only if they are a writer's last commit, which was never acknowledged.
+        if scan.is_torn && self.can_open {
             self.repairable(
                 path,
                 scan.end,
@@ -231,7 +236,7 @@ impl Verification<'_> {
             } else {
                 "what follows is damaged, or a commit that was interrupted before it was acknowledged"
             };
-            self.broken(path, bytes, scan, head.salt, what);
+            self.report_damaged_stretches(path, bytes, scan, head.salt, what);
         }
     }
 }

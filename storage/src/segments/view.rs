@@ -240,7 +240,7 @@ impl Files {
     }
 }
 
-/// The segments and usages visible to readers.
+/// The state of the log that readers see: its segments, and the realms' recent usages (their total stored bytes).
 #[derive(Default)]
 pub(super) struct View {
     /// The segments that are not sealed yet, and so are indexed in memory. There are only a few.

@@ -20,9 +20,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 /// Further requests fail as not committed while more than this many bytes are queued for one writer, or are held back
 /// in [`Assignments`].
 ///
-/// Each shard has at most one batch of Weald messages queued, of at most 80 MiB, and has already divided that batch
-/// fairly between its workspaces. There is a writer for every two cores, so these batches do not reach the limit on up
-/// to 32 shards.
+/// Each shard has at most one batch of Weald messages queued, of at most 80 MiB. There is a writer for every two cores,
+/// up to 16 writers, so these batches do not reach the limit on up to 32 shards. The limit needs no share for each
+/// workspace, because a shard has already divided its batch fairly between them.
 const WAITING_BYTES_MAX: usize = 256 << 20;
 
 /// A queued batch with its completion callback.
@@ -58,8 +58,9 @@ pub(super) struct Writer {
     pub(super) requests: WakeQueue<Request, Parked>,
     /// The bytes of this writer's unanswered requests.
     waiting_bytes: AtomicUsize,
-    /// If the writer's open segment has this number or a lower one, the writer ends it at the next request. An erasure
-    /// sets this, so that the segment can be sealed and rewritten.
+    /// If the writer's open segment has this number or a lower one, the writer moves on to a new segment at its next
+    /// request. `LogEraser::erase` sets this, so that the old one can be sealed and rewritten without its deleted
+    /// records.
     pub(super) end_through: AtomicU64,
     /// Tracks the writer's current commit, to tell whether it is stuck.
     pub(super) progress: Health,
@@ -112,8 +113,8 @@ pub(super) struct Assignments {
 }
 
 impl Assignments {
-    /// The writer that has the unanswered batches of the request's realms, or `otherwise` if there are none. Returns
-    /// `None` if several writers have such batches.
+    /// The writer that must take `request` to keep its realms in order: the one that is still queueing or committing
+    /// earlier batches of those realms. Returns `otherwise` if no writer is, and `None` if several are.
     fn writer_of(&self, request: &Request, otherwise: usize) -> Option<usize> {
         let mut writers = request
             .realms
@@ -180,8 +181,9 @@ impl Core {
             .unwrap_or_default()
     }
 
-    /// Notes that a writer has answered requests of this many bytes, and passes on any held-back batches that can now
-    /// go to a writer. `realms` has the realm of each part of the answered requests.
+    /// Notes that a writer has answered requests of this many bytes, and passes on the batches that were held back
+    /// until their realms were no longer spread over several writers. `realms` joins the `Request::realms` of all the
+    /// answered requests, including repeats.
     pub(super) fn answered(&self, writer: usize, bytes: usize, realms: Vec<RealmId>) {
         self.writers[writer]
             .waiting_bytes
@@ -201,8 +203,8 @@ impl Core {
         }
 
         let mut refused = Vec::new();
-        // A held-back batch goes to this writer or to one that has unanswered batches. It never goes to an idle writer,
-        // because that thread may have ended if the log is closing.
+        // A held-back batch goes to the writer of its realms, or else to this writer, whose thread is making this call
+        // and checks its queue next. Another writer's thread may have ended if it was idle and the log is closing.
         while let Some(next) = assignments.held.front()
             && let Some(to) = assignments.writer_of(next, writer)
             && let Some(request) = assignments.held.pop_front()
