@@ -13,7 +13,7 @@ use drover_engine::{Config, Directory};
 use drover_storage::compat::Joined;
 use std::sync::Arc;
 
-/// The earlier form of [`RelayOptions`], with the address of the public listener.
+/// Release 0.1's form of [`RelayOptions`], which also holds the address of the public listener.
 #[derive(Clone)]
 pub struct RelayConfig {
     /// See [`PublicListener::new`].

@@ -120,7 +120,8 @@ pub struct ConnectionPolicy {
     /// How long a shard that is busy with calls may delay a recipient's MEDIA frames, so that several leave together. 0
     /// turns the delay off.
     pub media_hold_ms: u64,
-    /// The rate of outgoing MEDIA frames, per second, from which a shard applies `media_hold_ms`. Only tests change it.
+    /// The rate of outgoing MEDIA frames, per second, at or above which a shard begins to apply `media_hold_ms`. Only
+    /// tests change it.
     pub(crate) media_hold_from_per_s: u64,
     /// Silence after which a peer counts as dead. Only tests change it.
     pub(crate) dead_after_ms: u64,

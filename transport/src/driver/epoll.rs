@@ -146,6 +146,8 @@ impl Epoll {
         let conn_index = entry.conn_index;
         let mut space = self.chunk.space();
         if !entry.authenticated {
+            // The shard can pause the socket between two reads, so small reads limit what it must buffer for an unknown
+            // peer. `Chunk::space` always returns at least this much room.
             space = &mut space[..PREAUTH_READ_BYTES];
         }
         let room = space.len();
@@ -172,7 +174,8 @@ impl Epoll {
         }
     }
 
-    /// Applies an event to its socket's state, and returns what must be reported before the socket is read.
+    /// Applies an epoll event to its socket's state. Returns the notification for the shard, if there is one that needs
+    /// no read: `Accept`, `Readable`, or `Writable` for a blocked connection. Received data comes from `read` later.
     fn apply_event(&mut self, report: Report) -> Option<Ready> {
         match report {
             Report::Readable(token) => Some(Ready::Readable { token }),

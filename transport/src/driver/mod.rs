@@ -68,8 +68,8 @@ pub(crate) enum Ready {
         /// The socket's `conn_index`.
         conn_index: u32,
     },
-    /// The connection was reset or has failed. All bytes before that have been reported, so a paused socket may report it
-    /// only once it is resumed.
+    /// The connection was reset or has failed. The driver first reports all bytes that arrived before the failure, so
+    /// for a paused socket this event might not come until the socket is resumed.
     Lost {
         /// The socket's `conn_index`.
         conn_index: u32,
@@ -134,8 +134,8 @@ pub(crate) trait Driver: Sized {
     /// Reports each time a listener or UDP socket becomes readable (edge-triggered), for the life of the driver.
     fn watch_readable(&mut self, descriptor: OwnedFd, token: u32) -> io::Result<()>;
 
-    /// Reports a bounded number of a UDP socket's packets per wait, for the life of the driver. A driver that cannot do
-    /// that reports readiness, like [`Driver::watch_readable`].
+    /// Registers a UDP socket for the life of the driver, so that each later wait delivers a bounded number of its
+    /// packets. A driver that cannot do that reports readiness, like [`Driver::watch_readable`].
     fn watch_packets(&mut self, socket: OwnedFd, token: u32) -> io::Result<()> {
         self.watch_readable(socket, token)
     }

@@ -20,7 +20,8 @@ pub(crate) const AMPLE_UNSENT: u32 = 128 << 10;
 pub(crate) struct TcpState {
     /// Bytes in the send buffer that have not been sent yet.
     pub(crate) unsent: usize,
-    /// The peer has yet to acknowledge sent data, or more than one probe of its closed receive window.
+    /// Whether sent data is unacknowledged, or the peer has left more than one probe of its closed receive window
+    /// unanswered. A single probe may just be in flight.
     pub(crate) is_unacknowledged: bool,
     /// Time since the peer's last data or acknowledgement.
     pub(crate) silent_ms: u64,
@@ -71,7 +72,8 @@ pub(crate) fn limit_unsent(socket: RawFd, bytes: u32) {
     set(socket, libc::TCP_NOTSENT_LOWAT, bytes as c_int);
 }
 
-/// Writes without blocking, and keeps the kernel from appending the next write to this one.
+/// Writes without blocking, and keeps the kernel from adding the next write to the same unsent TCP segment, which
+/// would get around the limit on unsent bytes. See `Driver::keep_unsent_short`.
 pub(crate) fn write_apart(socket: RawFd, slices: &[IoSlice<'_>]) -> io::Result<usize> {
     const FLAGS: c_int = libc::MSG_EOR | libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
     // SAFETY: the driver that owns the descriptor keeps it open during the call.
