@@ -50,8 +50,9 @@ fn runtime() -> io::Result<Runtime> {
 }
 
 impl TokioUring {
-    /// A driver for this thread that accepts from `listener` (non-blocking). With `may_move` sockets can be released
-    /// until their peer has authenticated.
+    /// A driver for this thread that accepts from `listener` (non-blocking). If `may_move` is set, a socket can be
+    /// handed to another shard until its peer has authenticated. It then switches to io_uring, whose reads this runtime
+    /// cannot cancel.
     pub(crate) fn new(
         listener: impl Into<Option<TcpListener>>,
         notify: Arc<Notify>,
@@ -102,6 +103,7 @@ impl TokioUring {
         stream.set_nonblocking(true)?;
         let socket = Some(Rc::new(Socket {
             stage: RefCell::new(Stage::Polled(Rc::new(stream))),
+            // A placeholder until `watch` assigns the connection.
             conn_index: Cell::new(u32::MAX),
             paused: Cell::new(false),
             switch_to_ring: Cell::new(!self.may_move),
@@ -110,11 +112,11 @@ impl TokioUring {
             writing: Cell::new(false),
             failed: Cell::new(false),
             blocked: Cell::new(false),
-            writes_apart: Cell::new(false),
-            is_full: Cell::new(false),
+            keeps_unsent_short: Cell::new(false),
+            needs_writable_poll: Cell::new(false),
             ending: Cell::new(false),
-            changed: Notify::new(),
-            written: Notify::new(),
+            receive_wakeup: Notify::new(),
+            send_wakeup: Notify::new(),
         }));
 
         Ok(match self.free.pop() {
@@ -133,7 +135,7 @@ impl TokioUring {
         let socket = self.sockets.get_mut(key as usize)?.take()?;
         self.free.push(key);
         socket.closed.set(true);
-        socket.changed.notify_one();
+        socket.receive_wakeup.notify_one();
 
         // Drops the socket's pending events, since its index may be reused.
         let conn_index = socket.conn_index.get();
@@ -182,7 +184,8 @@ impl Driver for TokioUring {
 
         let left = delay.saturating_sub(began.elapsed());
         if !left.is_zero() {
-            // The writes are submitted. Sleeping batches their completions and new input.
+            // Sleep for the rest of `delay` even if events are ready. The completions of the submitted writes and new
+            // input accumulate meanwhile, so that one turn handles them all.
             std::thread::sleep(left);
         }
 
@@ -273,13 +276,13 @@ impl Driver for TokioUring {
     fn mark_authenticated(&mut self, key: u32) {
         if let Some(socket) = self.socket(key) {
             socket.switch_to_ring.set(true);
-            socket.changed.notify_one();
+            socket.receive_wakeup.notify_one();
         }
     }
 
     fn keep_unsent_short(&mut self, key: u32) {
         let Some(socket) = self.socket(key) else { return };
-        socket.writes_apart.set(true);
+        socket.keeps_unsent_short.set(true);
         self.with_descriptor(key, |socket| {
             tcp_state::limit_unsent(socket, tcp_state::NOTHING_UNSENT)
         });
@@ -295,7 +298,7 @@ impl Driver for TokioUring {
         if let Some(socket) = self.socket(key)
             && socket.paused.replace(false)
         {
-            socket.changed.notify_one();
+            socket.receive_wakeup.notify_one();
         }
     }
 
@@ -306,8 +309,9 @@ impl Driver for TokioUring {
         let offered: usize = slices.iter().map(|slice| slice.len()).sum();
 
         // A socket that has not switched to io_uring yet, or that carries MEDIA, is written here with a plain system
-        // call instead of by its send task.
-        let written = match (&*socket.stage.borrow(), socket.writes_apart.get()) {
+        // call instead of by its send task. For MEDIA, `write_apart` keeps the kernel from merging writes, which would
+        // defeat the limit on unsent bytes.
+        let written = match (&*socket.stage.borrow(), socket.keeps_unsent_short.get()) {
             (Stage::Polled(stream), false) => Some((&**stream).write_vectored(slices)),
             (Stage::Polled(stream), true) => Some(tcp_state::write_apart(stream.as_raw_fd(), slices)),
             // Output that was copied for the send task must be written first, so accept nothing for now.
@@ -323,18 +327,19 @@ impl Driver for TokioUring {
                 Err(error) => return Err(error),
             };
             if taken < offered {
+                // The loop now waits for `Ready::Writable`. Wake the task that reports it at this stage.
                 socket.blocked.set(true);
                 if socket.polled().is_some() {
-                    socket.changed.notify_one();
+                    socket.receive_wakeup.notify_one();
                 } else {
-                    socket.is_full.set(true);
-                    socket.written.notify_one();
+                    socket.needs_writable_poll.set(true);
+                    socket.send_wakeup.notify_one();
                 }
             }
             return Ok(taken);
         }
 
-        // Any other socket's output is copied for its send task.
+        // The socket uses io_uring and carries no MEDIA, so its output is copied for its send task.
         let mut outgoing = socket.outgoing.borrow_mut();
         let before = outgoing.len();
         outgoing.reserve(offered.min(WRITE_BYTES_MAX - before));
@@ -346,7 +351,7 @@ impl Driver for TokioUring {
 
         socket.writing.set(true);
         socket.blocked.set(taken < offered);
-        socket.written.notify_one();
+        socket.send_wakeup.notify_one();
         Ok(taken)
     }
 

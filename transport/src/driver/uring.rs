@@ -35,9 +35,9 @@ const PACKETS: u32 = 6;
 /// Bytes received on a paused socket at which its receive is cancelled. Pauses are usually short, and cancelling and
 /// restarting costs more than buffering this much.
 const EXCESS_BYTES_MAX: usize = 64 << 10;
-/// Bytes received on all paused sockets at which every socket switches to single-shot receives, until the total has
-/// halved. A multishot receive can fill every buffer before it is cancelled, so a few hundred sockets could otherwise
-/// exhaust memory.
+/// The limit on the total bytes that sockets have received while paused. When it is reached, every socket switches to
+/// single-shot receives until the total has halved. A multishot receive can fill every buffer before it is cancelled,
+/// so a few hundred sockets could otherwise exhaust memory.
 ///
 /// Reaching this limit loses nothing and stops no connection: each still gets its share of every turn.
 const HELD_BYTES_MAX: usize = 4 << 20;
@@ -66,7 +66,7 @@ struct Entry {
     /// A poll for writability is in flight.
     polled: bool,
     paused: bool,
-    /// Bytes reported while paused.
+    /// The bytes that the driver has delivered to the loop since the loop paused this socket.
     excess_bytes: usize,
     authenticated: bool,
     /// Writes use `MSG_EOR`, so that the kernel does not merge one with the next. See [`Driver::keep_unsent_short`].
@@ -260,7 +260,8 @@ impl Uring {
         }
     }
 
-    /// Counts bytes that a paused socket has received, and cancels receives at [`EXCESS_BYTES_MAX`] and [`HELD_BYTES_MAX`].
+    /// Counts bytes that a paused socket has received. Cancels its receive if its own count reaches
+    /// [`EXCESS_BYTES_MAX`], and every socket's receive if the total reaches [`HELD_BYTES_MAX`].
     fn count_held_bytes(&mut self, key: u32, bytes: usize) {
         let entry = &mut self.entries[key as usize];
         entry.excess_bytes += bytes;
@@ -277,7 +278,8 @@ impl Uring {
         }
     }
 
-    /// Stops counting the bytes that a socket received while paused.
+    /// Subtracts the bytes that a socket received while paused from `held_bytes`, and allows multishot receives again
+    /// if that total is low enough.
     fn release_held_bytes(&mut self, key: u32) {
         self.held_bytes -= std::mem::take(&mut self.entries[key as usize].excess_bytes);
         if self.held_bytes < HELD_BYTES_MAX / 2 {
@@ -351,6 +353,7 @@ impl Driver for Uring {
     fn next(&mut self) -> Option<Ready> {
         loop {
             let Some(done) = self.ring.next() else {
+                // No completion is left. The turn's events end here, unless a UDP socket may have more packets.
                 self.receive_more_packets()?;
                 continue;
             };
@@ -379,6 +382,7 @@ impl Driver for Uring {
                 PACKETS => self.packets(key, done),
                 RECEIVE => self.received(key, done),
                 WRITABLE => self.writable(key),
+                // No other kind is expected: the ring itself consumes the completions of sends, cancels and closes.
                 _ => None,
             };
             if ready.is_some() {
@@ -388,8 +392,9 @@ impl Driver for Uring {
     }
 
     /// Normally returns a socket that the multishot accept has delivered. While no multishot accept is in flight, plain
-    /// `accept` calls first drain the listen backlog, and only then is one started. This matters at the limit on open
-    /// files, where each waiting connection has to be accepted and closed.
+    /// `accept` calls first drain the listen backlog, and only then is a multishot accept started. This matters at the
+    /// limit on open files, where the shard accepts and closes all waiting connections in one go. A multishot accept
+    /// would deliver them only later.
     fn accept(&mut self) -> io::Result<Option<(u32, SocketAddr)>> {
         let Some(listener) = &self.listener else {
             return Ok(None);
@@ -397,10 +402,12 @@ impl Driver for Uring {
 
         match self.accepted.pop_front() {
             Some(Ok(file)) => {
+                // The multishot accept gives no address, so a temporary descriptor is created to ask for it.
                 let peer = match self.ring.install(file) {
                     Ok(descriptor) => TcpStream::from(descriptor).peer_addr(),
                     Err(error) => {
                         if super::is_descriptor_limit(&error) {
+                            // The shard frees its spare descriptor and calls again.
                             self.accepted.push_front(Ok(file));
                         } else {
                             self.ring.close(file);

@@ -35,7 +35,7 @@ pub(super) struct Events {
 }
 
 impl Events {
-    /// Called when the loop has handled all events and starts to wait.
+    /// Wakes the tasks that wait for the next turn. A turn begins when the loop has handled all events and waits again.
     pub(super) fn begin_turn(&self) {
         self.turn.set(self.turn.get() + 1);
         self.turned.notify_waiters();
@@ -70,12 +70,13 @@ pub(super) struct Socket {
     pub(super) stage: RefCell<Stage>,
     pub(super) conn_index: Cell<u32>,
     pub(super) paused: Cell<bool>,
-    /// The socket will not migrate any more, so the receive task is to move it to the ring.
+    /// Tells the receive task to move the socket to the ring. It is set only once the socket cannot migrate to another
+    /// shard any more, since a read on the ring cannot be cancelled.
     pub(super) switch_to_ring: Cell<bool>,
     pub(super) closed: Cell<bool>,
     /// Copied output that waits for the send task.
     pub(super) outgoing: RefCell<Vec<u8>>,
-    /// The send task has copied output that is not written yet.
+    /// Set while the send task has output left to write, in `outgoing` or in a write in flight.
     pub(super) writing: Cell<bool>,
     /// A write of the send task has failed, so every further write to this socket returns an error.
     pub(super) failed: Cell<bool>,
@@ -83,16 +84,16 @@ pub(super) struct Socket {
     pub(super) blocked: Cell<bool>,
     /// The shard loop writes with a system call of its own, bypassing the send task, even once the socket uses
     /// io_uring. See [`Driver::keep_unsent_short`](crate::driver::Driver::keep_unsent_short).
-    pub(super) writes_apart: Cell<bool>,
+    pub(super) keeps_unsent_short: Cell<bool>,
     /// A write that bypassed the send task was short. The send task is to wait until the socket is writable, and report
     /// that.
-    pub(super) is_full: Cell<bool>,
+    pub(super) needs_writable_poll: Cell<bool>,
     /// Shut down the write side once the pending output is written.
     pub(super) ending: Cell<bool>,
     /// Wakes the receive task when a flag has changed.
-    pub(super) changed: Notify,
-    /// Wakes the send task.
-    pub(super) written: Notify,
+    pub(super) receive_wakeup: Notify,
+    /// Wakes the send task when there is new output, a write that bypassed it was short, or the socket is gone.
+    pub(super) send_wakeup: Notify,
 }
 
 impl Socket {
@@ -113,13 +114,13 @@ impl Socket {
     /// Waits while the socket is paused. Returns `false` if it is closed.
     async fn wait_while_paused(&self) -> bool {
         while self.paused.get() && !self.closed.get() {
-            self.changed.notified().await;
+            self.receive_wakeup.notified().await;
         }
         !self.closed.get()
     }
 }
 
-/// Registers the descriptor with the runtime for readiness events.
+/// Registers the descriptor with the runtime for readiness events, by the deprecated `AsyncFd::with_interest`.
 #[expect(
     deprecated,
     reason = "the replacement is unsafe; these types of the standard library keep their descriptor open"
@@ -143,7 +144,8 @@ pub(super) async fn report_readable(
     }
 }
 
-/// The receive task: reads until EOF, an error or the close.
+/// The receive task: reads until EOF, an error or the close. It polls the socket for as long as that may migrate to
+/// another shard, and then moves it to the ring.
 pub(super) async fn receive(socket: Rc<Socket>, events: Rc<Events>) {
     receive_polled(&socket, &events).await;
     if socket.closed.get() || !socket.switch_to_ring.get() {
@@ -154,7 +156,8 @@ pub(super) async fn receive(socket: Rc<Socket>, events: Rc<Events>) {
     let stage = mem::replace(&mut *socket.stage.borrow_mut(), Stage::Gone);
     let Stage::Polled(stream) = stage else { return };
     let conn_index = socket.conn_index.get();
-    // `receive_polled` has returned, so this is the last reference to the stream.
+    // `receive_polled` has returned, so this is the last reference to the stream. The stream is made blocking, or the
+    // ring's operations could fail with `EAGAIN` instead of waiting.
     let stream = Rc::try_unwrap(stream)
         .ok()
         .filter(|stream| stream.set_nonblocking(false).is_ok());
@@ -162,8 +165,9 @@ pub(super) async fn receive(socket: Rc<Socket>, events: Rc<Events>) {
         events.report(Ready::Lost { conn_index });
         return;
     };
-    if !socket.writes_apart.get() {
-        // The driver buffers output itself, so the kernel need not hold much.
+    if !socket.keeps_unsent_short.get() {
+        // The driver buffers output itself, so the kernel needs only enough to stay busy until the next turn. A socket
+        // that carries MEDIA has a stricter limit already.
         tcp_state::limit_unsent(stream.as_raw_fd(), tcp_state::AMPLE_UNSENT);
     }
     let stream = Rc::new(tokio_uring::net::TcpStream::from_std(stream));
@@ -223,7 +227,8 @@ async fn receive_on_ring(
     }
 }
 
-/// Reads and reports writability, by readiness, until the socket moves to the ring or is closed.
+/// Polls the socket until it is closed or `switch_to_ring` is set. Reads when it is readable, and tells the loop when
+/// it is writable again after a short write.
 async fn receive_polled(socket: &Rc<Socket>, events: &Events) {
     if socket.switch_to_ring.get() {
         return;
@@ -237,10 +242,12 @@ async fn receive_polled(socket: &Rc<Socket>, events: &Events) {
         return;
     };
 
-    let mut is_over = false;
-    while !socket.closed.get() && (is_over || !socket.switch_to_ring.get()) {
+    // A socket whose input has ended stays here for its writes, since a read on the ring would report the end again.
+    // Waiting for readiness fails only when the runtime shuts down, so such an error is not reported.
+    let mut has_input_ended = false;
+    while !socket.closed.get() && (has_input_ended || !socket.switch_to_ring.get()) {
         let conn_index = socket.conn_index.get();
-        let wants_read = !socket.paused.get() && !is_over;
+        let wants_read = !socket.paused.get() && !has_input_ended;
         let wants_write = socket.blocked.get();
         tokio::select! {
             guard = stream.writable(), if wants_write => {
@@ -248,6 +255,7 @@ async fn receive_polled(socket: &Rc<Socket>, events: &Events) {
                 if socket.closed.get() {
                     return;
                 }
+                // The loop writes outside the runtime, which therefore never sees the socket fill up again.
                 guard.clear_ready();
                 socket.blocked.set(false);
                 events.report(Ready::Writable { conn_index });
@@ -261,7 +269,7 @@ async fn receive_polled(socket: &Rc<Socket>, events: &Events) {
                 }
                 match read_piece(guard.get_inner()) {
                     Ok(data) if data.is_empty() => {
-                        is_over = true;
+                        has_input_ended = true;
                         events.report(Ready::Ended { conn_index });
                     }
                     Ok(data) => {
@@ -272,12 +280,12 @@ async fn receive_polled(socket: &Rc<Socket>, events: &Events) {
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => guard.clear_ready(),
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                     Err(_) => {
-                        is_over = true;
+                        has_input_ended = true;
                         events.report(Ready::Lost { conn_index });
                     }
                 }
             }
-            () = socket.changed.notified() => {}
+            () = socket.receive_wakeup.notified() => {}
         }
     }
 }
@@ -289,11 +297,14 @@ fn read_piece(mut stream: &TcpStream) -> io::Result<BytesMut> {
     Ok(BytesMut::from(&buffer[..bytes]))
 }
 
-/// The send task: writes the copied output of one socket on the ring.
+/// The send task: writes the copied output of one socket on the ring. It also reports `Ready::Writable` when the loop
+/// waits for that (`blocked`). It ends at once if the socket is gone before it first runs.
 async fn send(socket: Rc<Socket>, events: Rc<Events>) {
     let Some(stream) = socket.on_ring() else { return };
     loop {
-        if !socket.writing.get() && socket.is_full.take() {
+        // The loop writes MEDIA directly, but only after the copied output. Until that is written, room in the socket
+        // is of no use to the loop.
+        if !socket.writing.get() && socket.needs_writable_poll.take() {
             match register(stream.clone(), Interest::WRITABLE) {
                 Ok(stream) => drop(stream.writable().await),
                 // Writability cannot be awaited, so report nothing. The shard loop retries a blocked write on a timer.
@@ -317,7 +328,7 @@ async fn send(socket: Rc<Socket>, events: Rc<Events>) {
             if socket.closed.get() {
                 return;
             }
-            socket.written.notified().await;
+            socket.send_wakeup.notified().await;
             continue;
         }
 
@@ -346,5 +357,5 @@ pub(super) async fn finish(socket: Rc<Socket>) {
     }
     let _ = stream.shutdown(Shutdown::Both);
     *socket.stage.borrow_mut() = Stage::Gone;
-    socket.written.notify_one();
+    socket.send_wakeup.notify_one();
 }

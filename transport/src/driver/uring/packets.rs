@@ -9,18 +9,19 @@ use std::io;
 use std::mem;
 use std::os::fd::OwnedFd;
 
-/// The number of packets after which a socket's receive is not restarted in the same turn. A receive that is in flight
-/// may still fill all of the socket's buffers.
+/// The number of packets after which a socket's receive is not restarted in the same turn. A turn can exceed this
+/// number, since a receive that is in flight goes on until the socket's pool of buffers is used up.
 const PACKETS_MAX: usize = 256;
 
 pub(super) struct UdpSocket {
     /// The socket's index in `Uring::watched`.
     watched: usize,
     pool: PacketPool,
-    /// No receive is in flight, and packets may be waiting.
+    /// Set while the multishot receive has to be started, usually because it has run out of buffers. Packets may be
+    /// waiting in the kernel.
     is_stopped: bool,
-    /// The packets received, plus the restarts of the receive, since the last wait. It is compared with
-    /// [`PACKETS_MAX`].
+    /// How much of this turn's allowance of [`PACKETS_MAX`] the socket has used. A restart of the receive counts as one
+    /// packet, so that restarts that deliver nothing cannot prolong the turn for ever.
     used: usize,
 }
 

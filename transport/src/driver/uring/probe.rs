@@ -34,6 +34,7 @@ fn attempt(shards: usize, sockets: u32) -> Result<(), String> {
     let (waker, eventfd) = Waker::eventfd().map_err(step("an eventfd"))?;
     let mut driver = Uring::new(listener, eventfd, sockets).map_err(step("a ring with its pool"))?;
 
+    // The other shards' rings are only held, to test that the limit on locked memory allows all of them at once.
     for _ in 1..shards {
         rings.push(Ring::new(sockets, Sizes::default()).map_err(step("a ring for each shard"))?);
     }
@@ -57,8 +58,9 @@ fn attempt(shards: usize, sockets: u32) -> Result<(), String> {
         .map_err(step("a client"))?;
 
     let received = step("receive into a pool");
-    driver.watch(socket, 0).map_err(received)?;
-    receive(&mut driver, &mut client, 0).map_err(received)?;
+    let conn_index = 0;
+    driver.watch(socket, conn_index).map_err(received)?;
+    receive(&mut driver, &mut client, conn_index).map_err(received)?;
 
     let sent = step("non-blocking send");
     let pieces = [IoSlice::new(b"one "), IoSlice::new(b"two")];
@@ -98,12 +100,18 @@ fn attempt(shards: usize, sockets: u32) -> Result<(), String> {
         .wait(Duration::ZERO, Some(PATIENCE))
         .map_err(step("a wake-up"))?;
 
+    // Migrate the socket. As on another shard, its connection gets a new index.
+    let new_index = conn_index + 1;
     let (stream, _) = driver.release(socket).map_err(step("releasing a socket"))?;
     let socket = driver.adopt(stream).map_err(step("adopting a socket"))?;
-    driver.watch(socket, 1).map_err(step("adopting a socket"))?;
-    receive(&mut driver, &mut client, 1).map_err(step("adopting a socket"))?;
+    driver
+        .watch(socket, new_index)
+        .map_err(step("adopting a socket"))?;
+    receive(&mut driver, &mut client, new_index).map_err(step("adopting a socket"))?;
+
+    // Only an authenticated socket gets a multishot receive.
     driver.mark_authenticated(socket);
-    receive(&mut driver, &mut client, 1).map_err(step("multishot receive"))?;
+    receive(&mut driver, &mut client, new_index).map_err(step("multishot receive"))?;
 
     driver.close(socket);
     driver

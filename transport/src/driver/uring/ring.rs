@@ -36,7 +36,7 @@ const POOL: u16 = 0;
 const BUFFER_BYTES: usize = 16_384;
 /// After a receive, the unused rest of its buffer is provided to the kernel again if it has at least this many bytes.
 const SPACE_BYTES_MIN: usize = 4_096;
-/// The pool of receive buffers can grow to the number of registered files that the ring has room for, divided by this.
+/// The pool of receive buffers can grow to one buffer for this many slots in the table of registered files.
 /// The pool runs out only if as many sockets as it has buffers receive data in the same turn.
 const FILES_PER_BUFFER: usize = 8;
 /// With these flags a send completes at once, or fails.
@@ -80,7 +80,8 @@ pub(super) struct Send {
     pub(super) file: File,
     pub(super) from: usize,
     pub(super) to: usize,
-    /// The kernel must not append the next send to this one.
+    /// Sets `MSG_EOR`, so that the kernel does not append the next send to this one's TCP segment. Appended bytes would
+    /// escape the socket's limit on unsent bytes.
     pub(super) is_apart: bool,
 }
 
@@ -96,7 +97,7 @@ pub(super) struct Ring {
     /// The message headers of one batch of sends. They are valid only within that batch.
     headers: Vec<libc::msghdr>,
     /// The destination addresses and control messages that `headers` point to during a batch of UDP sends.
-    envelopes: Vec<udp::Envelope>,
+    send_metas: Vec<udp::SendMeta>,
     enter_flags: u32,
     sizes: Sizes,
 }
@@ -131,10 +132,14 @@ impl Drop for AbortOnUnwind {
 impl Ring {
     /// Creates a ring for this thread with room for `files` registered files.
     pub(super) fn new(files: u32, sizes: Sizes) -> io::Result<Self> {
-        locked::retry_on_enomem(|| Self::attempt(files, sizes))
+        locked::retry_on_enomem(|| Self::create(files, sizes))
     }
 
-    fn attempt(files: u32, sizes: Sizes) -> io::Result<Self> {
+    /// Like `new`, but does not retry if locked memory is short.
+    fn create(files: u32, sizes: Sizes) -> io::Result<Self> {
+        // Only this thread submits. The kernel defers its work on completions until this thread enters the ring,
+        // instead of interrupting it, and flags that such work is pending. An entry that fails does not stop the
+        // submission of those behind it.
         let uring: IoUring = IoUring::builder()
             .setup_single_issuer()
             .setup_defer_taskrun()
@@ -156,7 +161,7 @@ impl Ring {
             done: VecDeque::new(),
             has_failed: false,
             headers: Vec::new(),
-            envelopes: Vec::new(),
+            send_metas: Vec::new(),
             enter_flags: enter_flags.bits(),
             sizes,
         };
@@ -182,7 +187,8 @@ impl Ring {
 
     /// Queues an entry. It must reference no borrowed memory unless [`Ring::call`] waits for it.
     fn push(&mut self, entry: squeue::Entry) {
-        // SAFETY: entries come from this module only, from the operations below.
+        // SAFETY: only this module and its children create entries. Each references no memory, a static, a pool's
+        // buffers, or memory that stays borrowed while `call` waits for the entry.
         while unsafe { self.uring.submission().push(&entry) }.is_err() {
             if self.enter(0, None).is_err() {
                 return;
@@ -205,8 +211,8 @@ impl Ring {
         let flags = self.enter_flags | EnterFlags::GETEVENTS.bits();
         let submitter = self.uring.submitter();
 
-        // SAFETY: `EXT_ARG` declares the argument to be a `SubmitArgs`, which outlives the call. For the memory that
-        // entries reference, see the module's invariants.
+        // SAFETY: `enter_flags` always contains `EXT_ARG`, which declares the argument to be a `SubmitArgs`. That
+        // outlives the call. For the memory that entries reference, see the module's invariants.
         let entered = unsafe { submitter.enter(queued as u32, want as u32, flags, Some(&args)) };
         self.done.extend(self.uring.completion().map(|entry| Done {
             tag: entry.user_data(),
@@ -244,7 +250,7 @@ impl Ring {
         if is_idle && timeout != Some(Duration::ZERO) {
             self.enter(1, timeout)
         } else if gather.is_zero() {
-            // Nothing has submitted the queued entries yet.
+            // This call has neither gathered nor waited, so the queued entries still have to be submitted.
             self.enter(0, None)
         } else {
             Ok(())
@@ -266,11 +272,11 @@ impl Ring {
     /// # Safety
     /// The memory that the entry references must be valid until this returns.
     unsafe fn call(&mut self, entry: squeue::Entry) -> io::Result<u32> {
-        let no_way_out = AbortOnUnwind;
+        let abort_on_unwind = AbortOnUnwind;
         let seen = self.done.len();
         self.push(entry.user_data(AWAITED));
         let last = self.await_last(AWAITED, seen);
-        mem::forget(no_way_out);
+        mem::forget(abort_on_unwind);
         last?.result()
     }
 
@@ -319,7 +325,7 @@ impl Ring {
         self.push(receive.build().flags(squeue::Flags::BUFFER_SELECT).user_data(tag));
     }
 
-    /// The bytes of a receive's completion.
+    /// Takes the data that a completed receive has delivered. `None` if it used no buffer, as after an error.
     pub(super) fn received(&mut self, done: &Done) -> Option<BytesMut> {
         let buffer = cqueue::buffer_select(done.flags)?;
         Some(self.pools[usize::from(POOL)].take(buffer, done.result.max(0) as usize))
@@ -459,7 +465,7 @@ impl Ring {
 
     /// Queues one send for each of `batch`, submits them together, and puts their results into `sent`.
     fn send_batch(&mut self, batch: &[Send], slices: &[IoSlice<'_>], sent: &mut [io::Result<usize>]) {
-        let no_way_out = AbortOnUnwind;
+        let abort_on_unwind = AbortOnUnwind;
         self.headers.clear();
         // Reserved up front, so that no header moves once an entry points to it.
         self.headers.reserve(batch.len());
@@ -467,6 +473,7 @@ impl Ring {
         let mut left = 0;
         for (number, send) in batch.iter().enumerate() {
             let file = Fixed(send.file.0);
+            // `MSG_EOR` keeps the kernel from appending the next send to this one's TCP segment.
             let flags = SEND_FLAGS | if send.is_apart { libc::MSG_EOR } else { 0 };
             let entry = match &slices[send.from..send.to] {
                 [one] => opcode::Send::new(file, one.as_ptr(), one.len() as u32)
@@ -489,13 +496,14 @@ impl Ring {
             // `await_sends` waits for all completions. If the ring fails instead, unsubmitted entries are never
             // submitted, and submitted ones have finished: `MSG_DONTWAIT` forbids the kernel to defer them.
             let queued = unsafe { self.uring.submission().push(&entry) };
+            // `in_batches` has made room for the whole batch. An entry that did not fit would keep its error in `sent`.
             if queued.is_ok() {
                 left += 1;
             }
         }
 
         self.await_sends(left, sent);
-        mem::forget(no_way_out);
+        mem::forget(abort_on_unwind);
     }
 
     /// Submits `left` queued sends and collects their results. Returns early only if the ring fails.

@@ -31,7 +31,7 @@ pub(super) struct Pool {
     renewed: u64,
     /// The size with which a buffer is allocated.
     buffer_bytes: usize,
-    /// The unused rest of a buffer is provided again until it is smaller than this.
+    /// The unused rest of a buffer is provided to the kernel again until it is smaller than this.
     space_bytes_min: usize,
 }
 
@@ -64,7 +64,8 @@ impl Pool {
         self.entries.as_ptr() as u64
     }
 
-    /// Returns the number of buffers, and how often one of them had to be allocated anew.
+    /// Returns the number of buffers, and how often one had to be allocated anew because received bytes still
+    /// referenced its memory.
     pub(super) fn counts(&self) -> (usize, u64) {
         (self.buffers.len(), self.renewed)
     }
@@ -99,8 +100,8 @@ impl Pool {
 
     /// Lets the kernel see the entries that were written.
     fn publish(&self) {
-        // SAFETY: this is the first of the ring's entries, which are initialised; its tail is aligned and shared with the
-        // kernel only, which reads it.
+        // SAFETY: `entries` points to the ring's first entry, which is initialised and holds the ring's tail. The tail
+        // is aligned, and is shared only with the kernel, which reads it.
         let tail = unsafe { AtomicU16::from_ptr(BufRingEntry::tail(self.entries.as_ptr()).cast_mut()) };
         tail.store(self.tail, Ordering::Release);
     }

@@ -31,6 +31,8 @@ const BUFFERS: usize = 32;
 /// padded to a whole word.
 const WORD: usize = size_of::<usize>();
 const CONTROL_HEAD_BYTES: usize = WORD + 2 * size_of::<c_int>();
+/// The offset of `ipi_addr`, the destination address in the packet's header, within an `in_pktinfo`.
+const IPI_ADDR_OFFSET: usize = 8;
 
 /// The `msghdr` that tells a multishot receive how much of each buffer to reserve for the address and the control
 /// messages.
@@ -52,15 +54,15 @@ static LAYOUT: Layout = {
 pub(in crate::driver::uring) struct PacketPool(u16);
 
 /// The destination address and control messages of one UDP send, which its `msghdr` points to.
-pub(super) struct Envelope {
+pub(super) struct SendMeta {
     address: SockAddr,
     control: [u8; CONTROL_BYTES],
     control_bytes: usize,
 }
 
-impl Envelope {
+impl SendMeta {
     fn of(transmit: &Transmit<'_>) -> Self {
-        let mut envelope = Self {
+        let mut send_meta = Self {
             address: transmit.destination.into(),
             control: [0; CONTROL_BYTES],
             control_bytes: 0,
@@ -70,26 +72,26 @@ impl Envelope {
                 IpAddr::V4(_) => (IPPROTO_IP, libc::IP_TOS),
                 IpAddr::V6(_) => (IPPROTO_IPV6, libc::IPV6_TCLASS),
             };
-            envelope.put(level, kind, &[&(ecn as c_int).to_ne_bytes()]);
+            send_meta.put(level, kind, &[&(ecn as c_int).to_ne_bytes()]);
         }
 
-        // Some network drivers refuse to segment a single packet.
+        // Some network drivers reject a GSO request whose contents fit in one segment.
         if let Some(size) = transmit
             .segment_size
             .filter(|size| *size < transmit.contents.len())
         {
-            envelope.put(SOL_UDP, libc::UDP_SEGMENT, &[&(size as u16).to_ne_bytes()]);
+            send_meta.put(SOL_UDP, libc::UDP_SEGMENT, &[&(size as u16).to_ne_bytes()]);
         }
 
         // The source address goes into an `in_pktinfo` or an `in6_pktinfo`, whose interface index 0 means any.
         match transmit.src_ip {
             Some(IpAddr::V4(ip)) => {
-                envelope.put(IPPROTO_IP, libc::IP_PKTINFO, &[&[0; 4], &ip.octets(), &[0; 4]])
+                send_meta.put(IPPROTO_IP, libc::IP_PKTINFO, &[&[0; 4], &ip.octets(), &[0; 4]])
             }
-            Some(IpAddr::V6(ip)) => envelope.put(IPPROTO_IPV6, libc::IPV6_PKTINFO, &[&ip.octets(), &[0; 4]]),
+            Some(IpAddr::V6(ip)) => send_meta.put(IPPROTO_IPV6, libc::IPV6_PKTINFO, &[&ip.octets(), &[0; 4]]),
             None => {}
         }
-        envelope
+        send_meta
     }
 
     /// Appends a control message.
@@ -148,7 +150,7 @@ fn meta(buffer: &[u8]) -> Option<RecvMeta> {
             (IPPROTO_IPV6, libc::IPV6_TCLASS) => {
                 meta.ecn = EcnCodepoint::from_bits(int(CONTROL_HEAD_BYTES)? as u8);
             }
-            (IPPROTO_IP, libc::IP_PKTINFO) => meta.dst_ip = Some(field::<4>(data, 8)?.into()),
+            (IPPROTO_IP, libc::IP_PKTINFO) => meta.dst_ip = Some(field::<4>(data, IPI_ADDR_OFFSET)?.into()),
             (IPPROTO_IPV6, libc::IPV6_PKTINFO) => meta.dst_ip = Some(field::<16>(data, 0)?.into()),
             (SOL_UDP, libc::UDP_GRO) => meta.stride = int(CONTROL_HEAD_BYTES)? as usize,
             _ => {}
@@ -169,7 +171,8 @@ impl Ring {
     }
 
     /// Starts a multishot receive on a UDP socket. Each completion has one packet, or several that GRO has joined
-    /// ([`Ring::burst`]), and uses up a buffer until the next wait or [`Ring::receive_more`].
+    /// ([`Ring::burst`]), and fills one buffer. The kernel gets that buffer back at the next `Ring::wait` or
+    /// [`Ring::receive_more`].
     pub(in crate::driver::uring) fn receive_packets(&mut self, socket: &OwnedFd, pool: PacketPool, tag: Tag) {
         let receive = opcode::RecvMsgMulti::new(Fd(socket.as_raw_fd()), &raw const LAYOUT.0, pool.0);
         self.push(receive.build().user_data(tag));
@@ -183,7 +186,8 @@ impl Ring {
         let _ = self.enter(0, None);
     }
 
-    /// The packets of a receive's completion.
+    /// Takes the packets that a completed receive has delivered. `None` if it delivered none, or if they are truncated
+    /// or their metadata is malformed.
     pub(in crate::driver::uring) fn burst(&mut self, pool: PacketPool, done: &Done) -> Option<Burst> {
         let buffer = cqueue::buffer_select(done.flags)?;
         let mut data = self.pools[usize::from(pool.0)].take(buffer, done.result.max(0) as usize);
@@ -204,41 +208,44 @@ impl Ring {
     /// Queues one send for each of `batch`, submits them together, and puts their results into `sent`.
     fn send_packet_batch(&mut self, batch: &[Outgoing<'_>], sent: &mut [io::Result<usize>]) {
         let payloads = Vec::from_iter(batch.iter().map(|(_, transmit)| IoSlice::new(transmit.contents)));
-        self.envelopes.clear();
-        self.envelopes
-            .extend(batch.iter().map(|(_, transmit)| Envelope::of(transmit)));
+        self.send_metas.clear();
+        self.send_metas
+            .extend(batch.iter().map(|(_, transmit)| SendMeta::of(transmit)));
 
         self.headers.clear();
         self.headers
-            .extend(self.envelopes.iter().zip(&payloads).map(|(envelope, payload)| {
+            .extend(self.send_metas.iter().zip(&payloads).map(|(send_meta, payload)| {
+                // `LAYOUT` serves as a zeroed `msghdr`: its two lengths are overwritten.
                 let mut header = LAYOUT.0;
-                header.msg_name = envelope.address.as_ptr().cast_mut().cast();
-                header.msg_namelen = envelope.address.len();
+                header.msg_name = send_meta.address.as_ptr().cast_mut().cast();
+                header.msg_namelen = send_meta.address.len();
                 // An `IoSlice` has the layout of an `iovec`, by its documentation.
                 header.msg_iov = std::ptr::from_ref(payload).cast_mut().cast();
                 header.msg_iovlen = 1;
-                header.msg_control = envelope.control.as_ptr().cast_mut().cast();
-                header.msg_controllen = envelope.control_bytes as _;
+                header.msg_control = send_meta.control.as_ptr().cast_mut().cast();
+                header.msg_controllen = send_meta.control_bytes as _;
                 header
             }));
 
-        let no_way_out = AbortOnUnwind;
+        // Unwinding would free memory that the queued entries point to.
+        let abort_on_unwind = AbortOnUnwind;
         let mut left = 0;
         for (number, ((socket, _), header)) in (0..).zip(batch.iter().zip(&self.headers)) {
             let entry = opcode::SendMsg::new(Fd(socket.as_raw_fd()), header).flags(SEND_FLAGS as u32);
-            // SAFETY: as in `send_batch`. The sockets and contents are borrowed, and `payloads`, the envelopes and the
-            // headers untouched, until `await_sends` has returned.
+            // SAFETY: as in `send_batch`. The sockets and contents stay borrowed, and `payloads`, `send_metas` and
+            // `headers` are not touched, until `await_sends` has returned.
             let queued = unsafe {
                 self.uring
                     .submission()
                     .push(&entry.build().user_data(AWAITED | number))
             };
+            // `in_batches` has made room for the whole batch. An entry that did not fit would keep its error in `sent`.
             if queued.is_ok() {
                 left += 1;
             }
         }
 
         self.await_sends(left, sent);
-        mem::forget(no_way_out);
+        mem::forget(abort_on_unwind);
     }
 }
