@@ -46,7 +46,7 @@ use tokio::sync::oneshot;
 #[doc(hidden)]
 pub use record::fuzzing;
 
-/// The largest request or reply of a call.
+/// The largest request or reply of a call between nodes.
 pub const CALL_BYTES_MAX: usize = 16 << 20;
 /// Requested size of the socket's buffers. The kernel may grant less.
 const SOCKET_BUFFER_BYTES: usize = 8 << 20;
@@ -74,13 +74,13 @@ pub struct LinkMetrics {
     pub forwarded: u64,
     /// Forwarded connections that no node took, or whose serving node went away.
     pub stranded: u64,
-    /// Calls that this node made.
+    /// Calls (requests to a node) that this node made.
     pub calls: u64,
-    /// Calls that got no reply.
+    /// Calls to a node that got no reply.
     pub calls_failed: u64,
-    /// Bytes of forwarded connections and calls that were sent.
+    /// Bytes sent over the links, for forwarded connections and for calls between nodes.
     pub bytes_out: u64,
-    /// Bytes of forwarded connections and calls that were received.
+    /// Bytes received over the links, for forwarded connections and for calls between nodes.
     pub bytes_in: u64,
 }
 
@@ -94,7 +94,7 @@ impl Link {
     }
 
     /// The front end that runs these links on the UDP host and port `listen`. It can be added to only one relay, and
-    /// calls [`Bound::share_store`] on it.
+    /// makes that relay a cluster node: see [`Bound::share_store`].
     pub fn listener(&self, listen: impl Into<String>) -> LinkListener {
         LinkListener {
             state: self.0.clone(),
@@ -102,8 +102,8 @@ impl Link {
         }
     }
 
-    /// Sets the membership service that is told when a peer knows a newer cluster map, or denies that this node is a
-    /// member.
+    /// Sets the membership service. It is told when a peer knows a newer cluster map, and when a peer denies that this
+    /// node is a member.
     pub fn set_membership(&self, membership: Arc<dyn Membership>) {
         *lock(&self.0.membership) = Some(membership);
     }
@@ -149,7 +149,8 @@ impl Link {
         reply.unwrap_or(Err(CallError::Unknown))
     }
 
-    /// Hands a call to the link's first thread, and returns the receiver of its outcome.
+    /// Hands a request for a node to the first link thread, which makes all such calls. Returns the receiver of the
+    /// outcome.
     fn request(
         &self,
         to: Destination,
@@ -199,6 +200,7 @@ impl Transport for LinkListener {
             Some(receivers) if relay.peers.is_none() => receivers,
             _ => return Err(io::Error::other("a relay has one link, and a link one relay").into()),
         };
+        // The channels were created for the most threads possible, before the number of shards was known.
         commands.truncate(threads_for(relay.shards()));
         state.threads.store(commands.len(), Relaxed);
 
@@ -208,10 +210,12 @@ impl Transport for LinkListener {
         let _ = socket2::SockRef::from(&socket).set_send_buffer_size(SOCKET_BUFFER_BYTES);
         let address = socket.local_addr()?;
 
-        // The longest time for which forwarded messages are held to form a batch. The default is 1.6 ms. With any
-        // longer time, forwarding would add 2 ms or more to a frame's latency.
+        // The longest time for which forwarded messages are held to form a batch. The factor is tuned to give 1.6 ms
+        // by default, so that this wait and the forwarding itself together add less than 2 ms to a frame's latency.
         let period_max = Duration::from_micros(relay.options.turn_us_max) * 16 / 5;
         let batch = Arc::new(batch::Batch::new(period_max));
+
+        // Multiplexers are in the same order on every shard, so every shard reports the same index.
         let mut multiplexer = 0;
         for shard in 0..relay.shards() {
             relay.multiplexer(shard, |index| {
@@ -232,8 +236,9 @@ impl Transport for LinkListener {
             shards: relay.shards(),
             multiplexer,
         };
+        // A relay with links is a cluster node, so the other nodes use its store too.
         relay.share_store();
-        relay.peers = Some(Arc::new(LinkThread {
+        relay.peers = Some(Arc::new(LinkThreads {
             state,
             stage: Mutex::new(Stage::Bound(Box::new(inputs))),
         }));
@@ -241,8 +246,8 @@ impl Transport for LinkListener {
     }
 }
 
-/// The link's threads, as the relay controls them.
-struct LinkThread {
+/// The handle through which the relay starts, queries and stops all link threads.
+struct LinkThreads {
     state: Arc<State>,
     stage: Mutex<Stage>,
 }
@@ -253,7 +258,7 @@ enum Stage {
     Stopped,
 }
 
-impl Peers for LinkThread {
+impl Peers for LinkThreads {
     fn start(&self, shards: Arc<dyn Shards + Send + Sync>) -> io::Result<()> {
         let mut stage = lock(&self.stage);
         if let Stage::Bound(inputs) = mem::replace(&mut *stage, Stage::Stopped) {

@@ -21,37 +21,37 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-/// How much the owner may send beyond what the client's socket has taken. To the owner, this window is what a socket's
-/// send buffer is to a local connection.
+/// How much output the owning node may send beyond what the client's socket has taken. To that node, this window is
+/// what a socket's send buffer is to a local connection.
 const WINDOW_BYTES: u64 = 1 << 20;
 /// Replaces [`WINDOW_BYTES`] while outbound memory is short.
 const LOW_MEMORY_WINDOW_BYTES: u64 = 32 << 10;
-/// The owning node is told how many bytes of an extra outbound stream, such as a group's QUIC stream, have been passed
-/// on to the client. A report is sent only once this many unreported bytes have accumulated.
+/// A client may have streams besides its main one, such as a QUIC stream per group. For their flow control, the owning
+/// node is told how many bytes of each were passed on to the client, once this many are unreported.
 const STREAM_STEP_BYTES: u64 = 8 << 10;
-/// Reports of a client's activity do not count against the flow-control window, so each kind is sent to the owner at
-/// most this often.
+/// The least time between two reports of a client's pongs to the owning node, and between two of its progress. Nothing
+/// else bounds these reports, since they do not count against the flow-control window.
 const ACTIVITY_PAUSE_MS: u64 = 50;
 /// For this long after a client's message, its datagrams are forwarded on the ordered stream too. They may depend on
 /// that message, and so must not overtake it.
 const AFTER_MESSAGE_MS: u64 = 20;
 
-/// The output that waits for one of the client's extra outbound streams, such as a group's QUIC stream.
+/// The output that waits for room on one of the extra streams to the client, such as a group's QUIC stream.
 #[derive(Default)]
 struct Stream {
     queue: VecDeque<Queued>,
-    /// Bytes that have left the queue, and that the owner has not been told about yet.
+    /// Bytes that have left the queue, and are not yet reported to the owning node for its flow control.
     taken: u64,
 }
 
-/// An entry in the queue of a [`Stream`].
+/// Output from the owning node that waits in a [`Stream`] until the client's connection takes it.
 enum Queued {
-    /// Opens the stream with this name and first message.
+    /// Opens the stream with the name that the protocol gives it, such as a group's id, and its first message.
     Open([u8; 32], Outbound),
     Send(Lane, Outbound),
-    /// The first message after a restart of the stream. It is queued here if essential messages must go first, or if
-    /// the client's own stream could not be restarted. The owning node does not count this message against the stream's
-    /// flow-control window, so its bytes are not reported back.
+    /// The first message after a restart, in which the protocol drops the stream's backlog except for
+    /// `Lane::Essential`. It is queued if essential messages must go first, or if the client's connection could not
+    /// restart the stream. The owning node does not count it for flow control, so its bytes are not reported back.
     Notice(Outbound),
 }
 
@@ -77,8 +77,8 @@ impl Stream {
     fn restart(&mut self, conn: ConnId, number: StreamNumber, first: Outbound, clients: &mut dyn Clients) {
         let is_essential =
             |queued: &Queued| matches!(queued, Queued::Open(..) | Queued::Send(Lane::Essential, _));
-        // If essential messages are at the front of the queue, `first` must not overtake them, so it is queued behind
-        // them. The QUIC front end applies the same rule to its own streams.
+        // Essential messages, which the client could not fetch again, survive the restart. If one is at the front of
+        // the queue, the restart's message is queued behind it. The QUIC front end applies the same rule.
         let is_essential_next = self.queue.front().is_some_and(is_essential);
 
         self.queue.retain(|queued| {
@@ -106,20 +106,20 @@ struct Forwarded {
     pipe: Pipe,
     /// Total bytes of input that were sent to the owner.
     input_bytes: u64,
-    /// The owner's limit on `input_bytes`.
+    /// The flow-control limit on `input_bytes` that the owning node has granted.
     input_limit: u64,
     /// Set once the client has left or broken its framing. No more of its input is read.
     has_left: bool,
-    /// Total bytes of output that were received from the owner.
+    /// Total bytes of output that were received from the owning node.
     output_bytes: u64,
-    /// The limit on `output_bytes` that the owner was last told.
+    /// The cumulative flow-control limit on `output_bytes` that the owning node was last told.
     output_limit: u64,
     /// Set while the owner waits for a [`Record::Written`], which is sent once the client's socket has taken all
     /// output.
     is_watched: bool,
-    /// Pongs before this time are not reported to the owner.
+    /// Until this time, pongs are not reported to the owning node. This limits the rate of such reports.
     pongs_quiet_until_ms: u64,
-    /// Until this time, [`ClientEvent::Progress`] is not reported to the owner.
+    /// Until this time, [`ClientEvent::Progress`] is not reported to the owning node, to limit the rate of reports.
     progress_quiet_until_ms: u64,
     streams: HashMap<StreamNumber, Stream>,
     /// Whether the connection is listed in [`Accepting::dirty`].
@@ -189,6 +189,7 @@ impl Forwarded {
                     }
                 }
                 Record::SendPing => {
+                    // The owner waits for the answer, so the rate limit on reports must not suppress the next pong.
                     self.pongs_quiet_until_ms = 0;
                     clients.ping(conn);
                 }
@@ -237,7 +238,7 @@ pub(super) struct Accepting {
     /// Connections that may have records to send.
     dirty: Vec<ConnId>,
     commands: Vec<Command>,
-    /// The number of messages and calls that `commands` carry.
+    /// The number of client events and requests to other nodes that `commands` carry.
     messages: u64,
     batch: Arc<Batch>,
     /// When the shard must call `transmit` again to send the held batch. See [`Forwarder::due`].
@@ -270,7 +271,7 @@ impl Accepting {
     }
 
     /// Marks a connection as having records to send. Returns it together with this turn's commands.
-    fn touch(&mut self, conn: ConnId) -> Option<(&mut Forwarded, &mut Vec<Command>)> {
+    fn mark_dirty(&mut self, conn: ConnId) -> Option<(&mut Forwarded, &mut Vec<Command>)> {
         let client = self.clients.get_mut(conn)?;
         if !mem::replace(&mut client.is_dirty, true) {
             self.dirty.push(conn);
@@ -280,7 +281,7 @@ impl Accepting {
 
     /// Applies the records that have arrived for a connection. Returns `true` if the connection is stranded: the
     /// owner's stream has ended or is malformed, but the client is still connected.
-    fn receive(&mut self, conn: ConnId, clients: &mut dyn Clients) -> bool {
+    fn apply_arrived(&mut self, conn: ConnId, clients: &mut dyn Clients) -> bool {
         let Some(client) = self.clients.get_mut(conn) else {
             return false;
         };
@@ -295,7 +296,8 @@ impl Accepting {
         match notice {
             Notice::Readable(key) => {
                 let conn = conn_of_key(key);
-                let is_stranded = self.receive(conn, clients);
+                // A connection is stranded if its client is still there, but the owning node no longer serves it.
+                let is_stranded = self.apply_arrived(conn, clients);
                 if !is_stranded {
                     return None;
                 }
@@ -310,6 +312,7 @@ impl Accepting {
                 writer,
             } => {
                 self.calls += 1;
+                // Another node's request counts towards the shard's load. `posted` counts the other notices per batch.
                 self.work += 1;
                 let caller = Caller(self.calls);
                 self.callers.insert(caller, (writer, id));
@@ -347,18 +350,19 @@ impl Drop for Accepting {
 impl Forwarder for Accepting {
     fn forward(&mut self, conn: ConnId, forwarding: Forwarding) {
         let thread = self.shard % self.state.threads.load(Relaxed);
-        let (pipe, written) = Pipe::new(key_of_conn(conn), self.shard, thread);
+        let (pipe, outgoing) = Pipe::new(key_of_conn(conn), self.shard, thread);
         self.commands.push(Command::Forward {
             forwarding: Box::new(forwarding),
             window: WINDOW_BYTES,
             inbox: pipe.inbox.clone(),
-            written,
+            written: outgoing,
         });
         count(&self.state.counters.forwarded, 1);
 
         let client = Forwarded {
             pipe,
             input_bytes: 0,
+            // No input is read until the owning node grants a window.
             input_limit: 0,
             has_left: false,
             output_bytes: 0,
@@ -378,7 +382,8 @@ impl Forwarder for Accepting {
 
     fn event(&mut self, now_ms: u64, conn: ConnId, event: ClientEvent, clients: &mut dyn Clients) -> Flow {
         self.messages += 1;
-        let Some((client, commands)) = self.touch(conn) else {
+        let Some((client, commands)) = self.mark_dirty(conn) else {
+            // The connection is not forwarded, so its input has nowhere to go.
             return Flow::Pause;
         };
 
@@ -387,6 +392,7 @@ impl Forwarder for Accepting {
             ClientEvent::Message(message) => {
                 let payload = message.payload();
                 client.input_bytes += pipe.put(Record::Message { payload }) as u64;
+                // The client's next datagrams may depend on this message, so they follow it on the ordered stream.
                 pipe.use_stream_until(now_ms + AFTER_MESSAGE_MS);
             }
             ClientEvent::Ping(payload) => {
@@ -397,6 +403,7 @@ impl Forwarder for Accepting {
                 let payload = message.payload();
                 pipe.put_unreliable(Record::Datagram { payload }, payload.len(), now_ms, commands);
             }
+            // `Activity` is a pong, and `Progress` any other sign of life. The reports of each are rate-limited.
             ClientEvent::Activity if now_ms < client.pongs_quiet_until_ms => {}
             ClientEvent::Activity => {
                 client.pongs_quiet_until_ms = now_ms + ACTIVITY_PAUSE_MS;
@@ -405,15 +412,17 @@ impl Forwarder for Accepting {
             ClientEvent::Progress if now_ms < client.progress_quiet_until_ms => {}
             ClientEvent::Progress => {
                 client.progress_quiet_until_ms = now_ms + ACTIVITY_PAUSE_MS;
+                // Progress has no record of its own. The marker says that the `Activity` after it is not a pong.
                 pipe.put(NO_PONG);
                 pipe.put(Record::Activity);
-                // Tell the owner of every change of the window: a slow reader advances in small steps, and the
-                // protocol's timeouts on the owner must see them.
+                // Report even the smallest change of the output window: a slow reader advances in small steps, and the
+                // protocol's timeouts on the owning node must see them.
                 if let Some(backlog) = clients.backlog(conn) {
                     client.move_window(&backlog, WindowStep::AnyChange);
                 }
             }
             ClientEvent::Left => {
+                // Only the client's input has ended. Replies can still be sent to it until `Closed`.
                 client.has_left = true;
                 pipe.put(Record::Left);
             }
@@ -428,14 +437,14 @@ impl Forwarder for Accepting {
     }
 
     fn failed(&mut self, conn: ConnId, failure: Failure) {
-        if let Some((client, _)) = self.touch(conn) {
+        if let Some((client, _)) = self.mark_dirty(conn) {
             client.has_left = true;
             client.pipe.put(Record::Failed { failure });
         }
     }
 
     fn flushed(&mut self, conn: ConnId, clients: &mut dyn Clients) {
-        let (Some(backlog), Some((client, _))) = (clients.backlog(conn), self.touch(conn)) else {
+        let (Some(backlog), Some((client, _))) = (clients.backlog(conn), self.mark_dirty(conn)) else {
             return;
         };
 

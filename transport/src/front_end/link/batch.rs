@@ -9,8 +9,9 @@ use crate::clock::Batching;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// When the batching period is derived from the load, a forwarded message counts as this many local ones. As a result,
-/// the node holds nothing back up to about 600 messages a second, and reaches the full period at about 3000.
+/// When the batching period is derived from the load, a forwarded message counts as this many local ones. `Batching`
+/// begins to delay at 10,000 local messages a second and reaches its full period at 50,000, which makes about 600 and
+/// 3000 forwarded ones.
 const MESSAGE_WEIGHT: u64 = 16;
 
 /// Commands for a link's thread, which are collected from all shards of the node and then sent together.
@@ -38,7 +39,9 @@ impl Batch {
     ///
     /// If the batch is not sent yet, one shard has to call again when it is due: the shard that added the batch's first
     /// commands. That shard gets the due time as the result. The other shards get `None`, so that they need not wake.
-    /// `has_begun` must be `true` if the calling shard got a due time from its last call.
+    /// `None` is also the result once the batch is sent.
+    ///
+    /// `has_begun` says that the calling shard began the batch, and so got a due time from its last call.
     pub(super) fn add(
         &self,
         state: &State,

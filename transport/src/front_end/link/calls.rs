@@ -18,12 +18,13 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The limit on the total size of one protocol's unanswered calls to other nodes. Each call counts as the size of its
 /// request plus [`CALL_COST`]. Calls beyond the limit fail as not delivered. Each protocol has its own limit, so that a
-/// flood of anonymous pushes in one protocol cannot keep the clients of another from logging in.
+/// flood from the anonymous clients of one protocol cannot keep the clients of another from logging in.
 ///
-/// One client cannot use up the limit. Once a workspace's member has logged in, its connection is forwarded, so its
-/// frames need no calls. A connection that is still logging in or joining waits for the answers to its calls before it
-/// causes more. And one client address may hold only a fraction of the connections that are allowed in that state.
+/// A client that must log in cannot use up the limit alone. Once a workspace's member has logged in, its connection
+/// is forwarded, so its frames need no calls. A connection that is still logging in or joining waits for the answers to
+/// its calls before it causes more. And one client address may hold only a fraction of such connections.
 const BYTES_MAX: usize = 128 << 20;
+/// An allowance, in bytes, for the bookkeeping of one open call.
 const CALL_COST: usize = 512;
 
 /// Identifies a queue of calls that must keep their order: the calls of one shard to one slot or node.
@@ -46,7 +47,7 @@ struct Call {
     began: Instant,
     /// The call is not sent before this time.
     due: Instant,
-    /// The stable id of the QUIC connection that the call was last sent on.
+    /// The stable id of the QUIC connection that the call was last sent on. It matters only in `sent`.
     link: usize,
 }
 
@@ -55,12 +56,12 @@ struct Call {
 struct Queue {
     waiting: BTreeMap<u64, Call>,
     sent: BTreeMap<u64, Call>,
-    /// The id of the newest finished call that may have reached the callee. Older calls are not sent any more, since
-    /// they would arrive out of order.
+    /// The id of the newest call that was answered, timed out or lost its link, and so may have reached the other node.
+    /// Older calls that wait for a retry are not sent again, since they would arrive out of order.
     arrived: u64,
 }
 
-/// How a call has ended.
+/// How a call to another node has ended.
 pub(super) struct Outcome {
     /// The index of the shard that made the call.
     pub(super) shard: usize,
@@ -68,17 +69,16 @@ pub(super) struct Outcome {
     pub(super) reply: Result<Bytes, CallError>,
 }
 
-/// The open calls of all shards.
+/// The unanswered calls that this node's shards have made to other nodes.
 #[derive(Default)]
 pub(super) struct Calls {
     queues: HashMap<QueueKey, Queue>,
-    /// The queue of each open call, by the call's id.
+    /// For the id of each open call, the key of the entry of `queues` that holds it.
     keys: HashMap<u64, QueueKey>,
     last_id: u64,
     /// The size of the open calls as it counts against [`BYTES_MAX`], by protocol number.
     bytes: HashMap<u8, usize>,
-    /// The outcomes of calls that have ended. The caller of any method must drain this afterwards, and pass them to the
-    /// shards.
+    /// The replies and errors that the shards have yet to be given. This must be drained after every use of `Calls`.
     pub(super) outcomes: Vec<Outcome>,
 }
 
@@ -97,6 +97,8 @@ impl Calls {
         request: Bytes,
     ) {
         count(&state.counters.calls, 1);
+
+        // Each protocol has its own limit, so that a flood in one cannot stop the calls of another.
         let bytes = self.bytes.entry(ticket.protocol().0).or_default();
         if request.len() > CALL_BYTES_MAX || *bytes + request.len() + CALL_COST > BYTES_MAX {
             self.outcomes.push(Outcome {
@@ -123,6 +125,7 @@ impl Calls {
             request,
             began: now,
             due: now,
+            // A placeholder until the call is sent.
             link: 0,
         };
         self.queues
@@ -134,8 +137,8 @@ impl Calls {
         self.advance(state, key, now);
     }
 
-    /// Ends a call with its reply. Without a reply the call was declined, and is queued again. Returns `None` if no call
-    /// with this id is waiting for an answer.
+    /// Ends a call with its reply. Without a reply, the other node has declined the call before any protocol saw it, so
+    /// it is queued again. Returns `None` if no call with this id is waiting for an answer.
     pub(super) fn answered(&mut self, state: &State, id: u64, reply: Option<Bytes>) -> Option<()> {
         let key = *self.keys.get(&id)?;
         let now = Instant::now();
@@ -167,7 +170,7 @@ impl Calls {
         }
     }
 
-    /// Retries and ends the calls that are due.
+    /// Fails the calls that have run out of time, and sends those whose retry is due.
     pub(super) fn tick(&mut self, state: &State) {
         let keys: Vec<_> = self.queues.keys().copied().collect();
         let now = Instant::now();
@@ -193,7 +196,8 @@ impl Calls {
         });
     }
 
-    /// Ends a queue's calls that have run out of time, and sends the waiting ones in order until one has to wait.
+    /// Fails a queue's calls that have run out of time, and sends the waiting ones to their node in order. Stops at a
+    /// call whose retry is not due, that a later call has overtaken, or that has no link.
     fn advance(&mut self, state: &State, key: QueueKey, now: Instant) {
         while let Some(queue) = self.queues.get_mut(&key) {
             if let Some(oldest) = queue
@@ -213,20 +217,22 @@ impl Calls {
                 return;
             };
             let id = *next.key();
-            // Once a later call may have arrived, sending this one would reorder them.
+            // Once a later call may have reached the other node, sending this one would reorder them.
             if id < queue.arrived || now >= next.get().began + RETRY_FOR {
                 let call = next.remove();
                 self.finish(key, id, &call, Err(CallError::NotDelivered));
                 continue;
             }
 
-            // A later call was sent and is unanswered. Resending this one now could reorder the two, so it must wait
-            // until the later call has been declined too.
+            // If the other node has declined this call while a later one is unanswered, a retry could reorder the two.
+            // This call waits: it is retried if the later one is declined too, and fails above otherwise.
             let is_overtaken = queue.sent.last_key_value().is_some_and(|(last, _)| *last > id);
             if is_overtaken || now < next.get().due {
                 return;
             }
-            let Some((peer, target)) = state.route(next.get().to, 0) else {
+            // The first link thread makes all calls.
+            let link_thread = 0;
+            let Some((peer, target)) = state.route(next.get().to, link_thread) else {
                 return;
             };
 

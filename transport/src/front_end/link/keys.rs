@@ -28,7 +28,7 @@ pub(super) const STREAMS_AT_FIRST: u32 = 128;
 /// The most incoming handshakes in progress. It also limits the connection attempts that wait for their handshake to
 /// begin.
 pub(super) const HANDSHAKES_MAX: usize = 128;
-/// The limit on the packets that are buffered for each handshake that has not begun.
+/// The most bytes that quinn buffers for an incoming connection attempt until this node accepts it.
 const HANDSHAKE_BUFFER_BYTES: u64 = 16 << 10;
 /// The most stream data that one link may have sent without an acknowledgement.
 ///
@@ -43,9 +43,14 @@ const UNACKNOWLEDGED_PACKETS: u32 = 8;
 /// The smallest congestion window. It holds what a shard forwards in one turn, and several times
 /// [`UNACKNOWLEDGED_PACKETS`] packets, so that the link never waits for a delayed acknowledgement.
 const CONGESTION_WINDOW_BYTES_MIN: u64 = 32 * PACKET_BYTES_MAX as u64;
-/// The largest packet that a link probes for, since networks between servers often carry jumbo frames. The library writes ten
+/// The largest packet that a link probes for. Networks between servers often carry jumbo frames, but quinn writes ten
 /// packets at a time, which together must fit the 64 KiB of one UDP write.
 const PACKET_BYTES_MAX: u16 = 6400;
+/// The round-trip time that is assumed until one is measured. A lower value repeats a lost handshake packet sooner, but
+/// repeats packets needlessly on a slow path.
+const INITIAL_RTT: Duration = Duration::from_millis(20);
+/// The number of keep-alive intervals in a lease. More of them cost packets, but let a link survive more losses.
+const KEEP_ALIVES_PER_LEASE: u32 = 16;
 
 /// Derives the seed of the links' Ed25519 key from a cluster secret.
 pub(super) fn seed(secret: &str) -> [u8; 32] {
@@ -59,7 +64,8 @@ fn key(seed: &[u8; 32]) -> Result<CertifiedKey, Error> {
 }
 
 /// The QUIC settings for dialling and for accepting links. Both sign with the key of the first of `seeds`, and accept a
-/// peer that signs with the key of any of them.
+/// peer that signs with the key of any of them. A link breaks when it is silent for half of `lease`, the duration of a
+/// node's lease on its membership.
 pub(super) fn configs(
     seeds: &[[u8; 32]],
     lease: Duration,
@@ -84,11 +90,15 @@ pub(super) fn configs(
 
     client.alpn_protocols = vec![ALPN.into()];
     server.alpn_protocols = vec![ALPN.into()];
+
+    // Without resumption, both ends prove their key in every handshake.
     client.resumption = Resumption::disabled();
     server.send_tls13_tickets = 0;
 
+    // Only the dialling node opens streams.
+    let streams_to_dialler = 0;
     let mut client = ClientConfig::new(Arc::new(QuicClientConfig::try_from(client)?));
-    client.transport_config(transport(lease, 0)?);
+    client.transport_config(transport(lease, streams_to_dialler)?);
     let mut server = ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(server)?));
     server
         .transport_config(transport(lease, STREAMS_AT_FIRST)?)
@@ -108,22 +118,26 @@ pub(super) fn endpoint() -> Result<EndpointConfig, ConfigError> {
 fn transport(lease: Duration, streams: u32) -> Result<Arc<TransportConfig>, quinn::VarIntBoundsExceeded> {
     let mut acknowledgements = AckFrequencyConfig::default();
     acknowledgements.ack_eliciting_threshold(UNACKNOWLEDGED_PACKETS.into());
-    // The first unanswered keep-alive restarts the idle timer. So the idle timeout below is shortened by one keep-alive
-    // interval, and a silent link is detected after half a lease in all.
-    let keep_alive = lease / 16;
+
+    // A link counts as broken after half a lease of silence. QUIC restarts the idle timer at the first packet sent
+    // after one was received (RFC 9000 §10.1), so the timeout is shortened by one keep-alive interval.
+    let keep_alive = lease / KEEP_ALIVES_PER_LEASE;
+    let idle_timeout = lease / 2 - keep_alive;
+
     let mut discovery = MtuDiscoveryConfig::default();
     discovery.upper_bound(PACKET_BYTES_MAX);
 
     let mut config = TransportConfig::default();
     config
         .keep_alive_interval(Some(keep_alive))
-        .max_idle_timeout(Some((lease / 2 - keep_alive).try_into()?))
-        .initial_rtt(Duration::from_millis(20))
+        .max_idle_timeout(Some(idle_timeout.try_into()?))
+        .initial_rtt(INITIAL_RTT)
         .max_concurrent_bidi_streams(streams.into())
         .max_concurrent_uni_streams(0_u8.into())
         .congestion_controller_factory(Arc::new(Floor {
             inner: Arc::new(CubicConfig::default()),
             bytes: CONGESTION_WINDOW_BYTES_MIN,
+            // The minimum window applies in full, however long the queueing delay on the path becomes.
             delay_max: Duration::MAX,
         }))
         .mtu_discovery_config(Some(discovery))

@@ -31,12 +31,16 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 const DIAL_PAUSE: Duration = Duration::from_millis(200);
 /// When the relay stops, the time allowed for the last data of forwarded connections to be sent to the other nodes.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often a stopping relay checks whether its forwarded connections have ended. The exact value does not matter.
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The time allowed for the packets that close the links to leave when the relay stops.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(20);
 /// The most streams on one link.
 const STREAMS_MAX: u32 = 1 << 22;
 
 const THREAD_NAME: &str = "drover-link";
+/// The TLS server name that a dialling node gives. It is not verified, since nodes know each other by their keys.
+const SERVER_NAME: &str = "drover";
 
 /// The code with which a link is closed when there is no special reason.
 const CLOSED: u8 = 0;
@@ -52,7 +56,7 @@ pub(super) struct Inputs {
     /// The receivers of the shards' commands, one for each thread.
     pub(super) commands: Vec<UnboundedReceiver<Vec<Command>>>,
     pub(super) shards: usize,
-    /// The index, among each shard's multiplexers, of the one that serves connections forwarded to this node.
+    /// The index of the multiplexer that serves connections forwarded to this node. It is the same on every shard.
     pub(super) multiplexer: u8,
 }
 
@@ -121,15 +125,17 @@ pub(super) fn spawn(
                 let runtime = &network.runtime;
                 runtime.spawn(network.clone().post_notices(shards.clone(), inputs.multiplexer));
                 runtime.spawn(network.clone().follow_views());
-                // The command loop is spawned instead of being run by `block_on`, so that it is scheduled in order with
-                // the other tasks.
+                // The command loop is spawned, so that it and the other tasks run in the order in which they are woken.
+                // `block_on` would poll it outside the runtime's queue of tasks.
                 running.push(runtime.spawn(network.clone().run(commands)));
             }
+            // Only the first thread makes calls, so the other threads' `calls` stay empty.
             tokio::spawn(threads[0].clone().retry_calls());
             tokio::spawn(threads[0].clone().accept_links(threads));
 
             let _ = started.send(());
-            // The first thread gets `Command::Stop`. When it ends, dropping `further` ends the others.
+            // Only the first thread gets `Command::Stop`. Each of the others ends when its `FurtherThread` handle is
+            // dropped, after this returns.
             running.swap_remove(0).await.map_err(io::Error::other)
         })
     };
@@ -193,14 +199,18 @@ impl Network {
                     } => {
                         tokio::spawn(streams::forward(self.clone(), forwarding, window, inbox, written));
                     }
+                    // Sending fails only if the stream has ended, and then the records have nowhere to go.
                     Command::Write { writer, records, .. } => drop(writer.send(records)),
                     Command::Datagram { inbox, mut datagram } => {
+                        // The shard makes datagrams only once the route is set. It leaves room at the front for the
+                        // index of the connection's stream, by which the other node finds the connection.
                         if let Some(route) = inbox.route.get() {
                             datagram[..INDEX_BYTES].copy_from_slice(&route.index.to_be_bytes());
                             count(&self.state.counters.bytes_out, datagram.len());
                             route.datagrams.send(datagram.into(), now_ms);
                         }
                     }
+                    // A shard's request to another node, which keeps its order among that shard's requests.
                     Command::Call {
                         shard,
                         ticket,
@@ -210,6 +220,7 @@ impl Network {
                         self.with_calls(|calls| calls.start(&self.state, shard, ticket, to, request));
                         self.has_calls.notify_one();
                     }
+                    // A request made with `Link::call`, which gets a stream of its own.
                     Command::Request { to, request, done } => {
                         tokio::spawn(streams::request(self.clone(), to, request, done));
                     }
@@ -219,12 +230,13 @@ impl Network {
         }
         commands.close();
 
-        // Give the last records of forwarded connections a moment to leave.
+        // Give the last records of forwarded connections a moment to leave. Sleep at least once, so that the streams'
+        // tasks can write what the last commands have queued.
         let counters = &self.state.counters;
         let flushed = async {
-            sleep(CLOSE_TIMEOUT / 4).await;
+            sleep(FLUSH_POLL_INTERVAL).await;
             while counters.connections_in.load(Relaxed) + counters.connections_out.load(Relaxed) > 0 {
-                sleep(CLOSE_TIMEOUT / 4).await;
+                sleep(FLUSH_POLL_INTERVAL).await;
             }
         };
         let _ = timeout(FLUSH_TIMEOUT, flushed).await;
@@ -233,8 +245,8 @@ impl Network {
         let _ = timeout(CLOSE_TIMEOUT, self.endpoint.wait_idle()).await;
     }
 
-    /// Returns the index of the shard that an incoming stream or call is for. Also has the cluster's map read again if
-    /// the sender's is newer.
+    /// Returns the index of the shard that another node's stream or request is for. If that node knows a newer map of
+    /// the cluster, also asks the membership to read the map again.
     pub(super) fn shard_of(&self, target: Target) -> usize {
         self.state.note_version(target.version);
         (target.shard_key % self.notices.len() as u64) as usize
@@ -263,7 +275,7 @@ impl Network {
         }
     }
 
-    /// Runs `work` on the open calls, and then tells the shards of those that have ended.
+    /// Runs `work` on the open calls to other nodes. Then passes the outcome of each call that has ended to its shard.
     fn with_calls<R>(&self, work: impl FnOnce(&mut Calls) -> R) -> R {
         let mut calls = lock(&self.calls);
         let result = work(&mut calls);
@@ -302,7 +314,7 @@ impl Network {
                     } else if self.thread == 0 {
                         self.own_address()?
                     } else {
-                        // Only the first thread has a link to its own node.
+                        // A node dials itself because a call may be addressed to it. Only the first thread makes calls.
                         return None;
                     };
                     Some((view.me, member.id, address))
@@ -338,15 +350,15 @@ impl Network {
     /// Dials `node`, and dials it again whenever that fails or the link ends. Every link thread does this, but only the
     /// first counts lost links and logs failures.
     async fn keep_link(self: Arc<Self>, me: NodeId, node: NodeId, address: SocketAddr) {
-        // Delay the warning about failures. The first attempts may go to a node that has restarted, and then fail until
-        // the map shows the restart.
+        // Delay the warning about failures. The first attempts may go to a node that has restarted, and fail until
+        // this node's map of the cluster has caught up with that restart.
         let mut report_at = Some(Instant::now() + DIAL_TIMEOUT);
         loop {
             let attempt = timeout(DIAL_TIMEOUT, self.dial(me, node, address)).await;
             match attempt.unwrap_or_else(|_| Err("no answer".into())) {
                 Ok((connection, send, reader)) => {
                     self.use_link(node, &connection, send, reader).await;
-                    self.note_close(me, &connection);
+                    self.tell_membership_of_close(me, &connection);
                     if self.thread == 0 {
                         count(&self.state.counters.links_lost, 1);
                     }
@@ -368,7 +380,7 @@ impl Network {
         to: NodeId,
         address: SocketAddr,
     ) -> Result<(Connection, SendStream, Reader), Box<dyn std::error::Error + Send + Sync>> {
-        let connection = self.endpoint.connect(address, "drover")?.await?;
+        let connection = self.endpoint.connect(address, SERVER_NAME)?.await?;
         let (mut send, receive) = connection.open_bi().await?;
         let mut reader = Reader::new(receive);
         let version = self.state.version();
@@ -383,15 +395,16 @@ impl Network {
             return Ok((connection, send, reader));
         }
 
-        self.note_close(from, &connection);
+        self.tell_membership_of_close(from, &connection);
         Err(connection
             .close_reason()
             .map_or("a malformed answer".into(), Into::into))
     }
 
     /// Acts on the code with which the peer closed a link that this node dialled as `me`. The membership is told if the
-    /// peer denies that `me` is a member, and is asked to read the map again after any other special code.
-    fn note_close(&self, me: NodeId, connection: &Connection) {
+    /// peer denies that `me` is a member, and is asked to read the cluster's map again after any other code except
+    /// `CLOSED`.
+    fn tell_membership_of_close(&self, me: NodeId, connection: &Connection) {
         let Some(ConnectionError::ApplicationClosed(close)) = connection.close_reason() else {
             return;
         };
@@ -401,14 +414,15 @@ impl Network {
                 membership.removed(me);
             }
         } else if close.error_code != CLOSED.into() {
-            self.state.refresh(0);
+            let unknown_version = 0;
+            self.state.refresh(unknown_version);
         }
     }
 
     /// Makes a link that this node has dialled available for forwarding and calls, and handles its replies and
     /// datagrams until it ends.
     async fn use_link(&self, node: NodeId, connection: &Connection, send: SendStream, mut reader: Reader) {
-        let (peer, written) = new_peer(connection);
+        let (peer, outgoing) = new_peer(connection);
         lock(&self.state.peers).insert((node, self.thread), peer.clone());
         let _linked = Linked {
             network: self,
@@ -430,11 +444,13 @@ impl Network {
             }
         };
 
+        // Replies are polled first, since the end of any branch fails the calls that are still unanswered. The side is
+        // `Accepting` because this link carries the clients that this node has accepted.
         tokio::select! {
             biased;
             () = replies => {}
             () = streams::read_datagrams(self, &peer, streams::Side::Accepting) => {}
-            () = streams::write(&self.state, send, written, |_| {}) => {}
+            () = streams::write(&self.state, send, outgoing, ignore_bytes_taken) => {}
         }
     }
 
@@ -444,13 +460,14 @@ impl Network {
         let mut links = Vec::<AcceptedLink>::new();
         while let Some(incoming) = self.endpoint.accept().await {
             if handshakes.available_permits() < HANDSHAKES_MAX / 2 && !incoming.remote_address_validated() {
-                // Make the peer prove its address first, so that packets with forged addresses can take only half of
-                // the handshake permits.
+                // Half of the handshake permits are taken, so a peer must now prove its address first. Packets with
+                // forged addresses thus cannot take the other half.
                 let _ = incoming.retry();
             } else if let Ok(permit) = handshakes.clone().try_acquire_owned() {
                 links.retain(|link| !link.task.is_finished());
 
                 // Choose the thread with the fewest links of this peer, and among those the one with the fewest links.
+                // A tie goes to the last thread rather than the first, which also reads the socket.
                 let from = incoming.remote_address();
                 let load = |network: &&Arc<Self>| {
                     let own = links.iter().filter(|link| link.thread == network.thread);
@@ -517,11 +534,11 @@ impl Network {
         let has_view = async { views.wait_for(Option::is_some).await.is_ok() };
         timeout(DIAL_TIMEOUT, has_view).await.ok()?;
 
-        let (peer, written) = new_peer(connection);
+        let (peer, outgoing) = new_peer(connection);
         peer.control.send(Record::Accepted.encode()).ok()?;
 
-        // The link is served until it ends, or until this node's view of the map, now or later, gives a reason to
-        // refuse it.
+        // The link is served until it ends, or until the current or a later view of the cluster raises an `objection`.
+        // That is polled first, so a peer that is refused at once is never sent the queued `Accepted`.
         let objected = async { objection(&*views.wait_for(|view| objection(view).is_some()).await.ok()?) };
         tokio::select! {
             biased;
@@ -529,7 +546,7 @@ impl Network {
             () = streams::read_datagrams(self, &peer, streams::Side::Owning) => None,
             () = self.read_calls(&peer, reader) => None,
             () = self.accept_streams(&peer) => None,
-            () = streams::write(&self.state, send, written, |_| {}) => None,
+            () = streams::write(&self.state, send, outgoing, ignore_bytes_taken) => None,
         }
     }
 
@@ -575,7 +592,7 @@ impl Network {
 }
 
 /// Whether `error` is a TLS alert, with which either end has refused the other in the handshake (RFC 9001 §4.8). Other
-/// errors do not count as refusals, because a member also abandons a handshake when its map changes.
+/// errors do not count as refusals, because a legitimate node may abandon a handshake when the cluster's map changes.
 fn is_tls_alert(error: &ConnectionError) -> bool {
     let code = match error {
         ConnectionError::TransportError(error) => error.code,
@@ -585,6 +602,9 @@ fn is_tls_alert(error: &ConnectionError) -> bool {
     (0x100..0x200).contains(&u64::from(code))
 }
 
+/// The callback of `streams::write` for a link's first stream, whose unsent bytes are not counted.
+fn ignore_bytes_taken(_: usize) {}
+
 fn is_member(view: &View, node: NodeId) -> bool {
     view.map.members.iter().any(|member| member.id == node)
 }
@@ -592,14 +612,14 @@ fn is_member(view: &View, node: NodeId) -> bool {
 /// Creates the [`Peer`] for a link. Also returns the receiver of the records that are queued for the link's first
 /// stream.
 fn new_peer(connection: &Connection) -> (Arc<Peer>, UnboundedReceiver<Bytes>) {
-    let (control, written) = mpsc::unbounded_channel();
+    let (control, outgoing) = mpsc::unbounded_channel();
     let peer = Peer {
         connection: connection.clone(),
         datagrams: Arc::new(Datagrams::new(connection.clone())),
         control,
         inboxes: Mutex::default(),
     };
-    (Arc::new(peer), written)
+    (Arc::new(peer), outgoing)
 }
 
 /// A guard that removes a dialled link from the working links when its task ends or is aborted. It also closes the

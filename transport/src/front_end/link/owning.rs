@@ -74,8 +74,8 @@ impl Guest {
         input.due.writable |= is_ended;
 
         loop {
-            // Skip over the leading records of client input. Usually there are no others, and the whole buffer is
-            // passed on without a copy.
+            // Find where the leading records of client input end. Usually the buffer holds nothing else, and is passed
+            // on whole without a copy.
             let mut rest = &records[..];
             while let Some(after) = after_input(rest) {
                 rest = after;
@@ -89,9 +89,12 @@ impl Guest {
             let input_bytes = records.len() - rest.len();
             let length = record::length(rest);
             input.push(records.split_to(input_bytes));
+            // The inbox holds only whole records. A bad length would give an empty slice, which fails to decode.
             let bytes = records.split_to(length.ok().flatten().unwrap_or(0));
             match Record::decode(&bytes) {
                 Ok(Record::Datagram { .. }) => input.push_datagram(bytes),
+                // `Activity` reports a pong, unless this marker precedes it. It then reports another sign of life, such
+                // as part of a message.
                 Ok(record) if record == NO_PONG => input.expects_progress = true,
                 Ok(Record::Activity) if mem::take(&mut input.expects_progress) => input.due.progress = true,
                 Ok(Record::Activity) => input.due.activity = true,
@@ -145,8 +148,8 @@ pub(super) struct Owning {
     /// The keys of the forwarded connections that may have records to send.
     dirty: Vec<u64>,
     commands: Vec<Command>,
-    /// The batches of notices that have arrived since the last [`Multiplexer::take_work`]. The messages in them are not
-    /// included, because the shard loop counts those itself.
+    /// How many batches of `GuestNotice`s have arrived since the last [`Multiplexer::take_work`], as a measure of the
+    /// shard's load. The clients' messages are not included, because the shard loop counts those itself.
     work: u64,
 }
 
@@ -178,7 +181,7 @@ impl Owning {
         self.with(channel, |guest| guest.pipe.put(record));
     }
 
-    /// Sends a record that may be lost. Returns whether it was dropped.
+    /// Sends a record that may be lost. Returns `Some(true)` if it was dropped, and `None` if the channel is unknown.
     fn put_unreliable(
         &mut self,
         channel: ChannelId,
@@ -196,7 +199,8 @@ impl Owning {
         is_sent.map(|is_sent| !is_sent)
     }
 
-    /// Adds a newly forwarded connection as a guest, and returns the event that offers it to the loop.
+    /// Starts tracking a newly forwarded connection. Returns the event that offers it to the shard loop, which may
+    /// decline it.
     fn join(&mut self, opened: Opened) -> Event {
         let key = opened.pipe.inbox.key;
         let client = opened.client;
@@ -371,7 +375,7 @@ impl Multiplexer for Owning {
 
     fn closing(&mut self, channel: ChannelId, how: CloseHow, reason: CloseReason, code: Option<u16>) {
         // When the shard exits without draining, send no close record. The accepting node then tells the client to try
-        // again, which serves the client better.
+        // again, whereas the record would have it evict the client.
         let is_exit = (how, reason) == (CloseHow::Evict, CloseReason::Shutdown);
         self.with(channel, |guest| {
             guest.last = (!is_exit).then_some(Record::Close { how, reason, code });
@@ -389,7 +393,7 @@ impl Multiplexer for Owning {
         if let Some(last) = guest.last {
             guest.pipe.put(last);
         } else if guest.conn.is_none() {
-            // The loop has not taken the connection, so the accepting node may try elsewhere.
+            // The shard loop has declined the connection, so the node that forwarded it may try elsewhere.
             let version = self.state.version();
             guest.pipe.put(Record::Declined { id: 0, version });
         }
