@@ -71,7 +71,7 @@ pub(crate) struct Context<'a> {
     pub(crate) now_ms: u64,
     /// Set while new connections are refused, because the relay is stopping or is a cluster node that takes no clients.
     pub(crate) draining: bool,
-    /// The cause to report for a refusal while `draining`: whether the relay is stopping or takes no clients.
+    /// The cause to report for a refusal while `draining`. It tells a stopping relay from a node that takes no clients.
     pub(crate) why_draining: Cause,
 }
 
@@ -129,14 +129,15 @@ pub(crate) enum Outcome {
         protocol: Protocol,
         opening: Opening,
         reply: Option<Bytes>,
-        /// The permit of the connection limit. `None` if the connection got its permit at admission.
+        /// The permit of the connection limit. `None` if the connection has held one since its socket was accepted
+        /// (`Admitted::permit`).
         permit: Option<Permit>,
     },
     /// The connection is closed for this cause, after the bytes, if any, have been sent.
     Close(Option<Bytes>, Cause),
     /// The connection is dropped because the relay is stopping.
     Stopping,
-    /// The shard loop stops serving the connection and passes it to this function, as it does for a bulk transfer.
+    /// The shard loop stops serving the connection and passes it to the enclosed function. Bulk transfers use this.
     TakeOver(TakeOver),
 }
 

@@ -81,14 +81,16 @@ impl Bound {
     /// # Errors
     /// The certificate or the driver cannot be used.
     pub fn new(options: RelayOptions) -> Result<Self, BindError> {
+        // Fix the origin of the monotonic time that all shards share.
         clock::begin();
         let shards = options.engine.shards.max(1);
         let certificates = Certificates::open(&options.tls, &options.engine.hostname)?;
-        let sockets = half_open::sockets_at_once(options.max_connections);
-        let io = choice::probe(options.io, shards, sockets).map_err(BindError::Io)?;
+        let driver_table_size = half_open::sockets_at_once(options.max_connections);
+        let io = choice::probe(options.io, shards, driver_table_size).map_err(BindError::Io)?;
         tracing::info!(driver = io.name, reason = %io.reason, "driver of the shard loops");
 
         Ok(Self {
+            // A placeholder until the public listener is bound.
             address: SocketAddr::from(([0; 4], 0)),
             io,
             policy: ConnectionPolicy::default(),
@@ -96,8 +98,10 @@ impl Bound {
             limits: vec![
                 ConnectionLimit::new(options.max_connections).internal_set_by("WEALD_RELAY_MAX_CONNECTIONS"),
             ],
+            // The limit on open files covers the shards' own descriptors as well as the clients' sockets.
             sockets_max: half_open::sockets_max().saturating_sub(half_open::descriptors_of_shards(shards)),
             protocols: Vec::new(),
+            // No other process uses the store, unless `share_store` is called.
             is_shared: false,
             peers: None,
             public: Arc::default(),
@@ -124,7 +128,8 @@ impl Bound {
         self.options.engine.shards.max(1)
     }
 
-    /// The relay's own connection limit, for front ends that share it.
+    /// The limit that `RelayOptions::max_connections` sets. A front end may share it with the public listener instead
+    /// of having a limit of its own.
     pub fn connection_limit(&self) -> Arc<ConnectionLimit> {
         self.limits[0].clone()
     }
@@ -214,9 +219,9 @@ impl Bound {
         }
     }
 
-    /// Like [`Self::add_listeners`], but each shard's driver accepts from one of the sockets itself, which is faster on
-    /// io_uring. A driver can do that for only one socket. It is never given an inherited socket, because accepting
-    /// from those must be able to pause, which a driver cannot do.
+    /// Like [`Self::add_listeners`], but each shard's driver gets one of the sockets and accepts from it itself, which
+    /// is faster on io_uring. The remaining sockets become ordinary listeners. So do all inherited sockets: a driver
+    /// cannot pause accepting, which is how waiting connections are left to the next relay process.
     pub(super) fn add_main_listener(
         &mut self,
         sockets: Vec<Listening>,
@@ -276,8 +281,8 @@ impl Bound {
         }
     }
 
-    /// Assembles the public listener's routes, pages and bulk services when the relay starts. The message counts in the
-    /// shards' `metrics` decide when bulk transfers are rate-limited.
+    /// Assembles the public listener's routes, pages and bulk services when the relay starts. Bulk transfers are
+    /// rate-limited while the shards' `metrics` show that they are busy with messages.
     pub(crate) fn finish(&mut self, metrics: &[Arc<Metrics>]) {
         let pacer = Arc::new(Pacer::new(self.policy.transfer_bytes_per_s, metrics.to_vec()));
         let site = Site {

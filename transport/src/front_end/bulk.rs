@@ -91,11 +91,12 @@ impl RequestHead {
     }
 }
 
-/// Bytes left of the body, or of its current chunk.
+/// How a request's body is delimited, and how far it has been read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Body {
+    /// The unread bytes of the whole body.
     Sized(u64),
-    /// The bytes left of the current chunk. 0 means that the next chunk's size line has yet to be read.
+    /// The unread bytes of the current chunk. 0 means that the next chunk's size line has yet to be read.
     Chunked(u64),
 }
 
@@ -124,7 +125,7 @@ impl HttpExchange {
     }
 
     /// Puts this transfer in a group with all others that are given the same `turn` mutex. While the rate of transfers
-    /// is limited, the whole group gets only as much of it as a single transfer would.
+    /// is limited, the whole group gets the bandwidth of a single transfer.
     #[doc(hidden)]
     pub fn internal_pace_in(&mut self, turn: Arc<Mutex<()>>) {
         self.stream.get_mut().pacing_turn = turn;
@@ -253,10 +254,10 @@ impl BulkRequest {
             let _ = rustix::process::nice(NICENESS);
         }
 
-        let body = self.head.body();
+        let unambiguous_body = self.head.body();
         let mut exchange = HttpExchange {
             stream: BufReader::new(stream),
-            body: body.unwrap_or(Body::Sized(0)),
+            body: unambiguous_body.unwrap_or(Body::Sized(0)),
             expects_continue: self
                 .head
                 .header("expect")
@@ -264,11 +265,16 @@ impl BulkRequest {
             refusal: None,
         };
 
-        let served = match body {
+        let served = match unambiguous_body {
             Some(_) => self.service.serve(&self.head, &mut exchange),
             None => {
-                exchange.internal_refuse(Cause::BodyMalformed, None);
-                exchange.respond("400 Bad Request", "", 0)
+                // The refusal is only recorded for the operator. The client learns of it from the response.
+                let tenant = None;
+                exchange.internal_refuse(Cause::BodyMalformed, tenant);
+
+                let extra_headers = "";
+                let body_bytes = 0;
+                exchange.respond("400 Bad Request", extra_headers, body_bytes)
             }
         };
 

@@ -22,7 +22,7 @@ use std::time::Instant;
 /// The links to the other nodes of a cluster, as the relay starts, stops and queries them. All shards share one
 /// instance.
 pub(crate) trait Peers: Send + Sync {
-    /// Starts the links. Called once, when the shards are running.
+    /// Starts dialling the other nodes and accepting their links. Called once, when the shards are running.
     fn start(&self, shards: Arc<dyn Shards + Send + Sync>) -> io::Result<()>;
 
     /// Passes on a new view of the cluster's map, so that links are kept to the members that it lists.
@@ -102,9 +102,10 @@ pub(crate) trait Clients: Effects {
     fn force(&mut self, conn: ConnId, out: Outbound);
 
     /// Like [`Effects::send_on`], but if the stream's queue is full, first writes what it can to make room. Returns
-    /// `false`, and has no effect, if the messages were not taken. A connection that is not a multiplexer's channel has
-    /// no extra streams, so it takes nothing. If the peer is gone, any connection discards the messages and returns
-    /// `true`.
+    /// whether the messages were taken.
+    ///
+    /// If the client is gone, they count as taken and are discarded. Otherwise only a multiplexer's channel can take
+    /// them, since other connections have no extra streams.
     fn offer(&mut self, conn: ConnId, stream: StreamNumber, lane: Lane, out: &Outbound) -> bool;
 
     /// Asks for [`Forwarder::flushed`] as soon as the socket can be written to.
@@ -141,10 +142,10 @@ pub(crate) trait Forwarder: Send {
     /// Whether the forwarder has this connection, which it does from [`Self::forward`] until [`ClientEvent::Closed`].
     fn has(&self, conn: ConnId) -> bool;
 
-    /// Passes an event to the connection's owner.
+    /// Passes an event to the node that serves the connection.
     fn event(&mut self, now_ms: u64, conn: ConnId, event: ClientEvent, clients: &mut dyn Clients) -> Flow;
 
-    /// The connection's framing has failed. The loop keeps it paused until the owner closes it.
+    /// The connection's framing has failed. The shard loop keeps it paused until the owning node closes it.
     fn failed(&mut self, conn: ConnId, failure: Failure);
 
     /// Called after the shard loop has tried to write the connection's output, so that the owning node can be told of
@@ -168,6 +169,7 @@ pub(crate) trait Forwarder: Send {
     /// When [`Self::transmit`] must be called again to send what the forwarder holds back. `None` if it need not be.
     fn due(&self) -> Option<Instant>;
 
-    /// The forwarder's work since the last call, in units of one message. The loop derives the batching delay from it.
+    /// The forwarder's work since this was last called, as an equivalent number of messages. It adds to the load from
+    /// which the shard loop derives how long to let events collect between turns.
     fn take_work(&mut self) -> u64;
 }

@@ -112,6 +112,7 @@ impl Handshaker for FramedService {
             Handshake::Partial => Outcome::Partial,
             Handshake::Refused => {
                 context.metrics.refused_malformed.add(1);
+                // The `internal_` prefix marks a method that is hidden from the public API, not an internal error.
                 let cause = mistake.unwrap_or_else(|| framed.framing.internal_refusal());
                 Outcome::Close(None, cause)
             }

@@ -19,8 +19,9 @@ use std::sync::Arc;
 /// The default limit on a message, and on a fragment of one. A route or a protocol may set another. A connection that
 /// exceeds its limit is closed.
 pub const MESSAGE_BYTES_MAX: usize = 1_056_768;
-/// The longest message that [`Framer::peek`] returns. Peeking lets a protocol start on messages before they are
-/// delivered. With longer ones, that could exceed the work that one connection is allowed per turn of the loop.
+/// The longest message that [`Framer::peek`] returns. A protocol previews the peeked messages, to prepare for them
+/// together before it handles them one by one. Previewing longer messages could exceed the work that one connection is
+/// allowed per turn of the loop.
 pub(crate) const PEEKED_BYTES_MAX: usize = 2048;
 
 /// The WebSocket close status "protocol error".
@@ -121,7 +122,8 @@ pub enum Handshake {
     Refused,
     /// Messages follow. Both fields are passed to the protocol.
     Open {
-        /// What the peer asked for.
+        /// What the peer selected in the handshake, such as a variant of the protocol. It takes the place of a
+        /// WebSocket's URL path, and is empty if the handshake offers no choice.
         target: Box<str>,
         /// The public key that the peer proved to hold.
         identity: Option<[u8; 32]>,
@@ -236,7 +238,7 @@ impl Framer {
     }
 
     /// If the buffered input is the start of another protocol, returns the cause to report for that mistake. Such bytes
-    /// can look like an incomplete handshake, so the framing waits for more instead of refusing them.
+    /// can look like an incomplete handshake, so this is checked when a handshake times out or is abandoned.
     pub(crate) fn mistaken_port(&self) -> Option<Cause> {
         match self {
             Self::WebSocket(codec) => sniff::instead_of_http(&codec.tail),
@@ -261,8 +263,9 @@ impl Framer {
         }
     }
 
-    /// Whether so little input is buffered that it may be only the length prefix of the next record. Always `false` for
-    /// WebSocket, whose clients write whole frames.
+    /// Whether so little input is buffered that it may be only the length prefix of the next message. A client that
+    /// writes the body separately may hold it back until the prefix is acknowledged (Nagle's algorithm). Always `false`
+    /// for WebSocket, whose clients write a frame in one piece.
     #[inline]
     pub(crate) fn has_only_a_length(&self) -> bool {
         matches!(self, Self::Other(framed) if (1..=size_of::<u64>()).contains(&framed.buffered.len()))
@@ -369,7 +372,7 @@ impl Framer {
         matches!(self, Self::WebSocket(_)).then(|| control_frame(opcode::PING, &[NUMBERED, number]))
     }
 
-    /// The number of the ping that the last [`Item::Pong`] has answered, if it had one.
+    /// The number of the ping that the last [`Item::Pong`] has answered. `None` if that ping had no number.
     pub(crate) fn take_pong_number(&mut self) -> Option<u8> {
         match self {
             Self::WebSocket(codec) => codec.pong_number.take(),

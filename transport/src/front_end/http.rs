@@ -138,7 +138,7 @@ fn may_be_complete(bytes: &[u8], from: usize) -> bool {
     bytes.windows(2).any(|pair| pair == b"\n\n") || bytes.windows(3).any(|three| three == b"\n\r\n")
 }
 
-/// A built-in page of the public listener, or else one of `public`.
+/// Answers with the public listener's built-in page for `path`, or else with a page that `public` supplies, or 404.
 pub(crate) fn public_page(
     request: &httparse::Request<'_, '_>,
     path: &str,
@@ -296,8 +296,8 @@ pub(crate) fn target<'a>(request: &httparse::Request<'_, 'a>) -> &'a str {
     }
 }
 
-/// Like [`source`], for a port that clients may also reach without passing the public listener's proxies. If
-/// `X-Forwarded-For` has fewer than `hops` entries, the socket's peer counts as the client's address.
+/// Like [`source`], for a listener other than the public one, which clients may reach without passing the proxies. If
+/// `X-Forwarded-For` has fewer than `hops` entries, this returns the socket's peer where `source` returns `None`.
 pub(crate) fn source_or_peer(
     headers: &[httparse::Header<'_>],
     peer: SocketAddr,
@@ -314,7 +314,7 @@ pub(crate) fn source_or_peer(
 /// The source of a request: the peer, or the `X-Forwarded-For` entry that `hops` trusted proxies vouch for. `None` if
 /// there are too few entries.
 pub(crate) fn source(headers: &[httparse::Header<'_>], peer: SocketAddr, hops: usize) -> Option<Box<str>> {
-    // Each of the two warnings about the setting is logged once per process.
+    // Each of the two warnings about a wrong number of `hops` is logged once per process.
     static TOO_LOW: Once = Once::new();
     static TOO_HIGH: Once = Once::new();
 

@@ -52,7 +52,8 @@ impl InheritedSockets {
         *self.is_paused.write().unwrap_or_else(PoisonError::into_inner) = true;
     }
 
-    /// Takes the sockets at the addresses of `listen`, with one descriptor of each per shard. `None` if there is none.
+    /// Takes the inherited sockets that are bound to an address of `listen`, and duplicates each for every shard. Also
+    /// returns the first one's address. Addresses without such a socket are skipped, and `None` means that all were.
     pub(super) fn take(
         self: &Arc<Self>,
         listen: &str,
@@ -82,8 +83,8 @@ impl InheritedSockets {
 /// One shard's listening TCP socket.
 pub(super) struct Listening {
     pub(super) socket: TcpListener,
-    /// The inherited sockets that this one came from, which say whether accepting is paused. `None` if the relay has
-    /// bound the socket itself.
+    /// If a service manager has passed this socket in, the set that it was taken from, which says whether accepting is
+    /// paused. `None` if the relay has bound the socket itself.
     pub(super) inherited: Option<Arc<InheritedSockets>>,
 }
 

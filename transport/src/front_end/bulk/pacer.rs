@@ -10,13 +10,14 @@ use std::time::{Duration, Instant};
 pub(super) const PIECE_BYTES: usize = 128 << 10;
 /// Sampling interval of the message rate.
 const WINDOW: Duration = Duration::from_millis(100);
-/// The rate of received messages, per second and over all shards, at which transfers begin to be rate-limited. It is
-/// low enough that one participant of a call reaches it, and high enough that the requests of an upload do not.
+/// The rate of received messages, per second and over all shards, from which bulk transfers are rate-limited so that
+/// they do not delay those messages. It is low enough that one participant of a voice call reaches it, and high enough
+/// that the requests of an upload do not.
 const BUSY_PER_S: f64 = 40.0;
 
 /// The rate limit that all transfers of a relay share.
 pub(crate) struct Pacer {
-    /// The rate of all transfers together while the limit applies. 0 is unlimited.
+    /// The most that all transfers together may move while the shards are busy with messages. 0 is unlimited.
     bytes_per_s: u64,
     shards: Vec<Arc<Metrics>>,
     /// The instant from which the times passed to the token bucket are measured.

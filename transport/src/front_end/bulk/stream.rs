@@ -31,8 +31,8 @@ pub(super) struct Stream {
     cipher_in: BytesMut,
     cipher_out: Vec<u8>,
     pub(super) pacer: Arc<Pacer>,
-    /// The mutex that this transfer holds while it waits for the rate limit. Transfers that share the mutex share one
-    /// part of the rate: see [`Pacer::pace`].
+    /// The mutex that this transfer holds while it waits for the rate limit. The transfers of one tenant share it, so
+    /// that together they get the bandwidth of a single transfer: see [`Pacer::pace`].
     pub(super) pacing_turn: Arc<Mutex<()>>,
 }
 
