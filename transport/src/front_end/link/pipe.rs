@@ -15,8 +15,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 
-/// The size of the prefix of each datagram, which is the index of the QUIC stream whose connection the datagram belongs
-/// to.
+/// The size of each datagram's prefix, which names the forwarded connection that the datagram belongs to by the index
+/// of its QUIC stream.
 pub(super) const INDEX_BYTES: usize = 8;
 /// Records that may be lost, such as media, are dropped while this many bytes of the connection wait to be sent on the
 /// link, or to be read by the shard.
@@ -37,7 +37,7 @@ pub(super) struct Datagrams {
     connection: quinn::Connection,
     /// The largest datagram that fitted when it was last measured. The shards read it without taking the connection's lock.
     bytes_max: AtomicUsize,
-    /// The room in the library's datagram buffer when it is empty.
+    /// The room in quinn's send buffer for datagrams when it is empty.
     buffer_bytes: usize,
     /// When the datagram buffer was last seen empty.
     empty_at_ms: AtomicU64,
@@ -63,7 +63,8 @@ impl Datagrams {
         self.bytes_max.store(bytes_max, Relaxed);
     }
 
-    /// Sends a datagram. If it no longer fits the path it is lost, and later records of its size take the stream.
+    /// Sends a datagram. If it no longer fits the path, it is lost and `bytes_max` is updated, so that later records of
+    /// that size are sent on their connection's QUIC stream instead.
     pub(super) fn send(&self, datagram: Bytes, now_ms: u64) {
         if !self.is_empty(now_ms) && now_ms > self.empty_at_ms.load(Relaxed) + BEHIND_MS {
             self.is_behind.store(true, Relaxed);
@@ -73,7 +74,7 @@ impl Datagrams {
         }
     }
 
-    /// Whether the library has sent every datagram. If so, the link is no longer behind.
+    /// Whether quinn has sent every datagram in its buffer. If so, this also notes the time and clears `is_behind`.
     fn is_empty(&self, now_ms: u64) -> bool {
         let is_empty = self.connection.datagram_send_buffer_space() == self.buffer_bytes;
         if is_empty {
@@ -83,7 +84,8 @@ impl Datagrams {
         is_empty
     }
 
-    /// Whether the link takes new datagrams. This takes the connection's lock only while the link is behind.
+    /// Whether new datagrams may be sent. After a backlog has set `is_behind`, quinn's buffer must drain first. Only
+    /// then does this check lock the QUIC connection.
     fn has_room(&self, now_ms: u64) -> bool {
         !self.is_behind.load(Relaxed) || self.is_empty(now_ms)
     }
@@ -99,7 +101,7 @@ pub(super) struct Route {
 /// The records that have arrived for a connection. They wait here and not in a shard's mailbox, so that they keep their
 /// order when it migrates.
 pub(super) struct Inbox {
-    /// Names the connection to its shard.
+    /// The id by which the shard knows the forwarded connection.
     pub(super) key: u64,
     /// The index of the link's thread that has the connection's stream.
     pub(super) thread: usize,
@@ -121,7 +123,7 @@ struct Received {
 }
 
 impl Inbox {
-    /// Adds whole records. Returns the shard that must be told, if any.
+    /// Adds whole records. Returns the shard to notify of them, or `None` if it has a notice pending already.
     pub(super) fn push(&self, records: BytesMut) -> Option<usize> {
         self.change(|received| received.records.unsplit(records))
     }
@@ -135,7 +137,7 @@ impl Inbox {
         })
     }
 
-    /// Notes that nothing more will arrive. Returns the shard that must be told, if any.
+    /// Notes that nothing more will arrive. Returns the shard to notify, or `None` if it has a notice pending already.
     pub(super) fn end(&self) -> Option<usize> {
         self.change(|received| received.is_ended = true)
     }
@@ -165,14 +167,16 @@ impl AsRef<[u8]> for Tracked {
 pub(super) struct Pipe {
     pub(super) inbox: Arc<Inbox>,
     writer: Writer,
-    /// This turn's records.
+    /// The records that were queued for the other node and not yet passed to the link's thread.
     out: Vec<u8>,
-    /// Until this time, records that may be lost are sent on the ordered stream instead of as datagrams.
+    /// Until this time, droppable records such as media are sent on the ordered stream instead of as datagrams, so that
+    /// they do not overtake an earlier record on that stream.
     stream_until_ms: u64,
     /// Until this time, writes to the stream are [`Tracked`], which shows whether the link is falling behind. Tracking
     /// starts when a record that may be dropped, such as media, is sent on the stream. 0 while nothing is tracked.
     track_until_ms: u64,
-    /// The time and token of each [`Tracked`] write, oldest first.
+    /// For each [`Tracked`] write, oldest first: when it was made, in milliseconds, and a token whose reference count
+    /// falls to 1 once the other node has acknowledged it.
     tracked: VecDeque<(u64, Arc<()>)>,
 }
 
@@ -238,6 +242,7 @@ impl Pipe {
         let route = self.inbox.route.get();
         let fits_datagram = route.is_some_and(|route| bytes <= route.datagrams.bytes_max.load(Relaxed));
         if !fits_datagram {
+            // Smaller records follow this one on the stream for a while, because as datagrams they could overtake it.
             self.use_stream_until(now_ms + STREAM_FOR_MS);
         }
 
@@ -247,6 +252,7 @@ impl Pipe {
                 return false;
             }
             let mut datagram = Vec::with_capacity(bytes);
+            // Leave room for the index of the connection's QUIC stream, which the link's thread fills in.
             datagram.resize(INDEX_BYTES, 0);
             record.put(&mut datagram);
             commands.push(Command::Datagram {
@@ -256,6 +262,8 @@ impl Pipe {
             return true;
         }
 
+        // While droppable records use the stream, watch its acknowledgements, from which `is_behind` detects
+        // congestion.
         self.track_until_ms = now_ms + STREAM_FOR_MS;
         let backlog_bytes = self.inbox.unsent.load(Relaxed) + self.out.len();
         let has_room = backlog_bytes < BACKLOG_BYTES_MAX && !self.is_behind(now_ms);
@@ -268,7 +276,8 @@ impl Pipe {
     /// Whether the oldest tracked write is still unacknowledged [`BEHIND_MS`] after its acknowledgement was expected,
     /// which is one round trip and [`ACK_DELAY_MS`] after the write.
     fn is_behind(&mut self, now_ms: u64) -> bool {
-        // The library drops its clone of a write's token when the write is acknowledged.
+        // Forget the acknowledged writes. quinn holds the other clone of each `token` with the write's bytes, and drops
+        // both when they are acknowledged.
         while let Some((_, token)) = self.tracked.front()
             && Arc::strong_count(token) == 1
         {
@@ -287,8 +296,8 @@ impl Pipe {
         u128::from(late_ms) > rtt.unwrap_or_default().as_millis()
     }
 
-    /// Takes the queued records for one write. While tracking is on, the write is made a [`Tracked`] one, at most once
-    /// per [`TRACK_PAUSE_MS`].
+    /// Takes the queued records for one write. Until `track_until_ms`, at most one write per [`TRACK_PAUSE_MS`] is
+    /// [`Tracked`], so that `is_behind` can see how late its acknowledgement is.
     fn take_out(&mut self, now_ms: u64) -> Bytes {
         let records = mem::take(&mut self.out);
         if now_ms >= self.track_until_ms {

@@ -2,6 +2,9 @@
 //! order, numbers big-endian, a byte string last and without a length. A datagram is the index of a stream as a `u64`, and
 //! one record of that stream.
 //!
+//! A *call* is a request to another node that gets one reply. A forwarded connection runs between the *accepting node*,
+//! which has the client's socket, and the *owner*, which serves the client's realm.
+//!
 //! [`ALPN`] names this encoding. A release that changes it adds a name, and keeps speaking the previous one.
 
 use crate::front_end::forwarder::Client;
@@ -15,19 +18,20 @@ use drover_wire::quic::Features;
 pub(super) const ALPN: &[u8] = b"drover-link/1";
 /// The size of a record's header: one byte of tag and four of length.
 pub(super) const HEAD_BYTES: usize = 5;
-/// The longest body: well above the largest call, and the largest message that any protocol can be set to.
+/// The longest body of a record. It leaves room for the largest request between nodes (`CALL_BYTES_MAX`), and for the
+/// largest client message that any protocol can be set to allow.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
 /// The bytes are not a record.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Malformed;
 
-/// The shard or node that a stream or call is for.
+/// The shard or node that a forwarded connection or a request between nodes is addressed to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Target {
-    /// The version of the sender's map.
+    /// The version of the sender's cluster map.
     pub(super) version: u64,
-    /// The slot that the receiver must serve, if any.
+    /// If set, the receiver declines unless it already serves this slot.
     pub(super) slot: Option<Slot>,
     pub(super) shard_key: u64,
 }
@@ -173,7 +177,7 @@ impl<'a, T: Field<'a>> Field<'a> for Option<T> {
     }
 }
 
-/// Implements [`Field`] for a struct, as its fields in this order.
+/// Implements [`Field`] for a struct, which is encoded as its fields in the order in which the macro is given them.
 macro_rules! structs {
     ($($type:ty { $($field:ident),+ })+) => {$(
         impl Field<'_> for $type {
@@ -224,26 +228,28 @@ macro_rules! records {
 }
 
 records! {
-    // Records that begin a stream or make a call, and the answers to them.
+    // Records that begin a QUIC stream or carry a request to another node, and the answers to them.
     /// Begins the link's first stream, which then carries calls between shards. `version` is that of the dialler's map.
     1 Hello { from: NodeId, to: NodeId, version: u64 },
-    /// Begins a forwarded connection. `window` is the first [`Record::Window`] for its output.
+    /// Begins a forwarded connection. `window` is the initial flow-control limit on the bytes that the owner may send
+    /// to the client, until a [`Record::Window`] changes it.
     2 Open { target: Target, protocol: Protocol, client: Client, is_paused: bool, window: u64, session: &'a [u8] },
-    /// A call to the node's handler. The answer is a [`Record::Reply`] with the id 0.
+    /// A request for the handler that was set with `Link::serve`. It has a stream of its own and so needs no id: the
+    /// [`Record::Reply`] carries the id 0.
     3 Request { target: Target, body: &'a [u8] },
     4 Accepted,
-    /// The receiver has refused a call, or with the id 0 a new stream, without acting on it. The sender may therefore
-    /// try again. `version` is that of the receiver's cluster map.
+    /// Refuses the `Call` with this `id`, or, if `id` is 0, the `Open` or `Request` that began the stream. Nothing was
+    /// acted on, so it may be sent again. `version` is that of the refusing node's cluster map.
     5 Declined { id: u64, version: u64 },
     6 Call { id: u64, target: Target, protocol: Protocol, body: &'a [u8] },
     7 Reply { id: u64, body: &'a [u8] },
 
-    // Records of a forwarded connection that either node may send.
+    // `Window` and `Failed` belong to a forwarded connection, and both the accepting node and the owner send them.
     /// Flow control: the receiver of this record may begin another message as long as it has sent fewer than `limit`
     /// bytes in total. A later limit can be lower than an earlier one.
     16 Window { limit: u64 },
-    /// Sent to the owner, this says that the client broke its framing. Sent by the owner, it has the client closed in
-    /// the way that its framing prescribes for `failure`.
+    /// From the accepting node, this reports that the client broke its framing. From the realm's owner, it tells the
+    /// accepting node to close the client in the way that the client's framing prescribes for `failure`.
     17 Failed { failure: Failure },
 
     // Records that the accepting node sends to the owner. `Message`, `Ping` and `Text` count against the flow-control
@@ -275,8 +281,10 @@ records! {
     58 Close { how: CloseHow, reason: CloseReason, code: Option<u16> },
 }
 
-/// A marker that is sent before a [`Record::Activity`] to say that it reports other progress of the client, not a pong.
-/// It is encoded as a `StreamTook` of no stream and no bytes, so that releases that do not know the marker ignore it.
+/// A marker that changes the meaning of the next [`Record::Activity`]. That record normally reports a pong. After the
+/// marker, it reports that the client has sent part of a message or has read waiting output.
+///
+/// The marker is encoded as a `StreamTook` of no stream and no bytes, so that releases that do not know it ignore it.
 pub(super) const NO_PONG: Record<'static> = Record::StreamTook {
     stream: StreamNumber(u32::MAX),
     bytes: 0,
@@ -338,7 +346,8 @@ pub mod fuzzing {
     /// Decodes records until one fails, and returns how many there were.
     ///
     /// # Panics
-    /// If a record does not encode to the same bytes, or has frames that an outbox could not split.
+    /// If a record does not encode to the same bytes, or if its `frames` cannot be split into WebSocket messages by the
+    /// lengths in their headers.
     pub fn check(mut input: &[u8]) -> usize {
         let mut count = 0;
         while let (before, Ok(record)) = (input, Record::take(&mut input)) {

@@ -1,4 +1,7 @@
 //! The state that the shards, the link threads and the holders of a `Link` share, and the messages between them.
+//!
+//! A *call* is a request to another node that gets one reply. The *map* is the cluster map, which assigns slots to
+//! nodes.
 
 use super::pipe::{Datagrams, Inbox};
 use super::record::Target;
@@ -15,15 +18,16 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::{Semaphore, oneshot, watch};
 
-/// How long a forwarded connection or a call looks for a node that takes it.
+/// How long this node keeps trying to find a node that takes a forwarded connection or a request.
 pub(super) const RETRY_FOR: Duration = Duration::from_secs(1);
-/// The pause between two attempts to find a node that takes a forwarded connection or a call.
+/// The pause between two attempts to find a node that takes a forwarded connection or a request.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// The membership is asked to read the map at most this often, unless a peer names a new version.
+/// The least time between two calls of `Membership::refresh`, which reads the cluster map again. It does not apply when
+/// a peer reports a newer version of that map.
 const REFRESH_PAUSE: Duration = Duration::from_millis(200);
-/// The most calls made with `Link::call` that this node handles at once. Further ones are declined.
+/// The most incoming `Link::call` requests that this node handles at once. Further ones are declined.
 ///
-/// These calls carry the operator's requests, so no tenant can use up the limit.
+/// Only the operator's requests are sent that way, so no tenant can use up the limit.
 const REQUESTS_MAX: usize = 256;
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -31,10 +35,10 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Queues encoded records for one QUIC stream of a link. The channel is unbounded, but flow control and the limits on
-/// calls bound what it holds.
+/// requests between nodes bound what it holds.
 pub(super) type Writer = UnboundedSender<Bytes>;
 
-/// Starts the handler that was set with `Link::serve` on a request, and returns the task that yields its reply.
+/// Wraps the function that was given to `Link::serve`. It takes a request, and spawns the task that yields the reply.
 pub(super) type Handler = Arc<dyn Fn(Bytes) -> tokio::task::JoinHandle<Bytes> + Send + Sync>;
 
 /// Work for the link's thread. A shard sends a turn's commands together, so that they cost one wake-up.
@@ -59,14 +63,14 @@ pub(super) enum Command {
         inbox: Arc<Inbox>,
         datagram: Vec<u8>,
     },
-    /// Makes a call for the shard with this index.
+    /// Sends a shard's request to another node. The reply goes back to the local shard with the index `shard`.
     Call {
         shard: usize,
         ticket: Ticket,
         to: Destination,
         request: Bytes,
     },
-    /// Makes a call for `Link::call`, which the handler of the called node answers instead of a shard.
+    /// Sends a request of `Link::call` to another node. There, no shard sees it: that node's `Handler` answers.
     Request {
         to: Destination,
         request: Bytes,
@@ -123,18 +127,18 @@ pub(super) fn count(counter: &AtomicU64, amount: usize) {
 pub(super) struct Peer {
     pub(super) connection: quinn::Connection,
     pub(super) datagrams: Arc<Datagrams>,
-    /// The writer of the connection's first stream, which carries the calls between shards.
+    /// The writer of the connection's first stream, which carries the requests and replies between shards.
     pub(super) control: Writer,
     /// The inboxes of the forwarded connections, by the index of their stream.
     pub(super) inboxes: Mutex<HashMap<u64, Arc<Inbox>>>,
 }
 
-/// Limits how often the membership is asked to read the map.
+/// What `State::refresh` remembers in order to limit how often the cluster map is read again.
 #[derive(Default)]
 struct LastRefresh {
-    /// The newest version that was asked for.
+    /// The highest version of the cluster map that was passed to `State::refresh`.
     version: u64,
-    /// When the membership was last asked.
+    /// When `Membership::refresh` was last called.
     at: Option<Instant>,
 }
 
@@ -149,15 +153,16 @@ pub(super) struct State {
     /// The number of threads that the listener uses.
     pub(super) threads: AtomicUsize,
     pub(super) view: watch::Sender<Option<Arc<View>>>,
-    /// The working links that this node has dialled, by the dialled node and the link thread. A node also has a link to
-    /// itself. It may become a slot's owner while it retries a call or a forwarded connection for that slot, and with
-    /// this link the retry needs no special case.
+    /// The working links that this node has dialled, keyed by the dialled node and the index of the link thread.
+    ///
+    /// One link leads to this node itself. The node may become a slot's owner while it retries a request or a forwarded
+    /// connection for that slot, and with this link the retry needs no special case.
     pub(super) peers: Mutex<HashMap<(NodeId, usize), Arc<Peer>>>,
     pub(super) membership: Mutex<Option<Arc<dyn Membership>>>,
     pub(super) handler: Mutex<Option<Handler>>,
     pub(super) counters: Counters,
-    /// A counter that gives each connection forwarded to this node a unique inbox key.
-    pub(super) last_guest: AtomicU64,
+    /// The `Inbox::key` for the next connection that is forwarded to this node.
+    pub(super) next_inbox_key: AtomicU64,
     pub(super) requests: Semaphore,
     refreshed: Mutex<LastRefresh>,
 }
@@ -176,7 +181,7 @@ impl State {
             membership: Mutex::default(),
             handler: Mutex::default(),
             counters: Counters::default(),
-            last_guest: AtomicU64::new(0),
+            next_inbox_key: AtomicU64::new(0),
             requests: Semaphore::new(REQUESTS_MAX),
             refreshed: Mutex::default(),
         }
@@ -191,13 +196,13 @@ impl State {
         }
     }
 
-    /// The version of this node's map.
+    /// The version of this node's copy of the cluster map, or 0 if it has none yet.
     pub(super) fn version(&self) -> u64 {
         self.view.borrow().as_ref().map_or(0, |view| view.map.version)
     }
 
     /// The link to the node that serves `to`, preferably the one that `thread` has dialled. If the map names no node or
-    /// there is no working link, the map may be stale, and the membership is asked to read it.
+    /// there is no working link, the map may be stale, so `Self::refresh` is called to have it read again.
     pub(super) fn route(&self, to: Destination, thread: usize) -> Option<(Arc<Peer>, Target)> {
         let view = self.view.borrow().clone()?;
         let node = match to {
@@ -219,7 +224,7 @@ impl State {
         Some((peer?, Target::new(to, view.map.version)))
     }
 
-    /// Notes that a peer has this version of the map, and asks for the map if that is newer than this node's.
+    /// Notes that a peer has this version of the cluster map, and has the map read again if this node's is older.
     pub(super) fn note_version(&self, version: u64) {
         if version > self.version() {
             self.refresh(version);

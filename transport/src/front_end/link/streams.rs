@@ -67,7 +67,8 @@ impl Reader {
         }
     }
 
-    /// Appends what has arrived. The chunks are on the stack, so that an idle stream's task stays small.
+    /// Appends what has arrived to the buffer. This is not an `async fn`, because the `chunks` array would then be part
+    /// of the future and enlarge the task of every idle stream.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Option<()>> {
         let mut chunks = [const { Bytes::new() }; CHUNKS_MAX];
         let Ok(Some(count)) = ready!(pin!(self.stream.read_chunks(&mut chunks)).poll(context)) else {
@@ -110,13 +111,16 @@ pub(super) async fn write(
 /// Which end of a forwarded connection this node is.
 #[derive(Clone, Copy)]
 pub(super) enum Side {
+    /// This node has accepted the client, and forwards its connection to another node.
     Accepting,
+    /// This node owns the client's realm, and serves the connection that was forwarded to it.
     Owning,
 }
 
 impl Side {
-    /// Notifies `shard` that `inbox` has new records or has ended. `None` means that the shard was notified already.
-    fn announce(self, network: &Network, inbox: &Inbox, shard: Option<usize>) {
+    /// Notifies `shard` that `inbox` has new records or has ended. Does nothing if `shard` is `None`, which is what
+    /// `Inbox` returns while an earlier notice is pending.
+    fn notify_shard(self, network: &Network, inbox: &Inbox, shard: Option<usize>) {
         let Some(shard) = shard else { return };
         network.notify(shard, |notices| match self {
             Self::Accepting => notices.accepting.push(Notice::Readable(inbox.key)),
@@ -133,7 +137,8 @@ pub(super) async fn read_datagrams(network: &Network, peer: &Peer, side: Side) {
             && record::length(record) == Ok(Some(record.len()))
             && let Some(inbox) = lock(&peer.inboxes).get(&u64::from_be_bytes(*index))
         {
-            side.announce(network, inbox, inbox.push_datagram(record));
+            let shard_to_notify = inbox.push_datagram(record);
+            side.notify_shard(network, inbox, shard_to_notify);
         }
     }
 }
@@ -162,11 +167,13 @@ impl Stream {
         } = self;
         let counters = &network.state.counters;
         let index = send.id().index();
+        // The node that accepted the client forwards the connection out, and it comes in at the owning node.
         let gauge = match side {
             Side::Accepting => &counters.connections_out,
             Side::Owning => &counters.connections_in,
         };
 
+        // Update the largest datagram size before the shard uses it, since the path's MTU grows after the handshake.
         peer.datagrams.measure();
         inbox.route.get_or_init(|| Route {
             datagrams: peer.datagrams.clone(),
@@ -178,7 +185,8 @@ impl Stream {
         let read = async {
             while let Some(records) = reader.records().await {
                 count(&counters.bytes_in, records.len());
-                side.announce(network, inbox, inbox.push(records));
+                let shard_to_notify = inbox.push(records);
+                side.notify_shard(network, inbox, shard_to_notify);
             }
         };
         let write = async {
@@ -199,8 +207,11 @@ impl Stream {
     }
 }
 
-/// Opens a stream to the node that serves `to`, and returns it with the answer to its first record. Tries again for a
-/// second while there is no such link or the node declines.
+/// Opens a stream to the node that serves `to`, and returns it with the answer to its first record. Keeps trying for
+/// `RETRY_FOR` while this node has no link to that node, or that node declines.
+///
+/// A failure after writing has begun is not retried, because the other node may have acted on the record. It gives
+/// `CallError::Unknown`, which means that the outcome is unknown.
 async fn open<'a>(
     network: &Network,
     to: Destination,
@@ -220,6 +231,7 @@ async fn open<'a>(
             let answer = reader.record().await.ok_or(CallError::Unknown)?;
             count(&state.counters.bytes_in, answer.len());
             match Record::decode(&answer) {
+                // This node's cluster map may be stale. `version` is that of the declining node's map.
                 Ok(Record::Declined { version, .. }) => state.refresh(version),
                 _ => return Ok((Stream { peer, send, reader }, answer)),
             }
@@ -255,7 +267,11 @@ pub(super) async fn forward(
     {
         stream.carry(&network, Side::Accepting, &inbox, written).await;
     }
-    Side::Accepting.announce(&network, &inbox, inbox.end());
+
+    // Whether the stream has ended or never opened, the shard learns only that no more records will arrive. If the
+    // client is still connected, the shard reports it as stranded.
+    let shard_to_notify = inbox.end();
+    Side::Accepting.notify_shard(&network, &inbox, shard_to_notify);
 }
 
 /// Makes a call for `Link::call` on a stream of its own, and sends the outcome to `done`. Gives up if the caller stops
@@ -274,6 +290,7 @@ pub(super) async fn request(
         let (_, answer) = open(&network, to, |target| Record::Request { target, body: &body }).await?;
         match Record::decode(&answer) {
             Ok(Record::Reply { body, .. }) => Ok(answer.slice_ref(body)),
+            // The request was delivered, so it may have had its effect.
             _ => Err(CallError::Unknown),
         }
     };
@@ -289,7 +306,7 @@ pub(super) async fn request(
     let _ = done.send(reply);
 }
 
-/// Serves a stream that another node has opened.
+/// Serves a stream that another node has opened, either to forward a connection to this node or to make a request.
 pub(super) async fn serve(network: Arc<Network>, peer: Arc<Peer>, mut send: SendStream, mut reader: Reader) {
     let Some(first) = reader.record().await else {
         return;
@@ -307,7 +324,8 @@ pub(super) async fn serve(network: Arc<Network>, peer: Arc<Peer>, mut send: Send
             session,
         }) => {
             let shard = network.shard_of(target);
-            let (pipe, written) = Pipe::new(state.last_guest.fetch_add(1, Relaxed), shard, network.thread);
+            let key = state.next_inbox_key.fetch_add(1, Relaxed);
+            let (pipe, records_from_shard) = Pipe::new(key, shard, network.thread);
             let inbox = pipe.inbox.clone();
             let opened = Box::new(Opened {
                 pipe,
@@ -318,12 +336,18 @@ pub(super) async fn serve(network: Arc<Network>, peer: Arc<Peer>, mut send: Send
                 window,
                 session: first.slice_ref(session),
             });
+            // This task lasts as long as the connection, and must not keep the buffer once the shard drops `session`.
             drop(first);
 
             network.notify(shard, |notices| notices.owning.push(GuestNotice::Opened(opened)));
             let stream = Stream { peer, send, reader };
-            stream.carry(&network, Side::Owning, &inbox, written).await;
-            Side::Owning.announce(&network, &inbox, inbox.end());
+            stream
+                .carry(&network, Side::Owning, &inbox, records_from_shard)
+                .await;
+
+            // Tell the shard that no more records will arrive.
+            let shard_to_notify = inbox.end();
+            Side::Owning.notify_shard(&network, &inbox, shard_to_notify);
         }
         Ok(Record::Request { target, body }) => {
             if let Some(answer) = answer(&network, target, first.slice_ref(body)).await {
@@ -331,6 +355,7 @@ pub(super) async fn serve(network: Arc<Network>, peer: Arc<Peer>, mut send: Send
                 let _ = send.write_chunk(answer).await;
             }
         }
+        // Any other beginning is invalid. Returning drops the stream, which the other node sees as a failure.
         _ => {}
     }
 }

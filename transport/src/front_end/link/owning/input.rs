@@ -1,5 +1,6 @@
 //! A forwarded connection's input on the node that serves it: a buffer that takes the place of a socket's receive
-//! buffer, and the framing that decodes the link records in it.
+//! buffer, and the framing that decodes the link records in it. The input comes from the *accepting node*, which has
+//! the client's socket.
 
 use crate::front_end::framing::{Failure, Framing, Handshake, Item, PEEKED_BYTES_MAX};
 use crate::front_end::link::record::{self, HEAD_BYTES, Record};
@@ -11,6 +12,8 @@ use std::mem;
 
 /// The flow-control window for input: how many bytes the accepting node may send beyond what the shard loop has read.
 const WINDOW_BYTES: u64 = 256 << 10;
+/// The longest payload of a WebSocket control frame (RFC 6455, section 5.5).
+const PING_BYTES_MAX: usize = 125;
 
 /// The events that are pending for the shard loop. Each flag becomes one [`Input`].
 #[derive(Default)]
@@ -26,22 +29,22 @@ pub(super) struct Due {
 /// The input of one forwarded connection, and its window.
 #[derive(Default)]
 pub(super) struct Incoming {
-    /// Whole records that the loop has not read.
+    /// Whole records that the shard loop has not read.
     records: BytesMut,
     /// Total bytes that were received and count against the window.
     received: u64,
-    /// The part of `received` that the loop has read.
+    /// The part of `received` that the shard loop has read.
     read: u64,
-    /// The limit on `received` that the accepting node was last told. 0 before the first window.
+    /// The flow-control limit on `received`, in bytes, that was last sent to the accepting node. 0 until one is sent.
     limit: u64,
     is_paused: bool,
     pub(super) due: Due,
-    /// Set after a [`record::NO_PONG`] marker. The next `Activity` record then reports the client's progress, not a
-    /// pong.
+    /// Set after a [`record::NO_PONG`] marker. The next `Activity` record is then not a pong: it reports that the
+    /// client has sent part of a message or has read waiting output.
     pub(super) expects_progress: bool,
     /// The stream has ended, or has carried a malformed record.
     pub(super) is_lost: bool,
-    /// The loop has been given [`Input::Lost`].
+    /// The shard loop has been given [`Input::Lost`].
     is_loss_reported: bool,
 }
 
@@ -69,9 +72,10 @@ impl Incoming {
         !is_paused && !self.records.is_empty()
     }
 
-    /// Advances the input window, and returns its new limit if the accepting node should be told. The first limit is
-    /// held back while the connection is paused at the end of a turn, so that the accepting node reads nothing from the
-    /// client before the protocol has set its message size limit.
+    /// Advances the input window at the end of a turn, and returns its new limit if the accepting node should be told.
+    ///
+    /// The window first opens when the connection is not paused. A protocol that keeps a new connection paused can thus
+    /// set the maximum message size before the accepting node reads anything from the client.
     pub(super) fn move_window(&mut self) -> Option<u64> {
         let limit = self.read + WINDOW_BYTES;
         let has_moved_enough = limit - self.limit >= WINDOW_BYTES / 4;
@@ -114,8 +118,8 @@ impl Incoming {
 /// Turns the link records in [`Incoming`] back into the items, such as messages and pings, that the accepting node
 /// parsed from the client's input.
 pub(super) struct RecordFraming {
-    /// The message size limit. The accepting node applies a new limit only to input that it has not read yet, so the
-    /// limit is checked here too. `None` if the client's framing has a fixed limit.
+    /// The message size limit, which the protocol may change at any time. Messages that the accepting node has already
+    /// forwarded may exceed a new limit, so it is checked here too. `None` if the client's framing has a fixed limit.
     bytes_max: Option<usize>,
 }
 
@@ -145,7 +149,8 @@ impl Framing for RecordFraming {
                     return Err(Failure::Oversize);
                 }
                 // Overwrite the record's header with a WebSocket header. The message is then in the format of an
-                // outbox, so media can be passed on without a copy.
+                // outbox, so media can be passed on without a copy. A message of 64 KiB or more needs a longer header
+                // than fits there, and gets none.
                 let head_at = ws::head_before(body_bytes, &mut bytes[..HEAD_BYTES]);
                 bytes.advance(head_at.unwrap_or(HEAD_BYTES));
                 Item::Message(match head_at {
@@ -153,7 +158,9 @@ impl Framing for RecordFraming {
                     None => bytes.freeze().into(),
                 })
             }
-            Ok(Record::Ping { payload }) if payload.len() < 126 => Item::Ping(payload.to_vec().into()),
+            Ok(Record::Ping { payload }) if payload.len() <= PING_BYTES_MAX => {
+                Item::Ping(payload.to_vec().into())
+            }
             Ok(Record::Text) => Item::Text,
             Ok(Record::Failed { failure }) => return Err(failure),
             _ => return Err(Failure::Protocol),

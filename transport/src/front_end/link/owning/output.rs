@@ -1,5 +1,8 @@
-//! A forwarded connection's output on the node that serves it. The outbox and each extra outbound stream, such as a
-//! group's QUIC stream, have a flow-control window of their own, so a stalled stream delays no other.
+//! A forwarded connection's output on the node that serves it. Output is *sent* to the *accepting node*, which has the
+//! client's socket, and is *written* once that socket has taken it.
+//!
+//! Besides the main stream, which the outbox feeds, a client may have *extra streams*, such as a group's QUIC stream.
+//! The outbox and each extra stream have a flow-control window of their own, so a stalled extra stream delays no other.
 
 use crate::front_end::framing::messages;
 use crate::front_end::link::pipe::Pipe;
@@ -11,9 +14,9 @@ use drover_engine::core::streams::{Lane, SHARED_COST_MAX, StreamNumber, StreamQu
 use hashbrown::HashMap;
 use std::collections::VecDeque;
 
-/// The divisor that sets the flow-control window of each extra stream. The bytes in flight on all of the connection's
-/// streams are subtracted from [`SHARED_COST_MAX`], and the rest is divided by this number. If only one stream is
-/// sending, its window comes to 700 KiB.
+/// The divisor that sets the flow-control window of each stream besides the main one. The bytes in flight on all such
+/// streams are subtracted from [`SHARED_COST_MAX`], and the rest is divided by this number. A stream's own bytes count
+/// too, so one that sends alone stops at 1/17 of that maximum, or about 700 KiB.
 const STREAM_SHARE: u64 = 16;
 
 /// How much of the waiting output is sent.
@@ -31,11 +34,11 @@ struct Stream {
     /// The messages in `queue` that open or reopen the stream, and so must be sent as [`Record::OpenStream`]. They are
     /// queued as essential and never dropped, so they leave the queue in this order.
     openings: VecDeque<Bytes>,
-    /// Bytes that were sent, and that the accepting node has not passed on.
+    /// Bytes that were sent to the accepting node, and that it has not yet passed on to the client.
     in_flight: u64,
 }
 
-/// The totals of a connection's streams.
+/// How much is queued and in flight, summed over a connection's extra streams.
 #[derive(Default)]
 struct Totals {
     /// The size of all messages in the streams' queues, in outbox cost: their payload bytes plus a fixed amount per
@@ -83,16 +86,18 @@ pub(super) struct Outgoing {
     /// The part of `sent` that the client's socket is known to have taken.
     pub(super) written: u64,
     /// The value that `written` must reach before the protocol is told that its output was written. The protocol asks
-    /// for that report with `watch_written`. `None` until the outbox has been sent to the accepting node.
+    /// for that report with `watch_written`. `None` until `is_written` fixes the value, which happens once the output
+    /// in question has left the outbox.
     pub(super) awaited: Option<u64>,
     streams: HashMap<StreamNumber, Stream>,
     totals: Totals,
-    /// Set from the opening of an extra stream until the outbox is empty. The extra streams send nothing meanwhile. If
-    /// the client allows no new QUIC stream, their messages share one stream with the outbox's messages, and must not
-    /// overtake those.
+    /// Holds back all extra streams from the opening of one until the outbox is empty. If the client allows no new QUIC
+    /// stream, the accepting node puts their messages on the main stream, where they must not overtake the outbox's.
+    /// This node cannot tell whether that will happen.
     is_behind_outbox: bool,
-    /// Bytes that [`Self::room`] has sent since the last flush. The next flush includes them in its count.
-    unreported: usize,
+    /// Bytes that [`Self::room`] has sent since the last flush, to make room in a stream's queue. The next flush
+    /// reports them to the shard loop in `Flushed::bytes`.
+    sent_to_make_room: usize,
 }
 
 impl Outgoing {
@@ -110,8 +115,8 @@ impl Outgoing {
             Amount::Everything => u64::MAX,
         };
 
-        // Each buffer of the outbox (a run of messages) becomes one record. A message that begins within the window is
-        // sent whole.
+        // Each buffer of the outbox (a run of messages) becomes one record. Messages are never split, so the last one
+        // may end beyond `room`.
         let mut bytes = 0;
         for run in outbox.pieces() {
             let start = bytes;
@@ -130,6 +135,8 @@ impl Outgoing {
         outbox.advance(bytes);
         self.sent += bytes as u64;
 
+        // After `open`, the extra streams wait until the outbox is empty. Their messages may end up on the client's
+        // main stream, and must not overtake the outbox's there.
         self.is_behind_outbox &= !outbox.is_empty();
         if self.totals.queued > 0 && !self.is_behind_outbox {
             for (number, stream) in &mut self.streams {
@@ -138,7 +145,7 @@ impl Outgoing {
         }
 
         Flushed {
-            bytes: bytes + std::mem::take(&mut self.unreported),
+            bytes: bytes + std::mem::take(&mut self.sent_to_make_room),
             media_shed: 0,
             queued_on_streams: self.totals.queued,
             has_backlog: self.has_backlog(outbox),
@@ -149,9 +156,9 @@ impl Outgoing {
         self.totals.queued > 0 || !outbox.is_empty()
     }
 
-    /// Whether the client's socket has taken the output that the protocol waits for. If `awaited` is `None`, it is set
-    /// to the number of bytes sent so far. If some of those are not written yet, the accepting node is also asked to
-    /// report when they are.
+    /// Whether the client's socket has taken the output that the protocol waits for. The first call of a wait sets
+    /// `self.awaited` to all that was sent to the accepting node so far. If the socket has not taken that much, the
+    /// same call asks the node to report when it has.
     pub(super) fn is_written(&mut self, pipe: &mut Pipe) -> bool {
         if self.awaited.is_none() && self.written < self.sent {
             pipe.put(Record::WatchWritten);
@@ -159,8 +166,8 @@ impl Outgoing {
         self.written >= *self.awaited.get_or_insert(self.sent)
     }
 
-    /// Notes that the accepting node has passed on `bytes` more of a stream, which frees that much of the stream's
-    /// window. See [`Record::StreamTook`].
+    /// Notes that the accepting node has passed `bytes` more of a stream on to the client, which frees that much of the
+    /// stream's window. See [`Record::StreamTook`].
     pub(super) fn took(&mut self, number: StreamNumber, bytes: u64) {
         if let Some(stream) = self.streams.get_mut(&number) {
             let bytes = bytes.min(stream.in_flight);
@@ -169,7 +176,7 @@ impl Outgoing {
         }
     }
 
-    /// Drops what waits for the streams.
+    /// Forgets all extra streams, and drops their queued messages.
     pub(super) fn clear(&mut self) {
         self.streams = HashMap::new();
         self.totals = Totals::default();
@@ -185,12 +192,14 @@ impl Outgoing {
         }
     }
 
-    /// The free capacity of a stream's queue. If the queue is short of room, what the window allows is sent first.
+    /// The free capacity of a stream's queue. If the queue is short of room, this sends what the stream's window allows
+    /// before it measures.
+    ///
     /// `None` if the stream was never opened, so that its messages go to the outbox.
     pub(super) fn room(&mut self, number: StreamNumber, pipe: &mut Pipe) -> Option<Room> {
         let stream = self.streams.get_mut(&number)?;
         if !self.is_behind_outbox && !stream.queue.room(self.totals.queued).is_half() {
-            self.unreported += stream.write(number, Amount::WithinWindow, &mut self.totals, pipe);
+            self.sent_to_make_room += stream.write(number, Amount::WithinWindow, &mut self.totals, pipe);
         }
         Some(stream.queue.room(self.totals.queued))
     }
@@ -215,9 +224,11 @@ impl Outgoing {
         }
     }
 
+    /// Drops a stream's queued messages, except for essential ones, and starts it again with `first`. Returns `false`
+    /// if it has done nothing.
     pub(super) fn restart(&mut self, number: StreamNumber, first: &Outbound, pipe: &mut Pipe) -> bool {
-        // The restart is sent ahead of the queue. So refuse it while a message that opens the stream is queued, or
-        // essential messages are next: it must overtake neither.
+        // `first` is sent at once, ahead of the essential messages that stay queued. It must not overtake one that
+        // opens the stream or is at the front of the queue, so refuse in those cases.
         let may_restart = |stream: &&mut Stream| {
             stream.openings.is_empty() && !matches!(stream.queue.front(), Some((_, Lane::Essential)))
         };
