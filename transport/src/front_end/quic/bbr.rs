@@ -10,15 +10,18 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Round trips for which a delivery rate and a loss are remembered, as in BBR's own filter.
+/// For how many round trips the bound on the window remembers a delivery sample or a loss. BBR's maximum filter for
+/// the bandwidth has the same length.
 const ROUNDS: usize = 10;
-/// The upper bound on the congestion window, in per cent of the measured bandwidth-delay product. It equals BBR's own
-/// gain. After a loss, [`GAIN_PERCENT_AFTER_LOSS`] applies instead.
+/// The upper bound on the congestion window, in per cent of the measured bandwidth-delay product. It equals BBR's
+/// `cwnd_gain`, which quinn-proto applies to an estimate that can be far too high. After a loss,
+/// [`GAIN_PERCENT_AFTER_LOSS`] applies instead.
 const GAIN_PERCENT: u64 = 200;
 const GAIN_PERCENT_AFTER_LOSS: u64 = 150;
-/// Added to the shortest round-trip time, since both ends handle packets in batches.
+/// Added to the round-trip times from which the bandwidth-delay product is measured. Both ends handle packets in
+/// batches, so without this margin the window would be too small on a very short path.
 const BATCHING: Duration = Duration::from_millis(5);
-/// The bound is never below this many packets, which is BBR's smallest window.
+/// The upper bound on the congestion window is never below this many packets, which is BBR's smallest window.
 const PACKETS_MIN: u64 = 4;
 
 /// Makes bounded BBR controllers. The field is their initial window in bytes.
@@ -43,7 +46,8 @@ impl ControllerFactory for BoundedBbr {
 struct Bounded {
     inner: Box<dyn Controller>,
     mtu: u16,
-    /// The bytes delivered per shortest round-trip time, in the current round and in those before it.
+    /// Samples of the bandwidth-delay product, newest first. Each is the bytes acknowledged in one round (a smoothed
+    /// round-trip time), scaled down to the minimum round-trip time.
     delivered: [u64; ROUNDS],
     round_began: Instant,
     round_bytes: u64,

@@ -5,7 +5,7 @@ use drover_engine::internal::Cause;
 use quinn_proto::{ConnectionError, TransportErrorCode};
 use rustls::AlertDescription;
 
-/// The cause of a connection that was lost before its handshake was complete.
+/// Why a connection was lost before its handshake was complete.
 pub(super) fn of_handshake_error(error: &ConnectionError) -> Cause {
     match error {
         ConnectionError::ConnectionClosed(close) => match alert_in(close.error_code) {

@@ -35,8 +35,8 @@ impl EcnFallback {
         }
     }
 
-    /// Whether the packets that `quic` has just built keep their ECN mark. Once an expected ACK has failed to arrive,
-    /// the answer stays `false`.
+    /// Whether the packets that `quic` has just built keep their ECN mark. The answer turns `false` for good if, at
+    /// any point in the connection, an ACK is outstanding and no ACK at all arrives for `ACK_TIMEOUT`.
     pub(super) fn may_mark(&mut self, quic: &Connection, now: Instant) -> bool {
         if now >= self.next_sample && !self.has_stopped {
             let stats = quic.stats();
@@ -46,8 +46,8 @@ impl EcnFallback {
 
             let is_silent = acks == self.acks;
             self.has_stopped = is_silent && self.awaits_ack;
-            // Before any ACK has arrived, always expect one. The relay's first packet may hold only an ACK, which needs
-            // no answer, but its handshake data follows at once.
+            // Until the client's first ACK, expect one even if nothing ack-eliciting was sent yet. The relay's
+            // handshake data follows its first packet at once, and would otherwise be noticed only a sample later.
             self.awaits_ack = is_silent && (acks == 0 || ack_eliciting > self.ack_eliciting);
 
             self.acks = acks;

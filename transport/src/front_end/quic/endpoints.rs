@@ -4,6 +4,8 @@
 //! once, which would stop a shard with tens of thousands of connections for tens of milliseconds. So the connections are
 //! spread over several endpoints. During the handshake, the client's address selects the endpoint. After that the
 //! [connection id](super::ids) does, since the address may change.
+//!
+//! A *stand-in* is a handle under which one of the endpoints serves a connection that another shard accepted.
 
 use super::ids::{self, ENDPOINTS, EndpointKey, ShardIds};
 use super::udp::Packet;
@@ -22,8 +24,8 @@ const RESET_INTERVAL: Duration = Duration::from_micros(100);
 pub(super) struct Endpoints {
     endpoints: Vec<Endpoint>,
     key: EndpointKey,
-    /// The index of the endpoint that makes the next stand-in: a handle under which it serves a connection that another
-    /// shard accepted (see [`ids::stand_in`]). The endpoints take turns.
+    /// The index of the endpoint that makes the next [stand-in](ids::stand_in). The endpoints take turns, so that their
+    /// tables grow evenly.
     next_for_stand_in: usize,
 }
 
@@ -48,11 +50,15 @@ impl Endpoints {
                 endpoint,
                 key: key.clone(),
             };
+            // Each endpoint limits its stateless resets on its own, so each gets an equal part of the total rate.
+            let reset_interval = RESET_INTERVAL * ENDPOINTS as u32;
             let mut config = config.clone();
             config
                 .cid_generator(move || Box::new(ids.clone()))
-                .min_reset_interval(RESET_INTERVAL * ENDPOINTS as u32);
-            Endpoint::new(Arc::new(config), Some(server.clone()), can_probe_mtu, None)
+                .min_reset_interval(reset_interval);
+
+            let rng_seed = None;
+            Endpoint::new(Arc::new(config), Some(server.clone()), can_probe_mtu, rng_seed)
         };
 
         Self {
@@ -110,7 +116,8 @@ impl Endpoints {
         }
     }
 
-    /// The endpoint that has to retry, refuse or ignore this handshake.
+    /// The endpoint that holds the state of `incoming`, and so must be the one to send a Retry packet, refuse it or
+    /// ignore it. To accept it, use `Self::accept`, which also converts the handle.
     pub(super) fn of(&mut self, incoming: &Incoming) -> &mut Endpoint {
         &mut self.endpoints[self.key.endpoint_of_address(incoming.remote_address())]
     }

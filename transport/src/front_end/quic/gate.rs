@@ -3,12 +3,15 @@
 //!
 //! Datagrams wait here, and are handed over about a packet at a time. From the first MEDIA frame on, the streams may
 //! hand over one [portion](crate::limits::unsent), which is what the path carries in a short time, whenever the library
-//! has sent everything.
+//! has sent everything. Streams are grouped by priority into *classes*, and what a class may still hand over is its
+//! *allowance*. A *download* is any large transfer to the client, such as a replay of history.
 //!
 //! After a probe timeout, nothing is handed over until the peer acknowledges a packet: the data might have to wait for
 //! the next probe, and probes come at ever longer intervals. Nothing is handed over either while too many bytes are
 //! *unconfirmed*, which means that the peer has not answered a ping sent after them. That shows a queue in the network,
 //! which the congestion controller would fill.
+//!
+//! On a very *slow* network path, the gate also caps the congestion window.
 
 use super::window_floor::{observe, with_window_max};
 use crate::clock;
@@ -21,22 +24,23 @@ use std::collections::VecDeque;
 use std::mem;
 use std::time::{Duration, Instant};
 
-/// The most bytes of datagrams that quinn-proto holds at a time. They fill more than one packet, but fit in the two
-/// probe packets that QUIC sends after a probe timeout.
+/// The most bytes of datagrams that quinn-proto holds at a time. It is more than one packet, so that packets can be
+/// filled. It fits in the two probe packets that QUIC sends after a probe timeout, so that none stays behind to grow
+/// old.
 const HANDED_BYTES_MAX: usize = 2000;
-/// What higher-priority streams send is also deducted from the allowance of each lower [`Class`]. So that media cannot
-/// starve the other streams, that deduction leaves at least 1/`RESERVED_SHARE` of a full allowance. A full allowance,
-/// or *portion*, is what the path carries in a short time.
+/// Keeps media from starving the other streams. Each [`Class`] of streams has an allowance of bytes, from which the
+/// output of higher classes is deducted too. That deduction leaves each class 1/`RESERVED_SHARE` of a full allowance.
 const RESERVED_SHARE: usize = 8;
-/// Output is held back while too many sent bytes still await the peer's confirmation. A download can use up that limit
-/// alone, which must not silence a voice call. Streams of a higher [`Class`] than the download may therefore exceed the
-/// limit by as much as the download has sent, but by no more than this.
+/// Output is held back while too many bytes are unconfirmed, that is, not followed by an acknowledged PING. A download
+/// can use up that limit alone, which must not silence a voice call. So each byte of a download earns the streams of a
+/// higher [`Class`] one byte of credit to spend beyond the limit. This is the most credit that can be saved up.
 const CREDIT_BYTES_MAX: usize = 4096;
 
-/// A path can count as slow only if it carries less than this rate, lost packets included. The gate bounds the bytes in
-/// flight on a slow path. Such a path holds very few packets, and a congestion controller counts in full-sized packets,
-/// so it would keep overflowing the path's queue. Media on a stream would then wait for one retransmission after
-/// another.
+/// A network path can count as slow only if it carries less than this rate, lost packets included.
+///
+/// Such a path has room for very few packets in flight, and a congestion controller counts in full-sized packets.
+/// Unless the gate capped the window, the controller would keep overflowing the path's queue, and media on a stream
+/// would wait for one retransmission after another.
 const SLOW_BYTES_PER_S: u64 = 40_000;
 /// Two packet losses within this time show that a slow path's queue has overflowed. A loss counts only if the queueing
 /// delay is at least [`SLOW_QUEUE_MS`].
@@ -45,19 +49,19 @@ const OVERFLOW_MS: u64 = 500;
 /// portions, and the bytes in flight are bounded. The bound is what the path carries in a round trip plus
 /// [`SLOW_FLIGHT_MS`], and at least [`SLOW_FLIGHT_BYTES_MIN`].
 const SLOW_FOR_MS: u64 = 5_000;
-/// The queueing delay from which a loss counts as an overflow of the path.
+/// At or above this queueing delay, a lost packet is blamed on a full queue in the network and not on random loss.
 const SLOW_QUEUE_MS: u64 = 40;
 /// A slow path may have as many bytes in flight as it carries in a round trip plus this time, which covers a delayed
 /// acknowledgement.
 const SLOW_FLIGHT_MS: u64 = 70;
-/// The lowest bound on the bytes in flight on a slow path.
+/// The cap on the bytes in flight on a slow network path is never lower than this.
 const SLOW_FLIGHT_BYTES_MIN: u64 = 700;
 /// With more bytes than this in flight, the peer acknowledges at once, so no margin for a delayed acknowledgement is
-/// needed. Above this size, the bound on a slow path's bytes in flight therefore uses [`SLOW_QUEUE_MS`] in place of the
-/// longer [`SLOW_FLIGHT_MS`], which would overflow a short queue.
+/// needed. Where the cap on a slow path's bytes in flight exceeds this size, it is therefore computed with
+/// [`SLOW_QUEUE_MS`]. The longer [`SLOW_FLIGHT_MS`] would overflow the network's queue if that is short.
 const PROMPT_ACK_BYTES: u64 = 1600;
-/// The time after an overflow in which its lost packets are sent again. The tighter bound that [`PROMPT_ACK_BYTES`]
-/// describes begins only afterwards.
+/// The time allowed for retransmitting lost packets after a path has begun to count as slow. Meanwhile the cap on the
+/// bytes in flight keeps the wider margin of `SLOW_FLIGHT_MS`, even above [`PROMPT_ACK_BYTES`].
 const REPAIR_MS: u64 = 2_000;
 
 /// The kinds of stream, from the highest priority to the lowest. All streams of a class share one allowance of bytes
@@ -86,10 +90,9 @@ pub(super) struct Gate {
     allowances: Option<[usize; 3]>,
     /// Media travels on a stream, where a lost packet delays the frames behind it.
     pub(super) has_stream_media: bool,
-    /// The number of highest-priority classes that may overtake an earlier download. When the limit on the streams
-    /// begins, quinn-proto may still hold much of a download. Allowances are normally renewed only after it has sent
-    /// everything, but these classes get theirs renewed whenever packets leave. `None` once quinn-proto has sent
-    /// everything.
+    /// How many stream classes, from the highest priority down, may overtake a download that quinn-proto already held
+    /// when `limit_streams` was called. Their `allowances` are renewed whenever packets leave, while the other classes
+    /// wait until quinn-proto has sent everything. `None` once it has.
     overtaking: Option<usize>,
     /// Set when stream data was passed to quinn-proto, until it has built the next packet.
     awaits_packet: bool,
@@ -104,11 +107,12 @@ pub(super) struct Gate {
     /// Whether, at the last check, output was held back because the peer had not confirmed enough of the earlier
     /// output.
     was_holding: bool,
-    /// The highest-priority class that may carry a download: `Groups` if the connection has group streams, and
-    /// otherwise `Control`.
+    /// The highest-priority stream class that may carry a large transfer, such as a replay of history. It is `Groups`
+    /// if the connection has group streams. Otherwise it is `Control`, because the control stream then carries those
+    /// too.
     downloads: Class,
-    /// The bytes by which the classes above `downloads` may currently exceed the limit on unconfirmed output. See
-    /// [`CREDIT_BYTES_MAX`].
+    /// The bytes that streams with a higher priority than `downloads` may still send while other output waits for the
+    /// peer to confirm earlier data. See [`CREDIT_BYTES_MAX`].
     credit_bytes: usize,
     /// When a packet was last lost while the round-trip time showed a queue on the path.
     lost_at_ms: Option<u64>,
@@ -167,8 +171,8 @@ impl Gate {
         })
     }
 
-    /// Limits from now on how much the streams may pass to quinn-proto at a time. The classes with a higher priority
-    /// than `downloads` are sent before whatever quinn-proto holds already.
+    /// Limits from now on how much the streams may pass to quinn-proto at a time. It also lets the stream classes with
+    /// a higher priority than `downloads` overtake the data that quinn-proto holds already.
     pub(super) fn limit_streams(&mut self, downloads: Class) {
         if self.allowances.is_none() {
             self.allowances = Some([0; 3]);
@@ -177,7 +181,7 @@ impl Gate {
         }
     }
 
-    /// Ends the limit on the streams, so that they may pass all their data to quinn-proto.
+    /// Undoes `limit_streams`, so that the streams may pass all their data to quinn-proto at once.
     pub(super) fn release_streams(&mut self) {
         self.allowances = None;
         self.overtaking = None;
@@ -206,8 +210,9 @@ impl Gate {
             .min(self.unconfirmed_allowance(class))
     }
 
-    /// The bytes that this class may send under the limit on output whose arrival the peer has not confirmed. Once that
-    /// limit is used up, a class with a higher priority than `downloads` may still send `credit_bytes`.
+    /// The bytes that streams of `class` may send before they must wait for the peer to confirm earlier output. Once
+    /// none are left, streams with a higher priority than downloads may still spend the credit that downloads have
+    /// earned.
     fn unconfirmed_allowance(&self, class: Class) -> usize {
         match self.limit.unconfirmed.allowance() {
             0 if class < self.downloads => self.credit_bytes,
@@ -215,9 +220,10 @@ impl Gate {
         }
     }
 
-    /// Counts bytes that were passed to quinn-proto as not yet confirmed by the peer. If `class` may carry a download,
-    /// the bytes are added to `credit_bytes`. If it has a higher priority and the limit on unconfirmed output is
-    /// reached, they are deducted from `credit_bytes`.
+    /// Counts bytes that were passed to quinn-proto as not yet confirmed by the peer.
+    ///
+    /// A download must not silence a voice call by using up the limit on such bytes. So its bytes earn credit, which
+    /// streams with a higher priority than the download spend while that limit is reached.
     fn note_unconfirmed(&mut self, class: Class, bytes: usize) {
         if class >= self.downloads {
             self.credit_bytes = (self.credit_bytes + bytes).min(CREDIT_BYTES_MAX);
@@ -254,8 +260,8 @@ impl Gate {
         self.probe_if_silent(quic);
     }
 
-    /// Queues a PING if the peer has not answered since a probe timeout. The gate holds back new output in that state.
-    /// The PING is sent instead of that output, so that the relay notices just as early when the path works again.
+    /// Queues a PING if a probe timeout has fired and the peer has acknowledged nothing since. The gate then holds back
+    /// new output, so the PING takes that output's place in drawing an acknowledgement as soon as the path works again.
     pub(super) fn probe_if_silent(&self, quic: &mut Connection) {
         if self.is_silent {
             quic.ping();
@@ -342,8 +348,8 @@ impl Gate {
         self.was_holding = is_holding;
     }
 
-    /// Passes waiting datagrams to quinn-proto if it may take them, and then calls [`Connection::poll_transmit`].
-    /// Renews the streams' allowances once quinn-proto has sent everything.
+    /// Passes waiting datagrams to quinn-proto, unless the peer is silent or streams are due to go first, and then
+    /// calls [`Connection::poll_transmit`]. Once quinn-proto has sent everything, the streams may pass it more data.
     pub(super) fn transmit(
         &mut self,
         quic: &mut Connection,
@@ -354,10 +360,10 @@ impl Gate {
         let now_ms = clock::mono_ms(now);
         self.ask_for_confirmation(quic, now_ms);
 
-        // Streams get a new allowance only when quinn-proto has sent everything, which a steady supply of datagrams
-        // would prevent for ever. So pass on no datagrams while streams wait for an allowance. There are two
-        // exceptions: quinn-proto is still sending an earlier download (`overtaking`), or output is held back because
-        // the peer has not confirmed enough of it (`was_holding`).
+        // Streams that have used up their allowance of bytes get a new one only when quinn-proto has sent everything,
+        // which a steady supply of datagrams would prevent for ever. So datagrams pause for such streams, unless the
+        // streams really wait for something else: for a large earlier transfer to leave quinn-proto (`overtaking`), or
+        // for the peer to confirm earlier output (`was_holding`).
         let do_streams_wait = self.is_spent() && self.overtaking.is_none() && !self.was_holding;
         if !self.is_silent && !do_streams_wait {
             self.hand_over(quic, now_ms);
@@ -367,6 +373,8 @@ impl Gate {
             let window_max = self.window_max(quic, now_ms);
             let (transmit, seen) =
                 observe(|| with_window_max(window_max, || quic.poll_transmit(now, segments, buffer)));
+            // quinn-proto asks for the congestion window only if it has data to send. If it asked and built no packet,
+            // the window or pacing holds that data back.
             self.is_blocked = transmit.is_none() && seen.has_asked_window;
             let bytes = transmit.as_ref().map_or(0, |transmit| transmit.size);
             self.limit.sent(bytes, self.is_shut(), now_ms);
@@ -375,20 +383,25 @@ impl Gate {
                 self.note_packets(quic, bytes, seen.has_asked_window, now_ms);
                 return transmit;
             }
+            // Renew nothing while output waits for the peer, or while stream data that quinn-proto was given has yet to
+            // leave in a packet.
             if self.is_shut() || self.awaits_packet {
                 return None;
             }
 
-            // quinn-proto has sent everything, so every class of streams gets its full allowance again.
+            // quinn-proto has sent everything, so no download is left to overtake, and all streams may pass it more
+            // data.
             self.overtaking = None;
-            self.renew(usize::MAX, usize::MAX);
+            let all_classes = usize::MAX;
+            let full_allowance = usize::MAX;
+            self.renew(all_classes, full_allowance);
             if !self.hand_over(quic, now_ms) {
                 return None;
             }
         }
     }
 
-    /// The bound on the congestion window, which only a slow path has.
+    /// The cap on the congestion window while the network path counts as slow, and `u64::MAX` otherwise.
     fn window_max(&self, quic: &Connection, now_ms: u64) -> u64 {
         if now_ms >= self.slow_until_ms {
             return u64::MAX;
@@ -409,7 +422,8 @@ impl Gate {
         flight + u64::from(quic.current_mtu())
     }
 
-    /// Decides from the newly lost `packets` and the queueing delay whether the path counts as slow.
+    /// Decides from the newly lost `packets` and the queueing delay whether the path counts as slow, in which case
+    /// `window_max` caps the congestion window.
     fn note_losses(&mut self, quic: &Connection, packets: u64, now_ms: u64) {
         let is_slow = now_ms < self.slow_until_ms;
         if packets == 0 && !is_slow {
@@ -421,37 +435,39 @@ impl Gate {
         }
 
         if is_slow && self.limit.bytes_per_s() < SLOW_BYTES_PER_S {
-            // Packets still wait in the path's queue, which would overflow as soon as the congestion window was no
-            // longer bounded. So keep treating the path as slow.
+            // Packets still wait in the path's queue, which would overflow if the cap on the congestion window were
+            // lifted. The cap lasts as long as the path counts as slow, so extend that time.
             self.slow_until_ms = now_ms + SLOW_FOR_MS;
         }
         if packets == 0 {
             return;
         }
 
+        // A single loss may be random, but two within `OVERFLOW_MS` show that the path's queue has overflowed.
         let is_repeated = self
             .lost_at_ms
             .replace(now_ms)
             .is_some_and(|at_ms| now_ms < at_ms + OVERFLOW_MS);
-        if (packets > 1 || is_repeated)
-            && self.has_stream_media
-            && self.limit.bytes_per_s() < SLOW_BYTES_PER_S
-        {
+        let has_overflowed = packets > 1 || is_repeated;
+
+        // The cap is for media on a stream, where each loss delays all later frames until it is repaired.
+        if has_overflowed && self.has_stream_media && self.limit.bytes_per_s() < SLOW_BYTES_PER_S {
             if !is_slow {
                 self.slow_since_ms = now_ms;
             }
             self.slow_until_ms = now_ms + SLOW_FOR_MS;
+            // Let the streams hand over only the smallest portion at a time.
             self.limit.shrink();
         }
     }
 
-    /// Updates the gate after the library has built packets of `bytes` in all.
+    /// Checks for a probe timeout and for losses, and adjusts the allowances, after quinn-proto has built packets of
+    /// `bytes` in all. `has_asked_window` says whether it consulted the congestion window for them.
     fn note_packets(&mut self, quic: &Connection, bytes: usize, has_asked_window: bool, now_ms: u64) {
         let before = mem::replace(&mut self.counts, Counts::of(quic));
 
-        // Detect a probe timeout. quinn-proto consults the congestion window before it sends frames that call for an
-        // ACK, except in a probe packet. So such frames without that check show a probe. Probes of the path's MTU skip
-        // the check too, but are no sign of a timeout, and are excluded.
+        // Detect a probe timeout. Only in a probe packet does quinn-proto send ack-eliciting frames without consulting
+        // the congestion window. Probes of the path's MTU are no sign of a timeout, so they are excluded.
         self.is_silent |= !has_asked_window
             && self.counts.eliciting_frames > before.eliciting_frames
             && self.counts.mtu_probes == before.mtu_probes;
@@ -466,8 +482,8 @@ impl Gate {
         if !self.is_silent
             && let Some(classes) = self.overtaking
         {
-            // The classes that overtake an earlier download may write half as many bytes as were just sent, so that
-            // they build no queue of their own in quinn-proto.
+            // quinn-proto is still sending an earlier download, and up to two stream classes of higher priority may
+            // write meanwhile. Each gets half of what has just left, so they add data no faster than it is sent.
             self.renew(classes, bytes / 2);
         }
     }

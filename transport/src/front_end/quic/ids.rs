@@ -102,8 +102,9 @@ impl crypto::ClientConfig for Silent {
 }
 
 /// Makes a *stand-in*: a handle under which `endpoint` can issue ids for, and route packets to, a connection that
-/// another endpoint accepted. That connection must have had only its first id. The handle comes from a dummy outgoing
-/// connection, which is dropped unused, so nothing is sent.
+/// another endpoint accepted. No id but the first may have been issued for that connection, because `endpoint` numbers
+/// the ids that it issues from 1. The handle comes from a dummy outgoing connection, which is dropped unused, so
+/// nothing is sent.
 pub(super) fn stand_in(
     endpoint: &mut Endpoint,
     tls: Arc<dyn crypto::ServerConfig>,

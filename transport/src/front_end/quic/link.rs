@@ -35,7 +35,8 @@ use std::time::{Duration, Instant};
 const READ_BYTES: usize = 64 << 10;
 /// Consecutive malformed datagrams that end a connection.
 const MALFORMED_MAX: u8 = 10;
-/// Bytes an unauthenticated peer may send that cannot be read, such as stream data behind a gap.
+/// The most unreadable bytes, such as stream data behind a gap, that an unauthenticated peer may send before its
+/// connection is closed.
 const UNREADABLE_BYTES_MAX: u64 = 256 << 10;
 const LINGER: Duration = Duration::from_millis(LINGER_MS);
 
@@ -99,10 +100,12 @@ pub(crate) struct Link {
     pub(super) web: Option<Box<WebTransport>>,
     /// The connection's id in the shard loop, while the loop serves it. The link is not dropped as long as this is set.
     pub(crate) conn: Option<ConnId>,
-    /// The link's events for an endpoint, held back until it is decided which endpoint will issue its [ids](super::ids).
+    /// Events for the endpoint that will issue this link's [connection ids](super::ids). They are held back until
+    /// authentication shows which shard the link will live on, since that shard's endpoint should issue the ids.
     pub(super) withheld: Option<Vec<EndpointEvent>>,
-    /// The handle under which another shard's endpoint issues this connection's ids. `None` while the shard that
-    /// accepted the connection issues them.
+    /// The handle under which another shard's endpoint issues the QUIC connection ids after the link has moved there,
+    /// so that the kernel delivers its packets to that shard. `None` while the shard that accepted the link issues
+    /// them.
     pub(super) stand_in: Option<LinkId>,
     /// The client's address at the time of the handshake, which validated it.
     pub(super) peer: SocketAddr,
@@ -112,8 +115,8 @@ pub(crate) struct Link {
     pub(super) trace: Option<Trace>,
     /// Counts the connection against the limit on half-open connections, until the peer is authenticated.
     pub(crate) half_open: Option<HalfOpenPermit>,
-    /// During the TLS handshake, the permit that counts it among the handshakes in progress. While the link closes, its
-    /// permit of the connection limit. In between, the shard loop holds the latter.
+    /// Holds one of two permits. During the TLS handshake, it counts the link among the handshakes in progress. While
+    /// the link closes, it counts the link against the connection limit. In between it is `None`.
     pub(super) permit: Option<Permit>,
     /// Set while the shard loop has paused the input. The control stream and datagrams are not read then.
     pub(crate) paused: bool,
@@ -121,12 +124,13 @@ pub(crate) struct Link {
     pub(super) has_received: bool,
     /// Set after a panic in a call on this connection. Its QUIC state is not used again.
     pub(super) broken: bool,
-    /// The code that the link will close with.
+    /// The code that the link will close with. It is the listener's generic error code until a reason is known.
     pub(super) code: u32,
     /// Set once the shard loop has given the reason for closing. Later protocol violations by the peer are not
     /// reported.
     pub(super) has_close_reason: bool,
-    /// The cause to report if the link ends now. `None` once its handshake is complete: the loop reports its end then.
+    /// The cause to report if the link ends during its TLS handshake. `None` after the handshake, when reporting the
+    /// link's end is up to the shard loop.
     pub(super) handshake_failure: Option<Cause>,
     /// The time that closing may take.
     pub(super) grace: Duration,
@@ -140,8 +144,8 @@ pub(crate) struct Link {
     malformed: u8,
     bytes_read: u64,
     /// While a [`Self::ping`] is unanswered, the number of ACK and PING frames that had been received before it. Any
-    /// more count as the answer.
-    probe: Option<u64>,
+    /// further ACK or PING shows that the peer is alive, and so counts as the answer.
+    received_before_ping: Option<u64>,
 }
 
 /// Passes up to `bytes_max` bytes of a stream to `take`. Returns whether the stream has ended.
@@ -171,12 +175,15 @@ pub(super) fn read(
 
 impl Link {
     pub(super) fn new(quic: Connection, config: Arc<QuicListener>, serial: u64, began: Instant) -> Box<Self> {
+        // A handshake that loses a packet needs a larger minimum congestion window, or it can deadlock.
         window_floor::set_handshaking(&quic, true);
+
         Box::new(Self {
             ecn: EcnFallback::new(began),
             pacer: Pacer::for_controller(config.tuning.congestion),
             peer: quic.remote_address(),
             state: State::Handshake(began + Duration::from_millis(config.handshake_timeout_ms)),
+            // The link closes with the generic error code unless a more specific reason replaces it.
             code: config.error_code,
             output: Output::new(config.tuning.send_window_bytes.into()),
             quic,
@@ -194,6 +201,7 @@ impl Link {
             has_received: false,
             broken: false,
             has_close_reason: false,
+            // This cause is reported unless the handshake completes or fails for another reason.
             handshake_failure: Some(Cause::HandshakeTooSlow),
             grace: Duration::from_millis(FLUSH_MS),
             sampled: Sampled::default(),
@@ -201,7 +209,7 @@ impl Link {
             due: Due::default(),
             malformed: 0,
             bytes_read: 0,
-            probe: None,
+            received_before_ping: None,
         })
     }
 
@@ -242,8 +250,8 @@ impl Link {
         Some(transmit)
     }
 
-    /// Called after sending. Returns whether streams that the gate held back may write again. If so, [`Self::poll`]
-    /// must be called, which reports [`Input::Writable`].
+    /// Called after sending. Returns whether streams may write again after the `Gate`, which keeps queues short for
+    /// media, has held them back. If so, [`Self::poll`] must be called, which reports [`Input::Writable`].
     pub(super) fn has_made_room(&mut self) -> bool {
         let Some(gate) = &mut self.output.gate else {
             return false;
@@ -255,7 +263,7 @@ impl Link {
 
     /// Sends a PING. The answer is reported as [`Input::Activity`].
     pub(crate) fn ping(&mut self) {
-        self.probe = Some(self.received_count());
+        self.received_before_ping = Some(self.received_count());
         self.quic.ping();
     }
 
@@ -277,14 +285,15 @@ impl Link {
                     return Some(self.connected());
                 }
                 Event::ConnectionLost { reason } => {
+                    // `handshake_failure` is `Some` only until the handshake is complete.
                     if let Some(cause) = &mut self.handshake_failure {
                         *cause = causes::of_handshake_error(&reason);
                     }
                     self.due.ended |= matches!(reason, ConnectionError::ApplicationClosed(_));
                     self.due.lost = true;
                     self.state = State::Gone;
-                    // Have the loop try to write, so that waiting output fails. Otherwise a protocol that has paused
-                    // the input until its output drains might never resume it.
+                    // Make the shard loop try to write, so that it finds out that waiting output can never be sent.
+                    // Otherwise a protocol that has paused the input until its output drains might never resume it.
                     self.due.writable = true;
                 }
                 Event::Stream(StreamEvent::Readable { id }) if Some(id) == self.output.control.id => {
@@ -294,6 +303,8 @@ impl Link {
                     self.accept_streams()
                 }
                 Event::Stream(StreamEvent::Stopped { id, error_code }) => {
+                    // STOP_SENDING calls for a reset (RFC 9000, section 3.5), which fails only if the stream is closed
+                    // already. Stopping a stream that carries the protocol's messages would lose some of them.
                     let _ = self.quic.send_stream(id).reset(error_code);
                     self.due.violation |= self.output.uses(id);
                 }
@@ -301,7 +312,7 @@ impl Link {
             }
         }
 
-        // The remaining inputs are for the loop's connection, so they wait until the link has one.
+        // The remaining inputs are addressed by `ConnId`, so they wait until the shard loop has given the link one.
         self.conn?;
         if !self.paused
             && !self.due.violation
@@ -310,8 +321,11 @@ impl Link {
             return Some(input);
         }
 
-        if self.probe.is_some_and(|before| self.received_count() > before) {
-            self.probe = None;
+        if self
+            .received_before_ping
+            .is_some_and(|before| self.received_count() > before)
+        {
+            self.received_before_ping = None;
             return Some(Input::Activity);
         }
         self.take_due()
@@ -356,15 +370,17 @@ impl Link {
         Input::Connected
     }
 
-    /// Finds the control stream and refuses all others.
+    /// Finds the control stream. On plain QUIC, this also refuses all other streams. With WebTransport,
+    /// `WebTransport::advance` deals with those.
     fn accept_streams(&mut self) {
-        let mut progress = None;
+        let mut web_progress = None;
         if let Some(web) = &mut self.web {
-            progress = Some(web.advance(&mut self.quic));
+            web_progress = Some(web.advance(&mut self.quic));
             self.due.unknown_path |= mem::take(&mut web.has_refused_path);
         }
 
-        let control = match progress {
+        let control = match web_progress {
+            // On plain QUIC, the control stream is the first bidirectional one.
             None if self.output.control.id.is_none() => self.quic.streams().accept(Dir::Bi),
             None | Some(Progress::Nothing) => None,
             Some(Progress::Control { session, stream }) => {
@@ -376,6 +392,8 @@ impl Link {
                 return;
             }
             Some(Progress::Ended) => {
+                // The client has closed the WebTransport session, which ends both directions: no more input comes
+                // (`ended`), and no more output can be delivered (`lost`).
                 self.code = CloseCode::Bye.code();
                 self.output.abort(&mut self.quic, self.code);
                 self.due.ended = true;
@@ -468,9 +486,12 @@ impl Link {
     /// Applies deadlines and takes the next step of closing. Called before packets are sent.
     pub(super) fn advance(&mut self, now: Instant) {
         match self.state {
+            // Unless a reason for closing was given, `self.code` is still the listener's generic error code.
             State::Handshake(until) if now >= until => self.close_now(now, self.code),
             State::Open | State::Closing(_) if self.buffers_too_much() => self.close_now(now, self.code),
             State::Closing(until) => {
+                // quinn-proto counts a finished stream until the peer has acknowledged all of it. HTTP/3's own streams
+                // stay open, so everything is delivered when only they remain.
                 let http_streams = self.web.as_ref().map_or(0, |web| web.open_streams());
                 let is_delivered =
                     self.output.finish(&mut self.quic) && self.quic.streams().send_streams() <= http_streams;
@@ -483,11 +504,13 @@ impl Link {
                     return;
                 };
                 let had_session = web.close(&mut self.quic, self.code);
-                // A browser sees a close code only through a WebTransport session. So if there is no session yet, and
-                // the code is not the generic error code, wait until the deadline for the browser to open one.
+                // A browser sees a close code only through a WebTransport session. If there is none yet, give the
+                // browser the rest of the grace period to open one, unless the code is the generic one, which names no
+                // specific reason.
                 let awaits_session = now < until && self.code != self.config.error_code;
                 if had_session {
                     self.state = State::SessionClosed(now + LINGER);
+                    // As in `close_now`, a link that only lingers no longer counts against the connection limit.
                     self.permit = None;
                 } else if !awaits_session {
                     self.close_now(now, self.code);

@@ -32,7 +32,7 @@ const SENDS_MAX: usize = 8;
 /// has two benefits. Acknowledgements arrive while their connection is still in the CPU cache. And a connection that is
 /// still waiting can send newly committed messages together with its earlier ones.
 const QUEUE_TIME_MIN: Duration = Duration::from_micros(100);
-/// The most time per turn for the links whose output may wait.
+/// The most time per turn that is spent on sending for the connections in `Links::queue`, whose output is not urgent.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(2);
 /// Time per turn for sending, after which links with [little output](super::output::Output::is_small) are postponed.
 const SEND_TIME: Duration = Duration::from_micros(1500);
@@ -40,8 +40,8 @@ const SEND_TIME: Duration = Duration::from_micros(1500);
 const TIMERS_MAX: usize = 256;
 /// Time per port and turn for starting handshakes.
 const ACCEPT_TIME: Duration = Duration::from_micros(500);
-/// The most endpoint events that a connection holds back until it is known which shard will issue its ids. A handshake
-/// causes two or three. With more, the shard that accepted the connection issues the ids after all.
+/// The most endpoint events that a connection holds back until it is known which shard will issue its connection ids.
+/// A handshake causes two or three. Beyond this maximum, the accepting shard issues the ids instead of the realm's.
 const WITHHELD_MAX: usize = 8;
 /// During a voice or video call, how long the acknowledgement of a packet smaller than [`LARGE_BYTES`] may wait to
 /// share a packet with the next outgoing datagram. It is the length of one audio frame, and below the 25 ms of
@@ -49,8 +49,8 @@ const WITHHELD_MAX: usize = 8;
 const ANSWER_MS: u64 = 20;
 
 /// Identifies a QUIC connection on every shard: by its port, the shard that accepted it (`home`), and its handle in
-/// that shard's endpoint. A stand-in, which is a second handle for the connection in another shard's endpoint, is
-/// identified in the same way.
+/// that shard's endpoint. A stand-in, which is a second handle for the connection in another shard's endpoint, has
+/// a `LinkId` of its own, with that other shard as `home`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct LinkId {
     pub(super) port: u16,
@@ -79,8 +79,8 @@ pub(crate) enum ShardMessage {
     /// A packet that the kernel gave to the wrong shard, with the index of its port. It goes to the shard that its
     /// connection id names.
     Packet(u16, Packet),
-    /// An event for a connection, sent to the shard that the connection lives on. The flag says whether the
-    /// acknowledgement may be delayed.
+    /// An event for a connection, sent to the shard that the connection lives on. The flag says whether the QUIC ACK
+    /// for the packet in the event may be delayed.
     ForConnection(LinkId, ConnectionEvent, bool),
     /// An event that a connection has produced for its quinn-proto endpoint. It is sent to the shard whose endpoint
     /// issues that connection's ids.
@@ -108,9 +108,9 @@ struct Entry {
     dirty: bool,
     /// The link waits in `Links::queue`.
     is_queued: bool,
-    /// Whether the connection seems to be in a voice or video call, because it last sent datagrams in small packets.
-    /// More will follow soon and no bulk transfer depends on its acknowledgements, so those may wait for the next
-    /// datagram.
+    /// Whether the connection seems to be in a voice or video call, because the relay's last output was small and held
+    /// a datagram. The relay will soon send another, so its ACKs for the peer's small packets may wait to leave with
+    /// that.
     is_in_call: bool,
 }
 
@@ -139,9 +139,9 @@ pub(crate) struct Links {
     pub(crate) ready: VecDeque<LinkId>,
     /// The links that may have packets to send.
     dirty: VecDeque<LinkId>,
-    /// The connections that had packets to send when an earlier turn ran out of time. They send first in the next turn.
+    /// The links that had packets to send when an earlier turn ran out of time. They send first in the next turn.
     postponed: VecDeque<LinkId>,
-    /// The connections whose output may wait, in the order in which they will send. If one sends earlier, its id stays
+    /// The links whose output is not urgent, in the order in which they will send. If one sends earlier, its id stays
     /// here and is skipped later.
     queue: VecDeque<LinkId>,
     /// When the previous turn finished sending, if it left connections in `queue`.
@@ -215,8 +215,8 @@ impl Links {
         result
     }
 
-    /// Returns a link without scheduling it to send, even if it is broken after a panic. Meant for access to its
-    /// fields.
+    /// Returns a link for access to its fields. Unlike `with`, this does not schedule the link to send, and it also
+    /// returns a link that a panic has broken.
     pub(super) fn get(&mut self, id: LinkId) -> Option<&mut Link> {
         self.entries.get_mut(&id).map(|entry| &mut *entry.link)
     }
@@ -266,7 +266,7 @@ impl Links {
     }
 
     /// Reports that a connection has moved to `shard`, after [`Self::release`] has taken it off this one. The report
-    /// goes to each shard whose endpoint routes the connection's packets.
+    /// goes to both shards that may route `link`'s packets: the one that accepted it, and that of its stand-in, if any.
     pub(crate) fn moved(&mut self, id: LinkId, link: &Link, shard: usize) {
         for id in link.stand_in.into_iter().chain([id]) {
             self.send_to_shard(id.home.into(), ShardMessage::Moved(id, shard as u16));
@@ -274,7 +274,10 @@ impl Links {
     }
 
     /// Makes this shard's endpoint issue a connection's ids from now on, so that the kernel delivers its packets here.
-    /// Called once the connection is authenticated. Does nothing if the issuing endpoint is decided already.
+    /// Called once the connection is authenticated. Until then it has only its first id, from the accepting shard.
+    ///
+    /// Does nothing if the kernel cannot steer by id, or if the link has had more than `WITHHELD_MAX` endpoint events.
+    /// The accepting shard then issues all ids.
     pub(super) fn settle(&mut self, id: LinkId) {
         let Some(events) = self.get(id).and_then(|link| link.withheld.take()) else {
             return;
@@ -412,7 +415,7 @@ impl Links {
         }
     }
 
-    /// Starts waiting handshakes of a port, for a bounded time.
+    /// Starts the handshakes that are queued on a port. After `ACCEPT_TIME`, the rest are left for the next turn.
     pub(super) fn accept(&mut self, port: usize) {
         let mut until = None;
         while !self.ports[port].waiting.is_empty() {
@@ -472,9 +475,12 @@ impl Links {
         }
     }
 
-    /// Lets the connections that may have packets send them: first those in `postponed`, and then those in `dirty`. A
-    /// connection whose output may wait is moved to `queue` instead. Once [`SEND_TIME`] has passed, a connection with
-    /// little output is postponed to the next turn. A connection that has sent since it was listed is skipped.
+    /// Sends the packets of the links in `postponed`, and then of those in `dirty`, skipping any that has sent since it
+    /// was listed. A link whose output is not urgent is moved to `queue`, which `transmit_queued` serves right
+    /// afterwards.
+    ///
+    /// Once [`SEND_TIME`] has passed, a link with little output is postponed to the next turn. One with much output
+    /// still sends, because its queues could overflow if it waited.
     fn transmit_dirty(&mut self, mut sender: Option<&mut (dyn PacketSender + '_)>) {
         let until = Instant::now() + SEND_TIME;
         while Instant::now() < until
@@ -541,6 +547,7 @@ impl Links {
             }
         }
 
+        // A link that has panicked is on the `ready` list, and is forgotten when that list is next polled.
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| !entry.link.broken) else {
             return;
         };
@@ -562,15 +569,21 @@ impl Links {
             }
         }
 
+        // Sending may have made room for streams that were held back. Poll the link, so that it reports them writable.
         if link.has_made_room() {
             self.ready.push_back(id);
         }
+
+        // A small send with a datagram suggests a call, in which ACKs can wait for the next datagram. That does not
+        // hold while the gate keeps output back until the peer acknowledges, since incoming packets are urgent then.
         let is_shut = link.output.gate.as_ref().is_some_and(|gate| gate.is_shut());
         entry.is_in_call =
             mem::take(&mut link.output.has_datagram) && (1..LARGE_BYTES).contains(&bytes) && !is_shut;
+
+        // The link has had its turn, so its place in `queue` lapses and its count of new output starts again.
         entry.is_queued = false;
         link.output.new_bytes = 0;
-        // A link that has used all its sends may have more packets, and goes on in the next turn.
+        // A link that has reached `SENDS_MAX` may have more packets, and goes on in the next turn.
         entry.dirty = sends == SENDS_MAX;
         if entry.dirty {
             self.dirty.push_back(id);
@@ -581,6 +594,7 @@ impl Links {
             return;
         }
         port.stats().sample(link, now);
+        // `mono_ms` rounds down, so add one to keep the timer from firing early.
         let timer_ms = link.timeout().map(|at| clock::mono_ms(at) + 1);
         entry.set_timer(id, timer_ms, &mut self.timers);
     }

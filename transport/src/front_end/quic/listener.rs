@@ -20,7 +20,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-/// QUIC's own idle timeout exceeds the protocol's by this much, which leaves time for a probe.
+/// QUIC's own idle timeout exceeds the application protocol's by this much, which leaves that protocol time to ping an
+/// idle peer before QUIC drops the connection.
 const IDLE_MARGIN_MS: u64 = 10_000;
 
 /// A protocol on QUIC. Its messages travel on the first bidirectional stream that the client opens.
@@ -30,7 +31,7 @@ pub struct Application {
     pub alpn: &'static [u8],
     /// The protocol that serves the connections.
     pub protocol: Protocol,
-    /// Creates the framing of that stream.
+    /// Creates the framing of the stream that carries the protocol's messages.
     pub framing: NewFraming,
     /// The application's own connection limit. With `None`, the relay's limit applies.
     pub limit: Option<Arc<ConnectionLimit>>,
@@ -58,9 +59,10 @@ pub struct QuicListener {
     pub qlog: Option<QlogFilter>,
     /// Time from the first packet to the end of the framing's handshake.
     pub handshake_timeout_ms: u64,
-    /// The close code for missing the handshake's deadline, and for other errors that the protocol does not see.
+    /// The close code for missing the handshake's deadline, and for other errors that the listener handles without the
+    /// application protocol, such as too much unreadable data before authentication.
     pub error_code: u32,
-    /// The protocol's idle timeout.
+    /// The application protocol's idle timeout. QUIC's own is set slightly longer.
     pub idle_timeout_ms: u64,
 }
 
@@ -110,6 +112,8 @@ impl Transport for QuicListener {
         let shards = relay.shards();
         let bind = |address| Udp::bind(address, shards, self.tuning.packet_bytes_max());
         let (sockets, address) = listen::bind_with(&self.listen, bind)?;
+        // A name such as `localhost` may resolve to further addresses. Skip those that cannot be bound, since this
+        // machine may not have them all.
         let other_addresses = listen::other_addresses(&self.listen, address).flat_map(bind);
         let keyed = [(sockets, address)]
             .into_iter()
@@ -136,10 +140,15 @@ impl Transport for QuicListener {
                 framing,
             )
         };
+
+        // QUIC clients are seen under their own addresses, and their connections take no file descriptors.
+        let behind_proxy = false;
+        let sockets_max = u64::MAX;
         let profile = Arc::new(Profile {
             address,
             certificates,
-            half_open: HalfOpenLimit::new(service.limit.ceiling(), false, u64::MAX),
+            half_open: HalfOpenLimit::new(service.limit.ceiling(), behind_proxy, sockets_max),
+            // This limit has no ceiling, because it serves only as a counter.
             handshakes: ConnectionLimit::new(None),
             service: Arc::new(service),
             stats: (0..shards).map(|_| Stats::default()).collect(),
@@ -164,14 +173,15 @@ pub(crate) struct Profile {
     pub(super) config: Arc<QuicListener>,
     pub(super) address: SocketAddr,
     pub(super) certificates: Arc<Certificates>,
-    /// The connection limit, and the handshake on the control stream.
+    /// Holds the connection limit, and the settings for the framing's handshake on the control stream.
     pub(super) service: Arc<FramedService>,
-    /// Limits connections from their first packet until they are authenticated or forgotten.
+    /// Limits the number of unauthenticated connections. Each counts from its first packet until it is authenticated
+    /// or its state is dropped.
     pub(super) half_open: Arc<HalfOpenLimit>,
     /// Counts TLS handshakes in progress.
     pub(super) handshakes: Arc<ConnectionLimit>,
     /// The counters of each shard.
     pub(super) stats: Box<[Stats]>,
-    /// For each shard, the number of messages that were sent to it and that it has not read yet.
+    /// For each shard, how many packets and events (`ShardMessage`s) other shards have sent it that it has not read.
     pub(super) forwarded: Box<[AtomicUsize]>,
 }

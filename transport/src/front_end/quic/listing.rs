@@ -25,7 +25,8 @@ impl Listing {
         }
     }
 
-    /// Does one turn's work. Returns the listing if there is more, and otherwise sends the list.
+    /// Collects the reports of up to `LINKS_PER_TURN` connections. Returns `self` if more remain. Otherwise it sends
+    /// all reports to the requester, and returns `None`.
     pub(super) fn advance(mut self, links: &mut Links) -> Option<Self> {
         let shard = links.me;
         let remaining = self.unlisted.len().saturating_sub(LINKS_PER_TURN);
