@@ -158,7 +158,7 @@ impl SpareDescriptor {
         &mut self,
         mut reject_pending: impl FnMut() -> io::Result<Option<()>>,
     ) -> (u64, bool) {
-        // Free the reserve for the accepts, and take it back afterwards.
+        // Close the spare descriptor, so that `accept` has a free one to use. It is reopened below.
         self.0 = None;
 
         let mut turned_away = 0;

@@ -26,7 +26,7 @@ pub(crate) struct ChannelId(pub(super) [u32; 2]);
 
 /// An event that a multiplexer reports to the loop.
 pub(crate) enum Event {
-    /// A new channel has passed the limits. The loop answers with [`Multiplexer::attach`].
+    /// The connection limits have admitted a new channel. The loop answers with [`Multiplexer::attach`].
     Admitted(ChannelId, Admitted),
     /// Another node has forwarded a connection to this one. The shard loop accepts it with [`Multiplexer::attach`], or
     /// declines it with [`Multiplexer::close`].
@@ -55,10 +55,10 @@ pub(crate) enum Input {
     Datagram(Item),
     /// A packet has arrived, so the peer is alive.
     Alive,
-    /// The peer has answered a ping of the protocol.
+    /// The peer has answered a ping that the application protocol asked for.
     Activity,
-    /// The client of a forwarded connection is alive: the node that has its socket has seen it send part of a message,
-    /// or read waiting output.
+    /// The client of a forwarded connection has sent part of a message or has read waiting output, so it is alive. The
+    /// node that has its socket reports this.
     Progress,
     /// Output that was blocked may fit now.
     Writable,
@@ -89,7 +89,8 @@ pub(crate) struct Flushed {
     pub(crate) has_backlog: bool,
 }
 
-/// One shard's part of a front end with its own I/O. No method blocks, and those that take a channel ignore an unknown one.
+/// One shard's part of a front end that reads and writes its connections itself, instead of leaving that to the shard
+/// loop. No method blocks, and those that take a channel ignore an unknown one.
 pub(crate) trait Multiplexer: Any + Send {
     /// The multiplexer's UDP sockets, for the driver to watch. Called once, before the first turn.
     fn descriptors(&self) -> io::Result<Vec<OwnedFd>>;
@@ -104,7 +105,8 @@ pub(crate) trait Multiplexer: Any + Send {
     /// Handles a message from another thread. Events may follow.
     fn posted(&mut self, message: Box<dyn Any + Send>);
 
-    /// Called once per turn. The events that follow include a bounded amount of new input, and timers that are due.
+    /// Called once per turn. The multiplexer must take in only a bounded amount of new input, and run the timers that
+    /// are due. It reports the results through `next_event`.
     fn begin_turn(&mut self);
 
     /// The next event. The loop handles each one before it asks again.
@@ -156,8 +158,8 @@ pub(crate) trait Multiplexer: Any + Send {
     /// Takes over a channel that another shard has released.
     fn adopt(&mut self, channel: ChannelId, state: Box<dyn Any + Send>, conn: ConnId);
 
-    /// Moves as much from the connection's outbox as the channel accepts. Returns `None` if the peer is gone. Input
-    /// that the peer sent before is still reported then.
+    /// Moves as much from the connection's outbox as the channel accepts. Returns `None` if the peer is gone. Even
+    /// then, `next_event` still reports the input that has already arrived.
     fn flush(
         &mut self,
         channel: ChannelId,
@@ -167,7 +169,8 @@ pub(crate) trait Multiplexer: Any + Send {
         is_memory_short: bool,
     ) -> Option<Flushed>;
 
-    /// Probes the peer. If `report` is set, the answer is an [`Input::Activity`].
+    /// Pings the peer. If `report` is set, the peer's answer is reported as an [`Input::Activity`]. Otherwise the ping
+    /// serves only the shard's own liveness checks.
     fn ping(&mut self, channel: ChannelId, report: bool);
 
     /// Says why the channel will close. `code` is the protocol's own close code, if it has one.
@@ -207,13 +210,14 @@ pub(crate) trait Multiplexer: Any + Send {
     /// message cannot be sent as a datagram.
     fn datagram(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize>;
 
-    /// Queues media on a stream of its own. Returns how many frames were shed, or `None` if there is no such stream.
+    /// Queues a frame on the one stream that carries all of the channel's media. Returns how many frames were shed, or
+    /// `None` if there is no such stream.
     fn queue_media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize>;
 
     // The remaining methods matter only for forwarded connections, whose client's socket is on another node.
 
-    /// Passes media to the node that has the client's socket. Returns whether it was dropped, or `None` if the client is
-    /// connected here.
+    /// Passes media to the node that has the client's socket. Returns `Some(true)` if the message was dropped,
+    /// `Some(false)` if it was passed on, and `None` if the client is connected to this node.
     fn relay_media(&mut self, _channel: ChannelId, _message: &Bytes, _now_ms: u64) -> Option<bool> {
         None
     }
@@ -224,15 +228,15 @@ pub(crate) trait Multiplexer: Any + Send {
     /// See [`drover_engine::Effects::watch_written`].
     fn watch_written(&mut self, _channel: ChannelId) {}
 
-    /// Whether the output that was queued before [`Self::watch_written`] has reached the client's socket. The loop asks
-    /// this only once the channel has taken all of that output.
+    /// Whether the output that was queued before [`Self::watch_written`] has reached the client's socket. The shard
+    /// loop does not ask before the channel has taken all of that output.
     fn is_written(&mut self, _channel: ChannelId) -> bool {
         true
     }
 
-    /// Called when the channel's framing has failed. Returns `true` if the multiplexer will have the client closed in
-    /// the way that the client's own framing prescribes for `failure`. With `false`, the protocol is told that the peer
-    /// has left.
+    /// Called when the channel's input cannot be parsed. A forwarded channel carries link records, not the framing that
+    /// the client speaks, such as WebSocket. Returns `true` if the node with the client's socket will close it as that
+    /// framing prescribes for `failure`. With `false`, the protocol is told that the client has left.
     fn fail(&mut self, _channel: ChannelId, _failure: Failure) -> bool {
         false
     }

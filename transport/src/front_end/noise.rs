@@ -30,8 +30,8 @@ enum Noise {
         /// Why the handshake was refused, once it is.
         refusal: Option<Cause>,
     },
-    /// The handshake is complete. Connections to TrueSeal's receive port are mostly idle, so they keep their cipher
-    /// contexts in memory only while they are sent blobs.
+    /// The handshake is complete. Connections to TrueSeal's receive port are mostly idle, so their cipher contexts are
+    /// freed unless the relay is sending blobs. The channel keeps the keys, and rebuilds the contexts on demand.
     Open(Channel, Port),
 }
 
@@ -50,6 +50,8 @@ impl Framing for Noise {
             Ok(None) => Handshake::Partial,
             Ok(Some(accepted)) => {
                 *self = Self::Open(accepted.channel, responder.port);
+                // The client's first bytes chose a variant of TrueSeal's transport. Noise has no URL, so the variant's
+                // name is passed as the `target`, by which the protocol selects the session's rules.
                 Handshake::Open {
                     target: target(accepted.variant).into(),
                     identity: accepted.device.map(|key| key.0),
@@ -88,8 +90,8 @@ impl Framing for Noise {
     fn write(&mut self, message: &[u8], wire: &mut Vec<u8>) {
         if let Self::Open(channel, port) = self {
             channel.seal(wire, |wire| wire.extend_from_slice(message));
-            // Connections to TrueSeal's receive port keep their cipher contexts in memory only while they are sent
-            // blobs. A message that is only a frame header carries no blob, so the contexts are freed again at once.
+            // A bare frame header carries no blob, so this connection to the receive port is probably idle. Free its
+            // cipher contexts to save memory. They are rebuilt from the keys for the next record.
             if *port == Port::Receive && message.len() == frame::HEADER_BYTES {
                 channel.shrink();
             }
