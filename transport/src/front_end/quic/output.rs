@@ -21,7 +21,7 @@ use std::mem;
 use std::sync::Arc;
 
 /// The target size of a chunk, which is the data passed to quinn-proto in one write. Messages are added until a chunk
-/// has reached this size, so the last one may exceed it.
+/// has reached this size, so its last message may take it beyond that.
 const CHUNK_BYTES: usize = 4096;
 /// The most bytes of `Lane::Live` messages, sent together, that may bypass an idle group's queue and be passed to
 /// quinn-proto in one piece. Larger batches go through the queue.
@@ -34,6 +34,8 @@ const SHORT_MEMORY_BURST_BYTES: u64 = 32 << 10;
 const CONTROL_PRIORITY: i32 = 1;
 /// The priority of the media stream, which is the highest.
 const MEDIA_PRIORITY: i32 = 2;
+/// The error code for resetting a stream whose remaining data is no longer wanted, although nothing has failed.
+const RESET_NO_ERROR: u32 = 0;
 
 /// The sending half of a stream.
 #[derive(Default)]
@@ -113,7 +115,8 @@ impl Sender {
                     }
                 }
                 Err(WriteError::Blocked) => return bytes,
-                // The stream was stopped or reset, and the connection is closing.
+                // The stream was stopped or reset, and the connection is closing. Nothing more can be sent, so the loop
+                // goes on only to discard what is queued.
                 Err(_) => self.unsent.clear(),
             }
         }
@@ -147,7 +150,7 @@ impl AsRef<[u8]> for FencedChunk {
 }
 
 /// A cache of the last batch (run) of live messages, converted to the framing of a QUIC stream. All subscribers of a
-/// group are sent the same batch one after another, so they share one converted buffer until they have acknowledged it.
+/// group are sent the same batch one after another, so their streams share one converted buffer.
 #[derive(Default)]
 pub(super) struct SharedChunk {
     /// The batch of messages that `chunk` was converted from. Batches are compared by address, so this one is kept
@@ -182,17 +185,26 @@ struct Group {
     sender: Sender,
     queue: StreamQueue,
 
-    /// Each chunk with an essential message holds a clone of this until the peer has acknowledged it. A reference count
-    /// above 1 thus means that such a message is in flight.
+    /// Each chunk with a `Lane::Essential` message, which the peer could not fetch again, holds a clone of this until
+    /// the peer has acknowledged it. The stream is not restarted while such a clone exists.
     essentials_sent: Fence,
+    /// Holds back the group's stream while earlier messages of the group are on the control stream.
     fence: Fence,
     /// The group is in `Output::active`.
     active: bool,
 }
 
 impl Group {
-    fn write(&mut self, quic: &mut Connection, gate: &mut Option<Box<Gate>>, shared: &mut usize) -> usize {
-        // Messages of this group on the control stream are not acknowledged yet, and must not be overtaken.
+    /// Passes queued messages to the group's stream, and returns the bytes written. The messages are deducted from
+    /// `total_cost`, which is the size of all group queues of the connection.
+    fn write(
+        &mut self,
+        quic: &mut Connection,
+        gate: &mut Option<Box<Gate>>,
+        total_cost: &mut usize,
+    ) -> usize {
+        // Messages that the group sent on the control stream, while it had no stream of its own, must not be overtaken.
+        // Their chunks hold clones of the fence, and quinn-proto drops a chunk once it is acknowledged.
         if Arc::strong_count(&self.fence) > 1 {
             return 0;
         }
@@ -202,12 +214,14 @@ impl Group {
             let mut is_essential = false;
             while chunk.len() < CHUNK_BYTES
                 && !is_essential
-                && let Some((message, lane)) = self.queue.pop(shared)
+                && let Some((message, lane)) = self.queue.pop(total_cost)
             {
                 put_frame(payload(&message), &mut chunk);
                 is_essential = lane == Lane::Essential;
             }
 
+            // The stream cannot be restarted while an essential message is in flight. Such a message ends its chunk, so
+            // the clone is dropped as soon as that message is acknowledged.
             if is_essential {
                 Bytes::from_owner(FencedChunk {
                     bytes: chunk,
@@ -233,7 +247,8 @@ impl Group {
         }
     }
 
-    /// Holds back the group's stream, because one of its messages was queued for the control stream.
+    /// Notes that the group, which has no stream of its own now, queues a message for the control stream. To keep the
+    /// order, a stream that the group gets later sends nothing until that message is acknowledged.
     fn raise_fence(&self, fences: &mut Vec<Fence>) {
         if !fences.iter().any(|fence| Arc::ptr_eq(fence, &self.fence)) {
             fences.push(self.fence.clone());
@@ -259,9 +274,9 @@ pub(crate) struct Output {
     /// Limits how much output quinn-proto holds during a voice or video call. It is created with the first datagram or
     /// MEDIA frame.
     pub(super) gate: Option<Box<Gate>>,
-    /// A datagram was queued since the link last sent.
+    /// A datagram was queued since the link last sent packets.
     pub(super) has_datagram: bool,
-    /// The bytes of stream data that the library was handed since the link last sent.
+    /// The bytes of stream data that were passed to quinn-proto since the link last sent packets.
     pub(super) new_bytes: usize,
     send_window: u64,
     groups: HashMap<StreamNumber, Group>,
@@ -270,10 +285,11 @@ pub(crate) struct Output {
     /// The size of all messages in the groups' queues, in outbox cost: their payload bytes plus a fixed amount per
     /// message.
     pub(super) shared: usize,
-    /// Bytes that [`Self::room`] has written since the last [`Self::write`], which includes them in its next result.
-    unreported: usize,
-    /// The [`Fence`]s of the groups that have messages in the connection's outbox. They are attached to every chunk of
-    /// the control stream until the outbox is empty.
+    /// The bytes that [`Self::room`] has passed to quinn-proto to make room in a queue. The next [`Self::write`] adds
+    /// them to the byte count that it returns.
+    written_for_room: usize,
+    /// The [`Fence`]s of the groups that have messages in the connection's outbox. Until the outbox is empty, every
+    /// chunk of the control stream gets clones of these fences, so the groups' streams wait for its acknowledgement.
     fences: Vec<Fence>,
     media: Option<Box<MediaStream>>,
 }
@@ -314,23 +330,22 @@ impl Output {
     }
 
     /// Whether sending may be put off behind other connections, so that this one's next messages leave in the same
-    /// burst. Short answers and voice or video calls never wait. Nor does a connection that has enough for a full UDP
-    /// send, or a backlog. Otherwise a fast publisher could overflow the queues of a subscriber that is only waiting
-    /// for its turn to send.
+    /// burst. Short answers and voice or video calls never wait. Nor does a connection with a backlog, or with enough
+    /// for a full UDP send, because a fast publisher could overflow its queues while it waited.
     pub(super) fn may_wait(&self) -> bool {
         (LARGE_BYTES..SEND_BYTES).contains(&self.new_bytes)
             && !(self.has_datagram || self.has_backlog())
             && !self.gate.as_ref().is_some_and(|gate| gate.limits_streams())
     }
 
-    /// Whether the new output is less than one full UDP send, with no backlog. The queues are then far from full, so
-    /// sending may be left for the next turn.
+    /// Whether the output since the link last sent packets is less than one full UDP send, with no backlog. The link's
+    /// queues are then far from full, so a turn that has run out of time may leave the sending to the next one.
     pub(super) fn is_small(&self) -> bool {
         self.new_bytes < SEND_BYTES && !self.has_backlog()
     }
 
-    /// Notes that media travels on a stream from now on, and lets quinn-proto buffer little more stream data than it
-    /// can send at once.
+    /// Notes that media travels on a stream from now on, and limits the stream data that quinn-proto buffers to about
+    /// what it can send at once. Media that is buffered there could not be dropped when it grows too old.
     pub(super) fn carry_media(&mut self, quic: &mut Connection, now_ms: u64) {
         let downloads = self.download_class();
         let gate = self.gate.get_or_insert_with(|| Gate::new(quic, now_ms));
@@ -338,7 +353,8 @@ impl Output {
         gate.has_stream_media = true;
     }
 
-    /// The class of the streams that carry downloads on this connection.
+    /// The priority class of the streams that carry downloads: the group streams if the client has negotiated them, and
+    /// otherwise the control stream.
     fn download_class(&self) -> Class {
         if self.features.contains(Features::GROUP_STREAMS) {
             Class::Groups
@@ -347,7 +363,8 @@ impl Output {
         }
     }
 
-    /// See [`drover_engine::Effects::open_stream`].
+    /// Opens a group's stream if it has none, and sends `first`, the SUB_ACK, on it. See
+    /// [`drover_engine::Effects::open_stream`].
     pub(super) fn open(
         &mut self,
         quic: &mut Connection,
@@ -369,28 +386,31 @@ impl Output {
             active: false,
         });
 
+        // If the peer's limit allows no stream now, `send` opens one later, which must begin with this message too.
         group.first = first.bytes.clone();
         match group.sender.id {
+            // A full queue refuses the message. The engine also sends the SUB_ACK on the control stream.
             Some(_) => drop(group.queue.push(first, Lane::Essential, &mut self.shared)),
             None => group.sender = Sender::open(quic, self.session, group.header, Some(&group.first)),
         }
         group.activate(stream, &mut self.active);
     }
 
-    /// The free capacity of a group stream's queue. If the queue is short of room, what quinn-proto takes is written
-    /// first. `None` if the group uses the control stream.
+    /// The free capacity of a group stream's queue. If less than half is free, the groups' queues are flushed to
+    /// quinn-proto before it is measured. `None` if the group uses the control stream.
     pub(super) fn room(&mut self, quic: &mut Connection, stream: StreamNumber) -> Option<Room> {
         let group = self
             .groups
             .get(&stream)
             .filter(|group| group.sender.id.is_some())?;
         if !group.queue.room(self.shared).is_half() {
-            self.unreported += self.write_groups(quic);
+            self.written_for_room += self.write_groups(quic);
         }
         Some(self.groups[&stream].queue.room(self.shared))
     }
 
-    /// See [`drover_engine::Effects::send_on`].
+    /// Queues `out`, a batch (run) of messages, on the group's stream, or in `outbox` if the group has none. Returns
+    /// whether it fitted. See [`drover_engine::Effects::send_on`].
     pub(super) fn send(
         &mut self,
         quic: &mut Connection,
@@ -398,34 +418,42 @@ impl Output {
         lane: Lane,
         out: Outbound,
         outbox: &mut Outbox,
-        last: &mut SharedChunk,
+        last_run: &mut SharedChunk,
     ) -> bool {
         let Some(group) = self.groups.get_mut(&stream) else {
             return outbox.push(out);
         };
 
+        // Only a live message may move the group off the control stream. A replay stays on the stream that it began on.
         if group.sender.id.is_none() && lane == Lane::Live {
             group.sender = Sender::open(quic, self.session, group.header, Some(&group.first));
         }
         if group.sender.id.is_none() {
+            // A stream that the group gets later must not overtake this message.
             group.raise_fence(&mut self.fences);
             return outbox.push(out);
         }
 
         group.activate(stream, &mut self.active);
+
+        // With nothing waiting, the run can be the stream's next chunk as it is. Skipping the queue lets all
+        // subscribers share one converted buffer.
         let keeps_up = group.sender.unsent.is_empty() && group.queue.front().is_none();
         if lane == Lane::Live && keeps_up && out.bytes.len() <= RUN_BYTES_MAX {
-            group.sender.unsent = last.of(out.bytes);
+            group.sender.unsent = last_run.of(out.bytes);
             return true;
         }
 
+        // The peer could not fetch a refused essential message again, so make room if less than half the queue is free.
         if lane == Lane::Essential && !group.queue.room(self.shared).is_half() {
             group.write(quic, &mut self.gate, &mut self.shared);
         }
         group.queue.push(out, lane, &mut self.shared)
     }
 
-    /// See [`drover_engine::Effects::restart_stream`].
+    /// Replaces a group's stream with a new one that begins with `first`, and drops its backlog except for the
+    /// essential messages. The peer could not fetch those again, so nothing is done while the reset might lose one.
+    /// Returns whether the stream was restarted. See [`drover_engine::Effects::restart_stream`].
     pub(super) fn restart(
         &mut self,
         quic: &mut Connection,
@@ -442,17 +470,20 @@ impl Output {
         };
 
         let fresh = Sender::open(quic, self.session, group.header, Some(&first.bytes));
-        if fresh.id.is_none() && !outbox.push(first.clone()) {
+        // If the peer's limit allows no new stream, the group falls back to the control stream.
+        let falls_back = fresh.id.is_none();
+        if falls_back && !outbox.push(first.clone()) {
             return false;
         }
 
-        mem::replace(&mut group.sender, fresh).reset(quic, self.session, 0);
+        mem::replace(&mut group.sender, fresh).reset(quic, self.session, RESET_NO_ERROR);
         group.queue.restart(&mut self.shared);
         group.first = first.bytes;
         group.activate(stream, &mut self.active);
 
-        // The peer's limit allowed no new stream, so the group falls back to the control stream.
-        if group.sender.id.is_none() {
+        if falls_back {
+            // Only essential messages are left. They must not be lost, so they may exceed the outbox's limit, and a
+            // later stream of the group must not overtake them.
             group.raise_fence(&mut self.fences);
             while let Some((bytes, _)) = group.queue.pop(&mut self.shared) {
                 outbox.force(Outbound {
@@ -481,10 +512,13 @@ impl Output {
             return None;
         }
 
+        // Until the link has sent packets, this keeps it from waiting behind other connections.
         self.has_datagram = true;
         let downloads = self.download_class();
         let gate = self.gate.get_or_insert_with(|| Gate::new(quic, now_ms));
-        if (self.features & Features::MEDIA_DATAGRAMS).is_datagram(frame) {
+        // The other datagrams are LIVE frames, which are no sign of a call.
+        let is_media = (self.features & Features::MEDIA_DATAGRAMS).is_datagram(frame);
+        if is_media {
             // Limit the streams too. Datagrams overtake a download inside quinn-proto, but not in the network's queue,
             // which an unlimited download would fill.
             gate.limit_streams(downloads);
@@ -523,9 +557,13 @@ impl Output {
             if let Some(MediaStream { queue, .. }) = self.media.as_deref_mut()
                 && !queue.is_empty()
             {
+                // The call goes on, so keep limiting the output whose arrival the peer has not confirmed.
                 gate.limit.unconfirmed.note_media(now_ms);
                 shed += queue.expire_media(gate.limit.departure_ms(now_ms));
             }
+
+            // The peer confirms earlier output by acknowledging a PING. After a probe timeout the streams have no
+            // allowance, so a PING also goes in place of their data, to find out when the path works again.
             gate.ask_for_confirmation(quic, now_ms);
             if gate.is_spent() {
                 gate.probe_if_silent(quic);
@@ -549,20 +587,22 @@ impl Output {
         is_memory_short: bool,
     ) -> usize {
         // quinn-proto's send buffer grows with the congestion window, as a TCP send buffer does. A peer that
-        // acknowledges nothing therefore ties up little memory.
-        let in_flight = quic.congestion_state().window().min(self.send_window);
+        // acknowledges nothing therefore ties up little memory. The buffer holds one window that is in flight, and one
+        // that is ready to follow.
+        let congestion_window = quic.congestion_state().window().min(self.send_window);
         let burst_bytes = if is_memory_short {
             SHORT_MEMORY_BURST_BYTES
         } else {
             BURST_BYTES
         };
-        let window = 2 * in_flight + burst_bytes;
+        let window = 2 * congestion_window + burst_bytes;
         quic.set_send_window(window.min(self.send_window));
 
         let mut bytes = 0;
         if let Some(MediaStream { sender, queue }) = self.media.as_deref_mut() {
             bytes += sender.write(quic, &mut self.gate, Class::Media, |allowance| {
                 let mut frame = Vec::new();
+                // Any budget above 0 yields a whole frame. Take only one, so that the others can still expire.
                 framed.write(queue, &mut frame, allowance.min(1));
                 frame.into()
             });
@@ -582,11 +622,13 @@ impl Output {
                     })
                 }
             });
+        // A group's stream waits while a chunk holds a clone of its fence. Once the outbox is empty, all the groups'
+        // messages are in chunks, and later chunks need not hold the streams back.
         if outbox.is_empty() {
             self.fences.clear();
         }
 
-        bytes += self.write_groups(quic) + mem::take(&mut self.unreported);
+        bytes += self.write_groups(quic) + mem::take(&mut self.written_for_room);
         self.new_bytes += bytes;
         bytes
     }
@@ -612,7 +654,7 @@ impl Output {
     /// Writes what is left and then ends every stream. Returns whether that is done.
     pub(super) fn finish(&mut self, quic: &mut Connection) -> bool {
         if let Some(mut media) = self.media.take() {
-            media.sender.reset(quic, self.session, 0);
+            media.sender.reset(quic, self.session, RESET_NO_ERROR);
         }
         if let Some(gate) = &mut self.gate {
             gate.release_streams();

@@ -13,7 +13,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 /// A connection may send in one burst what its rate allows in this time. Timers count in milliseconds and fire up to
-/// two late, and the burst makes up for that.
+/// 2 ms late, and the burst makes up for that.
 const BURST: Duration = Duration::from_millis(2);
 /// The longest wait for the next packet, so that even a very low pacing rate does not silence a connection.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -30,9 +30,9 @@ pub(super) fn is_holding() -> bool {
     IS_HOLDING.get()
 }
 
-/// Makes a call into the library during which [`is_holding`] is true.
+/// Runs `call` with [`is_holding`] set, so that quinn-proto sees a congestion window of zero and holds back its data.
 fn holding<R>(call: impl FnOnce() -> R) -> R {
-    /// Ends the hold even if the library panics.
+    /// Clears `IS_HOLDING` even if `call` panics.
     struct Release;
     impl Drop for Release {
         fn drop(&mut self) {
@@ -56,14 +56,14 @@ pub struct Pacer {
     resume_at: Option<Instant>,
     /// The number of ACK frames sent.
     acks_sent: u64,
-    /// The [frames to acknowledge](frames_to_acknowledge) that had arrived before the last ACK frame was sent.
+    /// The value of [`frames_to_acknowledge`] when we last sent an ACK frame.
     frames_acknowledged: u64,
-    /// When the frames that arrived after the last ACK frame have to be acknowledged.
+    /// When the frames that arrived since we last sent an ACK frame have to be acknowledged.
     ack_due_at: Option<Instant>,
 }
 
-/// Counts the received frames that call for an acknowledgement. Only the kinds on whose acknowledgement the peer's
-/// progress depends are counted.
+/// Counts the STREAM, DATAGRAM, PING and IMMEDIATE_ACK frames received so far. The peer's progress depends on these
+/// being acknowledged in time.
 fn frames_to_acknowledge(received: &FrameStats) -> u64 {
     received.stream + received.datagram + received.ping + received.immediate_ack
 }
@@ -71,7 +71,7 @@ fn frames_to_acknowledge(received: &FrameStats) -> u64 {
 /// The congestion controller's pacing rate in bytes per second. `None` if the controller states no rate, or the
 /// connection is in its handshake or closed.
 fn bytes_per_s(quic: &Connection) -> Option<f64> {
-    // The packets that open and close a connection have deadlines of their own.
+    // The handshake and the close must be complete within a timeout, so their packets are not paced.
     if quic.is_handshaking() || quic.is_closed() {
         return None;
     }
@@ -109,17 +109,19 @@ impl Pacer {
 
         let is_ack_due = self.ack_due_at.take_if(|due_at| *due_at <= now).is_some();
         let transmit = if self.credit_bytes >= 0.0 || is_ack_due {
+            // One packet may overdraw the credit, which at a low rate never grows to the size of a packet.
             let covered = self.credit_bytes.max(0.0) / f64::from(quic.current_mtu());
             let transmit = poll(quic, segments.min((covered as usize).saturating_add(1)));
             self.credit_bytes -= transmit.as_ref().map_or(0.0, |transmit| transmit.size as f64);
             transmit
         } else {
-            // The connection has sent more than its rate allows, so only acknowledgements and probes can leave. They
-            // are not deducted from the credit. Otherwise the acknowledgements of a fast incoming transfer could use up
-            // a low rate.
+            // The connection has sent more than its rate allows, so quinn-proto is shown a congestion window of zero.
+            // Only acknowledgements and loss probes, which ignore the window, can leave. They are not deducted from
+            // `credit_bytes`, or the acknowledgements of a fast incoming transfer could use up a low rate.
             holding(|| poll(quic, 1))
         };
 
+        // Bound the debt, so that even a very low rate does not silence the connection.
         self.credit_bytes = self.credit_bytes.max(-bytes_per_s * WAIT_MAX.as_secs_f64());
         let is_ahead = self.credit_bytes < 0.0;
         self.resume_at = is_ahead.then(|| now + Duration::from_secs_f64(-self.credit_bytes / bytes_per_s));

@@ -19,7 +19,7 @@ const RESET_STREAM: u8 = 0x04;
 const STOP_SENDING: u8 = 0x05;
 const CRYPTO: u8 = 0x06;
 /// The type of a STREAM frame that has a length and no offset, as the first frame of a stream does.
-const FIRST_STREAM: u8 = 0x0a;
+const STREAM_WITHOUT_OFFSET: u8 = 0x0a;
 const MAX_DATA: u8 = 0x10;
 const MAX_STREAM_DATA: u8 = 0x11;
 const MAX_STREAMS_BIDI: u8 = 0x12;
@@ -31,9 +31,10 @@ const PATH_CHALLENGE: u8 = 0x1a;
 const PATH_RESPONSE: u8 = 0x1b;
 const HANDSHAKE_DONE: u8 = 0x1e;
 const IMMEDIATE_ACK: u8 = 0x1f;
-const ACK_FREQUENCY: u64 = 0xaf;
+const ACK_FREQUENCY: u8 = 0xaf;
 
-/// `TLS13_AES_128_GCM_SHA256` with QUIC packet keys that drop padding and apply [`retire_first`]. Over TCP it is unchanged.
+/// `TLS13_AES_128_GCM_SHA256` with QUIC packet keys that cut the padding off the packets that they decrypt, and apply
+/// [`retire_first`] to those that they encrypt. Over TCP it is unchanged.
 pub(crate) fn aes_128_gcm() -> SupportedCipherSuite {
     static SUITE: LazyLock<Tls13CipherSuite> = LazyLock::new(|| {
         let suite = TLS13_AES_128_GCM_SHA256.tls13().expect("a TLS 1.3 suite");
@@ -74,17 +75,13 @@ pub(super) fn skip_frame(bytes: &[u8]) -> Option<&[u8]> {
     let mut varints =
         |count: u64| (0..count).try_fold(0, |_, _| Some(VarInt::decode(&mut rest).ok()?.into_inner()));
 
-    let kind = varints(1)?;
-    if kind == ACK_FREQUENCY {
-        return varints(4).map(|_| rest);
-    }
-
-    let kind = u8::try_from(kind).ok()?;
+    let kind = u8::try_from(varints(1)?).ok()?;
     let data_bytes = match kind {
         PING | IMMEDIATE_ACK | HANDSHAKE_DONE => 0,
         MAX_DATA | MAX_STREAMS_BIDI | MAX_STREAMS_UNI | DATA_BLOCKED => varints(1).map(|_| 0)?,
         STOP_SENDING | MAX_STREAM_DATA | STREAM_DATA_BLOCKED => varints(2).map(|_| 0)?,
         RESET_STREAM => varints(3).map(|_| 0)?,
+        ACK_FREQUENCY => varints(4).map(|_| 0)?,
         PATH_CHALLENGE | PATH_RESPONSE => 8,
         ACK | ACK_ECN => {
             let ranges = varints(3)?;
@@ -93,7 +90,8 @@ pub(super) fn skip_frame(bytes: &[u8]) -> Option<&[u8]> {
             // and a length.
             varints(1 + 2 * ranges + ecn_counts).map(|_| 0)?
         }
-        CRYPTO | FIRST_STREAM => varints(2)?,
+        // The offset (CRYPTO) or the stream id, and then the length of the data.
+        CRYPTO | STREAM_WITHOUT_OFFSET => varints(2)?,
         NEW_CONNECTION_ID => {
             varints(2)?;
             // The id's length byte, the id, and the stateless reset token.
@@ -104,7 +102,8 @@ pub(super) fn skip_frame(bytes: &[u8]) -> Option<&[u8]> {
     rest.get(usize::try_from(data_bytes).ok()?..)
 }
 
-/// Wraps a QUIC cipher, or one of its packet keys, to edit packets as they are encrypted and decrypted.
+/// Wraps a QUIC cipher, or one of its packet keys, to cut the padding off received packets and to apply `retire_first`
+/// to sent ones.
 struct Unpadded<T>(T);
 
 impl Algorithm for Unpadded<&'static dyn Algorithm> {
@@ -161,7 +160,7 @@ mod tests {
             &[ACK, 9, 0, 1, 0, 0, 0],
             &[ACK_ECN, 0, 0, 0, 0, 0, 0, 0],
             &[CRYPTO, 0, 0x40, 2, 0, 0],
-            &[FIRST_STREAM, 0, 1, 0],
+            &[STREAM_WITHOUT_OFFSET, 0, 1, 0],
             &new_id,
         ];
         for frames in frames.into_iter().chain([&frames.concat()[..]]) {

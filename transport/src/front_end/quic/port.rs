@@ -25,9 +25,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// With this many handshakes in progress, every new client must first prove its address with a QUIC Retry. The number
-/// is half of the lowest limit that can apply to one client address. Packets that spoof an address therefore cannot use
-/// up that address's limit.
+/// is half of 256, the fewest half-open connections that `HalfOpenLimit` ever allows one address. Packets that spoof an
+/// address therefore cannot use up that address's share.
 const UNVALIDATED_MAX: u64 = 128;
+/// New clients must also prove their address once the unauthenticated connections exceed the connection limit divided
+/// by this. A larger value stops spoofed packets sooner, and costs more real clients the round trip of a Retry.
+const CROWDED_DIVISOR: u64 = 4;
 /// The most bytes that are buffered for a handshake that has not been started yet. A post-quantum ClientHello takes two
 /// packets.
 const WAITING_BYTES_MAX: u64 = 8 << 10;
@@ -36,15 +39,15 @@ const WAITING_BYTES_MAX: u64 = 8 << 10;
 const RECEIVED_MAX: usize = 4096;
 /// The UDP sends that are collected for the driver are submitted once there are this many.
 const BATCH_SENDS: usize = 128;
-/// The collected UDP sends are also submitted once they have this many bytes, so that the data is still in the CPU
-/// cache.
+/// The collected UDP sends are submitted once they have this many bytes, even if they are fewer than `BATCH_SENDS`, so
+/// that the data is still in the CPU cache.
 const BATCH_BYTES: usize = 128 << 10;
 
 /// Where the packets of a connection handle go.
 #[derive(Clone, Copy)]
 pub(super) struct Route {
     pub(super) link: LinkId,
-    /// The shard that the link lives on.
+    /// The shard that serves the QUIC connection `link`.
     pub(super) owner: u16,
 }
 
@@ -67,11 +70,12 @@ pub(crate) struct Port {
     pub(super) readable: bool,
     /// Packets that are not routed yet.
     pub(super) received: VecDeque<Packet>,
-    /// Sends that wait for [`Self::send_batch`], and their bytes back to back.
+    /// The UDP sends that wait for [`Self::send_batch`].
     batch: Vec<Transmit>,
+    /// The contents of the sends in `batch`, back to back.
     batch_bytes: Vec<u8>,
     pub(super) endpoints: Endpoints,
-    /// The route of each connection handle.
+    /// The link and shard that each connection's packets go to, indexed by its `ConnectionHandle`.
     pub(super) routes: Vec<Route>,
     /// The handshakes that wait for [`Self::accept`], oldest first.
     pub(super) waiting: VecDeque<WaitingHandshake>,
@@ -107,8 +111,9 @@ impl Port {
             .incoming_buffer_size(WAITING_BYTES_MAX);
         let server = Arc::new(server);
 
+        let shard_count = profile.stats.len();
         Self {
-            endpoints: Endpoints::new(&config, &server, udp.can_probe_mtu(), shard, profile.stats.len()),
+            endpoints: Endpoints::new(&config, &server, udp.can_probe_mtu(), shard, shard_count),
             profile,
             shard,
             udp,
@@ -250,12 +255,12 @@ impl Port {
         None
     }
 
-    /// Queues a handshake whose first datagram had `bytes`, or returns a Retry or a refusal.
+    /// Queues a handshake, or returns a Retry or a refusal. `first_datagram_bytes` is only kept for a qlog trace.
     fn admit(
         &mut self,
         now: Instant,
         incoming: Incoming,
-        bytes: u64,
+        first_datagram_bytes: u64,
         buffer: &mut Vec<u8>,
     ) -> Option<Transmit> {
         let Profile {
@@ -266,12 +271,14 @@ impl Port {
         } = &*self.profile;
         let limit = &service.limit;
         let unauthenticated = limit.unauthenticated() + handshakes.taken();
-        let permit = half_open.enter(incoming.remote_address().ip(), 0);
-        let is_crowded = permit.is_err()
+        // QUIC connections have no sockets of their own that would count against the limit on open files.
+        let admitted_sockets = 0;
+        let half_open_permit = half_open.enter(incoming.remote_address().ip(), admitted_sockets);
+        let is_crowded = half_open_permit.is_err()
             || handshakes.taken() >= UNVALIDATED_MAX
             || limit
                 .ceiling()
-                .is_some_and(|ceiling| unauthenticated > ceiling / 4);
+                .is_some_and(|ceiling| unauthenticated > ceiling / CROWDED_DIVISOR);
 
         // Under load, a client first has to prove its address with a Retry, so that spoofed packets do not use up the
         // limits on handshakes.
@@ -280,17 +287,21 @@ impl Port {
             return self.endpoints.of(&incoming).retry(incoming, buffer).ok();
         }
 
-        let (Ok(permit), Ok(counted)) = (permit, handshakes.enter("")) else {
+        // `half_open` limits connections until they authenticate, per address and in total. `handshakes` only counts
+        // the TLS handshakes in progress, and has no limit per source.
+        let any_source = "";
+        let (Ok(half_open_permit), Ok(handshake_permit)) = (half_open_permit, handshakes.enter(any_source))
+        else {
             self.stats()[Count::HandshakesRefused].add(1);
             self.failed_handshakes.push(Cause::TooManyHandshakes);
             return Some(self.endpoints.of(&incoming).refuse(incoming, buffer));
         };
         self.waiting.push_back(WaitingHandshake {
             incoming,
-            half_open: permit,
-            permit: counted,
+            half_open: half_open_permit,
+            permit: handshake_permit,
             began: now,
-            first_datagram_bytes: bytes,
+            first_datagram_bytes,
         });
         None
     }
@@ -316,8 +327,8 @@ impl Port {
 
         // Each shard counts its own handshakes. Interleaving those counts makes the serial number unique within the
         // listener.
-        let serial =
-            self.stats()[Count::Handshakes].get() * self.profile.stats.len() as u64 + self.shard as u64;
+        let shard_count = self.profile.stats.len() as u64;
+        let serial = self.stats()[Count::Handshakes].get() * shard_count + self.shard as u64;
         self.stats()[Count::Handshakes].add(1);
 
         let mut server = self.server.clone();
@@ -341,6 +352,8 @@ impl Port {
                     trace.received(first_datagram_bytes + link.quic.stats().udp_rx.bytes);
                 }
                 link.trace = trace;
+                // If the kernel steers packets by connection id, further ids should name the shard of the client's
+                // realm. The link's requests for ids are therefore withheld until it has authenticated.
                 link.withheld = self.udp.is_steered.then(Vec::new);
                 link.half_open = Some(half_open);
                 link.permit = Some(permit);

@@ -19,12 +19,13 @@ const PREFIX: &str = "drover-";
 const SUFFIX: &str = ".sqlog";
 /// A trace's buffered events are passed to the writing thread once they have this size.
 const BATCH_BYTES: usize = 16 << 10;
-/// A trace's buffered events are also passed to the writing thread once the previous batch is this old.
+/// A trace's buffered events are passed to the writing thread once the previous batch is this old, even if they are
+/// smaller than `BATCH_BYTES`.
 const BATCH_AGE: Duration = Duration::from_secs(1);
 /// The most batches that wait for the thread. Further ones are dropped.
 const BATCHES_MAX: usize = 512;
 
-/// Whole events of one trace.
+/// Consecutive events of one trace. A batch never ends in the middle of an event.
 struct Batch {
     name: Arc<str>,
     is_first: bool,
@@ -113,7 +114,7 @@ impl Directory {
             self.sizes.insert(batch.name.clone(), 0);
         }
 
-        // A trace that was deleted, or that fills the directory alone, is not continued.
+        // Drop the batch if its trace was deleted, or if that trace alone would then exceed the directory's limit.
         let Some(size) = self
             .sizes
             .get_mut(&batch.name)
@@ -124,6 +125,8 @@ impl Directory {
         *size += len;
         self.bytes += len;
 
+        // Names begin with the time, so the first is the oldest trace. A file that cannot be removed is forgotten all
+        // the same.
         while self.bytes > self.bytes_max
             && let Some((name, size)) = self.sizes.pop_first()
         {
@@ -180,8 +183,8 @@ impl QlogFilter {
             corrector: Arc::new(Mutex::new(Corrector::new(side, began_ms))),
             bytes: Vec::new(),
             flushed: None,
-            // A server's connection begins with a received packet, so its first events wait until that packet's size is
-            // reported.
+            // A server's connection begins with a received packet, whose size quinn does not log. Its first events wait
+            // until the caller has supplied that size through `Trace::received`.
             awaits_size: side.is_server(),
         })));
 
@@ -213,7 +216,8 @@ impl Trace {
         lock(&lock(&self.0).corrector).original_id = Some(id.to_string());
     }
 
-    /// States the total size of the packets that were received since the last call.
+    /// Appends a record with `bytes`, the total size of the packets received since the last call. The `Corrector` moves
+    /// that size into the events of those packets.
     pub(super) fn received(&self, bytes: u64) {
         let mut events = lock(&self.0);
         events.awaits_size = false;
@@ -225,7 +229,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// One connection's events on their way to the thread.
+/// One connection's events that have not been passed to the writing thread yet.
 struct Events {
     qlog: Arc<Qlog>,
     name: Arc<str>,

@@ -36,8 +36,10 @@ impl Corrector {
         }
     }
 
-    /// Corrects whole JSON-SEQ records. A record that is only a number is the size of the packets received since the last
-    /// such record. Packets that shared a datagram get equal parts of it.
+    /// Rewrites whole JSON-SEQ records from quinn into the form that qvis expects.
+    ///
+    /// quinn logs no size for a received packet, so `Trace::received` inserts records that are only a number: the total
+    /// size of the packets since the last such record. That size is divided equally among those packets.
     pub(super) fn correct(&mut self, bytes: &[u8]) -> Vec<u8> {
         let mut records = Vec::<Value>::new();
         // The positions in `records` of the received packets whose size is not known yet.
@@ -47,7 +49,8 @@ impl Corrector {
                 Ok(Value::Number(size)) => {
                     let size = size.as_u64().unwrap_or(0);
                     let packets = without_size.len() as u64;
-                    // Adding `part` spreads the remainder, so that the lengths add up to `size`.
+                    // The true length of each packet is unknown. Adding `part` spreads the remainder of `size /
+                    // packets` over the last ones, so that the lengths add up to `size`.
                     for (part, at) in (0..).zip(without_size.drain(..)) {
                         records[at]["data"]["raw"] = json!({ "length": (size + part) / packets });
                     }
@@ -62,6 +65,7 @@ impl Corrector {
                     }
                     records.push(record);
                 }
+                // Skip the empty piece before the first separator, and anything else that is not a record.
                 _ => {}
             }
         }

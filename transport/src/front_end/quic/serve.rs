@@ -37,7 +37,8 @@ const READ_TIME: Duration = Duration::from_micros(1500);
 /// about twice a TCP write.
 const DATAGRAM_WEIGHT: u64 = 2;
 /// When the shard derives its batching delay from its load, a packet forwarded to another shard counts as this many
-/// messages. If it is not batched with others, it costs a wake-up of both shards.
+/// messages. A packet that is forwarded alone costs a wake-up of both shards, and a longer delay lets more packets
+/// share one.
 const FORWARDED_WEIGHT: u64 = 16;
 /// When the shard derives its batching delay from its load, a packet of a peer that is not authenticated yet counts as
 /// this many messages, so that a storm of reconnects is batched.
@@ -79,7 +80,7 @@ pub(crate) struct Quic {
     pub(super) links: Links,
     /// This multiplexer's index among those of the shard.
     index: u8,
-    /// The link whose input is being reported.
+    /// The link whose input `next_event` is returning to the shard loop. It is polled until it has no more.
     serving: Option<LinkId>,
     /// Messages from another shard that are not applied yet.
     messages: vec::IntoIter<ShardMessage>,
@@ -87,7 +88,8 @@ pub(crate) struct Quic {
     /// The operator's pending requests for a list of connections. In each turn, only the first one is worked on.
     listings: VecDeque<Listing>,
     last_run: SharedChunk,
-    /// The weighted work since [`Multiplexer::take_work`] was last called.
+    /// The load since [`Multiplexer::take_work`] was last called, from which the shard derives its batching delay. The
+    /// unit is one message, and the `_WEIGHT` constants convert datagrams and packets to it.
     work: u64,
 }
 
@@ -125,7 +127,7 @@ impl Quic {
         self.links.with(channel.into(), work)
     }
 
-    /// Sends the turn's packets and messages for other shards, and reports the handshakes that have failed.
+    /// Sends the turn's packets, posts its messages to other shards, and reports the handshakes that have failed.
     fn send(&mut self, context: &Context<'_>, sender: Option<&mut dyn PacketSender>) {
         self.last_run = SharedChunk::default();
         self.links.transmit(sender, |shard, messages| {
@@ -150,6 +152,8 @@ impl Quic {
             return false;
         };
         if reading.port == links.ports.len() {
+            // All ports are read, so the packets to forward to other shards can be counted. They add to the load from
+            // which the shard derives its batching delay.
             self.work += FORWARDED_WEIGHT * links.forwarding() as u64;
             links.expire(now_ms);
             self.reading = None;
@@ -168,9 +172,11 @@ impl Quic {
                 }
             }
         } else if !has_packets && reading.packets < PACKETS_MAX && links.receive(reading.port) {
+            // A receive may yield nothing, as with an oversized packet. Count it anyway, so that the reading ends.
             reading.packets += links.ports[reading.port].received.len().max(1);
             reading.at = Instant::now();
         } else {
+            // Any packets that are left stay queued for the next turn.
             links.accept(reading.port);
             *reading = Reading::new(reading.port + 1);
         }
@@ -198,7 +204,7 @@ impl Quic {
     }
 
     /// Called when a connection has no more input to report. Returns `Failed` if it broke in a panic, `Alive` if a
-    /// packet has arrived since the last such event, and otherwise nothing.
+    /// packet has arrived since the last `Alive`, and otherwise nothing.
     fn last_event(&mut self, id: LinkId) -> Option<Event> {
         let link = self.links.get(id)?;
         if link.half_open.is_some() {
@@ -214,7 +220,8 @@ impl Quic {
         has_received.then_some(Event::Input(conn?, Input::Alive))
     }
 
-    /// Counts a link's input, and converts it to the multiplexer's. `None` if the loop need not see it.
+    /// Converts a link's input to the `Input` that the shard loop takes, and counts datagrams and violations in the
+    /// listener's statistics. `None` if the shard loop need not see it.
     fn input(&mut self, id: LinkId, input: link::Input) -> Option<Input> {
         Some(match input {
             link::Input::Connected => return None,
@@ -250,16 +257,19 @@ impl Quic {
         profile.stats[shard].connected(link);
 
         let (code, cause) = match service.limit.enter(&source::of_address(link.peer.ip())) {
+            // A draining relay refuses the connection whatever the limit says. Any permit is released at once.
             _ if context.draining => {
                 context.metrics.refused_stopping.add(1);
                 (CloseCode::Draining, context.why_draining)
             }
             Err(refusal) => {
                 let cause = context.metrics.refused(refusal, &service.limit, context.now_ms);
+                // This starts a search for dead connections, whose permits come free only in time for later clients.
                 context.shards.make_room(&service.limit, context.now_ms);
                 (CloseCode::AtCapacity, cause)
             }
             Ok(permit) => {
+                // The connection shares the port's UDP socket, so it does not count against the limit on open files.
                 let admitted =
                     service
                         .clone()

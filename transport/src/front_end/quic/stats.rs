@@ -156,7 +156,7 @@ impl Stats {
     }
 }
 
-/// One listener's figures, over all shards.
+/// The figures of one QUIC listener (a profile), over all shards.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ProfileReport {

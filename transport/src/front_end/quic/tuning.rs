@@ -7,7 +7,8 @@ use quinn_proto::{AckFrequencyConfig, MtuDiscoveryConfig, TransportConfig};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The smallest step of MTU discovery. By default, two probes then decide between 1200, 1326 and 1452 bytes.
+/// The smallest step of MTU discovery. With this step and the default `Tuning::mtu_max`, two probes decide between
+/// 1200, 1326 and 1452 bytes.
 const MTU_STEP: u16 = 126;
 /// The queueing delay up to which [`Tuning::min_window_bytes`] applies in full. A longer delay is taken as a sign of a
 /// narrow path, and lowers that minimum.
@@ -26,11 +27,11 @@ pub enum Congestion {
     // No variant has a field, so that callers can cast the enum to an integer.
     /// The first controller that [`Congestion::register`] added.
     Custom1,
-    /// The second registered controller.
+    /// The second controller that `Congestion::register` added.
     Custom2,
-    /// The third registered controller.
+    /// The third controller that `Congestion::register` added.
     Custom3,
-    /// The fourth registered controller.
+    /// The fourth controller that `Congestion::register` added.
     Custom4,
 }
 
@@ -115,8 +116,9 @@ pub struct Tuning {
     pub congestion: Congestion,
     /// The initial congestion window.
     pub initial_window_bytes: u32,
-    /// The minimum of the congestion window, which is capped at the initial window. The minimum is lowered while
-    /// packets queue on the path for more than 25 ms. With 0, only the congestion controller's own minimum applies.
+    /// The minimum of the congestion window. A value above the initial window counts as the initial window. The minimum
+    /// is lowered while packets queue on the path for more than 25 ms. With 0, only the congestion controller's own
+    /// minimum applies.
     pub min_window_bytes: u32,
     /// A packet counts as lost when the peer acknowledges one that was sent at least this many packets later. RFC 9002
     /// recommends 3, and no less.
@@ -131,9 +133,9 @@ pub struct Tuning {
     /// Asks peers to send one acknowledgement for about this many packets, through QUIC's ACK frequency extension. With
     /// 0, the extension is not used.
     pub ack_frequency: u32,
-    /// Outgoing datagrams buffered per connection.
+    /// The most bytes of outgoing datagrams that are buffered per connection.
     pub datagram_send_bytes: u32,
-    /// Incoming datagrams buffered per connection.
+    /// The most bytes of incoming datagrams that are buffered per connection.
     pub datagram_receive_bytes: u32,
     /// Unacknowledged stream data per connection.
     pub send_window_bytes: u32,
@@ -171,7 +173,7 @@ impl Tuning {
     pub const MTU_LIMIT: u16 = 8952;
 
     /// The largest packet that either end may send. It is `mtu_max`, but at least the 1472 bytes that fit an Ethernet
-    /// frame, and at most [`Self::MTU_LIMIT`].
+    /// frame, and at most [`Self::MTU_LIMIT`]. A smaller `mtu_max` thus limits only this end's own MTU discovery.
     pub(super) fn packet_bytes_max(&self) -> u16 {
         self.mtu_max.clamp(1472, Self::MTU_LIMIT)
     }
@@ -199,10 +201,13 @@ impl Tuning {
             }
         };
 
+        // The threshold is how many packets the peer may leave unacknowledged, which is one less than the frequency. A
+        // frequency of 0 turns the extension off.
+        let ack_threshold = self.ack_frequency.checked_sub(1);
         let acks = |threshold: u32| {
             AckFrequencyConfig::default()
                 .ack_eliciting_threshold(threshold.into())
-                // A packet that was overtaken must be acknowledged at once, or it would seem lost.
+                // The peer must acknowledge a packet that arrives out of order at once, or we would count it as lost.
                 .reordering_threshold(1_u8.into())
                 .clone()
         };
@@ -215,13 +220,15 @@ impl Tuning {
         config
             .congestion_controller_factory(Arc::new(Floor {
                 inner: controller,
+                // A higher minimum would override the initial window.
                 bytes: u64::from(self.min_window_bytes).min(window),
+                // A longer queueing delay shows a narrow path, and lowers the minimum.
                 delay_max: FLOOR_DELAY_MAX,
             }))
             .packet_threshold(self.packet_threshold)
             .time_threshold(self.time_threshold_permille as f32 / 1000.0)
             .mtu_discovery_config(self.mtu_discovery.then_some(discovery))
-            .ack_frequency_config(self.ack_frequency.checked_sub(1).map(acks))
+            .ack_frequency_config(ack_threshold.map(acks))
             .datagram_send_buffer_size(self.datagram_send_bytes as usize)
             .datagram_receive_buffer_size(Some(self.datagram_receive_bytes as usize))
             .send_window(self.send_window_bytes.into())

@@ -57,7 +57,8 @@ impl Udp {
         shards: usize,
         packet_bytes_max: u16,
     ) -> io::Result<(Vec<Self>, SocketAddr)> {
-        // Without SO_REUSEPORT this fails if the port is in use, and port 0 yields one that nobody shares.
+        // The shards' sockets use SO_REUSEPORT, and could share a port with another process unnoticed. So first bind a
+        // temporary socket without it, which fails if the port is in use, and turns port 0 into an unused one.
         let address = UdpSocket::bind(address)?.local_addr()?;
         let mut sockets = (0..shards)
             .map(|_| Self::open(address, packet_bytes_max))

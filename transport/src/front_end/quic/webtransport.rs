@@ -11,7 +11,8 @@ use web_transport_proto::http::StatusCode;
 use web_transport_proto::{ConnectRequest, ConnectResponse, Settings};
 
 pub(super) const ALPN: &[u8] = b"h3";
-/// Bidirectional and unidirectional streams that a client needs.
+/// How many streams a client must be allowed to open: two bidirectional ones (the CONNECT request and Drover's control
+/// stream), and three unidirectional ones (HTTP/3's settings, and QPACK's encoder and decoder).
 pub(super) const CLIENT_STREAMS: (u32, u32) = (2, 3);
 /// The HTTP/3 error code H3_NO_ERROR, which closes a stream or connection without an error.
 pub(super) const NO_ERROR: u32 = 0x100;
@@ -52,7 +53,7 @@ pub(super) struct WebTransport {
 }
 
 /// Decodes the two varints at the start of `bytes`. Returns them, and the number of bytes that they take together.
-fn pair(bytes: &[u8]) -> Option<(u64, u64, usize)> {
+fn two_varints(bytes: &[u8]) -> Option<(u64, u64, usize)> {
     let (first, at) = varint(bytes)?;
     let (second, len) = varint(&bytes[at..])?;
     Some((first, second, at + len))
@@ -61,7 +62,7 @@ fn pair(bytes: &[u8]) -> Option<(u64, u64, usize)> {
 /// The first HEADERS frame, once it is complete.
 fn headers_frame(mut bytes: &[u8]) -> Option<&[u8]> {
     loop {
-        let (kind, len, at) = pair(bytes)?;
+        let (kind, len, at) = two_varints(bytes)?;
         let frame = bytes.split_off(..usize::try_from(len).ok()?.checked_add(at)?)?;
         if kind == HEADERS_FRAME {
             return Some(frame);
@@ -96,7 +97,8 @@ impl WebTransport {
 
     /// Reads every stream but the control stream.
     pub(super) fn advance(&mut self, quic: &mut Connection) -> Progress {
-        if !self.read_others(quic) {
+        let are_allowed = self.discard_unidirectional(quic);
+        if !are_allowed {
             return Progress::Violation;
         }
 
@@ -104,10 +106,11 @@ impl WebTransport {
             // Discard what arrives on the session's CONNECT stream, and only watch for its end. A client closes the
             // session with a message on that stream (a close capsule), but always ends the stream after it, so nothing
             // needs parsing.
-            if let Some(session) = self.session
-                && read(quic, session, usize::MAX, |_| {})
-            {
-                return Progress::Ended;
+            if let Some(session) = self.session {
+                let has_ended = read(quic, session, usize::MAX, |_| {});
+                if has_ended {
+                    return Progress::Ended;
+                }
             }
 
             self.pending = self.pending.or_else(|| quic.streams().accept(Dir::Bi));
@@ -115,22 +118,25 @@ impl WebTransport {
                 return Progress::Nothing;
             };
 
-            // The control stream's header is read byte by byte, to leave what follows it in the stream.
+            // Without a session, the stream is an HTTP request. With one, it is Drover's control stream, whose header
+            // is read byte by byte, to leave what follows it in the stream.
             let had = self.buffer.len();
             let wanted = self.session.map_or(REQUEST_BYTES_MAX - had, |_| 1);
             let ended = read(quic, stream, wanted, |bytes| self.buffer.extend(bytes));
 
             if let Some(session) = self.session
-                && let Some((kind, id, _)) = pair(&self.buffer)
+                && let Some((kind, session_id, _header_bytes)) = two_varints(&self.buffer)
             {
                 self.clear_pending();
-                if (kind, id) != (BIDI_STREAM, session.into()) || self.has_control {
+                if (kind, session_id) != (BIDI_STREAM, session.into()) || self.has_control {
                     return Progress::Violation;
                 }
                 self.has_control = true;
                 return Progress::Control { session, stream };
             } else if let Some(request) = headers_frame(&self.buffer) {
+                // There is no session yet, since a frame begins with two varints, which the branch above would take.
                 self.session = self.respond(quic, stream, request).then_some(stream);
+                // A request that is no valid CONNECT is refused like one for a wrong path.
                 self.has_refused_path |= self.session.is_none();
                 self.clear_pending();
             } else if ended || wanted == 0 {
@@ -149,7 +155,7 @@ impl WebTransport {
 
     /// Discards what the client's unidirectional streams carry. Returns `false` if one of them is a WebTransport
     /// stream, which clients may not open.
-    fn read_others(&mut self, quic: &mut Connection) -> bool {
+    fn discard_unidirectional(&mut self, quic: &mut Connection) -> bool {
         while let Some(id) = quic.streams().accept(Dir::Uni) {
             self.others.push((id, Vec::new()));
         }
