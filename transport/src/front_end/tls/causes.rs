@@ -21,7 +21,7 @@ pub(super) fn of_error(error: &Error, unread: &[u8]) -> Cause {
     }
 }
 
-/// The cause of a handshake that the client has ended with this alert.
+/// Why a handshake has failed, given the alert with which the client has ended it.
 pub(crate) fn of_clients_alert(alert: AlertDescription) -> Cause {
     match alert {
         AlertDescription::UnknownCA => Cause::CertificateNotTrusted,
@@ -30,7 +30,8 @@ pub(crate) fn of_clients_alert(alert: AlertDescription) -> Cause {
         | AlertDescription::CertificateUnknown
         | AlertDescription::CertificateRevoked
         | AlertDescription::UnsupportedCertificate
-        // A client that trusts another certificate of the same name finds the signature wrong.
+        // A client sends this if it trusts a certificate with the name of our certificate's issuer but another key. The
+        // signature on our certificate then fails to verify.
         | AlertDescription::DecryptError => Cause::CertificateRejected,
         AlertDescription::ProtocolVersion => Cause::TlsVersionTooOld,
         AlertDescription::NoApplicationProtocol => Cause::TlsNoCommonAlpn,

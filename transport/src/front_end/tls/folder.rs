@@ -64,6 +64,8 @@ impl Files {
 
         let both = folder.join(format!("{host}.pem"));
         let found = stamp(&both);
+        // A file that exists but cannot be examined is returned without stamps (its metadata). Reading it then fails,
+        // and the host keeps its last usable certificate.
         if !is_absent(&found) {
             return Some(Self {
                 stamps: found.ok().map(|stamp| [stamp; 2]),
@@ -99,7 +101,7 @@ impl Files {
     fn parse(&self, [cert, key]: &[Vec<u8>; 2], host: &str) -> Result<Identity, TlsError> {
         let identity = Identity::parse((&self.cert, cert), (&self.key, key), host)?;
 
-        // TLS compares server names in lower case.
+        // `host` comes from a file's name. Clients' server names are looked up in lower case, so capitals never match.
         if identity.leaf.covers_hostname && host == host.to_ascii_lowercase() {
             Ok(identity)
         } else {
@@ -131,7 +133,7 @@ pub(super) struct News {
     /// Certificates that were added or replaced.
     pub(super) loaded: usize,
     pub(super) removed: usize,
-    /// Entries that have become unusable.
+    /// How many hosts have certificate files with a fault that the previous scan did not find.
     pub(super) failures: u64,
     pub(super) warnings: Vec<String>,
 }
@@ -177,7 +179,9 @@ impl Folder {
         for host in names {
             if let Some(files) = Files::find(&self.path, &host) {
                 let mut entry = old.remove(&host).unwrap_or_default();
-                if files.stamps.is_none() || files.stamps != entry.stamps {
+                // Stamps are the files' metadata. If it cannot be read, a change cannot be ruled out.
+                let may_have_changed = files.stamps.is_none() || files.stamps != entry.stamps;
+                if may_have_changed {
                     entry.load(files, &host, &mut news);
                 }
                 entry.warn_of_dates(now_s, &mut news);
@@ -215,6 +219,7 @@ impl Entry {
     /// Puts the certificate in `files` to use. If it is unusable the old one stays, and each new fault is reported once.
     fn load(&mut self, files: Files, host: &str, news: &mut News) {
         let contents = files.read();
+        // A read error may pass, so the next scan must try again. A parse error lasts until the files change.
         self.stamps = if contents.is_ok() { files.stamps } else { None };
 
         match contents.and_then(|contents| files.parse(&contents, host)) {
@@ -242,7 +247,8 @@ impl Entry {
         }
     }
 
-    /// Reports those warnings about the certificate in use that the last scan has not reported.
+    /// Warns if the certificate in use is expired, about to expire or not valid yet, unless the last scan said the
+    /// same.
     fn warn_of_dates(&mut self, now_s: u64, news: &mut News) {
         if let Some((identity, path)) = &self.usable {
             let warnings = identity.leaf.warnings(path, now_s);

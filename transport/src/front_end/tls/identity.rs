@@ -67,6 +67,7 @@ impl Identity {
             source: io::Error::new(io::ErrorKind::InvalidData, cause),
         };
 
+        // Remove what editors and pasting add, such as byte order marks and indentation.
         let cert = text_file::pem(cert);
         let key = text_file::pem(key);
 
@@ -114,6 +115,8 @@ impl Identity {
             }
         }
 
+        // `hostname` may end in a port. It is tried whole as well, because the last colon may belong to an IPv6
+        // address.
         let without_port = hostname.rsplit_once(':').map_or(hostname, |(host, _)| host);
         let covers_hostname = [hostname, without_port].iter().any(|host| covers(&parsed, host));
         let leaf = Leaf {

@@ -37,7 +37,7 @@ const LEVEL_FATAL: u8 = 2;
 /// A TLS KeyUpdate message that does not ask the peer to update its own key. With a last byte of 1, it would.
 const KEY_UPDATE: [u8; 5] = [24, 0, 0, 1, 0];
 
-/// A fatal error, with the alert that tells the peer of it.
+/// A fatal error, with the alert to send to the peer, if any.
 #[derive(Debug, PartialEq)]
 pub(super) struct Fatal(pub(super) Option<AlertDescription>);
 
@@ -53,14 +53,14 @@ pub(super) enum Content {
     CloseNotify,
 }
 
-/// What one call has encrypted, in bytes.
+/// The byte counts of one call of `Records::seal`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sealed {
-    /// Plaintext that was taken from the front of the slices.
+    /// How many bytes of plaintext were taken from the front of `pieces`.
     pub(crate) plain: usize,
-    /// The part of `plain` that was copied before it was encrypted.
+    /// How many of the `plain` bytes were first copied into `wire`, to share a record.
     pub(crate) copied: usize,
-    /// Ciphertext that was written to the front of the buffer.
+    /// How many bytes of ciphertext were written to the front of the `wire` buffer.
     pub(crate) wire: usize,
 }
 
@@ -151,7 +151,7 @@ impl Records {
         Ok(Self {
             sending: Key::new(keys.tx)?,
             receiving: Key::new(keys.rx)?,
-            update_at: Self::last_record(&secrets)?,
+            update_at: Self::last_sequence_allowed(&secrets)?,
             secrets,
             update_bytes: 0,
             empty_records: 0,
@@ -159,7 +159,7 @@ impl Records {
     }
 
     /// The number of the last record that one key may encrypt.
-    fn last_record(secrets: &KernelConnection<ServerConnectionData>) -> Result<u64, Fatal> {
+    fn last_sequence_allowed(secrets: &KernelConnection<ServerConnectionData>) -> Result<u64, Fatal> {
         let suite = secrets.negotiated_cipher_suite().tls13().ok_or(INTERNAL)?;
         Ok(suite.common.confidentiality_limit - 1)
     }
@@ -181,7 +181,7 @@ impl Records {
                 let record = &mut wire[sealed.wire..][..UPDATE_BYTES];
                 self.sending.seal(HANDSHAKE, Some(&KEY_UPDATE), record)?;
                 self.sending = Key::new(self.secrets.update_tx_secret().map_err(|_| INTERNAL)?)?;
-                self.update_at = Self::last_record(&self.secrets)?;
+                self.update_at = Self::last_sequence_allowed(&self.secrets)?;
                 sealed.wire += UPDATE_BYTES;
             }
 
@@ -243,7 +243,8 @@ impl Records {
         let nonce = self.receiving.next_nonce()?;
         let inner = self.receiving.aead.open_in_place(nonce, Aad::from(header), body);
         let inner = inner.map_err(|_| Fatal(Some(AlertDescription::BadRecordMac)))?;
-        if inner.len() > RECORD_BYTES + 1 {
+        let content_type_bytes = 1;
+        if inner.len() > RECORD_BYTES + content_type_bytes {
             return Err(OVERFLOW);
         }
 
@@ -266,12 +267,14 @@ impl Records {
                 AlertDescription::CloseNotify => return Ok(Content::CloseNotify),
                 // Ignore `user_canceled`, which only announces that `close_notify` will follow.
                 AlertDescription::UserCanceled => {}
+                // Any other alert is fatal, and is not answered with one.
                 _ => return Err(Fatal(None)),
             },
             (ALERT, [_, ..]) => return Err(Fatal(Some(AlertDescription::DecodeError))),
             _ => return Err(UNEXPECTED),
         }
 
+        // Limit the records in a row that carry no data, with which a peer could keep the relay busy.
         self.empty_records += 1;
         if self.empty_records > EMPTY_RECORDS_MAX {
             Err(UNEXPECTED)

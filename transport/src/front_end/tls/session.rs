@@ -89,7 +89,8 @@ impl TlsSession {
         }
     }
 
-    /// Advances the handshake if it is not complete, and then decrypts records until one has data.
+    /// Advances the handshake if it is not complete, and then decrypts records until one has data. `Fatal(None)` is
+    /// an error for which no alert is sent. Only an established session can send one, since `Records` encrypts it.
     fn step(&mut self, cipher: &mut BytesMut) -> Result<Step, Fatal> {
         if let Stage::Handshake(handshake) = &mut self.stage {
             if !self.incoming.is_empty() {
@@ -103,6 +104,7 @@ impl TlsSession {
                 }
                 return Ok(Step::Blocked);
             }
+            // `Over` marks a dead session, and stays in place only if `Records::new` fails.
             if let Stage::Handshake(handshake) = mem::replace(&mut self.stage, Stage::Over) {
                 self.stage = Stage::Established(Box::new(Records::new(handshake.rustls)?));
             }
@@ -194,7 +196,7 @@ impl TlsSession {
         mem::take(&mut self.unsent)
     }
 
-    /// Puts back the rest of a short write. Nothing may have been queued since it was taken.
+    /// Puts back the rest of a short write. The caller must not have queued anything since `take_unsent`.
     pub(crate) fn put_unsent(&mut self, bytes: &[u8]) {
         debug_assert!(self.unsent.is_empty());
         self.unsent = bytes.to_vec();
@@ -239,7 +241,7 @@ struct Handshake {
     /// How many bytes at the front of the input rustls has seen already but needs to be given again. They are always
     /// whole TLS records.
     whole_bytes: usize,
-    /// The peer has sent something.
+    /// The peer has sent something. See `TlsSession::is_untouched`.
     has_input: bool,
     /// Why rustls has ended the handshake.
     failure: Option<Cause>,
@@ -248,8 +250,12 @@ struct Handshake {
 impl Handshake {
     /// Feeds `cipher` to rustls, and returns whether the handshake is complete. rustls gets one record at a time, so
     /// that the records after the peer's Finished stay in `cipher`, for [`Records`] to decrypt.
+    ///
+    /// An error carries no alert, because rustls's own is appended to `unsent`. Its cause is left in `failure`.
     fn advance(&mut self, cipher: &mut BytesMut, unsent: &mut Vec<u8>) -> Result<bool, Fatal> {
         self.has_input |= !cipher.is_empty();
+
+        // Begin with the whole records that rustls has seen but not discarded yet.
         let mut offered = self.whole_bytes;
         loop {
             let UnbufferedStatus { discard, state } = self.rustls.process_tls_records(&mut cipher[..offered]);
@@ -279,13 +285,14 @@ impl Handshake {
                 }
             };
 
+            // rustls discards only whole records, so `discard` never reaches into an incomplete one.
             cipher.advance(discard);
             offered -= discard;
             self.whole_bytes -= discard;
 
             match progress {
                 Progress::Working => {}
-                // Offer the next record too.
+                // Give rustls one more record. It must not get any that follows the peer's Finished.
                 Progress::NeedsInput if offered < cipher.len() => {
                     match records::declared_bytes(&cipher[offered..]).map(|bytes| offered + bytes) {
                         Some(end) if end <= cipher.len() => {

@@ -24,7 +24,8 @@ use std::time::SystemTime;
 /// The pause after a failed attempt to reissue the development certificate.
 const ISSUE_RETRY_S: u64 = 600;
 
-/// Device, inode and change time of both files. Unlike the modification time, these cannot be preserved by a copy.
+/// Device, inode and change time of the certificate file and of the key file. Unlike the modification time, these
+/// cannot be preserved by a copy.
 type FileStamps = [Option<(u64, u64, i64, i64)>; 2];
 
 /// The certificate in use, and the files it is renewed from.
@@ -41,7 +42,7 @@ pub struct Certificates {
     /// Shards never take this lock.
     folders: Mutex<Vec<Folder>>,
     hosts: Arc<Hosts>,
-    /// The earliest expiry in the folders, in Unix seconds.
+    /// The earliest expiry in the folders, in Unix seconds. `u64::MAX` if they have no certificate.
     hosts_expiry_s: AtomicU64,
 }
 
@@ -54,8 +55,8 @@ struct Files {
 #[derive(Default)]
 struct State {
     stamps: FileStamps,
-    /// The monotonic time at which the certificate files were last checked for a new connection. It limits those checks
-    /// to one per millisecond.
+    /// The monotonic time at which a new connection last caused a check for changed files. It limits those checks to
+    /// one per millisecond.
     stamped_ms: u64,
     /// The development certificate is not reissued before this Unix time.
     next_issue_s: u64,
@@ -124,6 +125,7 @@ impl Certificates {
             hostname: hostname.into(),
         };
         let contents = files.read()?;
+        // The certificates for further hosts, and their expiry, are filled in by `add_folder`.
         let hosts = Arc::default();
         let (config, leaf) = files.load(&contents, &hosts)?;
 
@@ -141,6 +143,7 @@ impl Certificates {
             hosts,
             hosts_expiry_s: AtomicU64::new(u64::MAX),
         };
+        // This logs the warnings about the certificate, such as a near expiry.
         certificates.check();
         Ok(Some(Arc::new(certificates)))
     }
@@ -281,7 +284,7 @@ impl Certificates {
         Some([from, leaf.expiry_s()?])
     }
 
-    /// How many of the loaded certificates have expired, or are so near to it that the log warns.
+    /// How many of the loaded certificates have expired, or expire so soon that the log warns of it.
     #[doc(hidden)]
     pub fn internal_expiring(&self) -> usize {
         let folders = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
@@ -305,8 +308,8 @@ impl Certificates {
         self.current()
     }
 
-    /// Reloads at once if a file was touched or is due for renewal, so that the first client after a renewal gets the new certificate.
-    /// Costs two `stat` calls, at most once a millisecond.
+    /// Reissues a development certificate that is due, and reloads the files if they were touched. The first client
+    /// after a renewal thus gets the new certificate. Costs two `stat` calls, at most once a millisecond.
     fn check_if_changed(&self, mono_ms: u64) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if std::mem::replace(&mut state.stamped_ms, mono_ms) != mono_ms {
@@ -349,6 +352,7 @@ impl Certificates {
 
     /// Reads the files, puts them to use if their contents differ from those tried last, and logs new warnings.
     fn reload(&self, state: &mut State) {
+        // Take the stamps first, so that the next check notices a change made during the read.
         state.stamps = self.files.stamps();
         let contents = self.files.read();
         let found = contents.as_ref().ok().map(hashes);
@@ -363,6 +367,7 @@ impl Certificates {
                     }
                     self.current.store(Arc::new(config));
                     self.leaf.store(Arc::new(leaf));
+                    // Log all warnings about the new certificate, even those that the old one had too.
                     state.warnings.clear();
                     tracing::info!("the TLS certificate has changed and is in use");
                 }
