@@ -31,8 +31,8 @@ pub struct Route {
     pub limit: Option<Arc<ConnectionLimit>>,
     /// A subprotocol that the client must offer (else 400).
     pub subprotocol: Option<&'static str>,
-    /// Swaps the two message kinds: text carries the protocol's messages, and binary is unexpected. The protocol must
-    /// validate the UTF-8.
+    /// Whether the protocol's messages arrive in WebSocket text frames instead of binary ones. If so, binary frames are
+    /// unexpected, and the protocol must validate the UTF-8.
     pub text: bool,
     /// Decides on each well-formed upgrade, before the connection limit is applied.
     pub gate: Option<Gate>,
@@ -66,7 +66,8 @@ impl Upgrade<'_> {
 }
 
 impl Route {
-    /// A route for binary messages, with the relay's limits and no conditions.
+    /// A route for binary messages, with the default message size limit and the relay's connection limit. It requires
+    /// no subprotocol and has no gate.
     pub fn new(path: &'static str, protocol: Protocol) -> Self {
         Self {
             path,
@@ -119,6 +120,8 @@ impl Route {
             accept = [&accept[..accept.len() - 2], header.as_bytes()].concat().into();
         }
 
+        // `source` is the key for per-source limits. A gate may replace it, for example if it trusts proxies of its
+        // own.
         let admitted = match &self.gate {
             Some(gate) => gate(&upgrade),
             None => Ok(source),
@@ -164,16 +167,17 @@ pub(crate) struct Site {
 impl Site {
     /// Parses an HTTP request and decides how to answer it, like [`http::ask`]. For a WebSocket upgrade, it also
     /// returns the route. `Err` is not a failure: it means that a bulk transfer service serves the path, and takes the
-    /// socket over.
+    /// socket over. `scanned_bytes` is how much of `bytes` earlier calls have searched for the end of the head.
     pub(crate) fn ask(
         &self,
         bytes: &[u8],
-        seen: usize,
+        scanned_bytes: usize,
         peer: SocketAddr,
     ) -> Result<(Verdict, Option<&Route>), TakeOver> {
         let mut route = None;
         let mut bulk = None;
-        let verdict = http::parse(bytes, seen, |request, path, head_bytes| {
+        let verdict = http::parse(bytes, scanned_bytes, |request, path, head_bytes| {
+            // Of several services that serve a path, the last one added answers.
             if let Some((services, pacer)) = &self.bulk
                 && let Some(service) = services.iter().rfind(|service| service.serves(path))
             {
@@ -185,6 +189,8 @@ impl Site {
             route = self.routes.iter().find(|route| route.path == path);
             match route {
                 Some(route) => {
+                    // `trusted_proxy_hops` describes the proxies in front of the public listener and of Weald's other
+                    // ports. Clients may reach another protocol's own port directly, without `X-Forwarded-For`.
                     let is_behind_proxies =
                         self.is_public || route.protocol == drover_engine::weald::PROTOCOL;
                     let verdict = http::upgrade(request, head_bytes, || {
@@ -196,6 +202,7 @@ impl Site {
                     });
                     route.admit(verdict, peer, self.certificates.is_some(), request.headers)
                 }
+                // Every listener serves its `pages`, or else 404. The public one tries the built-in pages first.
                 None if self.is_public => http::public_page(request, path, self.pages.as_deref()),
                 None => http::public_page_or_404(request, path, self.pages.as_deref()),
             }

@@ -97,8 +97,8 @@ impl Transport for WebSocketListener {
 }
 
 impl Admission for Site {
-    /// Counts the socket only against the limit on unfinished handshakes. Which connection limit applies depends on the
-    /// route, so that permit is taken once the HTTP request has arrived.
+    /// Counts the socket against the limits on unfinished handshakes (in total and per address) and on open files.
+    /// Which connection limit applies depends on the route, so that permit is taken once the HTTP request has arrived.
     fn admit(
         self: Arc<Self>,
         peer: SocketAddr,
@@ -106,9 +106,11 @@ impl Admission for Site {
         context: &Context<'_>,
     ) -> Result<Admitted, Cause> {
         let Context { shards, metrics, .. } = context;
+        // A proxy's address is shared by all its clients, so no limit per address applies to it.
+        let client_address = (!is_proxy).then(|| peer.ip());
         let half_open = shards
             .half_open_limit()
-            .enter_from((!is_proxy).then(|| peer.ip()), shards.sockets())
+            .enter_from(client_address, shards.sockets())
             .map_err(|refusal| match refusal {
                 Refusal::HalfOpen => metrics.refused_half_open(context.now_ms),
                 Refusal::Descriptors => metrics.refused_open_files(1, context.now_ms),
@@ -141,6 +143,7 @@ impl Handshaker for Site {
         let metrics = context.metrics;
         let (verdict, route) = match self.ask(data, attempt.scanned_bytes, attempt.peer) {
             Ok(parsed) => parsed,
+            // This is no failure: a bulk service serves the request's path, and takes the socket over.
             Err(take_over) => {
                 metrics.http_answers.add(1);
                 return Outcome::TakeOver(take_over);
@@ -179,9 +182,11 @@ impl Handshaker for Site {
                         let target = data[..].split(|byte| *byte == b' ').nth(1).unwrap_or_default();
                         let target = String::from_utf8_lossy(target).into();
                         data.advance(head_bytes);
+                        // A WebSocket upgrade proves no public key.
+                        let identity = None;
                         return Outcome::Open {
                             protocol: route.protocol,
-                            opening: opening(source, target, None),
+                            opening: opening(source, target, identity),
                             reply: Some(accept),
                             permit: Some(permit),
                         };

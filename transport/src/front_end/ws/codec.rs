@@ -25,7 +25,8 @@ pub struct Codec {
     text: bool,
     /// Set if decoding failed because a text frame was not UTF-8, which has a close status of its own.
     pub(crate) saw_invalid_utf8: bool,
-    /// The number in the last pong. The public [`Item::Pong`] has no field for it.
+    /// The number that the last pong echoed from one of the relay's `NUMBERED` pings. The public [`Item::Pong`] has no
+    /// field for it.
     pub(crate) pong_number: Option<u8>,
     /// An incomplete frame, or input that was buffered while the connection was paused.
     pub(crate) tail: BytesMut,
@@ -124,6 +125,7 @@ impl Codec {
 
             let missing = needs.saturating_sub(self.tail.len());
             if missing == 0 {
+                // There is always a head here, since an incomplete one needs more bytes than `tail` has.
                 if let Some(head) = head {
                     let frame = self.tail.split_to(head.frame_bytes());
                     // An empty tail would keep the frame's buffer alive.
@@ -157,6 +159,7 @@ impl Codec {
             unmask(payload, key);
 
             // An outbound header has no masking key, so it fits where the inbound one was. Forwarding then needs no copy.
+            // `head_before` therefore always succeeds. It writes a binary frame's header, even on a text route.
             let head_at = ws::head_before(payload.len(), space).unwrap_or(head.head_bytes);
             bytes::Buf::advance(&mut frame, head_at);
             let message = Inbound::framed(frame.freeze(), head.head_bytes - head_at);
@@ -164,7 +167,7 @@ impl Codec {
         }
 
         // Every connection in a voice or video call answers numbered pings, so those pongs are decoded here too,
-        // without tungstenite.
+        // without tungstenite. The frame is two header bytes, the masking key, and the masked `NUMBERED` and number.
         if let [WHOLE_PONG, _, key_0, key_1, _, _, tag, number] = frame[..]
             && head.payload_bytes == 2
             && tag ^ key_0 == NUMBERED

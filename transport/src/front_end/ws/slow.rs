@@ -39,8 +39,8 @@ impl Fallback {
         })
     }
 
-    /// Reads one whole frame. `text` says that text carries the protocol's messages. `invalid_utf8` is set if the failure is
-    /// text that is not UTF-8.
+    /// Reads one whole frame. `text` says that the protocol uses text frames instead of binary ones. `invalid_utf8` is
+    /// set if the failure is text that is not UTF-8.
     pub(super) fn frame(
         &mut self,
         head: Head,
@@ -52,6 +52,7 @@ impl Fallback {
         let is_data = kind < opcode::CLOSE;
         if is_data {
             self.in_message = head.first & FIN == 0;
+            // This sum of the message's fragments needs no reset: the codec drops `self` when the message is complete.
             self.open_bytes += head.payload_bytes;
         }
         if kind == opcode::CLOSE && !close_code_is_allowed(head, frame) {
@@ -63,6 +64,7 @@ impl Fallback {
         match self.context.read(&mut Frame { bytes: frame }) {
             Ok(Message::Binary(bytes)) if !text => Ok(Some(Item::Message(bytes.into()))),
             Ok(Message::Text(bytes)) if text => Ok(Some(Item::Message(Bytes::from(bytes).into()))),
+            // `Item::Text` stands for any message of the wrong kind, which includes binary on a text route.
             Ok(Message::Text(_) | Message::Binary(_)) => Ok(Some(Item::Text)),
             Ok(Message::Ping(payload)) => Ok(Some(Item::Ping(payload))),
             Ok(Message::Pong(_)) => Ok(Some(Item::Pong)),
