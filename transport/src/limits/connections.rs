@@ -65,7 +65,7 @@ impl Shares {
         (hash, *count - 1)
     }
 
-    /// Releases one permit.
+    /// Counts one permit less for the peer with this `hash`, which is the key that `take` or `add` has returned.
     pub(crate) fn release_permit(&self, hash: u64) {
         let mut held = self.part(hash).lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(count) = held.get_mut(&hash) {
@@ -90,6 +90,7 @@ impl Shares {
 pub struct ConnectionLimit {
     /// The name of the setting that `ceiling` comes from. It is logged when a connection is refused.
     setting: OnceLock<&'static str>,
+    /// How many connections were refused at `ceiling`. Those refused for their source's `share` are not included.
     refused: AtomicU64,
     next_probe_ms: AtomicU64,
     /// The most open connections. `u64::MAX` stands for no limit.
@@ -155,7 +156,8 @@ impl ConnectionLimit {
         Some(self.ceiling.load(Ordering::Relaxed)).filter(|ceiling| *ceiling != u64::MAX)
     }
 
-    /// Changes the most open connections. Lowering it closes none: connections beyond the new limit keep their permits.
+    /// Changes the limit on open connections, or removes it with `None`. Lowering it closes none: connections beyond
+    /// the new limit keep their permits.
     pub(crate) fn set_ceiling(&self, ceiling: Option<u64>) {
         let share = ceiling.map_or(u64::MAX, |ceiling| (ceiling / 4).max(1));
         self.ceiling.store(ceiling.unwrap_or(u64::MAX), Ordering::Relaxed);
@@ -173,11 +175,12 @@ impl ConnectionLimit {
             source: None,
             tenant: None,
             has_socket: true,
-            admitted: false,
+            is_counted: false,
             unauthenticated: false,
         };
         let share = self.share.load(Ordering::Relaxed);
-        if share != u64::MAX {
+        let is_limited_per_source = share != u64::MAX;
+        if is_limited_per_source {
             permit.source = Some(self.sources.take(source, share).ok_or(Refusal::Share)?);
         }
 
@@ -192,14 +195,14 @@ impl ConnectionLimit {
             return Err(Refusal::Ceiling);
         }
 
-        permit.admitted = true;
+        permit.is_counted = true;
         permit.unauthenticated = true;
         self.unauthenticated.fetch_add(1, Ordering::Relaxed);
         Ok(permit)
     }
 
-    /// Whether to look for dead connections: true a few times a second while so few permits are left that a
-    /// workspace may be refused one.
+    /// Whether to look for dead connections, which is worthwhile while so few permits are left that a login may be
+    /// refused. After returning `true`, it returns `false` for the next `PROBE_INTERVAL_MS`.
     pub(crate) fn probe_due(&self, now_ms: u64) -> bool {
         let taken = self.taken();
         let left = self.ceiling.load(Ordering::Relaxed).saturating_sub(taken);
@@ -239,8 +242,10 @@ pub(crate) struct Permit {
     source: Option<u64>,
     /// The key under which the permit counts for its workspace, once that is known.
     tenant: Option<u64>,
+    /// Whether the connection uses a file descriptor. A QUIC connection does not.
     has_socket: bool,
-    admitted: bool,
+    /// Whether the permit is included in the limit's `taken`.
+    is_counted: bool,
     unauthenticated: bool,
 }
 
@@ -262,8 +267,9 @@ impl Permit {
         self
     }
 
-    /// Counts the permit for a workspace. Returns `false` if the workspace already held too many for the number that
-    /// is now left. `sockets_left` is how many more sockets the limit on open files allows.
+    /// Counts the permit for a workspace. Returns `false` if the workspace already held more permits than
+    /// `may_take_more` allows, given how many remain free. `sockets_left` is how many more sockets the limit on open
+    /// files allows.
     pub(crate) fn count_for(&mut self, tenant: &RealmId, sockets_left: u64) -> bool {
         debug_assert!(self.tenant.is_none(), "a connection logs in once");
         let limit = &self.limit;
@@ -271,7 +277,7 @@ impl Permit {
         self.tenant = Some(hash);
 
         // The permits of connections that have not logged in count as free. They last only seconds, and a crowd that
-        // reconnects at once must not be refused because of its own.
+        // reconnects at once must not be refused because of the permits that it holds while logging in.
         let held_by_tenants = limit.held_by_tenants.fetch_add(1, Ordering::Relaxed) + 1;
         let mut left = limit
             .ceiling
@@ -283,7 +289,8 @@ impl Permit {
         may_take_more(held_before, left)
     }
 
-    /// Notes that the connection has authenticated, so that it no longer counts against its source.
+    /// Notes that the connection has authenticated, so that it no longer counts against the limit on unauthenticated
+    /// connections from its client address.
     pub(crate) fn authenticated(&mut self) {
         if std::mem::take(&mut self.unauthenticated) {
             self.limit.unauthenticated.fetch_sub(1, Ordering::Relaxed);
@@ -304,7 +311,7 @@ impl Drop for Permit {
         if !self.has_socket {
             self.limit.without_socket.fetch_sub(1, Ordering::Relaxed);
         }
-        if self.admitted {
+        if self.is_counted {
             self.limit.taken.fetch_sub(1, Ordering::Relaxed);
         }
     }

@@ -20,8 +20,8 @@ pub const DESCRIPTORS_RESERVED: u64 = 512;
 /// limit still get an HTTP refusal. A bulk transfer counts as half-open until it ends, but transfers are limited to
 /// half of this number.
 const PERMITS_MIN: u64 = 1_024;
-/// The highest limit on half-open sockets. Up to this value, the limit is the sum of the connection limits, so that all
-/// clients can reconnect at once.
+/// The most sockets that may ever be in their handshake at once. Below this cap, as many are allowed as the relay may
+/// have connections, so that all clients can reconnect at once.
 ///
 /// A half-open socket has no workspace yet, so the permits are rationed by client address and not by workspace.
 const PERMITS_MAX: u64 = 4_096;
@@ -81,7 +81,8 @@ impl HalfOpenLimit {
         self.enter_from(Some(address), admitted)
     }
 
-    /// Like [`Self::enter`], but with `None` if the client's address is not known yet.
+    /// Like [`Self::enter`], but `address` is `None` if the client's address is not known yet. No limit per address
+    /// applies then. `admitted` is the number of the relay's sockets that have completed their handshake.
     pub(crate) fn enter_from(
         self: &Arc<Self>,
         address: Option<IpAddr>,

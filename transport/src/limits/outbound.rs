@@ -19,12 +19,13 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// A workspace holds little if the free memory is at least this many times what all its connections hold. The factor
-/// is high because connections are throttled only at a flush, and may each queue a whole outbox until then.
+/// A workspace's connections are not throttled while the free part of the outbound limit is more than this many times
+/// what they hold together. The factor is high because connections are throttled only at a flush, and may each queue a
+/// whole outbox until then.
 const FREE_PER_HELD_MIN: usize = 8;
-/// The upper bound of a *page*, which is how much one connection may read ahead from the store while memory is short. A
-/// page normally has this size. Once more than half of the outbound limit is in use, the free memory is divided
-/// equally among the connections instead, though a page is never smaller than `PAGE_BYTES_MIN` or larger than this.
+/// The upper bound of a *page*, which is how much one connection may read ahead from the store once more than an
+/// eighth of the outbound limit is in use. Up to half of the limit, a page has this size. Beyond that, it is an equal
+/// share of the free memory, though never smaller than `PAGE_BYTES_MIN` or larger than this.
 const PAGE_BYTES_MAX: usize = 512 << 10;
 const PAGE_BYTES_MIN: usize = 16 << 10;
 
@@ -93,7 +94,8 @@ impl OutboundLimit {
         usage.queued = queued as u32;
         usage.reserved = reserved as u32;
 
-        // The old and the new count are nearly always zero, so shards rarely touch the shared counters.
+        // A flush nearly always empties the queue, so the connection's bytes stay at zero and shards rarely touch the
+        // shared counters.
         if growth != 0 {
             self.used.fetch_add(growth, Relaxed);
             if let Some(tenant) = &usage.tenant {
@@ -120,7 +122,8 @@ impl OutboundLimit {
         Some(free / connections().max(1) as usize)
     }
 
-    /// Whether memory is short: more than an eighth of the limit is in use.
+    /// Whether more than an eighth of the limit is in use. Reading ahead and QUIC's buffers are cut back this early,
+    /// well before connections are throttled at half of the limit.
     pub(crate) fn is_short(&self) -> bool {
         self.used.load(Relaxed) > self.bytes_max.load(Relaxed) / 8
     }

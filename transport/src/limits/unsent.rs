@@ -15,17 +15,17 @@ use std::mem;
 
 /// The time that one portion (the bytes handed to the kernel or QUIC at a time) should take to reach the network.
 const PORTION_MS: u64 = 25;
-/// The fewest bytes that are handed over at a time. With less, packet headers would take more than a tenth of a slow
-/// path's bandwidth.
+/// The fewest bytes that are handed to the kernel or to QUIC at a time. With less, packet headers would take more than
+/// a tenth of a slow path's bandwidth.
 const PORTION_BYTES_MIN: u64 = 600;
-/// How many bytes are handed to the kernel or to QUIC at a time while the network path keeps up. A high measured rate
-/// can raise the amount further. This is enough for the frames that any ordinary call produces in one turn.
+/// How many bytes are handed to the kernel or to QUIC at a time while the network path keeps up. This is enough for
+/// the frames that any ordinary call produces in one turn. A high measured rate can raise the amount further.
 const PORTION_BYTES_USUAL: u64 = 16 << 10;
 const PORTION_BYTES_MAX: u64 = 256 << 10;
 /// The payload bytes that fit in one TCP segment on most paths, allowing for the overhead of TLS.
 const SEGMENT_BYTES: u64 = 1360;
-/// The largest piece of queued output that is never split between two writes. Any MEDIA frame fits, so that the second
-/// part of a frame never has to wait for the next write.
+/// A buffer of queued messages up to this size is never split between two writes. Any MEDIA frame fits, so that the
+/// second part of a frame never has to wait for the next write.
 pub(crate) const WHOLE_BYTES_MAX: usize = 1600;
 /// The interval over which the rate is measured.
 const SAMPLE_MS: u64 = 250;
@@ -47,8 +47,8 @@ pub(crate) struct UnsentLimit {
     wait_ms: u64,
     bytes_per_s: u64,
     /// The path's shortest round-trip time. It is set only for transports whose congestion window counts segments
-    /// instead of bytes. Very small writes would waste such a window, so this time is used to compute a minimum size
-    /// for them.
+    /// instead of bytes. Very small writes would waste such a window, so a write may always hold what the path carries
+    /// in this time, up to one segment.
     pub(crate) rtt_ms: Option<u64>,
     sample_began_ms: u64,
     sample_bytes: u64,
@@ -85,8 +85,8 @@ impl UnsentLimit {
         self.bytes_per_s
     }
 
-    /// Reduces the bytes handed over at a time to the minimum. This is for a path that is known to be slow before any
-    /// write has had to wait.
+    /// Reduces the bytes handed to the kernel or to QUIC at a time to the minimum. This is for a network path that is
+    /// known to be slow before any write has had to wait.
     pub(crate) fn shrink(&mut self) {
         self.portion_bytes = PORTION_BYTES_MIN;
     }
@@ -109,8 +109,8 @@ impl UnsentLimit {
         }
         self.sample_bytes += bytes as u64;
 
-        // If the bytes sent so far already prove a higher rate, enlarge the portion without waiting for the sample to
-        // end.
+        // The bytes of the unfinished sample are a lower bound on the rate. If that rate allows more bytes per write
+        // than `portion_bytes`, raise it at once.
         let proven_bytes = (self.sample_bytes * PORTION_MS / SAMPLE_MS).min(PORTION_BYTES_MAX);
         self.portion_bytes = self.portion_bytes.max(proven_bytes);
     }
@@ -124,15 +124,16 @@ impl UnsentLimit {
 
         let is_narrow = mem::take(&mut self.sample_blocked_ms) >= elapsed_ms / 2;
         let least_bytes = if is_narrow {
-            // Short segments would waste the congestion window of a path with a long round trip, which would then seem
-            // even slower.
+            // TCP's congestion window counts segments, so short ones carry fewer bytes per round trip. With a long
+            // round trip, the next sample would then measure an even lower rate.
             bytes_in(self.rtt_ms.unwrap_or(0)).clamp(PORTION_BYTES_MIN, SEGMENT_BYTES)
         } else {
             (2 * self.portion_bytes).min(PORTION_BYTES_USUAL)
         };
         self.portion_bytes = bytes_in(PORTION_MS).clamp(least_bytes, PORTION_BYTES_MAX);
 
-        // A new frame may wait behind two portions: one that waits for the network, and one that is already encrypted.
+        // A new frame may wait behind two earlier writes of `portion_bytes`: one in the kernel, and one that TLS has
+        // encrypted but the socket has not taken yet.
         let wait_ms = (2 * 1000 * self.portion_bytes / self.bytes_per_s.max(1)).min(LANE_AGE_MS_MAX / 2);
         self.wait_ms = if is_narrow { wait_ms } else { 0 };
     }
@@ -158,7 +159,8 @@ impl UnsentLimit {
         outbox.expire_media(self.departure_ms(now_ms))
     }
 
-    /// Notes whether durable messages have advanced since [`Self::before_write`].
+    /// Notes whether the outbox's durable (non-MEDIA) messages are stalled: some are queued, and they have freed no
+    /// room since [`Self::before_write`].
     pub(crate) fn after_write(&mut self, outbox: &Outbox, now_ms: u64) {
         let room = outbox.room();
         if room == Room::ALL || room.messages > self.room.messages || room.cost > self.room.cost {
