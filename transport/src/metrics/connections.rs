@@ -5,7 +5,8 @@ use drover_engine::ConnId;
 use drover_engine::core::Protocol;
 use drover_storage::RealmId;
 
-/// Rates are averages over this time. A power of two, so that counting needs no division.
+/// Rates are averages over this time. It is a power of two, so that finding the current window, which every count
+/// does, is a shift instead of a division.
 const WINDOW_MS: u64 = 4096;
 
 /// The indexes of the two directions in a [`Meter`]'s counts.
@@ -101,11 +102,11 @@ pub struct ConnectionReport {
     pub carrier: Carrier,
     /// Whole seconds since this node got the connection.
     pub age_s: u64,
-    /// The connection's load.
+    /// The connection's current data rates and backlog.
     pub traffic: Traffic,
 }
 
-/// A connection's load at one moment.
+/// A connection's recent data rates, and the output that is queued for it, at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Traffic {

@@ -155,7 +155,8 @@ pub struct Snapshot {
     pub accepted: u64,
     /// Failed accepts other than at the descriptor limit.
     pub accept_errors: u64,
-    /// Connections closed at accept because no descriptor was free, apart from the reserved ones.
+    /// Connections closed at accept because no file descriptor was free, apart from those reserved for the store and
+    /// other uses.
     pub accept_descriptor_limit: u64,
     /// Connections closed at accept because too many had not upgraded yet, in total or from their address.
     pub accept_half_open: u64,
@@ -214,7 +215,7 @@ pub struct Snapshot {
     pub receive_slots_renewed: u64,
     /// Receives that were restarted because no receive buffer was free.
     pub receive_starved: u64,
-    /// Turns that connections in their handshake spent waiting behind other handshakes.
+    /// The number of turns for which a handshake waited behind other handshakes, summed over all connections.
     pub deferred_fresh: u64,
     /// Times that a connection's input was deferred because its earlier input was slow to handle.
     pub deferred_slow: u64,
@@ -255,6 +256,7 @@ impl Snapshot {
             transport_failures,
             oversize,
             turns,
+            // `Relay` sums the histograms separately.
             turn_us: _,
             long_turn_cpu_us: _,
             receive_slots,
@@ -264,6 +266,7 @@ impl Snapshot {
             deferred_slow,
             deferred_long,
             deferred_idle,
+            // These are logs, not counters.
             refusals: _,
             causes: _,
         } = shard;
