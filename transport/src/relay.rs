@@ -41,7 +41,8 @@ use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// Any connection limit can be raised to at least this value while the relay runs, however low it was at the start.
+/// The io_uring driver's socket table cannot grow, so it is sized to let each connection limit be raised later: to
+/// twice its value at the start, or to this value if that is more.
 const RAISED_CEILING_MIN: u64 = 3000;
 
 /// The inputs from which a shard creates its driver, on its own thread.
@@ -51,18 +52,21 @@ enum DriverInputs {
     Uring {
         listener: Option<TcpListener>,
         eventfd: Arc<std::os::fd::OwnedFd>,
+        /// The capacity of the shard's socket table.
         sockets: u32,
     },
     #[cfg(target_os = "linux")]
     TokioUring {
         listener: Option<TcpListener>,
         notify: Arc<tokio::sync::Notify>,
+        /// Whether sockets may migrate to another shard.
         may_move: bool,
     },
 }
 
 impl DriverInputs {
-    /// Returns the inputs and the waker for one of `shards` shards, each with at most `sockets` sockets.
+    /// Returns the inputs and the waker for one of `shards` shards. `sockets` is the capacity of each shard's socket
+    /// table, if the driver has one of fixed size.
     #[cfg_attr(
         not(target_os = "linux"),
         expect(unused_variables, reason = "epoll needs neither")
@@ -87,6 +91,7 @@ impl DriverInputs {
             #[cfg(target_os = "linux")]
             "tokio-uring" => {
                 let (waker, notify) = crate::driver::tokio_uring::waker();
+                // This driver keeps a socket off its ring for as long as the socket may migrate to another shard.
                 let inputs = Self::TokioUring {
                     listener,
                     notify,
@@ -105,7 +110,7 @@ pub struct Relay {
     io: IoDriver,
     shared: Arc<Shared>,
     /// Whether other nodes use the same store. See [`Bound::share_store`].
-    is_shared: bool,
+    shares_store: bool,
     /// For each connection limit, the highest value that it can be raised to, given the size of the driver's socket
     /// table. `None` if the driver sets no such bound.
     ceilings_max: Option<Vec<u64>>,
@@ -292,7 +297,7 @@ impl Relay {
     /// and `survey` are never called.
     pub fn host(&self) -> Option<Arc<dyn Host>> {
         let host = ShardsHost(Arc::downgrade(&self.shared));
-        self.is_shared.then(|| Arc::new(host) as Arc<dyn Host>)
+        self.shares_store.then(|| Arc::new(host) as Arc<dyn Host>)
     }
 
     /// The TCP connections that have been accepted and have not completed their handshake or HTTP request.
@@ -345,24 +350,27 @@ impl Bound {
         let shards = self.shards();
         let causes = Arc::new(CauseLog::default());
         let metrics = Vec::from_iter((0..shards).map(|_| Arc::new(Metrics::new(causes.clone()))));
+        // No more routes can be added, so the public listener's site can be assembled.
         self.finish(&metrics);
         let mut by_shard = std::mem::take(self.front_ends());
         let options = &self.options;
         let certificates = self.public_certificates();
 
-        let connections = self
+        // Both sums of the connection limits are `None` if any one of them is unlimited.
+        let connections_max = self
             .limits
             .iter()
             .try_fold(0, |sum, limit| limit.ceiling()?.checked_add(sum));
-        // A driver's tables of sockets cannot grow later, so they leave room for a higher limit.
+        // A driver's socket table cannot grow later, so it is sized for the highest values to which `set_ceiling` may
+        // raise the connection limits while the relay runs.
         let raised = |ceiling: u64| ceiling.saturating_mul(2).max(RAISED_CEILING_MIN);
         let ceilings_max: Option<Vec<u64>> = self
             .limits
             .iter()
             .map(|limit| limit.ceiling().map(raised))
             .collect();
-        let sum = ceilings_max.iter().flatten().copied().reduce(u64::saturating_add);
-        let sockets = half_open::sockets_at_once(sum);
+        let raised_connections_max = ceilings_max.iter().flatten().copied().reduce(u64::saturating_add);
+        let sockets = half_open::sockets_at_once(raised_connections_max);
         // Only the io_uring driver has a socket table of fixed size, so with the others a limit can be raised freely.
         let ceilings_max = if self.io.name == "uring" {
             ceilings_max
@@ -385,10 +393,11 @@ impl Bound {
             commits: Arc::default(),
             offload: Offload::start()?,
             half_open_limit: HalfOpenLimit::new(
-                connections,
+                connections_max,
                 options.trusted_proxy_hops > 0,
                 self.sockets_max,
             ),
+            // The first limit is the relay's own, `RelayOptions::max_connections`.
             connection_limit: self.limits[0].clone(),
             limits: self.limits,
             wakes: options.wakes.clone(),
@@ -402,7 +411,7 @@ impl Bound {
             address: self.address,
             io: self.io,
             shared,
-            is_shared: self.is_shared,
+            shares_store: self.is_shared,
             ceilings_max,
             certificates,
             stop,
@@ -421,7 +430,7 @@ impl Bound {
             let thread = ShardThread {
                 index,
                 options: options.clone(),
-                is_shared: self.is_shared,
+                shares_store: self.is_shared,
                 shared: relay.shared.clone(),
                 front_ends,
                 protocols: self.protocols.clone(),
@@ -453,7 +462,7 @@ impl Bound {
 /// The state that moves to a shard's thread.
 struct ShardThread {
     index: usize,
-    is_shared: bool,
+    shares_store: bool,
     options: RelayOptions,
     shared: Arc<Shared>,
     front_ends: FrontEnds,
@@ -511,6 +520,7 @@ impl ShardThread {
                 return;
             }
         };
+        // `start` waits until every shard has dropped its sender.
         drop(self.started);
 
         let mut shard = Shard::default();
@@ -522,8 +532,8 @@ impl ShardThread {
             self.challenges,
         );
         shard.add(Box::new(weald.with_limit_metrics(self.limit_metrics)));
-        for rules in &self.protocols {
-            shard.add(rules(index));
+        for make_rules in &self.protocols {
+            shard.add(make_rules(index));
         }
 
         let now = clock::now(Instant::now());
@@ -536,7 +546,7 @@ impl ShardThread {
 
         let failure = FailureGuard(Some(self.stop.clone()));
         let mut turn = Turn::new(shard, io, front_ends.listeners, self.stop, turn_max);
-        turn.cluster = self.is_shared.then(ClusterState::new);
+        turn.cluster = self.shares_store.then(ClusterState::new);
         turn.forwarder = front_ends.forwarder;
         match turn.run() {
             Ok(()) => failure.disarm(),

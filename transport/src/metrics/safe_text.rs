@@ -5,7 +5,8 @@ use std::cell::RefCell;
 use std::fmt;
 
 thread_local! {
-    /// Texts marked safe in the line this thread is formatting. A line is formatted and written by one thread.
+    /// The texts that the scrubber must not redact in the log line that this thread is formatting. A log line is
+    /// formatted and written by one thread.
     static SAFE: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -28,7 +29,8 @@ impl<T: fmt::Display> fmt::Display for Safe<T> {
     }
 }
 
-/// The most texts that a thread remembers, which is more than any log line has fields.
+/// The most texts that a thread keeps in `SAFE` for the log scrubber. Each `Safe` field of a log line adds one, and no
+/// line has this many fields.
 const TEXTS_MAX: usize = 64;
 
 /// The texts that were marked [`Safe`] on this thread since the last call.

@@ -75,7 +75,7 @@ impl<D: Driver> Turn<D> {
     /// error. `None` on a node that has yet to join its cluster.
     pub(crate) fn accepts_from_ms(&self) -> Option<u64> {
         let has_joined = self.cluster.as_ref().is_none_or(|cluster| cluster.has_joined);
-        has_joined.then_some(self.accept_from_ms)
+        has_joined.then_some(self.accept_suspended_until_ms)
     }
 
     /// Accepts from every listener that is ready.
@@ -111,11 +111,12 @@ impl<D: Driver> Turn<D> {
                 Err(error) if listen::is_per_connection(&error) => {}
                 Err(error) => {
                     if driver::is_descriptor_limit(&error) {
+                        // One descriptor is kept in reserve, so that waiting clients can still be accepted and closed.
                         self.turn_away_waiting(listener);
                     } else {
                         self.io.metrics.accept_errors.add(1);
                     }
-                    self.accept_from_ms = self.io.now.mono_ms + listen::BACK_OFF_MS;
+                    self.accept_suspended_until_ms = self.io.now.mono_ms + listen::BACK_OFF_MS;
                     return;
                 }
             }
@@ -144,7 +145,8 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Registers a new socket, or counts and returns why it is refused.
+    /// Registers a new socket. If the socket is refused, increments the metric for that kind of refusal and returns the
+    /// cause, which the caller must report to the cause log.
     fn admit(&mut self, listener: &Listener, socket: D::Socket, peer: SocketAddr) -> Result<(), Cause> {
         let proxies = &self.io.shared.policy.proxy_protocol_from;
         let is_proxy = proxies.iter().any(|network| network.contains(peer.ip()));
@@ -185,6 +187,7 @@ impl<D: Driver> Turn<D> {
                         let limit = &shared.half_open_limit;
                         limit.enter(pending.peer.ip(), shared.sockets()).map(Some)
                     }
+                    // A front end that takes the connection permit at admission does not use the half-open limit.
                     None => Ok(None),
                 };
                 if let Ok(permit) = entered {
@@ -239,6 +242,7 @@ impl<D: Driver> Turn<D> {
                 reply,
                 permit,
             } => {
+                // The handshake brings no permit if the connection got one at admission.
                 conn.permit = permit.or(conn.permit.take());
                 // The half-open permit is released only after the connection permit was taken. The socket is thus
                 // counted twice for a moment but never left uncounted, so no limit can be exceeded.
@@ -247,7 +251,9 @@ impl<D: Driver> Turn<D> {
                 conn.reporting.facts.protocol = Some(protocol);
 
                 if let Some(reply) = reply {
-                    conn.force(reply, 0);
+                    // The reply belongs to the handshake, so it does not count towards the outbox's limit on messages.
+                    let message_count = 0;
+                    conn.force(reply, message_count);
                 }
                 if let Socket::Channel(channel) = conn.socket {
                     sockets.of(channel).opened(channel.id, &conn.framer);

@@ -50,8 +50,12 @@ impl<D: Driver> Turn<D> {
 
         match input {
             Input::Data(data) => self.received(id.slot, data),
+            // Only an open connection has a protocol to take a message. Any other item stands for a malformed datagram,
+            // which is only counted against the connection's allowance.
             Input::Datagram(Item::Message(_)) if !is_open => {}
             Input::Datagram(item) => self.out_of_band(id, item),
+            // Any packet shows the transport that the peer is alive. The protocol hears only of an answer to its ping
+            // (`Activity`), and of a forwarded client that is sending or reading (`Progress`).
             Input::Alive => conn.liveness.on_receive(now.mono_ms),
             Input::Activity if is_open => _ = self.deliver(id, ClientEvent::Activity),
             Input::Progress if is_open => _ = self.deliver(id, ClientEvent::Progress),
@@ -61,9 +65,14 @@ impl<D: Driver> Turn<D> {
                 self.io.report_end(id, Cause::QuicMappingViolated);
                 self.deliver(id, ClientEvent::Text);
             }
+            // In its handshake or while it migrates, the connection has no protocol here that could answer. One that is
+            // closing already is left to finish.
             Input::Violation if !conn.discards_input() => self.io.end(id, Cause::QuicMappingViolated),
             Input::Activity | Input::Progress | Input::Violation => {}
+            // Blocked output may fit into the channel now.
             Input::Writable => self.io.mark_dirty(id),
+            // Earlier output may have reached a forwarded client's socket. The flush checks that and queues the event
+            // for the engine, before a later input can close the connection.
             Input::Written => self.io.flush(id),
             Input::Ended => self.ended(id.slot),
             Input::Lost => self.lost(id.slot),

@@ -40,7 +40,7 @@ impl<D: Driver> ShardIo<D> {
             self.timers.start(Deadline::Lost, at_ms, id);
         }
         conn.discard_output();
-        conn.watched |= mem::take(&mut conn.awaits_written);
+        conn.awaits_room |= mem::take(&mut conn.awaits_written);
         self.flushed(id, true);
     }
 
@@ -66,7 +66,8 @@ impl<D: Driver> ShardIo<D> {
         }
         self.sockets.driver.end_write(socket);
 
-        if conn.ended {
+        let has_peer_closed = conn.ended;
+        if has_peer_closed {
             self.finish_closing(id);
         } else {
             self.timers
@@ -105,7 +106,8 @@ impl<D: Driver> ShardIo<D> {
         }
     }
 
-    /// Starts a close that the engine requested. If the protocol gives no `code`, the framing chooses one.
+    /// Starts a close that the engine requested. `reason` is the broad category by which closes are counted, and
+    /// `cause` is the precise one for the cause log. If the protocol gives no `code`, the framing chooses one.
     pub(super) fn begin_close(
         &mut self,
         id: ConnId,
@@ -114,6 +116,7 @@ impl<D: Driver> ShardIo<D> {
         code: Option<u16>,
         cause: Cause,
     ) {
+        // MEDIA frames that were held back for batching are dropped on an eviction, and otherwise queued for writing.
         match how {
             CloseHow::Evict => drop(self.hold.take(id)),
             _ => self.release_media(id),
@@ -121,7 +124,9 @@ impl<D: Driver> ShardIo<D> {
         let Some(conn) = self.open(id) else { return };
 
         if how == CloseHow::Evict {
-            conn.outbox.clear(true);
+            // A partly written message must be completed, or the peer would take the close frame for its rest.
+            let keep_partial = true;
+            conn.outbox.clear(keep_partial);
         }
 
         let last = match conn.close_reply.take() {
@@ -155,6 +160,7 @@ impl<D: Driver> ShardIo<D> {
             return;
         };
 
+        // For the engine the connection is closed from now on, although its output is still being written.
         if conn.is_open() {
             self.closed.push_back(id);
         }
@@ -162,7 +168,8 @@ impl<D: Driver> ShardIo<D> {
         self.meters.remove(id);
         conn.framer.discard_input();
         self.preauth_bytes -= mem::take(&mut conn.preauth_bytes);
-        conn.watched = false;
+        // The engine will send nothing more, and the postponed input has just been discarded.
+        conn.awaits_room = false;
         conn.account.backlogged = false;
 
         if conn.unsent_limit.take().is_some() {
@@ -172,7 +179,8 @@ impl<D: Driver> ShardIo<D> {
             conn.blocked = false;
         }
         if let Some(last) = last {
-            conn.force(last, 1);
+            let message_count = 1;
+            conn.force(last, message_count);
         }
 
         // Input is discarded, but reading must continue in order to see EOF.

@@ -125,8 +125,8 @@ pub(crate) struct ClusterState {
     /// Set once the node has had a lease. Until then, new sockets wait in the listeners' backlog instead of being answered
     /// with errors.
     pub(crate) has_joined: bool,
-    /// The answers that this shard still owes for new views of the slots' owners. A view may make the shard stop some
-    /// realms, and it is answered only once they have stopped completely.
+    /// One entry for each view that this shard has yet to confirm to the cluster's membership. A view may make the
+    /// shard stop some realms, and is confirmed only once they have stopped completely.
     unsettled: Vec<Arc<Answers>>,
 }
 
@@ -201,6 +201,7 @@ impl<D: Driver> Turn<D> {
                 self.place();
 
                 if self.io.refuses_clients {
+                    // `place` may have queued events and effects for the connections. Handle those while they are open.
                     self.run_deferred();
                     // Tell the clients that are connected directly to this node to reconnect. Only their connections
                     // hold a permit from a connection limit here. A connection that another node has forwarded holds
@@ -215,7 +216,8 @@ impl<D: Driver> Turn<D> {
             (ClusterEvent::View(..) | ClusterEvent::Renew(_), None) => {}
             (ClusterEvent::Survey(answers), _) => answers.add(self.shard.busy_slots().iter()),
             (ClusterEvent::Calls(answers), _) => {
-                answers.add(self.shard.internal_call_slots(self.io.now).iter())
+                let slots_with_media_calls = self.shard.internal_call_slots(self.io.now);
+                answers.add(slots_with_media_calls.iter())
             }
             (ClusterEvent::Forwarder(message), _) => self.post_to_forwarder(message),
             (ClusterEvent::Unreachable(ticket), _) => {
@@ -225,8 +227,8 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Confirms that this shard has applied the new views of the slots' owners. If a view has made the shard stop
-    /// realms, this waits until they have stopped completely. Called at the end of a turn.
+    /// Confirms to the cluster's membership that this shard has applied the views that it was sent. Called at the end
+    /// of every turn, and does nothing while a realm that the shard must stop has not stopped completely.
     #[inline]
     pub(crate) fn report_settled(&mut self) {
         if let Some(cluster) = &mut self.cluster

@@ -85,9 +85,9 @@ pub(crate) struct Conn<S> {
     pub(crate) close_reply: Option<Box<Bytes>>,
     /// Bytes read and discarded since closing began.
     pub(crate) dropped_bytes: usize,
-    /// The engine waits for room in the outbox.
-    pub(crate) watched: bool,
-    /// The engine waits for everything queued to be written.
+    /// The engine has asked to be told when the outbox has room.
+    pub(crate) awaits_room: bool,
+    /// The engine has asked to be told when all queued output has been written.
     pub(crate) awaits_written: bool,
     /// The engine has authenticated the peer.
     pub(crate) authenticated: bool,
@@ -100,6 +100,7 @@ pub(crate) struct Conn<S> {
 }
 
 impl<S> Conn<S> {
+    /// Creates a connection with nothing buffered, whose peer is present and has not authenticated.
     pub(crate) fn new(socket: Socket<S>, framer: Framer, phase: Phase, reporting: Reporting) -> Self {
         Self {
             socket,
@@ -121,7 +122,7 @@ impl<S> Conn<S> {
             unsent_limit: None,
             close_reply: None,
             dropped_bytes: 0,
-            watched: false,
+            awaits_room: false,
             awaits_written: false,
             authenticated: false,
             forwarded: false,
@@ -205,7 +206,7 @@ impl<S> Conn<S> {
         self.portion_bytes() == 0
     }
 
-    /// Takes written or encrypted bytes off the outbox.
+    /// Removes bytes from the front of the outbox once the socket has taken them, or TLS has made records of them.
     pub(crate) fn advance_outbox(&mut self, bytes: usize) {
         self.outbox.advance(bytes);
         if let Some(limit) = &mut self.unsent_limit {
@@ -261,6 +262,7 @@ impl<S> Conn<S> {
     }
 
     /// Queues the transport's own bytes, such as a handshake reply or a close frame, ignoring the outbox's limits.
+    /// They count as `messages` messages in the outbox.
     pub(crate) fn force(&mut self, bytes: Bytes, messages: u32) {
         self.outbox.force(Outbound {
             bytes,

@@ -51,9 +51,9 @@ impl<D: Driver> Effects for ShardIo<D> {
         };
 
         if conn.is_output_postponed() && !fits(&out, conn.outbox.room()) {
-            // The message does not fit, because the outbox is waiting for its turn to be written. Write it now and try
-            // again. The flush leaves the outbox empty or the socket blocked, so the recursive call cannot reach this
-            // branch.
+            // The outbox may be full only because its write was postponed in favour of other connections. Write it now
+            // and try again. The flush leaves the outbox empty or the socket blocked, so the recursive call cannot
+            // reach this branch.
             self.flush(id);
             return self.send(id, out);
         }
@@ -132,7 +132,7 @@ impl<D: Driver> Effects for ShardIo<D> {
 
     fn watch_room(&mut self, id: ConnId) {
         if let Some(conn) = self.open(id) {
-            conn.watched = true;
+            conn.awaits_room = true;
             self.mark_dirty(id);
         }
     }
@@ -205,7 +205,8 @@ impl<D: Driver> Effects for ShardIo<D> {
         let sockets_left = self.shared.half_open_limit.sockets_left(self.shared.sockets());
         let is_within_share = permit.count_for(tenant, sockets_left) || !has_neighbours;
         if !is_within_share {
-            // Some of the workspace's connections may be dead ones, in whose place this client can get in next time.
+            // This client is refused. Have the shards probe for dead connections and close them, so that there may be
+            // room when it tries again.
             self.shared.make_room(permit.limit(), self.now.mono_ms);
         }
         is_within_share

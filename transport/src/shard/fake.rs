@@ -25,10 +25,15 @@ pub(crate) fn framed(payload: &[u8]) -> Outbound {
     }
 }
 
+/// A command is read from this many bytes at the start of a message, so that a large payload is not copied. A longer
+/// command is cut short.
+const COMMAND_BYTES_MAX: usize = 64;
+
 #[derive(Default)]
 struct FakeSession {
     /// Messages of a flood that are still to be sent.
     flood: u32,
+    /// How many pings, pongs and other signs of life the transport has reported.
     activity: u32,
     /// A pong that waits for room in the outbox.
     pong: Option<Outbound>,
@@ -71,7 +76,7 @@ impl Shard {
             self.sessions.contains_key(&conn),
             "a message of a connection that is not open"
         );
-        let text = String::from_utf8_lossy(&message[..message.len().min(64)]).into_owned();
+        let text = String::from_utf8_lossy(&message[..message.len().min(COMMAND_BYTES_MAX)]).into_owned();
         match text.split_once(' ').unwrap_or((&text, "")) {
             ("close", _) => {
                 fx.send(conn, framed(b"bye"));
@@ -119,6 +124,7 @@ impl Shard {
             }
             ("noop", _) => {}
             ("refuse", _) => return Flow::Refused,
+            // Replies with the number of pings, pongs and other signs of life so far.
             ("activity", _) => {
                 let activity = self.sessions[&conn].activity;
                 fx.send(conn, framed(&[activity.min(255) as u8]));
@@ -147,7 +153,7 @@ impl Shard {
                 self.flood(conn, fx);
             }
             _ => {
-                // Lets the transport write first if the queue is short of room.
+                // Echoes the message. Asking for the room makes the transport flush an outbox that is over half full.
                 fx.room(conn);
                 fx.send(conn, framed(&message));
             }
@@ -216,6 +222,7 @@ impl Shard {
                     "opened twice"
                 );
             }
+            // A connection arrives from another shard only with a session for migration, which the fake never makes.
             Event::Arrived { .. } => unreachable!("the fake makes no sessions"),
             Event::Activity { conn } => {
                 if let Some(session) = self.sessions.get_mut(&conn) {
@@ -233,6 +240,7 @@ impl Shard {
                     "closed twice or never opened"
                 );
             }
+            // Continues what found the outbox full: the reply to a ping, and the rest of a `flood` command, if any.
             Event::Room { conn } => {
                 if let Some(pong) = self
                     .sessions
@@ -281,7 +289,7 @@ impl Shard {
     }
 }
 
-/// A cluster is tested with the real shard, in `tests/cluster`.
+/// These methods are stubs. A cluster is tested with the real shard, in `tests/cluster`.
 impl Shard {
     pub(crate) fn placed(&mut self, _: Now, _: &Placement, _: &mut impl Effects) {}
 

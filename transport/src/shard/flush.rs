@@ -112,15 +112,21 @@ impl<D: Driver> ShardIo<D> {
 
         conn.liveness.wrote(bytes);
         if let Some(limit) = &mut conn.unsent_limit {
+            // The path limits the output if the socket is full, or if output is held back until a pong confirms that
+            // earlier output has arrived.
             let is_waiting = conn.blocked || limit.unconfirmed.is_holding();
             limit.sent(bytes, is_waiting, self.now.mono_ms);
             limit.after_write(&conn.outbox, self.now.mono_ms);
+            // The round-trip time matters only on a slow path and costs system calls, so it is read once, when the
+            // socket first fills. If it is unknown, 0 leaves the minimum size of a write at its default.
             if conn.blocked && limit.rtt_ms.is_none() {
                 limit.rtt_ms = Some(self.sockets.rtt_ms(conn.socket).unwrap_or(0));
             }
         }
         self.meters.sent(flush.id, bytes, self.now.mono_ms);
 
+        // Another write may follow. As before the first, a connection with MEDIA may be due a ping ahead of it, whose
+        // pong confirms that the output so far has arrived.
         if !conn.blocked && !conn.outbox.is_empty() {
             conn.ask_for_confirmation(self.now.mono_ms);
         }
@@ -135,13 +141,17 @@ impl<D: Driver> ShardIo<D> {
             return true;
         }
 
-        let moved = flush.has_written || conn.outbox.is_empty();
+        // An engine that waits for room must hear of an empty outbox even if this flush had nothing to write.
+        let may_have_room = flush.has_written || conn.outbox.is_empty();
+        // Update what is known of the peer's liveness, and then queue the events for the engine.
         self.note_flush(flush.id, flush.has_written);
-        self.flushed(flush.id, moved);
+        self.flushed(flush.id, may_have_room);
         true
     }
 
-    /// Queues the events that follow a flush. `moved` says that bytes were written, or that the outbox is empty.
+    /// After a flush, queues the notices that the engine or the forwarder waits for, and lets a closing connection
+    /// linger once its output is written. Room in the outbox is reported only with `moved`, which is `true` both if
+    /// bytes were written and if no output is left.
     pub(crate) fn flushed(&mut self, id: ConnId, moved: bool) {
         let Some(conn) = self.conns.get_mut(id) else {
             return;
@@ -149,8 +159,8 @@ impl<D: Driver> ShardIo<D> {
         let queued = self.shared.count_queued(conn);
         self.meters.queued(id, queued, self.now.mono_ms);
 
-        if conn.watched && moved && !conn.usage.throttled && conn.outbox.room().is_quarter() {
-            conn.watched = false;
+        if conn.awaits_room && moved && !conn.usage.throttled && conn.outbox.room().is_quarter() {
+            conn.awaits_room = false;
             self.has_room.push_back(id);
         }
         if conn.forwarded {

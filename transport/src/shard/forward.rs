@@ -44,7 +44,8 @@ pub(crate) enum PeerEffect {
 }
 
 impl PeerEffect {
-    /// The `is_paused` flag of this effect, if the effect forwards connection `id`.
+    /// If this is the `Forward` effect for connection `id`, returns its flag that makes the connection start out paused
+    /// on the other node.
     pub(crate) fn pause_of(&mut self, id: ConnId) -> Option<&mut bool> {
         match self {
             Self::Forward { conn, is_paused, .. } if *conn == id => Some(is_paused),
@@ -73,12 +74,15 @@ impl<D: Driver> Turn<D> {
             ClientEvent::Ping(payload) => {
                 return self.shard.pinged(now, conn, Framer::pong_frame(&payload), io);
             }
+            // The client has sent part of a message or is taking output. Unlike a pong (`Activity`), that does not show
+            // that its application has read anything.
             ClientEvent::Progress => {
                 self.shard.internal_progressed(now, conn, io);
                 return Flow::Continue;
             }
             ClientEvent::Text => Event::Text { conn },
             ClientEvent::Activity => Event::Activity { conn },
+            // After `Left` the client sends nothing more, but can still be sent replies until `Closed`.
             ClientEvent::Left => Event::Left { conn },
             ClientEvent::Closed => Event::Closed { conn },
         };
@@ -103,7 +107,9 @@ impl<D: Driver> Turn<D> {
                     return;
                 };
                 conn.forwarded = true;
-                conn.watched = false;
+                // The other node serves the connection from now on. The protocol here needs no more notices about its
+                // output, and that node meters its traffic.
+                conn.awaits_room = false;
                 conn.awaits_written = false;
                 let client = conn.client();
                 self.io.meters.remove(id);
@@ -179,14 +185,15 @@ impl<D: Driver> Turn<D> {
         Some(self.forwarder.as_ref()?.due()?.saturating_duration_since(at))
     }
 
-    /// Has the protocol tell an open connection's client to try again, and closes it.
+    /// Closes an open connection, after its protocol has told the client to try again.
     pub(crate) fn strand(&mut self, id: ConnId, cause: Cause) {
         let Some(conn) = self.io.conns.get_mut(id).filter(|conn| conn.is_open()) else {
             return;
         };
         let was_forwarded = mem::take(&mut conn.forwarded);
 
-        // The cause is reported first, because the protocol does not know why it is told to close.
+        // The cause log keeps only a connection's first cause. Report the true one before the protocol, which does not
+        // know it, closes the connection with another.
         self.io.report_end(id, cause);
         if was_forwarded {
             self.deliver(id, ClientEvent::Closed);
@@ -242,8 +249,8 @@ impl<D: Driver> Clients for ShardIo<D> {
 
     fn offer(&mut self, id: ConnId, stream: StreamNumber, lane: Lane, out: &Outbound) -> bool {
         if self.conns.get(id).is_some_and(|conn| conn.lost) {
-            // The peer is gone, so the message is discarded. The connection is still flushed, because that lets the
-            // node which serves it send more.
+            // The peer is gone, so the message is discarded. The connection is still flushed, because a flush opens the
+            // owning node's send window. That node must not wait for room while it handles the peer's last input.
             self.mark_dirty(id);
             return true;
         }
@@ -259,6 +266,7 @@ impl<D: Driver> Clients for ShardIo<D> {
         }
 
         let multiplexer = self.sockets.of(channel);
+        // Asking for the room makes the multiplexer write first if the stream's queue is over half full.
         multiplexer.room_on(channel.id, stream);
         let is_sent = multiplexer.send_on(channel.id, stream, lane, out.clone(), &mut conn.outbox);
         if is_sent {

@@ -10,10 +10,11 @@ use hashbrown::HashMap;
 use std::collections::VecDeque;
 use std::mem;
 
-/// The interval over which the rate of outgoing frames is measured. It is long enough that one key frame for a large call
-/// does not count as load.
+/// The interval over which the rate of outgoing frames is measured. It is long enough that the burst from one video
+/// key frame in a large call does not count as load.
 const WINDOW_MS: u64 = 100;
-/// The most frames that are held back for one recipient. More would save little, and each keeps a read buffer alive.
+/// The most frames that are held back for one recipient. Holding more would save few further writes, and each held
+/// frame keeps a read buffer alive.
 ///
 /// The limit is per recipient, so one call cannot use up another's room.
 const FRAMES_MAX: usize = 8;
@@ -21,7 +22,8 @@ const FRAMES_MAX: usize = 8;
 /// during a long turn get the same deadline, so sending them at once would make another long turn. Without this limit,
 /// a busy shard's turns grow to several milliseconds.
 const RELEASES_MAX: usize = 64;
-/// The most that [`RELEASES_MAX`] may delay a frame, so that turns which are long for other reasons cannot starve calls.
+/// A frame that is this far past its deadline is sent even if the turn has reached [`RELEASES_MAX`]. Otherwise calls
+/// would starve when other work makes the turns long.
 const OVERDUE_MS: u64 = 4;
 
 /// The MEDIA frames that one shard holds back, so that several for one recipient leave in one write. Times are
@@ -29,12 +31,13 @@ const OVERDUE_MS: u64 = 4;
 pub(crate) struct MediaHold {
     /// The longest time for which a frame is held.
     budget_ms: u64,
-    /// The rate of outgoing frames from which the shard counts as loaded. Frames are held only while it is loaded.
+    /// The shard counts as loaded once it sends at least this many frames per second. Frames are held only while it is
+    /// loaded.
     from_per_s: u64,
     window_began_ms: u64,
     window_frames: u64,
     is_loaded: bool,
-    /// The connections that were recently sent frames under load.
+    /// The connections for which a frame was offered recently while the shard was loaded, whether or not it was held.
     recipients: HashMap<ConnId, Recipient>,
     /// When each recipient's held frames are due, earliest first. An entry is not removed if its frames are sent early,
     /// so it may be stale.

@@ -20,8 +20,9 @@ use std::time::Instant;
 /// The most bytes that are read and discarded from a closing connection that has not upgraded. It equals the largest request
 /// head, and is small because discarding takes time from other connections.
 const DISCARD_BEFORE_UPGRADE_BYTES_MAX: usize = 16 << 10;
-/// The most bytes that are read and discarded from a closing connection, so that its peer can read the reason instead of a
-/// reset. A peer that sends more is not reading.
+/// The most bytes that are read and discarded from a closing connection that has upgraded. Closing a socket with unread
+/// input resets it, and the peer might then miss the reason for the close. A peer that sends more than this is assumed
+/// to ignore the close.
 const DISCARD_AFTER_UPGRADE_BYTES_MAX: usize = 2 << 20;
 /// If a read holds at least this many messages, the engine gets a preview of them before they are handled one by one,
 /// so that it can hash them together with SIMD.
@@ -58,12 +59,14 @@ impl<D: Driver> Turn<D> {
 
         if conn.discards_input() {
             conn.dropped_bytes += data.len();
-            let bytes_max = if conn.permit.is_some() {
+            // A connection holds a permit from its upgrade on, or from its admission if its front end has no upgrade.
+            let default_bytes_max = if conn.permit.is_some() {
                 DISCARD_AFTER_UPGRADE_BYTES_MAX
             } else {
                 DISCARD_BEFORE_UPGRADE_BYTES_MAX
             };
-            if conn.dropped_bytes > conn.framer.linger_bytes().unwrap_or(bytes_max) {
+            // A custom framing may set a limit of its own.
+            if conn.dropped_bytes > conn.framer.linger_bytes().unwrap_or(default_bytes_max) {
                 self.io.finish_closing(id);
             }
             return;
@@ -76,7 +79,9 @@ impl<D: Driver> Turn<D> {
         }
 
         conn.liveness.on_receive(self.io.now.mono_ms);
-        if conn.account.receive(turn) && conn.is_open() && !conn.paused {
+        // Every receive counts against the share, even one that is only buffered.
+        let is_within_share = conn.account.receive(turn);
+        if is_within_share && conn.is_open() && !conn.paused {
             if conn.tls.is_some() {
                 self.charged(id, |turn| turn.records(id, data));
             } else {
@@ -89,8 +94,12 @@ impl<D: Driver> Turn<D> {
                 if conn.is_open() {
                     self.schedule.postpone(id, &mut conn.account);
                 } else {
+                    // The connection is in its handshake, which is expensive and so waits in a fair queue. Unlike
+                    // `postpone`, `enqueue` does not note that input is buffered.
                     conn.account.backlogged = true;
-                    self.schedule.enqueue(Class::Fresh, None, id, &mut conn.account);
+                    let no_tenant = None;
+                    self.schedule
+                        .enqueue(Class::Fresh, no_tenant, id, &mut conn.account);
                 }
             }
         }
@@ -118,7 +127,7 @@ impl<D: Driver> Turn<D> {
             .get(id)
             .is_some_and(|conn| conn.authenticated && !conn.paused && conn.is_mid_message())
         {
-            self.io.active.push_back(id);
+            self.io.progressed.push_back(id);
         }
         self.io.count_preauth_bytes(id);
     }
@@ -156,7 +165,7 @@ impl<D: Driver> Turn<D> {
         }
 
         if conn.is_open() {
-            self.left(id);
+            self.report_peer_left(id);
         } else {
             self.io.end_after_peer(id);
         }
@@ -165,7 +174,7 @@ impl<D: Driver> Turn<D> {
     /// Tells the engine that the peer will send nothing more. Such a peer may still be reading, so outstanding replies
     /// are sent before the connection closes. If the peer is known to be gone, the connection is closed at once
     /// instead.
-    fn left(&mut self, id: ConnId) {
+    fn report_peer_left(&mut self, id: ConnId) {
         let Some(conn) = self.io.conns.get_mut(id).filter(|conn| !conn.lost) else {
             self.io.end_after_peer(id);
             return;
@@ -299,6 +308,7 @@ impl<D: Driver> Turn<D> {
             let cipher = tls.take_buffered();
             self.records(id, cipher);
         }
+        // The buffered input has changed, so update the shard's total for unauthenticated connections.
         self.io.count_preauth_bytes(id);
 
         let Some(conn) = self.io.conns.get_mut(id) else {
@@ -317,6 +327,7 @@ impl<D: Driver> Turn<D> {
     /// status for that failure, unless the protocol answers an oversized message with a close of its own.
     fn framing_failed(&mut self, id: ConnId, failure: Failure) {
         if let Some(forwarder) = self.forwarder.as_mut().filter(|forwarder| forwarder.has(id)) {
+            // The node that serves a forwarded connection closes it. Until then, no more of its input is read.
             forwarder.failed(id, failure);
             self.apply_flow(id, Flow::Pause);
             return;
@@ -337,12 +348,15 @@ impl<D: Driver> Turn<D> {
         }
 
         match self.io.channel(id) {
+            // `fail` returns `true` if the multiplexer passes the failure on to the node that has the client's socket.
+            // That node sends the close frame.
             Some(channel) if self.io.sockets.of(channel).fail(channel.id, failure) => {
-                self.io.close_after_flush(id, None, cause);
+                let close_frame = None;
+                self.io.close_after_flush(id, close_frame, cause);
             }
-            // The multiplexer has not ended the channel for this failure. Close it gracefully, so that outstanding
-            // replies are sent first.
-            Some(_) => self.left(id),
+            // Any other channel is treated as if its peer had stopped sending. The protocol then sends its outstanding
+            // replies and closes the connection.
+            Some(_) => self.report_peer_left(id),
             None => self.io.fail(id, failure, cause),
         }
     }
@@ -395,7 +409,9 @@ impl<D: Driver> Turn<D> {
             }
 
             match opened {
+                // The plaintext is `New` because it does not come from the framer's own buffer.
                 Ok(Step::Plain(plain)) => self.messages(id, plain, Plaintext::New),
+                // More ciphertext is needed, and `open` has buffered any incomplete record.
                 Ok(Step::Blocked) => {
                     if tls.has_unsent() {
                         self.io.mark_dirty(id);
@@ -409,7 +425,7 @@ impl<D: Driver> Turn<D> {
                 }
                 Err(Failed(cause)) => {
                     self.io.metrics.tls_failures.add(1);
-                    // The cause is reported before the alert is written, which may find the peer gone.
+                    // Only a connection's first cause is logged, and writing the alert could fail and report another.
                     self.io.report_end(id, cause);
                     // Sends the TLS alert, best effort.
                     self.io.flush(id);
@@ -432,6 +448,7 @@ impl<D: Driver> Turn<D> {
 
             match conn.phase {
                 Phase::Open if !conn.paused && self.used.is_exhausted() && !data.is_empty() => {
+                    // The rest waits for the next turn. If it came from the framer's buffer, it goes back uncopied.
                     match origin {
                         Plaintext::Buffered => *conn.framer.buffered() = data,
                         Plaintext::New => conn.framer.keep(&mut data),
@@ -455,6 +472,8 @@ impl<D: Driver> Turn<D> {
                 Phase::Closing | Phase::Lingering => return,
             }
 
+            // Let the engine hash the envelopes of the next messages together with SIMD, which pays only for several at
+            // once. Only an authenticated peer may send envelopes.
             if previewed == 0 && conn.authenticated {
                 let mut next = [&[][..]; PREVIEWED_MAX];
                 previewed = conn.framer.peek(&mut data, &mut next);
@@ -479,7 +498,9 @@ impl<D: Driver> Turn<D> {
 
             match item {
                 Item::Message(message) => {
-                    if self.message(id, ClientEvent::Message(message)) {
+                    let is_refused = self.message(id, ClientEvent::Message(message));
+                    if is_refused {
+                        // Many refusals put the connection in the queue of `Class::Unproductive`.
                         self.used.refused();
                     }
                 }
@@ -492,14 +513,16 @@ impl<D: Driver> Turn<D> {
                     let flow = self.deliver(id, ClientEvent::Ping(payload));
                     self.apply_flow(id, flow);
                 }
+                // A pong needs no reply, so the protocol never pauses the connection for one.
                 Item::Pong => {
                     if let Some(number) = conn.framer.take_pong_number() {
                         self.io.confirm_media(id, number);
                         // A numbered ping, which checks that output has arrived during a call, is sent ahead of the
-                        // queued messages. Its pong therefore does not prove that the peer has read those messages, and
-                        // the engine gets `Progress` instead of `Activity`.
+                        // queued messages. `Activity` would tell the engine that the peer has read those messages, so
+                        // it gets `Progress`, which says only that the peer is alive.
                         self.deliver(id, ClientEvent::Progress);
                     } else if !std::mem::take(&mut conn.liveness.own_ping) {
+                        // The pong answers the protocol's ping, and not a keep-alive or probe of the transport.
                         self.deliver(id, ClientEvent::Activity);
                     }
                 }
@@ -508,7 +531,7 @@ impl<D: Driver> Turn<D> {
                         conn.close_reply = Some(Box::new(Framer::close_reply(&echo)));
                         conn.reporting.has_closed_cleanly = true;
                     }
-                    self.left(id);
+                    self.report_peer_left(id);
                     return;
                 }
             }

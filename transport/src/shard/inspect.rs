@@ -21,13 +21,15 @@ pub(crate) enum Inspection {
     Close(ConnId, Vec<Protocol>, Box<dyn FnOnce(bool) + Send>),
 }
 
-/// A query for the shard's highest-ranking connections, and its progress, since answering it may take several turns.
+/// A query for the connections with the highest value of a traffic figure, such as bytes received per second. It
+/// carries its partial result, since answering it may take several turns.
 pub(crate) struct Rank {
     query: ConnectionQuery,
     reply: Box<dyn FnOnce(ConnectionPage) + Send>,
     next_index: usize,
     total: u64,
-    /// The highest figures so far, each with its connection's index. The lowest of them is on top of the heap.
+    /// The highest values of the query's traffic figure so far, each with its connection's index. The lowest of them is
+    /// on top of the heap.
     best: BinaryHeap<Reverse<(u64, u32)>>,
 }
 
@@ -98,13 +100,15 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Ranks one slice of the connections. The rest follows in later turns.
+    /// Works on a query, and replies once it is complete. A query for one realm examines only that realm's connections,
+    /// all in this turn. Any other examines one slice of the shard's connections per turn.
     fn rank(&mut self, mut rank: Rank) {
         if let Some(realm) = &rank.query.realm {
             let ids = self.shard.connections_of(realm);
             self.offer_all(&mut rank, ids.into_iter().map(|id| id.slot));
         } else {
             let from = rank.next_index;
+            // The meters have the same indexes as the connections.
             let count = self.io.meters.0.len();
             let to = count.min(from + SLICE_METERS);
             self.offer_all(&mut rank, from as u32..to as u32);

@@ -45,7 +45,7 @@ pub(crate) struct ShardIo<D: Driver> {
     /// Messages received in this turn, which set the next batching delay. Outgoing messages do not count: they are
     /// already batched, and a replay to one reader must not be slowed down by its message count.
     pub(crate) turn_messages: u64,
-    /// MEDIA frames sent in this turn, held or not.
+    /// MEDIA frames that the engine has sent in this turn, including those that are still held back for batching.
     pub(crate) turn_media: u64,
     /// The relay is stopping, and the engine has been told.
     pub(crate) draining: bool,
@@ -65,13 +65,14 @@ pub(crate) struct ShardIo<D: Driver> {
     pub(crate) has_room: VecDeque<ConnId>,
     /// Connections to report to the engine as having written all their output.
     pub(crate) written: VecDeque<ConnId>,
-    /// Connections to report to the engine as active, because a transfer is making progress.
-    pub(crate) active: VecDeque<ConnId>,
+    /// Connections to report to the engine as alive, because the peer has sent part of a message or is taking output.
+    pub(crate) progressed: VecDeque<ConnId>,
     /// The index in `conns` at which [`ShardIo::probe`] begins its next search for silent connections to ping.
     pub(crate) next_probed_index: u32,
     /// Connections that the engine has resumed.
     pub(crate) resumed: VecDeque<ConnId>,
-    /// Connections to move to another shard or to hand over to their front end.
+    /// Connections that leave this shard: for another shard, or for a service that takes the socket over from the loop,
+    /// as for a file transfer.
     pub(crate) migrating: VecDeque<ConnId>,
     pub(crate) scratch: write::Scratch,
     /// The list that [`ShardIo::flush_dirty`] fills, kept for its allocation.
@@ -83,6 +84,8 @@ pub(crate) struct ShardIo<D: Driver> {
 }
 
 impl<D: Driver> ShardIo<D> {
+    /// Creates the I/O side of the shard with index `me`. Adjacent outgoing messages shorter than `copy_below` bytes
+    /// are copied into one buffer for writing.
     pub(crate) fn new(
         sockets: Sockets<D>,
         me: usize,
@@ -112,7 +115,7 @@ impl<D: Driver> ShardIo<D> {
             closed: VecDeque::new(),
             has_room: VecDeque::new(),
             written: VecDeque::new(),
-            active: VecDeque::new(),
+            progressed: VecDeque::new(),
             next_probed_index: 0,
             resumed: VecDeque::new(),
             migrating: VecDeque::new(),
@@ -137,7 +140,9 @@ impl<D: Driver> ShardIo<D> {
         (context, &mut self.sockets, &mut self.conns)
     }
 
-    /// Counts the bytes of an incomplete message that a connection buffers before authentication, beyond its allowance.
+    /// Updates the shard's total of input buffered before authentication. Only the bytes by which a connection exceeds
+    /// `PREAUTH_ALLOWANCE_BYTES` count.
+    ///
     /// Closes the connection if it is over its allowance and the shard's total exceeds [`PREAUTH_BYTES_MAX`].
     pub(crate) fn count_preauth_bytes(&mut self, id: ConnId) {
         let Some(conn) = self.conns.get_mut(id) else {

@@ -20,8 +20,8 @@ const PROBES_MAX: usize = 32;
 /// The most connections that a shard examines when it chooses which to probe, so that the choice takes no longer on a
 /// large shard.
 const PROBE_CANDIDATES_MAX: usize = 4096;
-/// Keep-alive deadlines are rounded up to this many steps per ping interval, so that those of many connections fall
-/// into the same turn.
+/// The ping interval is divided into this many steps. A keep-alive deadline is rounded up to a whole step, so that the
+/// deadlines of many connections fall into the same turn.
 const KEEP_ALIVE_STEPS: u64 = 256;
 /// How long a peer has to answer a probe, which is a ping that tests whether it is alive, before it is dropped.
 const PROBE_MS: u64 = 2_500;
@@ -36,6 +36,9 @@ const RETRY_WRITE_MS: u64 = 500;
 /// drains, but only if it may hold at least this many bytes. Fewer bytes delay the ping too little to be worth a system
 /// call.
 const BACKLOG_BYTES_MIN: usize = 16 << 10;
+/// How often the kernel's send buffer is sampled while a ping waits in it. A shorter interval notices sooner that the
+/// peer is reading, and costs more system calls.
+const BACKLOG_SAMPLE_MS: u64 = 250;
 
 /// The times and flags that track whether a connection's peer is alive.
 #[derive(Default)]
@@ -69,8 +72,8 @@ impl Liveness {
     }
 
     /// The time of the next check for unacknowledged TCP data. It is normally when the peer will have been silent for
-    /// `dead_after_ms`, but at least a sixth of that time from now. It is at most half of that time from now, so that
-    /// the check comes before the kernel drops a live peer whose receive window stays closed.
+    /// `dead_after_ms`, but between a sixth and a half of `dead_after_ms` from now. The upper bound lets the check turn
+    /// off `TCP_USER_TIMEOUT` before that timeout drops a live peer whose receive window stays closed.
     fn next_check_ms(&self, now_ms: u64, dead_after_ms: u64) -> u64 {
         (self.received_ms.max(self.acked_ms) + dead_after_ms)
             .clamp(now_ms + dead_after_ms / 6, now_ms + dead_after_ms / 2)
@@ -83,7 +86,8 @@ impl Liveness {
 }
 
 impl<D: Driver> ShardIo<D> {
-    /// Notes the result of a flush. A full socket that takes bytes again shows that its peer reads.
+    /// Updates a connection's liveness after a flush, and starts the timers that check whether written data is
+    /// acknowledged and that retry waiting output.
     pub(crate) fn note_flush(&mut self, id: ConnId, has_written: bool) {
         let Some(conn) = self.conns.get_mut(id) else {
             return;
@@ -92,6 +96,8 @@ impl<D: Driver> ShardIo<D> {
         let now_ms = self.now.mono_ms;
 
         if has_written {
+            // TCP keep-alive does not run while data is unacknowledged, so a write starts a check of our own. A channel
+            // is checked from its authentication on, and before that the protocol's deadlines apply.
             if conn.authenticated
                 && matches!(conn.socket, Socket::Stream(_))
                 && !mem::replace(&mut life.watching, true)
@@ -101,14 +107,17 @@ impl<D: Driver> ShardIo<D> {
             }
 
             life.written_ms = now_ms;
+            // A full socket that takes bytes again shows that its peer reads, so the peer needs no probe for a while.
             if life.was_blocked {
                 life.on_receive(now_ms);
                 life.probe_from_ms = now_ms + PROBE_AGAIN_MS;
-                self.active.push_back(id);
+                self.progressed.push_back(id);
             }
         }
         life.was_blocked = conn.blocked;
 
+        // The kernel reports a full socket as writable too late for the timeouts of a session with a slow reader.
+        // Output that waits for a pong to confirm earlier output needs the timer too, since the pong may never come.
         let is_waiting = (conn.blocked && conn.authenticated) || conn.awaits_confirmation();
         if is_waiting && !conn.liveness.retrying {
             conn.liveness.retrying = true;
@@ -125,8 +134,8 @@ impl<D: Driver> ShardIo<D> {
         };
         conn.liveness.retrying = false;
         // Flush again if the socket was full, or if the connection carries MEDIA and has output. Such output may be
-        // held back until a pong confirms that earlier output has arrived. That wait can also end without a pong, on a
-        // timeout or when the connection's input is paused.
+        // held back until a pong confirms that earlier output has arrived. That wait also ends on a timeout or when the
+        // connection's input is paused, and neither of those starts a flush by itself.
         if mem::take(&mut conn.blocked) || (conn.unsent_limit.is_some() && conn.has_output()) {
             self.mark_dirty(id);
         }
@@ -163,14 +172,14 @@ impl<D: Driver> ShardIo<D> {
         let life = &mut conn.liveness;
         if life.sampling && unsent < life.unsent {
             life.on_receive(self.now.mono_ms);
-            self.active.push_back(id);
+            self.progressed.push_back(id);
         }
 
         life.unsent = unsent;
         life.sampling = unsent > 0;
         if life.sampling {
             self.timers
-                .start(Deadline::Backlog, self.now.mono_ms + RETRY_WRITE_MS / 2, id);
+                .start(Deadline::Backlog, self.now.mono_ms + BACKLOG_SAMPLE_MS, id);
         }
     }
 
@@ -188,8 +197,8 @@ impl<D: Driver> ShardIo<D> {
 
     /// Drops the connection if its TCP peer has left data unacknowledged and has been silent for too long. Returns when
     /// to check again, or `None` if no further check is needed. The kernel's `TCP_USER_TIMEOUT` cannot do this job,
-    /// because that timeout restarts at a write. It also drops a live reader whose receive window stays closed, as
-    /// happens behind a proxy with a large buffer.
+    /// because that timeout restarts at a write. That timeout would also wrongly drop a live reader whose receive
+    /// window stays closed, as happens behind a proxy with a large buffer.
     fn check_tcp(&mut self, id: ConnId, socket: D::Socket) -> Option<u64> {
         let now_ms = self.now.mono_ms;
         let dead_after_ms = self.shared.policy.dead_after_ms;
@@ -213,9 +222,9 @@ impl<D: Driver> ShardIo<D> {
         life.watching.then(|| life.next_check_ms(now_ms, dead_after_ms))
     }
 
-    /// Checks a channel, which is one connection of a multiplexer. Pings the peer if it has been silent
-    /// for half of the allowed time, and returns when to check again. The kernel sends no keep-alives for a channel, so
-    /// these checks begin as soon as it has authenticated.
+    /// Checks a channel: a connection that is carried by a UDP listener or a link from another node. Pings the peer if
+    /// it has been silent for half of the allowed time, and returns when to check again. The kernel sends no
+    /// keep-alives for a channel, so these checks begin as soon as it has authenticated.
     fn check_channel(&mut self, id: ConnId) -> Option<u64> {
         let now_ms = self.now.mono_ms;
         let half_ms = self.shared.policy.dead_after_ms / 2;
@@ -262,7 +271,7 @@ impl<D: Driver> ShardIo<D> {
         self.timers.start(Deadline::Probe, by_ms, id);
     }
 
-    /// Has [`Self::keep_alive`] called one ping interval after the connection was last written to.
+    /// Schedules [`Self::keep_alive`] for one ping interval after the connection was last written to.
     pub(crate) fn schedule_keep_alive(&mut self, id: ConnId, written_ms: u64) {
         let interval_ms = self.shared.policy.ping_interval_ms;
         let step_ms = (interval_ms / KEEP_ALIVE_STEPS).max(1);
@@ -288,9 +297,9 @@ impl<D: Driver> ShardIo<D> {
         self.schedule_keep_alive(id, now_ms);
     }
 
-    /// Looks for dead connections among those that count against `limit`. Examines the shard's next
-    /// [`PROBE_CANDIDATES_MAX`] connections, and pings up to [`PROBES_MAX`] authenticated ones that have been silent
-    /// the longest.
+    /// Looks for dead connections among those that count against `limit`. Examines [`PROBE_CANDIDATES_MAX`] of the
+    /// shard's connections, continuing where the last call stopped, and pings up to [`PROBES_MAX`] authenticated ones
+    /// that have been silent the longest.
     pub(crate) fn probe(&mut self, limit: &Arc<ConnectionLimit>) {
         let now_ms = self.now.mono_ms;
         let examined = self

@@ -18,9 +18,10 @@ impl<D: Driver> ShardIo<D> {
         };
         self.turn_media += 1;
 
-        // A connection without a permit from a connection limit was forwarded here by another node. That node holds the
-        // frames back to batch them, so this node does not. A frame is also queued at once if `hold` declines it.
-        if conn.permit.is_none() || !self.hold.offer(id, message, self.now.mono_ms) {
+        // The only open connections without a permit are those that another node has forwarded here. That node holds
+        // the frames back to batch them, so this node does not.
+        let is_from_other_node = conn.permit.is_none();
+        if is_from_other_node || !self.hold.offer(id, message, self.now.mono_ms) {
             self.release_media(id);
             self.queue_media(id, message.clone());
         }
@@ -79,13 +80,15 @@ impl<D: Driver> ShardIo<D> {
             // From its first MEDIA frame on, the connection hands only a little output to the network at a time,
             // because a frame that has been handed over can no longer be dropped when it grows stale.
             self.sockets.keep_unsent_short(conn.socket, self.now.mono_ms);
+            // The shard sizes the writes to a stream socket, such as TCP. For a channel, the multiplexer does that.
             if let Socket::Stream(_) = conn.socket {
                 conn.unsent_limit = Some(Box::new(UnsentLimit::new(self.now.mono_ms)));
             }
         }
 
         if conn.blocked || conn.awaits_confirmation() {
-            // The frame may stay queued for long, so copy it instead of keeping the whole read buffer alive.
+            // The frame must wait for room in the socket, or for a pong that confirms earlier output. That may take
+            // long, so copy the frame instead of keeping the whole read buffer alive.
             self.metrics.copied_bytes.add(message.len() as u64);
             message = Bytes::copy_from_slice(&message);
         }

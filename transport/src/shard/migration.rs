@@ -40,7 +40,8 @@ pub(crate) struct MigratingConn {
 }
 
 impl<D: Driver> Turn<D> {
-    /// Sends a connection to the shard that the engine chose, or gives it to the front end that takes it over.
+    /// Sends a connection to the shard that the engine chose. If its handshake has asked to take the socket over from
+    /// the loop, as for a file transfer, hands the socket over instead.
     pub(crate) fn migrate_out(&mut self, id: ConnId) {
         let meter = self
             .io
@@ -57,7 +58,7 @@ impl<D: Driver> Turn<D> {
             Phase::Migrating(migrating) => migrating.shard,
             _ => self.io.me,
         };
-        let (stream, mut rest) = match self.io.sockets.release(conn.socket, shard) {
+        let (stream, mut unhandled_input) = match self.io.sockets.release(conn.socket, shard) {
             Ok(released) => released,
             Err(error) => {
                 self.io
@@ -68,7 +69,7 @@ impl<D: Driver> Turn<D> {
                 return;
             }
         };
-        conn.keep(&mut rest);
+        conn.keep(&mut unhandled_input);
 
         let (migrating, stream) = match (conn.phase, stream) {
             (Phase::Migrating(migrating), stream) => (migrating, stream),
@@ -83,6 +84,7 @@ impl<D: Driver> Turn<D> {
                 });
                 return;
             }
+            // This does not occur: only these two phases queue a connection here, and a channel is never taken over.
             _ => return,
         };
 
@@ -138,10 +140,13 @@ impl<D: Driver> Turn<D> {
             session: migrant.session,
         };
         self.shard.handle(self.io.now, arrived, &mut self.io);
+        // Only a client that is connected directly to this node holds a permit here. A connection that another node has
+        // forwarded stays.
         if self.io.refuses_clients && self.io.conns.get(id).is_some_and(|conn| conn.permit.is_some()) {
             self.strand(id, Cause::NodeNotServing);
         }
 
+        // `used` still counts the input of the connection that was served last. This one starts with a full allowance.
         self.used = Share::default();
         self.resume(id);
     }

@@ -70,7 +70,8 @@ impl<S> Conn<S> {
 }
 
 impl<D: Driver> Turn<D> {
-    /// Writes the large outputs whose turn it is.
+    /// Writes to the next connections in the queue of those with more than `SMALL_BYTES_MAX` of output, until this
+    /// turn's budget of `TURN_BYTES` is spent.
     pub(crate) fn write_large_outputs(&mut self) {
         let mut flushes = Vec::new();
         let mut bytes = 0;

@@ -27,8 +27,8 @@ const FRAMES_MAX: usize = 64;
 /// handled whole.
 const BYTES_MAX: usize = 64 << 10;
 /// A connection's share (its input of one turn) counts as slow if handling it takes longer than this, plus
-/// [`SLOW_FRAME`] per productive frame and [`SLOW_BYTE`] per byte. A full share of ordinary SENDs must stay well below
-/// that, decryption included.
+/// [`SLOW_FRAME`] per productive frame and [`SLOW_BYTE`] per byte. Handling as many ordinary SENDs as `FRAMES_MAX`
+/// and `BYTES_MAX` allow must take much less than that, decryption included.
 const SLOW: Duration = Duration::from_micros(100);
 const SLOW_FRAME: Duration = Duration::from_micros(5);
 const SLOW_BYTE: Duration = Duration::from_nanos(1);
@@ -40,8 +40,9 @@ const LONG_BYTES: usize = 128 << 10;
 /// A connection becomes [`Class::Unproductive`] with this many unproductive frames, such as pings or refused messages,
 /// in one turn. Real clients send far fewer.
 const UNPRODUCTIVE_FRAMES: usize = 32;
-/// A refused message counts as one more unproductive frame for every so many of its bytes. A connection that spends its
-/// turn's [`BYTES_MAX`] on a few large refused messages thus becomes unproductive too.
+/// A refused message counts once more towards `UNPRODUCTIVE_FRAMES` for every so many of its bytes. A connection that
+/// spends its turn's [`BYTES_MAX`] on a few large refused messages thus has to wait in the queue of
+/// `Class::Unproductive` too.
 const REFUSED_BYTES: usize = BYTES_MAX / UNPRODUCTIVE_FRAMES;
 /// The shortest fragment of a message that counts as useful input. A shorter one counts towards
 /// [`Class::Unproductive`]. Real clients that fragment their messages use pieces of a KiB or more.
@@ -161,7 +162,8 @@ impl Account {
         self.used
     }
 
-    /// Counts a receive. Returns whether its bytes may be handled at once.
+    /// Counts a receive against `RECEIVES_MAX` for this turn. Returns whether its bytes may be handled now instead of
+    /// being buffered.
     pub(crate) fn receive(&mut self, turn: u64) -> bool {
         self.share(turn);
         self.receives += 1;
@@ -169,7 +171,8 @@ impl Account {
     }
 
     /// Records `used`, the connection's updated usage in this turn, and the time that the work took. Then decides anew
-    /// whether the connection is slow or unproductive.
+    /// whether the connection's input takes too long to handle (`Class::Slow`), or has too many frames such as pings
+    /// and refused messages (`Class::Unproductive`).
     pub(crate) fn charge(&mut self, used: Share, elapsed: Duration) {
         let before = mem::replace(&mut self.used, used);
 
@@ -201,7 +204,8 @@ impl Account {
     }
 
     /// Whether the connection has to wait in the queue of [`Class::Long`]. It does if `buffered_bytes`, the part of an
-    /// incomplete message that has arrived, is large, unless its input is postponed already.
+    /// incomplete message that has arrived, is large. A backlogged connection is exempt, because its socket is not read
+    /// anyway and its buffer may hold whole messages.
     pub(crate) fn is_long(&self, buffered_bytes: usize) -> bool {
         !self.backlogged && buffered_bytes >= LONG_BYTES
     }

@@ -35,7 +35,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Counts what a connection has queued against the outbound limit, and returns that.
+    /// Counts a connection's queued output against the outbound limit, and returns the size of that output.
     pub(crate) fn count_queued<S>(&self, conn: &mut Conn<S>) -> usize {
         let queued = conn.queued() + conn.usage.on_streams as usize;
         self.outbound_limit

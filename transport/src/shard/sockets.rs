@@ -79,8 +79,8 @@ impl<D: Driver> Sockets<D> {
         }
     }
 
-    /// Lifts the tight limit on unsent bytes in the kernel (`TCP_NOTSENT_LOWAT`) that a stream socket gets when it
-    /// carries MEDIA. The socket then accepts writes even while earlier bytes are unsent.
+    /// Undoes `keep_unsent_short` for a stream socket by raising its `TCP_NOTSENT_LOWAT`. A closing connection needs
+    /// this so that the kernel accepts its last frames while earlier bytes are still unsent.
     pub(crate) fn allow_unsent(&mut self, socket: Socket<D::Socket>) {
         if let Socket::Stream(socket) = socket {
             let allow = |socket| tcp_state::limit_unsent(socket, tcp_state::AMPLE_UNSENT);

@@ -14,8 +14,8 @@ pub(crate) enum Deadline {
     Flush,
     /// The peer must have closed its side by now, after ours was shut down, or the socket is closed anyway.
     Linger,
-    /// The peer is gone, and the input that it left must have been handled by now. Otherwise the connection is closed
-    /// and the remaining input is dropped.
+    /// The time for handling the remaining input of a peer that is gone has run out. The connection is closed, and that
+    /// input is dropped.
     Lost,
     /// The peer must have answered a liveness probe by now, or it is dropped.
     Probe,

@@ -4,8 +4,9 @@
 //!
 //! In order, a turn checks the node's lease, reads the mailbox, serves input left over from the last turn, handles new
 //! input from sockets and multiplexers, accepts connections, serves the queues of expensive connections
-//! ([`super::schedule`]), fires timers, releases held media that is due, and flushes. Under load, a *batching delay*
-//! before the next turn lets more input collect.
+//! ([`super::schedule`]), fires timers, releases held media that is due, and flushes. Last, it reports whether the
+//! shard has applied the cluster's latest view, and whether it has drained for a shutdown. Under load, a *batching
+//! delay* before the next turn lets more input collect.
 //!
 //! The mailbox, the timers and a multiplexer's packets each get a bounded part of a turn, and the rest waits for the next.
 //! So a turn stays short when thousands of connections do the same thing at once.
@@ -35,8 +36,8 @@ use std::time::{Duration, Instant};
 
 /// This many outgoing MEDIA frames count as one incoming message when the batching delay is computed. That delay is a
 /// short wait before a turn, in which more input can collect. With this weight, 80 calls of five participants (20,000
-/// frames in and 80,000 out per second) give turns of 0.3 ms, and 20 such calls give no delay. At low load, waiting for
-/// a batch costs more than it saves.
+/// frames in and 80,000 out per second) count as 36,000 messages per second, at which a turn begins about every 0.3 ms.
+/// 20 such calls stay below the rate at which batching starts. At low load, waiting costs more than it saves.
 const MEDIA_PER_MESSAGE: u64 = 5;
 /// A long turn flushes after this many messages, so that the disk and the clients work while it handles the rest.
 const FLUSH_MESSAGES: u64 = 1024;
@@ -45,7 +46,7 @@ const EVENTS_MAX: usize = 8_192;
 /// How long mailbox events are handled at a stretch, after which the rest wait. Their number alone is no good measure,
 /// because a connection that arrives from another shard costs far more than other events.
 const EVENTS_TIME: Duration = Duration::from_millis(1);
-/// The most expired deadlines of the transport that are handled in one turn.
+/// One turn handles at most this many of the transport's expired deadlines.
 const DEADLINES_MAX: usize = 256;
 
 /// The tokens of the descriptors that the driver watches are allotted in blocks of this size. The listeners have the
@@ -89,12 +90,13 @@ pub(crate) struct Turn<D: Driver> {
     events: Vec<ShardEvent>,
     batching: Batching,
     /// Computes a second batching delay (the wait before a turn, in which input collects) from the work of the
-    /// multiplexers. The longer of the two delays applies. A multiplexer does in the shard loop what the
-    /// kernel does for TCP, so it gains from turns that are twice as long.
+    /// multiplexers. The longer of the two delays applies. A multiplexer does in the shard loop what the kernel does
+    /// for TCP, so waking for a single packet is expensive. Its turns may therefore be twice as long as `batching`
+    /// allows.
     multiplexer_batching: Batching,
     pub(crate) spare: SpareDescriptor,
     /// Accepting is suspended until this time, after an error.
-    pub(crate) accept_from_ms: u64,
+    pub(crate) accept_suspended_until_ms: u64,
     /// This shard has reported to [`Stop`] that it is drained.
     drained: bool,
 }
@@ -121,7 +123,7 @@ impl<D: Driver> Turn<D> {
             batching: Batching::new(turn_max),
             multiplexer_batching: Batching::new(2 * turn_max),
             spare: SpareDescriptor::new(),
-            accept_from_ms: 0,
+            accept_suspended_until_ms: 0,
             drained: false,
         }
     }
@@ -134,6 +136,7 @@ impl<D: Driver> Turn<D> {
         let mut ended = Instant::now();
         let mut delay = Duration::ZERO;
         let mut cpu = TurnCpu::new(ended);
+        // In a cluster, the protocols must know from the start which slots this node owns.
         self.place();
 
         while !self.stop.is_over(clock::mono_ms(ended)) {
@@ -152,9 +155,11 @@ impl<D: Driver> Turn<D> {
                 LONG_TURN_SCALE.observe(&self.io.metrics.long_turn_cpu_us, used.as_micros() as u64);
             }
 
+            // The multiplexers count the work that they have done, in messages. Their packets gain from longer turns
+            // than other input, so they have a batching delay of their own.
             let multiplexers = self.io.sockets.multiplexers.iter_mut();
-            let work = multiplexers.map(|multiplexer| multiplexer.take_work()).sum();
-            let multiplexer_delay = self.multiplexer_batching.next_delay(began, ended, work);
+            let work_done = multiplexers.map(|multiplexer| multiplexer.take_work()).sum();
+            let multiplexer_delay = self.multiplexer_batching.next_delay(began, ended, work_done);
             delay = self
                 .batching
                 .next_delay(began, ended, messages)
@@ -236,6 +241,8 @@ impl<D: Driver> Turn<D> {
         let next = next.into_iter().flatten().min();
         let next = next.map(|at_ms| Duration::from_millis(at_ms.saturating_sub(mono_ms)));
 
+        // The engine computes expensive answers in steps, within the time budget of the queue of `Class::Slow`. That
+        // queue is then due even if no connection waits in it.
         let queues = self.schedule.due_in(self.shard.is_answering());
         [next, queues].into_iter().flatten().min()
     }
@@ -244,7 +251,7 @@ impl<D: Driver> Turn<D> {
     fn has_pending_work(&self) -> bool {
         let io = &self.io;
         let lists = [
-            &io.active,
+            &io.progressed,
             &io.has_room,
             &io.written,
             &io.closed,
@@ -291,6 +298,7 @@ impl<D: Driver> Turn<D> {
                 }
                 Ready::Readable { token } => self.readable(token),
                 Ready::Packets { token, burst } => {
+                    // The first block of tokens belongs to the listeners, and the multiplexers' blocks follow.
                     let block = token / TOKENS_PER_BLOCK;
                     let index = token % TOKENS_PER_BLOCK;
                     self.io.sockets.multiplexers[block as usize - 1].received(index as usize, burst);
@@ -377,6 +385,7 @@ impl<D: Driver> Turn<D> {
                 ShardEvent::Stored(ticket, answer) => {
                     self.shard.stored(now, ticket, answer, &mut self.io);
                 }
+                // An invite code has been hashed on another thread and compared with the stored hash.
                 ShardEvent::Offloaded(ticket, matches) => {
                     self.shard
                         .handle(now, Event::Offloaded { ticket, matches }, &mut self.io);
@@ -386,6 +395,8 @@ impl<D: Driver> Turn<D> {
                 ShardEvent::Drain => {
                     if !mem::replace(&mut self.io.draining, true) {
                         self.shard.handle(now, Event::Drain, &mut self.io);
+                        // The engine closes only the connections that it serves. Those that another node serves are
+                        // closed here, and their clients are told to reconnect.
                         self.strand_all(|conn| conn.forwarded);
                     }
                 }
@@ -395,7 +406,9 @@ impl<D: Driver> Turn<D> {
                 }
                 ShardEvent::Cluster(event) => self.cluster_event(event),
                 ShardEvent::Inspect(inspection) => self.inspect(*inspection),
+                // This connection limit is reached, so look for dead connections that count against it.
                 ShardEvent::Probe(limit) => self.io.probe(&limit),
+                // This event only wakes the loop, which checks for a stop after every turn.
                 ShardEvent::CheckStop => {}
             }
             self.run_deferred();
@@ -424,13 +437,16 @@ impl<D: Driver> Turn<D> {
         };
         if let Some(conn) = self.io.conns.get_mut(id)
             && mem::take(&mut conn.blocked)
-            && (conn.has_output() || conn.watched)
+            && (conn.has_output() || conn.awaits_room)
         {
             self.io.mark_dirty(id);
         }
     }
 
     /// Delivers the events that effects have queued to the engine, until none are left.
+    ///
+    /// Effects for other nodes come first, so that the events of a newly forwarded connection go to the forwarder.
+    /// Written output is reported before a close, while the engine still knows the connection.
     pub(crate) fn run_deferred(&mut self) {
         let now = self.io.now;
         loop {
@@ -444,10 +460,11 @@ impl<D: Driver> Turn<D> {
                 self.migrate_out(id);
             } else if let Some(id) = self.io.resumed.pop_front() {
                 if let Some(conn) = self.io.conns.get_mut(id) {
+                    // Input may have been buffered during the pause, and `serve` handles that only if it is flagged.
                     conn.account.backlogged = true;
                     self.serve(id);
                 }
-            } else if let Some(id) = self.io.active.pop_front() {
+            } else if let Some(id) = self.io.progressed.pop_front() {
                 if self.io.conns.get(id).is_some_and(|conn| conn.is_open()) {
                     self.deliver(id, ClientEvent::Progress);
                 }
@@ -474,12 +491,14 @@ impl<D: Driver> Turn<D> {
             match (deadline, &conn.phase) {
                 (Deadline::Handshake, Phase::Handshake(_)) => {
                     let cause = conn.why_handshake_is_late();
+                    // Despite its name, this counts every late handshake, and not only a late request head.
                     self.io.metrics.head_deadline.add(1);
                     self.io.end(id, cause);
                 }
                 (Deadline::Flush, Phase::Closing) | (Deadline::Linger, Phase::Lingering) => {
                     self.io.finish_closing(id)
                 }
+                // The peer is gone, and the time for handling its remaining input has run out.
                 (Deadline::Lost, _) => self.io.end_after_peer(id),
                 (Deadline::Probe, _) => self.io.probe_expired(id),
                 (Deadline::Silence, _) => self.io.check_silence(id),
@@ -501,7 +520,8 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Whether any connection is past its handshake, and so may still wait for output.
+    /// Whether any connection may still have output to write, which a shutdown must wait for. Connections that are
+    /// still in their handshake do not count.
     fn has_unfinished_connections(&mut self) -> bool {
         let conns = &mut self.io.conns;
         conns.ids().into_iter().any(|id| {

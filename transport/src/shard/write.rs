@@ -94,12 +94,14 @@ pub(crate) fn write<D: Driver>(
     copy_below: usize,
 ) -> usize {
     let mut copied = 0;
+    // The bytes of `scratch.cipher` that this batch has filled.
     let mut sealed = 0;
     let mut buffers = mem::take(&mut scratch.buffers);
     buffers.resize_with(buffers.len().max(rest.len().min(BATCH_MAX)), Vec::new);
     scratch.parts.clear();
 
-    // Encrypt or reframe. The batch ends early once it has enough converted bytes.
+    // Encrypt each connection's output, or convert it from the outbox's framing to the connection's own. The batch ends
+    // early so that the converted bytes are still in the CPU cache when they are written.
     for (flush, buffer) in rest.iter_mut().zip(&mut buffers) {
         let from = sealed;
         buffer.clear();
@@ -108,8 +110,10 @@ pub(crate) fn write<D: Driver>(
             _ => Ok(0),
         };
         copied += converted.as_ref().unwrap_or(&0);
+        // Nothing is written yet, so only a failure of the conversion is recorded.
         flush.taken = converted.map(|_| 0);
         scratch.parts.push(from..sealed);
+        // The counts are not added, because bytes that TLS has copied before encrypting them are in both.
         if sealed.max(copied) >= BATCH_SEALED_BYTES {
             break;
         }
@@ -136,6 +140,7 @@ pub(crate) fn write<D: Driver>(
         }
 
         let to = slices.len();
+        // Every connection here has a stream socket, because channels are flushed through their multiplexer.
         if from < to
             && let Socket::Stream(socket) = conn.socket
         {
@@ -183,7 +188,7 @@ pub(crate) fn write<D: Driver>(
 
 /// Prepares a connection's queued output for the wire, if it cannot be written as it is, and removes it from the
 /// outbox. The output is either reframed into `buffer`, or encrypted into `cipher` at the offset `sealed`, which is
-/// then advanced. Returns the number of bytes copied.
+/// then advanced. Returns the number of message bytes copied.
 fn convert<S>(
     conn: &mut Conn<S>,
     buffer: &mut Vec<u8>,
@@ -191,6 +196,7 @@ fn convert<S>(
     sealed: &mut usize,
 ) -> Result<usize, Lost> {
     let bytes_max = conn.portion_bytes();
+    // A connection that needs reframing never uses TLS. `SEAL_BYTES_MAX` bounds what it buffers after a short write.
     if let Some(bytes) = conn
         .framer
         .convert(&mut conn.outbox, buffer, bytes_max.min(SEAL_BYTES_MAX))
@@ -199,6 +205,7 @@ fn convert<S>(
     }
 
     match &mut conn.tls {
+        // Finished records go first: TLS's own, or the rest of a short write. They are moved and not copied.
         Some(tls) if tls.has_unsent() => *buffer = tls.take_unsent(),
         Some(tls) if tls.is_established() && !conn.outbox.is_empty() && bytes_max > 0 => {
             cipher.resize(BATCH_SEALED_BYTES + SEAL_BYTES_MAX, 0);
@@ -215,7 +222,8 @@ fn convert<S>(
     Ok(0)
 }
 
-/// The bytes that [`convert`] made for one connection: its part of `cipher`, or else its buffer.
+/// The bytes that [`convert`] made for one connection: `part` of `cipher` if it has encrypted any, and otherwise
+/// `buffer`.
 fn converted<'a>(cipher: &'a [u8], part: &Range<usize>, buffer: &'a [u8]) -> &'a [u8] {
     if part.is_empty() {
         buffer

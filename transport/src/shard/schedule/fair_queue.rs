@@ -54,16 +54,18 @@ impl FairQueue {
         })
     }
 
-    /// Whether the round has time for another piece of the caller's own work (`has_other_work` in [`Self::open`]). The
-    /// first piece of a round is always allowed. Call [`Self::next`] afterwards, because only that method ends the
-    /// round and starts the pause that follows it.
+    /// Whether the round has time for one more step of work other than serving a queued connection (`has_other_work` in
+    /// [`Self::open`]), such as a step of an expensive answer. The first step of a round is always allowed.
+    ///
+    /// Call [`Self::next`] afterwards. Only that method ends the round and starts the pause that limits the queue's
+    /// share of the shard's time.
     pub(crate) fn has_time(&self, round: &mut Round) -> bool {
         let is_first = !std::mem::replace(&mut round.served, true);
         is_first || round.began.elapsed() < self.turn
     }
 
-    /// The next connection to serve. Returns `None` and starts the pause once the round is complete or its budget is
-    /// spent.
+    /// The next connection to serve. Returns `None` once all that waited when the round began are served, or the time
+    /// budget for this turn is spent. The queue is then not served for `pause_factor` times as long as the round took.
     pub(crate) fn next(&mut self, round: &mut Round) -> Option<ConnId> {
         let ended = Instant::now();
         let spent = ended - round.began;
@@ -90,7 +92,8 @@ pub(crate) struct Round {
     began: Instant,
     /// How many more connections this round may serve.
     left: usize,
-    /// A connection was served in this round, or other work was done.
+    /// This round has served a connection, or `FairQueue::has_time` has allowed a step of work. Until then the time
+    /// budget is ignored, so that every round makes progress.
     served: bool,
 }
 
