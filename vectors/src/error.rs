@@ -15,7 +15,7 @@ pub enum Error {
     /// The relay refused an invite.
     #[error("{}", invite_refused(*.second, .code))]
     Invite {
-        /// Whether the refused invite is the second of two.
+        /// Whether the refused invite is the run's second one, which founds the workspace of the scripts' outsiders.
         second: bool,
         /// The relay's error code.
         code: String,

@@ -43,7 +43,8 @@ pub(crate) async fn found(
     let founder = if second { "founder2" } else { "founder" };
     let root = if second { "group(root2)" } else { "group(root)" };
 
-    // Redeem the invite, and ask for the relay's clock and the workspace's salt.
+    // Redeem the invite, and ask for the relay's clock and the workspace's salt. A `fresh` connection has not sent
+    // CONNECT yet, and `{"now": 0}` is the current time with no offset.
     let reserve = json!([
         [founder, "opens", {"until": "fresh"}],
         [founder, "sends", {"JOIN_RESERVE": {"token": "$token", "code": "$code", "nonce": "id(nonce)", "device": format!("key({founder})")}}],
@@ -92,6 +93,7 @@ pub(crate) async fn found(
     };
 
     run.set_clock(*relay_ms);
+    // `genesis` reads the salt from `run`, so the workspace is added now. Its head is set once the relay accepts it.
     run.workspaces.push(Workspace {
         salt,
         head: Mutex::new(Head {
@@ -100,7 +102,7 @@ pub(crate) async fn found(
         }),
     });
 
-    // Publish the first access set. The steps get its fields as saved values.
+    // Publish the first access set. Each of its fields becomes a script variable `$set_<field>` for `publish` below.
     let set = genesis(run, founder, root, scripts)?;
     let head = Head {
         digest: digest(&set)?,
@@ -135,10 +137,11 @@ pub(crate) async fn found(
 }
 
 /// Builds access set version 0: the founder as sole authorizer, an entry for each member, and a quorum of two out of
-/// three.
+/// three. The set is for the workspace that was added to `run` last. `root` is the script expression for that
+/// workspace's first group, whose id is also the workspace's.
 fn genesis(run: &Run, founder: &str, root: &str, scripts: &[(Script, Form)]) -> Result<Fields, Bad> {
     let own = Scope::new(run, founder, &[]);
-    let second = run.workspaces.len() > 1;
+    let is_outsiders_workspace = run.workspaces.len() > 1;
     let salt = run
         .workspaces
         .last()
@@ -151,12 +154,13 @@ fn genesis(run: &Run, founder: &str, root: &str, scripts: &[(Script, Form)]) -> 
     for (script, form) in scripts {
         let scope = Scope::new(run, script.scope_name(*form), &script.outsiders);
         for actor in script.actors() {
-            let outside = script.outsiders.contains(&actor);
-            if !script.strangers.contains(&actor) && outside == second {
+            let is_outsider = script.outsiders.contains(&actor);
+            if !script.strangers.contains(&actor) && is_outsider == is_outsiders_workspace {
                 entries.insert(entry(scope.key(&actor)));
             }
         }
-        if !second {
+        // A script's recovery keys are those of the workspace that the scripts share.
+        if !is_outsiders_workspace {
             for name in &script.recovery {
                 entries.insert(entry(scope.key(name)));
                 recovery.insert(scope.key(name).to_vec());
@@ -170,6 +174,8 @@ fn genesis(run: &Run, founder: &str, root: &str, scripts: &[(Script, Form)]) -> 
         .collect();
     let list = |items: BTreeSet<Vec<u8>>| Item::Array(items.into_iter().map(Item::Bytes).collect());
     let founder_key = own.key(founder).to_vec();
+    let threshold = Item::Uint(2);
+    let quorum_signatures = Item::Array(Vec::new());
 
     let mut set = Fields::from([
         ("workspace".into(), Item::Bytes(own.bytes(root)?)),
@@ -181,7 +187,7 @@ fn genesis(run: &Run, founder: &str, root: &str, scripts: &[(Script, Form)]) -> 
         ("recovery".into(), list(recovery)),
         (
             "quorum".into(),
-            Item::Array(vec![Item::Uint(2), list(quorum), Item::Array(Vec::new())]),
+            Item::Array(vec![threshold, list(quorum), quorum_signatures]),
         ),
         ("pending".into(), Item::Array(Vec::new())),
         ("signer".into(), Item::Bytes(founder_key)),

@@ -221,7 +221,8 @@ impl Schema {
             return bad(format!("{name} has no {} form", form.name()));
         };
 
-        // A field may exist in one form only, such as the build digest. The other form ignores its pattern.
+        // Some fields, such as `build_digest`, exist in only one of the array and map forms. A pattern for such a field
+        // is valid in both, and is ignored in the form that lacks the field.
         let kind = self.kind(name)?;
         for field in patterns.keys() {
             let known = [&kind.array, &kind.map]
@@ -259,8 +260,8 @@ impl Schema {
         }
     }
 
-    /// If `got` is a PUSH, returns two hashes of its envelope: the one computed from its contents, and the one that the
-    /// envelope states.
+    /// If `got` is a PUSH, returns its envelope's content address twice: the hash computed from its contents, and the
+    /// hash that the envelope states.
     pub fn address(&self, form: Form, got: &Item) -> Option<(Vec<u8>, Vec<u8>)> {
         let document;
         let values: Vec<&Item> = match (form, got) {
@@ -286,7 +287,7 @@ impl Schema {
             _ => return None,
         };
 
-        let [v, enc, group, epoch, _, _, Item::Bytes(hash), ct] = values[..] else {
+        let [v, enc, group, epoch, _seq, _ts, Item::Bytes(hash), ct] = values[..] else {
             return None;
         };
         let preimage: Vec<u8> = [v, enc, group, epoch, ct]
@@ -343,7 +344,7 @@ fn signature_of(sign: &Sign, given: Option<&Json>, fields: &Fields, scope: &Scop
 
 /// Looks up a field's value. The special name `quorum_unsigned` gives the field `quorum` with an empty list of
 /// signatures. An access set's own signature covers the quorum in that form.
-fn field(fields: &Fields, name: &str) -> Result<Item, Bad> {
+fn stored_or_derived_field(fields: &Fields, name: &str) -> Result<Item, Bad> {
     if name != "quorum_unsigned" {
         return get(fields, name).cloned();
     }
@@ -360,12 +361,12 @@ fn build(shape: &Shape, fields: &Fields) -> Result<Item, Bad> {
     Ok(match shape {
         Shape::Uint(value) => Item::Uint(*value),
         Shape::Empty => Item::Bytes(Vec::new()),
-        Shape::Field(name) => field(fields, name)?,
+        Shape::Field(name) => stored_or_derived_field(fields, name)?,
         Shape::Text(name) => match get(fields, name)? {
             Item::Bytes(bytes) => Item::Text(String::from_utf8_lossy(bytes).into_owned()),
             item => item.clone(),
         },
-        Shape::Doc(shape) => Item::Bytes(build(shape, fields)?.encode()),
+        Shape::Doc(nested) => Item::Bytes(build(nested, fields)?.encode()),
         Shape::Array(shapes) => Item::Array(
             shapes
                 .iter()
@@ -449,6 +450,8 @@ fn fits(
 }
 
 impl Shape {
+    /// Parses a layout from the schema. A number is a constant such as a frame's tag, and must be an unsigned integer.
+    /// A string names a field, and `{"doc": …}` is CBOR nested in a byte string.
     fn parse(json: &Json) -> Result<Self, Bad> {
         Ok(match json {
             Json::Number(number) => Shape::Uint(number.as_u64().ok_or_else(|| Bad("a tag".into()))?),
@@ -461,6 +464,8 @@ impl Shape {
                 if let Some(Json::String(name)) = object.get("text") {
                     return Ok(Shape::Text(name.clone()));
                 }
+                // `{"bytes": ""}` is the empty byte string. With a name it is an ordinary field, except that a
+                // signature over it covers the bytes without their CBOR header.
                 if let Some(Json::String(name)) = object.get("bytes") {
                     return Ok(if name.is_empty() {
                         Shape::Empty
@@ -520,6 +525,7 @@ impl Shape {
 fn kind(json: &Json) -> Result<Kind, Bad> {
     let shape = |form: &str| match &json[form] {
         Json::Null => Ok(None),
+        // `"map": "array"` gives no layout. It says that the frame is sent as an array in the map form too.
         Json::String(_) => Ok(None),
         other => Shape::parse(other).map(Some),
     };
@@ -534,6 +540,7 @@ fn kind(json: &Json) -> Result<Kind, Bad> {
             field: sign["field"].as_str().unwrap_or_default().to_owned(),
             key: sign["key"].as_str().map(str::to_owned),
             over: Shape::parse(&sign["over"])?,
+            // `{"bytes": field}` signs the field's bytes without their CBOR header.
             raw: sign["over"].get("bytes").is_some(),
         }),
     };
