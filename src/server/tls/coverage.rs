@@ -99,7 +99,7 @@ impl Coverage {
     }
 }
 
-/// `{"hostname": …}`: has that name's certificate renewed now.
+/// Forces the renewal of the certificate for the host name in the request's body, `{"hostname": …}`.
 async fn renew(
     State(coverage): State<Arc<Coverage>>,
     body: Bytes,
@@ -140,6 +140,7 @@ impl Service for Arc<Coverage> {
             return;
         };
 
+        // This counts all loaded certificates. The prefix `internal_` only marks the method as not part of the API.
         page.gauge(
             "drover_tls_certificates_expiring",
             "Certificates that have expired or are in their last 14 days (their last fifth, if that is shorter).",

@@ -73,8 +73,8 @@ impl Pause {
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct OpenOrder {
     pub(super) url: String,
-    /// A hash of the account's key and the host name's public key. If either key has changed, the order cannot be
-    /// continued.
+    /// A hash of the account's key and the public key of the certificate being ordered. If either key has changed, the
+    /// order cannot be continued.
     pub(super) keys: String,
     pub(super) begun_s: u64,
 }
@@ -106,15 +106,16 @@ pub(super) struct Plan {
     /// Why the last attempt gave no certificate.
     pub(super) reason: Option<String>,
     back_off: Pause,
-    /// The pause that `Retry-After` has asked for. Not even an operator can end it.
+    /// The pause that `Retry-After` has asked for. Unlike `back_off`, it outlasts an operator's forced renewal.
     asked: Pause,
     outages: u32,
     refusals: u32,
     lost_orders: usize,
-    /// Whether the current back-off was caused by a failed validation, in which case a restart may end it early.
+    /// Whether the current back-off was caused by a failed validation. `restarted` ends only such a back-off, since the
+    /// operator has probably just corrected DNS or the firewall.
     has_failed_validation: bool,
-    /// The authority limits the failed validations per hour. This period ends when none of this host name's failures
-    /// counts against that limit any more.
+    /// Our estimate of how long this host name's failed validations still count against the authority's hourly limit.
+    /// It delays no attempt, and only decides whether a restart ends the back-off.
     unforgiven: Pause,
     /// When the last [`ISSUED_MAX`] certificates were obtained.
     issued_s: Vec<u64>,
@@ -196,7 +197,8 @@ impl Plan {
         self.timing.failed_inquiries = 0;
     }
 
-    /// Begins the pause after a failed request for renewal information. Earlier advice is kept.
+    /// Begins the pause after a failed request for renewal information. A renewal window that the authority suggested
+    /// earlier stays in force.
     pub(super) fn unadvised(&mut self, fault: &Fault, now_s: u64) {
         let [shortest_s, usual_s, longest_s] = INQUIRY_S;
         let pause_s = match fault.kind {
@@ -206,7 +208,7 @@ impl Plan {
         self.timing.inquiry = Pause::new(now_s, pause_s.max(fault.asked_s.unwrap_or(0).min(longest_s)));
     }
 
-    /// Whether an operator has asked for a certificate that has not come yet.
+    /// Whether an operator has forced a renewal that is still pending.
     pub(super) fn is_forced(&self) -> bool {
         self.is_forced
     }
@@ -215,8 +217,9 @@ impl Plan {
         self.rest.end_s(now_s) > 0
     }
 
-    /// Returns whether an attempt to obtain a certificate is due now. If not, the renewer will skip this host name until
-    /// the next attempt or the next request for renewal information is due. It skips the name for at most [`REST_S`].
+    /// Returns whether an attempt to obtain a certificate is due now. If not, begins a rest, during which the renewer
+    /// skips this host name. The rest lasts until an attempt or a request for renewal information (RFC 9773) is due,
+    /// but no longer than [`REST_S`].
     pub(super) fn rest_unless_due(&mut self, issued: Option<&Issued>, now_s: u64) -> bool {
         let attempt_s = self.attempt_s(issued, now_s);
         if !self.is_forced && self.order.is_none() && attempt_s > self.pause_end_s(now_s).max(now_s) {
@@ -245,8 +248,8 @@ impl Plan {
         self.rest = Pause::default();
     }
 
-    /// Ends the back-off after a failed validation, because an operator who has corrected DNS or the firewall restarts
-    /// the relay and expects another try.
+    /// Handles a restart of the relay: ends the back-off if a failed validation began it. An operator who has corrected
+    /// DNS or the firewall restarts the relay and expects another try.
     pub(super) fn restarted(&mut self, now_s: u64) {
         let unforgiven_s = self.unforgiven.end_s(now_s).saturating_sub(now_s);
         if self.has_failed_validation && unforgiven_s <= RESTART_VALIDATIONS_MAX * VALIDATION_REFILL_S {
@@ -286,7 +289,10 @@ impl Plan {
     pub(super) fn failed(&mut self, fault: &Fault, now_s: u64) -> u64 {
         let pause_s = match fault.kind {
             Kind::Unavailable | Kind::Waiting => back_off(&mut self.outages, OUTAGE_PAUSE_S),
+            // `Retry-After` sets its own pause below, so the short back-off is enough.
             Kind::Limited if fault.asked_s.is_some() => back_off(&mut self.outages, OUTAGE_PAUSE_S),
+            // A restart may be the only cause, so the retry comes quickly. It still counts as a refusal, so that a
+            // second interruption gets the long pause.
             Kind::Interrupted if self.refusals == 0 => back_off(&mut self.refusals, OUTAGE_PAUSE_S),
             Kind::Limited | Kind::Refused | Kind::Invalid | Kind::Interrupted => {
                 back_off(&mut self.refusals, REFUSAL_PAUSE_S)
@@ -299,14 +305,16 @@ impl Plan {
 
         self.order.take_if(|order| match fault.kind {
             Kind::Invalid | Kind::Interrupted | Kind::Lost => true,
-            // After a refusal the order is kept until it is `REFILL_S` old. By then the authority's rate limit allows
-            // one more certificate, so a new order does no harm even if the old one did produce a certificate.
+            // The refused request may have been a late step, such as the download of an issued certificate. So the same
+            // order is retried until it is `REFILL_S` old, when the rate limit allows one more certificate anyway.
             Kind::Refused => order.begun_s.abs_diff(now_s) >= REFILL_S,
             Kind::Unavailable | Kind::Waiting | Kind::Limited => false,
         });
 
         self.has_failed_validation = matches!(fault.kind, Kind::Invalid | Kind::Interrupted);
         if self.has_failed_validation {
+            // Track how long the authority counts the failed validations, interrupted or not, against its hourly limit.
+            // Only `restarted` consults this, so it does not lengthen the pause.
             let unforgiven_s = self.unforgiven.end_s(now_s).saturating_sub(now_s);
             self.unforgiven = Pause::new(now_s, unforgiven_s + VALIDATION_REFILL_S);
         }

@@ -27,34 +27,36 @@ pub(super) fn follow(files: &Files, own: &str) -> anyhow::Result<bool> {
         tracing::info!(host = %Safe(earlier), "the relay has a new name; its earlier one keeps its key");
     }
 
-    // The top-level files stay in two cases. Either this host name's folder has no key, or the top-level certificate is
-    // for this host name and the folder's is not. If both certificates are for this host name, the folder's is used,
-    // because it is the one that clients were shown.
+    // The pair at the top level of `acme` is not replaced if this host name's folder has no key, or if only the
+    // top-level certificate is for this host name. Both can be for it if an earlier release gave the relay the name of
+    // a workspace. The folder's pair then wins, because the TLS listener prefers it and so has shown it to clients.
     if !exists(&stored.key)? || (is_named && !stored.is_for(own)) {
         return Ok(false);
     }
 
+    // Fail on an unusable key before it replaces the top-level one.
     files::read_key(&stored.key)?;
-    let copy = earlier.as_ref().map(|earlier| files.host(earlier).key);
-    set_aside(
-        &top.key,
-        [Some(&*stored.key), copy.as_deref()].into_iter().flatten(),
-    )?;
+    let earlier_key = earlier.as_ref().map(|earlier| files.host(earlier).key);
+    let possible_copies = [Some(&*stored.key), earlier_key.as_deref()];
+    set_aside(&top.key, possible_copies.into_iter().flatten())?;
 
-    // The certificate is moved first. Until the key follows, the top-level certificate and key do not match, so a start
-    // after a crash does not take them for any host name's pair.
+    // The certificate is moved first. Until the key follows, the two files at the top level of `acme` do not match, so
+    // a start after a crash cannot mistake the old key for this host name's.
     if exists(&stored.cert)? {
         rename(&stored.cert, &top.cert)?;
     } else {
+        // An empty file counts as no certificate, so `ensure_usable` will write a self-signed one.
         files::write(&top.cert, "")?;
     }
     rename(&stored.key, &top.key)?;
     Ok(earlier.is_some())
 }
 
-/// Copies the top-level key and certificate to `target`, in the folder of the host name that they belong to.
+/// Copies `top`, the relay's own pair at the top level of the `acme` folder, to `target`, the pair in the folder of the
+/// host name that it belongs to.
 fn copy_out(top: &Pair, target: &Pair) -> anyhow::Result<()> {
-    // If the target already has a key and a certificate, they are the ones that clients were shown, so they are kept.
+    // A complete pair in the host name's folder is kept. The TLS listener prefers it to the top-level pair, so it is
+    // the one that clients were shown.
     if exists(&target.cert)? && exists(&target.key)? {
         return Ok(());
     }

@@ -21,11 +21,12 @@ use tokio::time::timeout;
 const CHECK: Duration = Duration::from_secs(2);
 /// How often to look whether the operator's folder still has a host's certificate, in seconds.
 const SUPPLIED_CHECK_S: u64 = 60;
-/// How long a new order is waited for. Most are finished by then.
-const NEW_PATIENCE: Duration = Duration::from_secs(10);
+/// How long an attempt waits for an order that it has just begun. Most are finished by then. A slower one stays open,
+/// and a later attempt resumes it.
+const NEW_ORDER_WAIT: Duration = Duration::from_secs(10);
 /// How long to wait for an order that is continued from an earlier attempt. The wait is short, since that order has
 /// already been slow.
-const RESUMED_PATIENCE: Duration = Duration::from_secs(1);
+const RESUMED_ORDER_WAIT: Duration = Duration::from_secs(1);
 
 pub(super) struct Renewer {
     acme: Arc<Acme>,
@@ -33,17 +34,17 @@ pub(super) struct Renewer {
     certificates: Arc<Certificates>,
     /// The host names that may have a certificate on disk. Each has a Unix time until which its certificate is kept,
     /// even if no workspace has that host name any more.
-    stored: HashMap<String, u64>,
+    keep_until_s: HashMap<String, u64>,
     /// The open orders that this process has worked on, with the answers to their challenges.
-    open: HashMap<String, Option<ChallengeAnswer>>,
+    open_orders: HashMap<String, Option<ChallengeAnswer>>,
 }
 
 impl Renewer {
     pub(super) fn new(acme: Arc<Acme>, authority: Authority, certificates: Arc<Certificates>) -> Self {
         let hosts = acme.files.hosts().filter(|host| *host != acme.own);
         Self {
-            stored: hosts.map(|host| (host, 0)).collect(),
-            open: HashMap::new(),
+            keep_until_s: hosts.map(|host| (host, 0)).collect(),
+            open_orders: HashMap::new(),
             acme,
             authority,
             certificates,
@@ -55,7 +56,7 @@ impl Renewer {
         acme.started.notified().await;
         // A restart ends the back-off only for the relay's own host name, since a relay may have thousands of
         // workspaces whose host names fail validation.
-        self.note(&acme.own, |plan| plan.restarted(now_s()));
+        self.update_plan(&acme.own, |plan| plan.restarted(now_s()));
         block_in_place(|| self.log_pauses());
 
         loop {
@@ -64,8 +65,8 @@ impl Renewer {
             self.attend(&acme.own).await;
             for host in &hosts {
                 self.attend(host).await;
-                // The relay's own host name is checked again after every workspace's, because thousands of orders take
-                // hours, and its certificate could expire meanwhile.
+                // The relay's own host name is checked again after each single workspace, because thousands of orders
+                // take hours, and its certificate could expire meanwhile.
                 self.attend(&acme.own).await;
             }
             let _ = timeout(CHECK, acme.forced.notified()).await;
@@ -96,26 +97,26 @@ impl Renewer {
     fn retire_all_but(&mut self, hosts: &BTreeSet<String>) {
         let is_wanted = |host: &str| host == self.acme.own || hosts.contains(host);
         self.acme.plans.retain(is_wanted);
-        self.open.retain(|host, _| is_wanted(host));
-        self.stored.retain(|host, kept_s| {
+        self.open_orders.retain(|host, _| is_wanted(host));
+        self.keep_until_s.retain(|host, kept_s| {
             if is_wanted(host) || now_s() < *kept_s {
                 return true;
             }
             let pair = self.acme.files.host(host);
-            *kept_s = remove_if_due(&pair, pair.issued(host, self.authority.url()).as_ref());
+            *kept_s = remove_if_renewal_due(&pair, pair.issued(host, self.authority.url()).as_ref());
             *kept_s > 0
         });
     }
 
     /// Changes a host name's renewal state and saves it. A failure to save is only logged, so this is for changes that
     /// need not be on disk before the work goes on.
-    fn note(&self, host: &str, change: impl FnOnce(&mut Plan)) {
+    fn update_plan(&self, host: &str, change: impl FnOnce(&mut Plan)) {
         if let Err(error) = block_in_place(|| self.acme.plans.update(host, change)) {
             tracing::warn!(error = %format!("{error:#}"), "cannot save the state of ACME");
         }
     }
 
-    fn is_paused(&self) -> bool {
+    fn are_all_names_paused(&self) -> bool {
         self.acme
             .plans
             .read(ALL_NAMES, |plan| plan.pause_end_s(now_s()) > 0)
@@ -123,36 +124,39 @@ impl Renewer {
 
     /// Does whatever is due for one name: a request for renewal information, an attempt at a certificate, or nothing.
     async fn attend(&mut self, host: &str) {
-        if self.acme.plans.read(host, |plan| plan.is_resting(now_s())) || self.is_paused() {
+        let has_nothing_due = self.acme.plans.read(host, |plan| plan.is_resting(now_s()));
+        if has_nothing_due || self.are_all_names_paused() {
             return;
         }
 
         let pair = if host == self.acme.own {
             self.acme.files.own()
         } else {
-            self.stored.insert(host.to_owned(), 0);
+            // Only a workspace's host name can be retired. The time is 0 until `retire_all_but` works it out.
+            self.keep_until_s.insert(host.to_owned(), 0);
             self.acme.files.host(host)
         };
         let issued = block_in_place(|| pair.issued(host, self.authority.url()));
 
-        // No certificate is ordered for a name that the operator supplies one for.
+        // No certificate is ordered for a name that the operator supplies one for. One that was ordered earlier stays
+        // until its renewal time, so it need not be ordered again if the operator's is withdrawn before then.
         if self.acme.is_supplied(host) {
-            remove_if_due(&pair, issued.as_ref());
-            self.note(host, |plan| plan.suspend(SUPPLIED_CHECK_S, now_s()));
+            remove_if_renewal_due(&pair, issued.as_ref());
+            self.update_plan(host, |plan| plan.suspend(SUPPLIED_CHECK_S, now_s()));
             return;
         }
 
         if let Some(issued) = &issued {
-            self.note(host, |plan| plan.observe(issued));
+            self.update_plan(host, |plan| plan.observe(issued));
             self.inquire(host, issued).await;
         }
         // A failed request for renewal information may have begun a back-off for all host names.
-        if self.is_paused() {
+        if self.are_all_names_paused() {
             return;
         }
 
         let mut is_due = false;
-        self.note(host, |plan| {
+        self.update_plan(host, |plan| {
             is_due = plan.rest_unless_due(issued.as_ref(), now_s())
         });
         if is_due {
@@ -160,7 +164,7 @@ impl Renewer {
         }
     }
 
-    /// Asks when to renew the certificate, if it is time for that.
+    /// Asks the authority when to renew the certificate (RFC 9773), if such a request is due.
     async fn inquire(&mut self, host: &str, issued: &Issued) {
         let is_wanted = self
             .acme
@@ -169,8 +173,10 @@ impl Renewer {
         if !is_wanted {
             return;
         }
+        // A certificate without an Authority Key Identifier cannot be asked about, and is renewed at the usual time.
         let Some(id) = &issued.id else { return };
 
+        // The URL comes from the authority's directory, so a failure to get it affects all host names.
         let url = match self.authority.advice_url().await {
             Ok(url) => url,
             Err(fault) => {
@@ -178,7 +184,8 @@ impl Renewer {
                 return;
             }
         };
-        self.note(ALL_NAMES, Plan::recovered);
+        self.update_plan(ALL_NAMES, Plan::recovered);
+        // Not every authority offers renewal information.
         let Some(url) = url else { return };
 
         let advice = match self.authority.advice(&url, id).await {
@@ -193,15 +200,17 @@ impl Renewer {
                 "the ACME authority explains when it wants a certificate renewed");
         }
 
-        let asked_s = self.authority.asked_s();
+        let retry_after_s = self.authority.asked_s();
         let random = u64::from_le_bytes(crate::base::random());
-        self.note(host, |plan| plan.advised(advice.window, asked_s, random, now_s()));
+        self.update_plan(host, |plan| {
+            plan.advised(advice.window, retry_after_s, random, now_s())
+        });
     }
 
     /// Logs a failed request for renewal information about `host`, and begins a back-off for `name`, which is either
     /// `host` or, if the failure affects every host, [`ALL_NAMES`].
     fn inquiry_failed(&self, host: &str, name: &str, fault: &Fault) {
-        self.note(name, |plan| match name {
+        self.update_plan(name, |plan| match name {
             ALL_NAMES => _ = plan.failed(fault, now_s()),
             _ => plan.unadvised(fault, now_s()),
         });
@@ -225,7 +234,10 @@ impl Renewer {
                 Ok(()) => return,
                 Err(fault) => {
                     let has_order = self.acme.plans.read(host, |plan| plan.order.is_some());
-                    let is_busy = !has_order && fault.status == Some(503) && fault.asked_s.is_some();
+                    let has_retry_after = fault.asked_s.is_some();
+                    // An authority that is too busy to begin an order would turn away the other host names too. With
+                    // an open order, the trouble may be that order's alone.
+                    let is_busy = !has_order && fault.status == Some(503) && has_retry_after;
                     (fault, is_busy)
                 }
             },
@@ -233,13 +245,14 @@ impl Renewer {
 
         let mut retry_s = 0;
         if is_common {
-            self.note(ALL_NAMES, |plan| retry_s = plan.failed(&fault, now_s()));
-            self.note(host, |plan| plan.reason = Some(fault.reason.clone()));
+            self.update_plan(ALL_NAMES, |plan| retry_s = plan.failed(&fault, now_s()));
+            self.update_plan(host, |plan| plan.reason = Some(fault.reason.clone()));
         } else {
-            self.note(host, |plan| retry_s = plan.failed(&fault, now_s()));
+            self.update_plan(host, |plan| retry_s = plan.failed(&fault, now_s()));
         }
+        // If the fault has ended the order, the answer to its challenge is no longer needed.
         if self.acme.plans.read(host, |plan| plan.order.is_none()) {
-            self.open.remove(host);
+            self.open_orders.remove(host);
         }
 
         match fault.kind {
@@ -247,6 +260,7 @@ impl Renewer {
                 tracing::info!(host = %Safe(host), retry_s, "an ACME order is not finished yet");
                 return;
             }
+            // After an outage the authority may have lost the account or changed its URLs.
             Kind::Unavailable => self.authority.sign_out(),
             _ => {}
         }
@@ -254,11 +268,11 @@ impl Renewer {
         tracing::warn!(host = %Safe(host), cause = %Safe(&fault.reason), retry_s, "cannot obtain a certificate by ACME");
     }
 
-    /// The account, and its key.
+    /// Finds or registers the relay's account at the authority. Returns it with its private key, as PKCS #8.
     async fn sign_in(&mut self) -> Result<(Account, Vec<u8>), Fault> {
         let key = block_in_place(|| self.acme.files.account_key())?;
         let account = self.authority.sign_in(key.clone()).await?;
-        self.note(ALL_NAMES, Plan::recovered);
+        self.update_plan(ALL_NAMES, Plan::recovered);
         Ok((account, key))
     }
 
@@ -277,22 +291,24 @@ impl Renewer {
         // An open order is continued only if neither the account's key nor the host name's key has changed.
         let kept = self.acme.plans.read(host, |plan| plan.order.clone());
         let kept = kept.filter(|order| order.keys == keys);
-        let was_interrupted = kept.is_some() && !self.open.contains_key(host);
+        // A saved order that this process has not worked on was cut off by a restart, which lost the answer to its
+        // challenge. If its validation fails, that may be the only cause.
+        let was_interrupted = kept.is_some() && !self.open_orders.contains_key(host);
         let (order, kept, patience) = match kept {
             Some(kept) => (
                 self.authority.resume(account, &kept.url).await?,
                 kept,
-                RESUMED_PATIENCE,
+                RESUMED_ORDER_WAIT,
             ),
             None => {
-                self.open.remove(host);
+                self.open_orders.remove(host);
                 let order = self
                     .authority
                     .begin(account, host, old.and_then(|old| old.id))
                     .await?;
                 let url = order.url().to_owned();
                 let begun_s = now_s();
-                (order, OpenOrder { url, keys, begun_s }, NEW_PATIENCE)
+                (order, OpenOrder { url, keys, begun_s }, NEW_ORDER_WAIT)
             }
         };
 
@@ -303,7 +319,7 @@ impl Renewer {
             host,
             request: &request,
             certificates: &self.certificates,
-            answer: self.open.entry(host.to_owned()).or_default(),
+            answer: self.open_orders.entry(host.to_owned()).or_default(),
             patience,
         };
         let chain = self
@@ -319,10 +335,12 @@ impl Renewer {
             })?;
 
         let issued = block_in_place(|| pair.store(host, self.authority.url(), &chain))?;
-        self.open.remove(host);
-        self.note(host, |plan| plan.obtained(&issued, now_s()));
+        self.open_orders.remove(host);
+        self.update_plan(host, |plan| plan.obtained(&issued, now_s()));
+        // The check reloads the certificate files, which puts the new certificate in use.
         block_in_place(|| self.certificates.check());
         if host == self.acme.own {
+            // The self-signed certificate of the first start, if there was one, is now replaced.
             self.acme.is_standing_in.store(false, Relaxed);
         }
         self.acme.issued.fetch_add(1, Relaxed);
@@ -333,7 +351,7 @@ impl Renewer {
 
 /// Removes a certificate that the relay will not renew, once its renewal time has come. Returns that time if it is
 /// still ahead, or 0 if the certificate is gone.
-fn remove_if_due(pair: &Pair, issued: Option<&Issued>) -> u64 {
+fn remove_if_renewal_due(pair: &Pair, issued: Option<&Issued>) -> u64 {
     let due_s = issued.map_or(0, |issued| files::renewal_s(issued.validity));
     if due_s > now_s() {
         return due_s;
