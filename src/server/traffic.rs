@@ -19,7 +19,8 @@ struct Look {
 }
 
 impl Traffic {
-    /// Whether the relay has been quiet, given its counts of messages and open sockets.
+    /// Whether the running total of `messages` has stood still for `QUIET`. Open but silent sockets count as idle. If
+    /// there is no recent sample to compare with, the relay is idle only if it has no open `sockets`.
     pub(super) fn is_idle(&self, now: Instant, messages: u64, sockets: u64) -> bool {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let busy_until = match last.filter(|last| now < last.at + QUIET) {

@@ -46,6 +46,9 @@ pub(crate) fn previous_state(bytes: &[u8]) -> io::Result<State> {
 /// Exports the whole store, or one workspace, to `sink`. `previous` describes the last backup, and whatever that backup
 /// already holds is left out. Returns the encoded `State` for the next incremental backup, or `None` if there is no
 /// such workspace. That `State` lists no media objects yet.
+///
+/// `source` says whether the store may change meanwhile. If so, a workspace's control records are read until two
+/// readings agree, except those of the media ledger (`ledger_prefixes`), which may be from a later moment.
 pub(crate) fn read(
     store: &dyn Store,
     source: Source,
@@ -75,13 +78,14 @@ pub(crate) fn read(
     .map(Some)
 }
 
-/// [`read`] from the running relay's store into the export's folder. Returns whether the object store seems to have lost
-/// its objects, or `None` if there is no such workspace. Blocks.
+/// Exports the running relay's store, or one workspace, into the export's folder with [`read`]. Returns whether the
+/// object store lacks all of a sample of the media objects in use, or `None` if there is no such workspace. Blocks.
 pub(in crate::server) fn read_running(
     running: &Running,
     workspace: Option<&RealmId>,
 ) -> io::Result<Option<bool>> {
     let data_dir = running.config.data_dir();
+    // The export command writes this file anew for each request. For a full backup it holds only the chain's key.
     let previous = previous_state(&fs::read(data_dir.join(PREVIOUS_FILE))?)?;
     fs::remove_file(data_dir.join(PREVIOUS_FILE))?;
 
@@ -104,6 +108,7 @@ pub(in crate::server) fn read_running(
     check_room(&folder, state.len())?;
     fs::write(folder.join(STATE_FILE), state)?;
 
+    // The sample is drawn from the whole store, so it is not taken for the export of one workspace.
     let lacks_objects = match running.media.get() {
         Some(media) if workspace.is_none() => lacks_claimed(&*running.store, &media.objects),
         _ => false,
@@ -123,8 +128,8 @@ pub(crate) struct Claim {
     /// When the object was claimed, in Unix milliseconds.
     #[serde(default)]
     pub(crate) claimed_ms: u64,
-    /// Whether the object store had the object when it was claimed. `None` if the relay that took the claim did not
-    /// record that.
+    /// Whether the object store had the object when its workspace recorded it as in use. `None` if the relay that ran
+    /// at that time did not note this.
     #[serde(default)]
     pub(crate) was_stored: Option<bool>,
 }

@@ -20,7 +20,7 @@ const HOLD_RETRY: Duration = Duration::from_millis(5);
 const EMBEDDED_PACE: Pace = Pace::pausing(3);
 const DATABASE_PACE: Pace = Pace::pausing(1);
 
-/// The process in which tenants are added.
+/// This operating-system process as the `Host` of an import: either a running relay or the import command itself.
 #[derive(Clone, Copy)]
 pub(super) struct Process<'a> {
     /// The running relay. `None` in a command that has the store to itself.

@@ -24,13 +24,15 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The folder in the data folder that holds arriving tenants (`.part`), and workspaces that are being written (`.whole`).
+/// The folder in the data folder for an import's files. A `.part` file holds a tenant of any kind that is still
+/// arriving. A `.whole` file holds a workspace that has arrived completely and is being written to the store.
 const FOLDER: &str = "import.tmp";
 /// A `.part` file that has not grown for this long is taken to be left over from an import command that was killed, and
 /// is removed.
 const ABANDONED: Duration = Duration::from_secs(600);
 
-/// The file that collects a tenant's data during an import. `id` is the `Step::id` of the tenant's steps.
+/// The file that collects a tenant's data during an import. `id` is the `Step::id` that all requests for that tenant
+/// share.
 pub(crate) fn part_file(data_dir: &Path, id: u64) -> PathBuf {
     data_dir.join(FOLDER).join(part_name(id))
 }
@@ -39,7 +41,7 @@ fn part_name(id: u64) -> String {
     format!("{id:016x}.part")
 }
 
-/// Runs steps against a store. Its methods block.
+/// Runs the steps of an import against a store. Its methods block.
 pub(crate) struct Receiver<'a> {
     store: &'a dyn Store,
     process: Process<'a>,
@@ -103,6 +105,7 @@ impl<'a> Receiver<'a> {
             }
             (Action::Check, Some(Tenant::Namespace)) => namespace::check(&target, &Frames::Memory(data)),
             (Action::Check, Some(Tenant::Inbox(key))) => inbox::check(&target, key, &Frames::Memory(data)),
+            // `IDLE` is a pseudo realm with which the import command asks whether it could delay any client.
             (Action::Check, None) if step.realm == IDLE => {
                 if running.is_none_or(Running::is_idle) {
                     Ok(())
@@ -121,15 +124,20 @@ impl<'a> Receiver<'a> {
                 sync_if_supported(&self.folder)?;
                 self.add_workspace(&realm, &whole, step.replace)
             }
+            // An unfinished import is given up by marking its workspace as being deleted.
             (Action::Abandon, Some(Tenant::Workspace)) => {
                 workspace::abandon(target, running.map(|it| &*it.directory))
             }
             (Action::Add, Some(Tenant::Namespace)) => namespace::add(target, &self.frames(step, data)?),
             (Action::Add, Some(Tenant::Inbox(key))) => inbox::add(target, key, &self.frames(step, data)?),
+            // The floor is the lower bound for new blob ids in inboxes, which must exceed all imported ids.
             (Action::Add, None) if step.realm == inbox::FLOOR_REALM => {
                 inbox::raise_floor(target, &Frames::Memory(data))
             }
+            // A note records how far this run of the import command has come, in case it has to be repeated.
             (Action::Add, None) if step.is_note() => runs::note(&target, &data),
+            // A placeholder realm holds the group ids of removed workspaces. It gives up those that the imported
+            // workspace needs.
             (Action::Reclaim, None) if is_placeholder(&realm) => {
                 workspace::give_up(&target, &Frames::Memory(data))
             }
@@ -188,7 +196,8 @@ impl<'a> Receiver<'a> {
         fs::remove_file(path).map(|()| Frames::File(file))
     }
 
-    /// Adds the workspace that a file holds. Removes the file, unless it is still needed to finish the workspace.
+    /// Adds the workspace that a file holds, and removes the file. If a failure may have left the workspace half
+    /// written, the file stays, so that the next start can finish the import.
     fn add_workspace(&self, realm: &RealmId, path: &Path, replaces: bool) -> Result<(), Problem> {
         let reclaim = |placeholder: &RealmId, data: Vec<u8>| {
             let step = Step::new(placeholder, Action::Reclaim, data);
@@ -214,7 +223,8 @@ impl<'a> Receiver<'a> {
         added
     }
 
-    /// At a start: finishes the workspaces that were being written, if this node serves them, and removes all other files.
+    /// Finishes the interrupted imports of the workspaces that this node serves, when the relay starts. Every file in
+    /// the import folder is removed, except that of a workspace whose import fails again.
     pub(in crate::server) fn resume(mut self) {
         self.process.is_hurried = true;
         for path in files(&self.folder) {

@@ -13,7 +13,7 @@ use drover_wire::cbor::{self, Reader, Writer};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The most data in one step, and in all steps of a request.
+/// The most data in one request, summed over its steps. A single step may use all of it.
 pub(crate) const STEP_BYTES: usize = 256 << 10;
 /// The first byte of a step in CBOR, the head of an array of six items. No JSON text begins with it, so it tells the
 /// two encodings apart.
@@ -23,15 +23,18 @@ const STEP_HEAD: u8 = 0x86;
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Action {
-    /// Only checks that the tenant could be added. The step's data holds some of the tenant's directory names. If the
-    /// same import is run again, the data also holds records that show that an earlier run has added this tenant.
+    /// Only checks that the tenant could be added. The step's data holds the tenant's entries for the directory of
+    /// unique names, which take several steps if they are many. If the same import is run again, the data also holds
+    /// records that show that an earlier run has added this tenant.
     Check,
     /// Takes the next part of the tenant's data.
     Receive,
-    /// Takes the last part of the tenant's data, and adds the tenant. `drover import --add` also tracks its own progress
-    /// in a special realm. An `Add` for that realm stores a progress [note](runs::Note) instead.
+    /// Carries the last part of the tenant's data, and adds the tenant.
+    ///
+    /// If the step's realm is the pseudo realm that names a run of `drover import --add`, there is no tenant. The data
+    /// is then a [note](runs::Note) of that run's progress, which is stored.
     Add,
-    /// Waits for an `Add` that was still running.
+    /// Fetches the outcome of an `Add` with the same id that was still running when its request was answered.
     Wait,
     /// Releases the group ids in the step's data, so that the imported workspace can use them. The ids of a deleted
     /// workspace's groups are held by a *placeholder* realm. The node that imports the workspace sends this step to the
@@ -69,16 +72,17 @@ impl Action {
 pub(crate) struct Step {
     pub(crate) realm: String,
     pub(crate) action: Action,
-    /// A random number that is the same in all steps of one tenant.
+    /// A random number that all steps of one import of a tenant share. It names the file that collects the data, and
+    /// matches a `Wait` to its `Add`.
     pub(crate) id: u64,
-    /// The position of `data` within the tenant's data: the number of bytes that earlier steps have brought, or that
-    /// the command has appended to the tenant's file itself.
+    /// The position of `data` within the tenant's data. Earlier steps have brought the bytes before it, unless the
+    /// import command shares the relay's data folder and has appended them directly to the `.part` file there.
     pub(crate) offset: u64,
     /// A part of the tenant's data, which is a series of length-prefixed archive chunks
     /// ([frames](drover_storage::internal::frames)).
     #[serde(with = "in_base64")]
     pub(crate) data: Bytes,
-    /// Whether a workspace of this name may be replaced.
+    /// Whether the import may replace a workspace that the receiving store already has under the name in `realm`.
     pub(crate) replace: bool,
 }
 
@@ -107,8 +111,8 @@ impl Step {
         self.action == Action::Add && runs::is_run(&self.realm)
     }
 
-    /// The refusal to report if this step must not run, because it is a progress note and an `earlier` step has not
-    /// succeeded. `None` if it may run.
+    /// The refusal to report if this step must not run, or `None` if it may. Only a note of the import's progress is
+    /// withheld, when an `earlier` step has not succeeded, because it would record that step as done.
     pub(crate) fn withheld_after(&self, earlier: &[Ended]) -> Option<Ended> {
         let has_unsuccessful = || earlier.iter().any(|ended| *ended != Some(Ok(())));
         if self.is_note() && has_unsuccessful() {
