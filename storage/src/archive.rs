@@ -143,7 +143,8 @@ impl<'a> Item<'a> {
                 bytes: chunk.slice_ref(bytes),
                 budget_bytes,
             }),
-            // Deleting a number raises the stream's head to it.
+            // A deletion raises the stream's head to the deleted number, even if no record has it. None does here,
+            // since a head is archived only when its record is gone.
             Self::Head(stream, seq) => part.deletes.push(Delete::Range(stream, seq..=seq)),
             _ => {}
         }
@@ -153,6 +154,7 @@ impl<'a> Item<'a> {
     pub fn read(r: &mut Reader<'a>) -> Option<Self> {
         let text = |r: &mut Reader<'a>| std::str::from_utf8(r.bytes().ok()?).ok();
         let stream = |r: &mut Reader<'a>| {
+            // Kind 0 is reserved, so no archived stream has it.
             let kind = Kind(r.uint().ok()?.try_into().ok().filter(|kind| *kind > 0)?);
             Some(Stream {
                 kind,
@@ -169,7 +171,7 @@ impl<'a> Item<'a> {
             });
         }
 
-        // Every other item has a number after its tag.
+        // All remaining types of item have a number after their tag.
         let number = r.uint().ok()?;
         Some(match item_tag {
             tag::FIRST_SEQ => Self::FirstSeq(number),

@@ -44,7 +44,8 @@ pub type Independent = fn(&Partition) -> &'static [&'static [u8]];
 pub enum Source {
     /// Nobody writes to the store.
     Frozen,
-    /// A relay may be serving from the store. The file is scratch space.
+    /// A relay may be serving from the store. The file is scratch space that holds each realm's control records until
+    /// a second reading has shown that they did not change.
     Live(File),
 }
 
@@ -65,7 +66,8 @@ pub struct Selection {
 pub enum Scope<'a> {
     /// The whole store.
     All,
-    /// One realm, and a function that finds what belongs to it now. The store's listings are not used.
+    /// One realm, and a function that finds what belongs to it, in place of listing the whole store. For a live store
+    /// the function is called more than once, to notice new partitions.
     Realm(&'a RealmId, &'a dyn Fn() -> io::Result<Selection>),
 }
 
@@ -90,7 +92,7 @@ impl<'a, 't> Chunks<'a, 't> {
 
     fn push(&mut self, item: Item<'_>) -> io::Result<()> {
         item.write(&mut self.chunk);
-        self.flush(CHUNK_BYTES)
+        self.flush_if_full()
     }
 
     /// Adds a stream's record to the open chunk. Returns the bytes that the record adds to its realm's usage.
@@ -103,6 +105,14 @@ impl<'a, 't> Chunks<'a, 't> {
             bytes: &record.bytes,
         })?;
         Ok(entry.budget_bytes.into())
+    }
+
+    fn flush_if_full(&mut self) -> io::Result<()> {
+        self.flush(CHUNK_BYTES)
+    }
+
+    fn flush_unless_empty(&mut self) -> io::Result<()> {
+        self.flush(1)
     }
 
     /// Ends the open chunk if it has at least `bytes_min` bytes. In an incremental dump, only the items that earlier
@@ -190,6 +200,8 @@ pub fn dump_since(
 }
 
 /// Writes everything within `scope`: first the control records, then the streams, names and usage.
+///
+/// `independent` selects the control records that need not be from the same moment as the rest of their realm.
 fn write(
     store: &dyn Store,
     source: Source,
@@ -217,8 +229,8 @@ fn write(
         live::write_consistent_control(store, &list, &mut realms, independent, scratch, out)?;
     }
     for partition in realms.values().flatten() {
-        // For a live store, all control records but the independent ones were written above. For a frozen store none
-        // were, so the empty prefix selects them all.
+        // For a live store, only the records that may be from a later moment are left to write. For a frozen store all
+        // are left, and the empty prefix selects them all.
         let prefixes = if is_live {
             independent(partition)
         } else {
@@ -230,30 +242,36 @@ fn write(
     }
 
     match scope {
-        Scope::All => write_all_but_control(store, is_live.then_some(&realms), out)?,
+        Scope::All => {
+            // A live store may have gained realms since the listing, whose directory entries must be left out.
+            let archived_realms = is_live.then_some(&realms);
+            write_all_but_control(store, archived_realms, out)?;
+        }
         Scope::Realm(realm, _) => write_selection(store, realm, selection.take(), out)?,
     }
-    out.flush(1)
+    out.flush_unless_empty()
 }
 
-/// Writes all streams, directory entries and usages. If the store is live, `live` holds the realms whose control
-/// records were written; otherwise it is `None`.
+/// Writes all streams, directory entries and usages. For a live store, `live` holds the realms whose control records
+/// are in the archive, and the directory entries of other realms are left out. For a frozen store it is `None`.
 fn write_all_but_control(
     store: &dyn Store,
     live: Option<&Realms>,
     out: &mut Chunks<'_, '_>,
 ) -> io::Result<()> {
-    let mut budgets: HashMap<[u8; 32], u64> = HashMap::new();
+    let mut usage_by_group: HashMap<[u8; 32], u64> = HashMap::new();
     let mut floors = BTreeMap::new();
     let mut after = None;
     loop {
         let mut page = wait_io(store, |done| store.streams(None, after, PAGE_ITEMS, done))?;
-        // Only a full page can have a successor.
+        // A page that is not full ends the listing.
         after = page.get(PAGE_ITEMS - 1).map(|last| last.stream);
+        // Empty queues and inboxes are not archived one by one. Only the highest number that they have used, the
+        // floor of their kind, is written after the loop.
         page.retain(|listed| !floors::absorb(&mut floors, listed));
         write_streams(store, &page, out, |stream, bytes| {
             if live.is_some() && bytes > 0 {
-                *budgets.entry(stream.key).or_default() += bytes;
+                *usage_by_group.entry(stream.key).or_default() += bytes;
             }
         })?;
         if after.is_none() {
@@ -270,7 +288,8 @@ fn write_all_but_control(
     for kind in DirectoryKind::ALL {
         for entry in wait_io(store, |done| done(store.directory(kind)))? {
             if let Some(realms) = live {
-                // A directory entry is left out if the archive has no control records of the realm that owns it.
+                // An entry's `realm` is really the name of the partition that owns it. The entry is left out if the
+                // archive has no control records of that partition's realm.
                 let owner = Partition::from_name(entry.realm.clone());
                 if !realms.contains_key(&owner.realm) {
                     continue;
@@ -279,7 +298,8 @@ fn write_all_but_control(
 
             out.push(name_item(&entry))?;
             if kind == DirectoryKind::Group && live.is_some() {
-                *counted.entry(entry.realm).or_default() += budgets.get(&entry.key.name[..]).unwrap_or(&0);
+                *counted.entry(entry.realm).or_default() +=
+                    usage_by_group.get(&entry.key.name[..]).unwrap_or(&0);
             }
         }
     }
@@ -337,38 +357,44 @@ fn write_streams(
     mut counted: impl FnMut(Stream, u64),
 ) -> io::Result<()> {
     for some in listed.chunks(STREAMS_AHEAD) {
-        // Read the start of each stream's index. For a stream that earlier archives hold, a larger page is read, since
-        // its index must be compared with what was archived.
-        let before = |listed: &Listed| out.tracker.as_ref()?.before(listed.stream);
-        let known: Vec<_> = some.iter().map(before).collect();
-        let indexes = wait_all(store, some.iter().zip(&known), |(listed, before), done| {
-            let max = if before.is_some() {
-                FIRST_INDEX_PAGE
-            } else {
-                SHORT_RECORDS
-            };
-            store.index(listed.stream, 0, max, done);
-        })?;
+        // Read the start of each stream's index. `SHORT_RECORDS` entries are enough to tell whether a stream is short.
+        // If earlier archives hold the stream, all archived entries must be compared, so a larger page saves requests.
+        let previous_of = |listed: &Listed| out.tracker.as_ref()?.previous_state_of(listed.stream);
+        let previous_states: Vec<_> = some.iter().map(previous_of).collect();
+        let indexes = wait_all(
+            store,
+            some.iter().zip(&previous_states),
+            |(listed, previous), done| {
+                let max = if previous.is_some() {
+                    FIRST_INDEX_PAGE
+                } else {
+                    SHORT_RECORDS
+                };
+                store.index(listed.stream, 0, max, done);
+            },
+        )?;
 
-        // Read the short streams whole, unless earlier archives hold them. Every other stream gets an empty page.
+        // Read the short streams whole, unless earlier archives hold them. The remaining streams are read later, and
+        // get an empty page here so that `pages` lines up with `some`.
         let pages = wait_all(store, 0..some.len(), |at, done| {
             let index = &indexes[at];
             let bytes: usize = index.iter().map(|entry| entry.bytes as usize).sum();
+            // An index page with `SHORT_RECORDS` entries is full, so the stream may have more.
             let is_short = (1..SHORT_RECORDS).contains(&index.len()) && bytes < SHORT_BYTES;
-            if known[at].is_none() && is_short {
+            if previous_states[at].is_none() && is_short {
                 store.read(some[at].stream, 0, index.len(), SHORT_BYTES, done);
             } else {
                 done(Ok(Vec::new()));
             }
         })?;
 
-        for (((listed, before), index), page) in some.iter().zip(known).zip(indexes).zip(pages) {
+        for (((listed, previous), index), page) in some.iter().zip(previous_states).zip(indexes).zip(pages) {
             let mut archived = ArchivedPrefix::default();
-            if let Some((before, tracker)) = before.zip(out.tracker.as_mut()) {
-                archived = tracker.resume(store, listed.stream, before, index)?;
+            if let Some((previous, tracker)) = previous.zip(out.tracker.as_mut()) {
+                archived = tracker.resume(store, listed.stream, previous, index)?;
             } else if index.iter().map(|it| it.seq).eq(page.iter().map(|it| it.seq)) {
-                // The records read above are used only if they match the index. They do not if the stream is not short,
-                // or has changed between the two reads; `write_rest_of_stream` then reads it from the start.
+                // The page matches the index, so it is the whole of a short stream. If it was left empty, or the stream
+                // changed after its index was read, `write_rest_of_stream` reads the stream from the start instead.
                 for (entry, record) in index.iter().zip(&page) {
                     archived.budget_bytes += out.record(listed.stream, entry, record)?;
                     archived.last = Some(entry.seq);
@@ -430,6 +456,8 @@ pub(super) fn scan(
     mut visit: impl FnMut(&[u8], &[u8]) -> io::Result<()>,
 ) -> io::Result<()> {
     let mut from = from.to_vec();
+    // The store cannot be told `end`, so a large page could read far past it. A bounded scan therefore starts with a
+    // small page, and grows it quickly so that a long range still takes few requests.
     let mut bytes_max = if end.is_some() {
         FIRST_PAGE_BYTES
     } else {
@@ -477,8 +505,8 @@ fn write_control(
     })
 }
 
-/// Writes the records of a stream that follow `archived`, and its head if no record has that number. Returns the bytes that
-/// the whole stream counts in its realm's usage.
+/// Writes the records of a stream that follow `archived`. Also writes the stream's head (its highest sequence number)
+/// if that record has been deleted. Returns the bytes that the whole stream counts in its realm's usage.
 fn write_rest_of_stream(
     store: &dyn Store,
     &Listed { stream, head, .. }: &Listed,
@@ -486,11 +514,11 @@ fn write_rest_of_stream(
     out: &mut Chunks<'_, '_>,
 ) -> io::Result<u64> {
     let mut written = archived.last;
-    let mut budget = archived.budget_bytes;
-    // The stream may have grown since it was listed, but the records up to the listed `head` are enough. The streams
-    // were listed after the control records were read, so no archived control record depends on a later stream record.
+    let mut usage_bytes = archived.budget_bytes;
+    // Nothing need be read if the listed `head` is archived already, even if the stream has grown since. The control
+    // records were read before the listing, so they cannot refer to a record above `head`.
     if written >= Some(head) {
-        return Ok(budget);
+        return Ok(usage_bytes);
     }
 
     let mut from = written.map_or(0, |last| last + 1);
@@ -502,15 +530,16 @@ fn write_rest_of_stream(
         let index = wait_io(store, |done| store.index(stream, from, page.len(), done))?;
 
         let page_bytes: usize = page.iter().map(|record| record.bytes.len()).sum();
+        // Once reading has begun, it goes on to the stream's current end. Only a page that is not full shows that end.
         let mut is_end = last.seq >= head && page.len() < PAGE_ITEMS && page_bytes < PAGE_BYTES;
         for record in &page {
             let Ok(at) = index.binary_search_by_key(&record.seq, |entry| entry.seq) else {
-                // The record was deleted between the read of the page and the read of the index. A newer record may
-                // have replaced it, so read another page.
+                // The record was deleted between the read of the page and the read of the index. A record that
+                // supersedes it may have been appended meanwhile, so this page may no longer be the last.
                 is_end = false;
                 continue;
             };
-            budget += out.record(stream, &index[at], record)?;
+            usage_bytes += out.record(stream, &index[at], record)?;
             written = Some(record.seq);
         }
 
@@ -523,5 +552,5 @@ fn write_rest_of_stream(
     if written < Some(head) {
         out.push(Item::Head(stream, head))?;
     }
-    Ok(budget)
+    Ok(usage_bytes)
 }

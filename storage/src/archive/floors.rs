@@ -8,9 +8,9 @@ use crate::stream::{Kind, Listed, Stream};
 use std::collections::BTreeMap;
 use std::io;
 
-/// Returns whether a stream is left out of the archive. An empty queue or inbox is left out. For each of these two
-/// kinds, `floors` collects the highest number that such an empty stream has used. The internal streams in which the
-/// store keeps the same kind of number are left out too, since [`items`] writes them.
+/// Returns whether a stream is left out of the archive, as an empty queue or inbox is. Its numbers must not be reused,
+/// so `floors` collects the highest head of the empty queues, and that of the empty inboxes. The store's own floors
+/// (streams of `Kind::FLOOR`) are left out too, since [`items`] writes them.
 pub(super) fn absorb(floors: &mut BTreeMap<Stream, u64>, listed: &Listed) -> bool {
     if listed.is_empty
         && let Some(floor) = listed.stream.kind.floor()
@@ -23,7 +23,8 @@ pub(super) fn absorb(floors: &mut BTreeMap<Stream, u64>, listed: &Listed) -> boo
 }
 
 /// The archive items that record the [floor](Kind::floor) of queues and of inboxes: the higher of the store's own floor
-/// and the entry in `floors`. Call it after listing the streams, since a live store may raise its own floors meanwhile.
+/// and the one that `absorb` has collected in `floors`. Call it after listing the streams: if a live store removes an
+/// empty stream before it is listed, only the store's raised floor covers its numbers.
 pub(super) fn items(store: &dyn Store, floors: BTreeMap<Stream, u64>) -> io::Result<Vec<Item<'static>>> {
     let mut items = Vec::new();
     for floor in Kind::TRANSIENT.into_iter().filter_map(Kind::floor) {

@@ -23,14 +23,16 @@ const INDEX_PAGE: usize = 16_384;
 pub struct Tracker<'a> {
     previous: &'a State,
     cutter: Cutter,
-    /// The streams that continue from earlier archives. A stream moves to `current` when its first new record arrives.
+    /// The streams whose records in earlier archives are still valid, so that only newer ones are written. A stream
+    /// moves to `current` when its first new record arrives.
     kept: HashMap<Stream, StreamState>,
     /// The stream whose records are arriving.
     current: Option<(Stream, StreamState)>,
-    /// The hashes of the pieces (short runs of control records or directory entries) seen so far, encoded for the next
-    /// state.
+    /// The hashes of the pieces (short runs of control records or directory entries) seen so far, encoded for the
+    /// `State` that `finish` returns.
     pieces: Vec<u8>,
-    /// Which records each completely dumped stream holds, encoded for the next state.
+    /// Which records each completely dumped stream holds, encoded for the `State` that `finish` returns and that the
+    /// next increment starts from.
     streams: Vec<u8>,
 }
 
@@ -61,7 +63,7 @@ impl<'a> Tracker<'a> {
     }
 
     /// What the stream held at the time of the previous archive.
-    pub(super) fn before(&self, stream: Stream) -> Option<&'a StreamState> {
+    pub(super) fn previous_state_of(&self, stream: Stream) -> Option<&'a StreamState> {
         let previous = self.is_increment().then_some(self.previous)?;
         previous.streams.get(&previous.key.stream(stream))
     }
@@ -70,7 +72,8 @@ impl<'a> Tracker<'a> {
     /// state at the previous archive. `page` is the first page of the index.
     ///
     /// The archived records are reused only if the stream still has the record that was its newest, and has gained no
-    /// record below that one. Otherwise the returned prefix is empty, and the whole stream is archived again.
+    /// record below that one, as it can when an older backup is restored. Otherwise the returned prefix is empty, and
+    /// the whole stream is archived again.
     pub(super) fn resume(
         &mut self,
         store: &dyn Store,
@@ -79,10 +82,11 @@ impl<'a> Tracker<'a> {
         mut page: Vec<IndexEntry>,
     ) -> io::Result<ArchivedPrefix> {
         let mut held = StreamState {
+            // The stream's records still begin in the same archive of the chain.
             since: before.since,
             ..StreamState::default()
         };
-        let mut budget_bytes = 0;
+        let mut usage_bytes = 0;
         let mut max = FIRST_INDEX_PAGE;
         loop {
             for entry in page.iter().take_while(|entry| Some(entry.seq) <= before.last()) {
@@ -90,7 +94,7 @@ impl<'a> Tracker<'a> {
                     return Ok(ArchivedPrefix::default());
                 }
                 held.push(stream.kind, entry.seq, &entry.id);
-                budget_bytes += u64::from(entry.budget_bytes);
+                usage_bytes += u64::from(entry.budget_bytes);
             }
 
             // Another page is needed only if this one is full and ends before the newest archived record.
@@ -103,11 +107,16 @@ impl<'a> Tracker<'a> {
         }
 
         let last = held.last();
+        // A restore can give the same number to another record, so the ids are compared too. `check` covers only the
+        // newest record's id, except in a stream of handshakes, where it covers them all.
         if last != before.last() || held.check != before.check {
             return Ok(ArchivedPrefix::default());
         }
         self.kept.insert(stream, held);
-        Ok(ArchivedPrefix { last, budget_bytes })
+        Ok(ArchivedPrefix {
+            last,
+            budget_bytes: usage_bytes,
+        })
     }
 
     /// Adds a chunk's items to the next state. If the archive is an increment, also appends the items that earlier
@@ -124,8 +133,8 @@ impl<'a> Tracker<'a> {
             });
 
             match item {
-                // Control records and directory entries are not written one by one. The cutter above groups them into
-                // pieces, and `note_piece` appends a whole piece to `out` if the previous state lacks it.
+                // Control records and directory entries were handled above: `self.cutter` groups them into short runs
+                // (pieces), and `note_piece` appends a whole piece to `out` if the previous state lacks it.
                 Item::Control { .. } | Item::Name { .. } => return Ok(()),
                 Item::Record { stream, seq, id, .. } => self.held(stream).push(stream.kind, seq, &id),
                 _ => {}
@@ -171,14 +180,15 @@ impl<'a> Tracker<'a> {
     }
 }
 
-/// Adds the hash of a piece (a short run of control records or directory entries) to `pieces`, for the next state. For
-/// an increment, also appends the piece to `out` if the previous state lacks it.
+/// Adds the hash of a piece (a short run of control records or directory entries) to `pieces`, for the `State` after
+/// this archive. If `previous` counts any archives, this one is an increment, and a piece that `previous` lacks is also
+/// appended to `out`.
 fn note_piece(previous: &State, pieces: &mut Vec<u8>, hash: u64, piece: &[u8], out: &mut Vec<u8>) {
     pieces.extend(hash.to_le_bytes());
     if previous.archives > 0 && !previous.pieces.contains(&hash) {
         out.extend_from_slice(piece);
-        // Unchanged pieces are omitted, so the next piece in `out` may not have followed this one in the store. An item
-        // `FirstSeq(0)` is therefore written as a separator, which tells `Merge` where this piece ends.
+        // Unchanged pieces are omitted, so `Merge` needs a separator to tell where this piece ends. `FirstSeq(0)` can
+        // serve as one, because a store's real first sequence number is at least 1.
         Item::FirstSeq(0).write(out);
     }
 }
@@ -194,7 +204,8 @@ pub struct Merge {
     position: u32,
     /// The stream of the last record, and the hash of that stream's name.
     current: Option<(Stream, u64)>,
-    /// How many of the stream records that `last` lists have been found so far.
+    /// The number of stream records that the merge has taken so far. `is_complete` compares it with the number that
+    /// the final state lists.
     records: u128,
 }
 
@@ -210,8 +221,8 @@ impl Merge {
         }
     }
 
-    /// Filters a chunk of the current archive. Returns the encoded items that belong in the merged result; there may be
-    /// none.
+    /// Filters a chunk of the archive that is being read. Returns the encoded items that belong in the merged result;
+    /// there may be none.
     ///
     /// # Errors
     /// If the chunk is malformed.
@@ -226,7 +237,7 @@ impl Merge {
 
             let is_wanted = match item {
                 // Control records and directory entries were handled above, where the cutter groups them into pieces.
-                // `FirstSeq(0)` only separates pieces.
+                // `FirstSeq(0)` is no real item, but the separator that `note_piece` writes after each piece.
                 Item::Control { .. } | Item::Name { .. } | Item::FirstSeq(0) => false,
                 Item::Record { stream, seq, .. } => self.has_record(stream, seq),
                 // `FirstSeq`, the streams' heads and the realms' usage are taken only from the last archive.
@@ -240,8 +251,8 @@ impl Merge {
         Ok(out)
     }
 
-    /// Whether this record belongs in the merged result: the last state lists it, and no later archive holds its stream
-    /// again from the start. If so, the record is counted as found.
+    /// Whether this record belongs in the merged result, in which case it is counted as found. It does if the chain's
+    /// final state lists it, unless a later archive of the chain holds the whole stream anew, as after a restore.
     fn has_record(&mut self, stream: Stream, seq: u64) -> bool {
         self.current.take_if(|(current, _)| *current != stream);
         let (_, name) = self
@@ -255,15 +266,15 @@ impl Merge {
         is_wanted
     }
 
-    /// Whether the media object with this name and length belongs in the merged result. It does if the state after the
-    /// last archive lists it. A second call for the same object returns `false`.
+    /// Whether the media object with this name and length belongs in the merged result. It does if it is listed in the
+    /// `State` that was passed to `new`. A second call for the same object returns `false`.
     pub fn object(&mut self, name: &str, bytes: u64) -> bool {
         let hash = self.last.object(name, bytes);
         self.last.objects.remove(&hash)
     }
 
-    /// Moves on to the chain's next archive. Returns the items of the ended archive that were still buffered and belong
-    /// in the merged result.
+    /// Moves on to the chain's next archive. Control records and directory entries are buffered until their piece ends,
+    /// and this ends the last piece. Returns its items, encoded as a chunk, if the chain's final state lists the piece.
     pub fn end_archive(&mut self) -> Vec<u8> {
         let mut out = Vec::new();
         self.cutter.cut(&mut |hash, piece| {

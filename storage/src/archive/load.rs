@@ -47,7 +47,8 @@ struct Commits<'a> {
 }
 
 impl<'a> Commits<'a> {
-    /// The batch to which the caller must add one item with a value of this size.
+    /// Returns the partition's open batch, or a new one if an item with a value of this size would not fit. The size is
+    /// counted already, so the caller must add exactly that item.
     fn batch_for(&mut self, partition: &'a str, value_bytes: usize) -> &mut ControlBatch {
         let (batch, bytes) = self.open.entry(partition).or_default();
         let items = batch.writes.len() + batch.directory.len();
@@ -91,12 +92,15 @@ impl<'a> Loader<'a> {
     /// If the chunk is malformed or the store fails.
     pub fn load(&mut self, chunk: &Bytes) -> io::Result<()> {
         let part = |realm: &str| Part::new(RealmId(realm.into()), Generation::FIRST);
+        // The archive does not say which realm a stream belongs to, and a stream's name is unique in the whole store.
+        // So all records go into one part under a made-up realm. That part sets no usage, so the name does not matter.
         let mut parts = vec![part("import")];
         let mut commits = Commits::default();
         // Values are copied, because a store may keep a value, and a slice would keep the whole chunk in memory.
         let copied = |value: &[u8]| Some(Bytes::copy_from_slice(value));
         each_item(chunk, |item| {
             match item {
+                // The source's lowest number for new records is not stored here, only kept for `Loader::first_seq`.
                 Item::FirstSeq(seq) => self.first_seq = seq,
                 Item::Record { .. } | Item::Head(..) => item.add_to(&mut parts[0], chunk),
                 Item::Usage(realm, bytes) => parts.push(Part {

@@ -47,7 +47,8 @@ impl Key {
 }
 
 impl State {
-    /// The state before a full archive. `key` must be unknown to the relay's clients.
+    /// The state before a full archive. `key` keys the 64-bit hashes by which a state lists the store's contents. It
+    /// must be unknown to the relay's clients, or one could craft a collision that keeps data out of an increment.
     pub fn empty(key: [u8; 32]) -> Self {
         Self {
             key: Key(key),
@@ -66,7 +67,9 @@ impl State {
         };
 
         let mut reader = Reader::new(bytes);
-        let mut state = Self::empty(*reader.fixed().ok()?);
+        let hash_key = *reader.fixed().ok()?;
+        let mut state = Self::empty(hash_key);
+        // The next increment adds one to the chain's count of archives, which must not overflow.
         state.archives = reader.u32().ok().filter(|count| *count < u32::MAX)?;
         state.pieces = hashes(reader.bytes().ok()?)?;
 
@@ -97,8 +100,8 @@ impl State {
         !self.objects.is_empty()
     }
 
-    /// Appends a media object, given by its name and length, to `next`, the encoding of the next state. Returns `true`
-    /// if this state does not list the object yet.
+    /// Appends a media object, given by its name and length, to `next`: the encoded `State` after the archive that is
+    /// being written. Returns `true` if `self`, the state before that archive, does not list the object.
     pub fn note_object(&self, name: &str, bytes: u64, next: &mut Vec<u8>) -> bool {
         let hash = self.object(name, bytes);
         next.extend(hash.to_le_bytes());
@@ -113,13 +116,13 @@ impl State {
 /// Which records one stream held.
 #[derive(Clone, Default)]
 pub(super) struct StreamState {
-    /// The index, within the chain of archives, of the last archive that held this stream from its start. The stream's
-    /// records in earlier archives are obsolete.
+    /// The index, within the chain, of the newest archive that holds a full copy of this stream and not just its new
+    /// records. The stream's records in earlier archives are obsolete.
     pub(super) since: u32,
-    /// A checksum of the newest record's id. In a stream of handshakes it covers the ids of all records, because a
-    /// restore can reuse their numbers.
+    /// A checksum of the newest record's id. Handshake numbers allow no gap, so a restored store gives used numbers to
+    /// other records. For a stream of handshakes the checksum therefore covers all ids, to notice any such record.
     pub(super) check: u32,
-    /// The numbers of the records, ascending.
+    /// The sequence numbers of the records, as ascending ranges.
     pub(super) runs: Vec<Run>,
 }
 
@@ -185,7 +188,7 @@ impl StreamState {
 /// the section changes.
 #[derive(Clone, Copy, PartialEq)]
 enum Section {
-    /// A range of a partition's keys, as [`range_of`] numbers them.
+    /// A range of a partition's keys, given by the index that [`range_of`] returns for it.
     Keys(usize),
     /// The directory's names of one kind.
     Names(u8),
@@ -207,7 +210,8 @@ fn range_of(key: &[u8], prefixes: &[&[u8]]) -> usize {
 
 /// Cuts a sequence of control records and directory entries into *pieces*: short runs of items that an increment
 /// includes or omits as a whole. A piece stays within one partition. It also never crosses the edge of an
-/// [`Independent`] key prefix, because the dump of a live store writes those records in another order.
+/// [`Independent`] key prefix, because the dump of a live store writes those records after all others instead of in
+/// key order, and both orders must give the same pieces.
 pub(super) struct Cutter {
     key: Key,
     independent: Independent,
@@ -230,13 +234,15 @@ impl Cutter {
         }
     }
 
-    /// Adds a control record or directory entry to the open piece; any other kind of item only ends that piece. Calls
-    /// `ended` with the hash and the bytes of each piece that ends.
+    /// Adds a control record or directory entry to the open piece (the run of items being collected). Any other kind of
+    /// item ends the piece without being added. Calls `ended` with the hash and the bytes of each piece that ends.
     pub(super) fn push(&mut self, item: Item<'_>, ended: &mut impl FnMut(u64, &[u8])) {
         let (key, section) = match item {
             Item::Control { partition, key, .. } => {
                 if partition != self.partition {
                     self.cut(ended);
+                    // The dump of a live store writes the records under these key prefixes out of key order. Ending
+                    // pieces at the prefixes' edges gives the same pieces for a live store as for a frozen one.
                     self.prefixes = (self.independent)(&Partition::from_name(RealmId(partition.into())));
                     partition.clone_into(&mut self.partition);
                 }

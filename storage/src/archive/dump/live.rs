@@ -1,6 +1,6 @@
 //! Reads the control records of a live store so that each realm's are from one moment, without a snapshot.
 
-use super::{ATTEMPTS_MAX, CHUNK_BYTES, Chunks, Independent, Realms, prefix_end, write_control};
+use super::{ATTEMPTS_MAX, Chunks, Independent, Realms, prefix_end, write_control};
 use crate::{Partition, RealmId, Store};
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -13,7 +13,7 @@ struct ChunkDigest {
     hash: blake3::Hash,
 }
 
-/// One realm's control records, as they were read into the scratch file.
+/// Where one realm's control records lie in the scratch file, which holds them until they are copied to the archive.
 struct Reading {
     realm: RealmId,
     /// The offset of the first chunk.
@@ -21,10 +21,11 @@ struct Reading {
     chunks: Vec<ChunkDigest>,
 }
 
-/// Writes each realm's control records, except the independent ones, as they were at one moment.
+/// Writes each realm's control records as they were at one moment. Those that `independent` selects may be from a later
+/// moment, and are left to the caller.
 ///
-/// The records wait in `scratch` until another listing shows that their realm has not gained a partition. A realm that has
-/// gained one is read again.
+/// The records wait in `scratch` until `list` has listed the partitions again. A realm that has gained a partition is
+/// read again, because its reading lacks that partition's records.
 pub(super) fn write_consistent_control(
     store: &dyn Store,
     list: &dyn Fn() -> io::Result<Realms>,
@@ -56,9 +57,10 @@ pub(super) fn write_consistent_control(
             }
 
             scratch.seek(SeekFrom::Start(start))?;
+            // Copying chunk by chunk bounds the memory, and ends the archive's chunks only between items.
             for chunk in chunks {
                 (&scratch).take(chunk.bytes).read_to_end(&mut out.chunk)?;
-                out.flush(CHUNK_BYTES)?;
+                out.flush_if_full()?;
             }
         }
 
@@ -101,20 +103,24 @@ fn read_until_stable(
             });
             scratch.write_all(chunk)
         };
-        let mut spool = Chunks::new(&mut sink, None);
+        // The tracker of an incremental dump sees the records only when they are copied out of `scratch`.
+        let tracker = None;
+        let mut spool = Chunks::new(&mut sink, tracker);
 
         for partition in partitions {
-            // Only the ranges of keys before, between and after the independent prefixes are read.
+            // Records under the `independent` prefixes need not be from the same moment, and are read later. So only
+            // the ranges of keys before, between and after those prefixes are read here.
             let skipped = independent(partition);
             let starts = [Some(Vec::new())]
                 .into_iter()
                 .chain(skipped.iter().map(|prefix| prefix_end(prefix)));
             let ends = skipped.iter().map(|prefix| Some(*prefix)).chain([None]);
+            // Only a prefix that reaches to the highest key has no end. It sorts last, so the pairs stay aligned.
             for (from, end) in starts.flatten().zip(ends) {
                 write_control(store, partition, &from, end, &mut spool)?;
             }
         }
-        spool.flush(1)?;
+        spool.flush_unless_empty()?;
 
         if previous.as_ref() == Some(&reading) {
             return Ok(previous);
