@@ -33,8 +33,8 @@ use std::time::Duration;
 /// The store implementation that the contract tests run on, with a place for its data, so that a test can close and
 /// reopen it.
 pub trait Subject {
-    /// The implementation under test. It must have `LogStore` and `ControlStore`, the two traits that [`Store`]
-    /// replaced. A `Store` gets both by implementing `compat::AsStore`.
+    /// The implementation under test. It must have `LogStore` and `ControlStore`, the predecessors of [`Store`], so
+    /// that a store with only those can be tested too. A `Store` gets both by implementing `compat::AsStore`.
     type Store: crate::log::LogStore + crate::control::ControlStore + 'static;
 
     /// Opens the store: empty at first, later with everything that was acknowledged. The previous handle has been
@@ -143,7 +143,8 @@ fn main_of(name: &str) -> Partition {
     Partition::main(realm(name))
 }
 
-/// A part that only changes streams. Its realm has an empty name, and no rule looks at that realm's usage.
+/// A `Part` of an append batch that only changes streams. Its realm has an empty name, and no contract test looks at
+/// that realm's usage.
 fn records_part(appends: Vec<Append>, deletes: Vec<Delete>) -> Part {
     part("", appends, deletes)
 }
@@ -246,6 +247,8 @@ pub fn an_empty_batch_is_answered(subject: &impl Subject) {
 
 /// Reopening preserves all data, and the store accepts further writes.
 pub fn a_reopened_store_has_everything_acknowledged(subject: &impl Subject) {
+    // Each record has a different length, beginning with an empty one. The exact lengths do not matter.
+    let length_of = |seq: u64| 500 * seq as usize;
     for round in 0..4_u64 {
         let handle = open(subject);
         let store = handle.store();
@@ -253,7 +256,7 @@ pub fn a_reopened_store_has_everything_acknowledged(subject: &impl Subject) {
         let expected: Vec<_> = (0..round * 10)
             .map(|seq| Record {
                 seq,
-                bytes: sample(envelopes(1), seq, 500 * seq as usize).bytes,
+                bytes: sample(envelopes(1), seq, length_of(seq)).bytes,
             })
             .collect();
         assert_eq!(records, expected);
@@ -264,7 +267,7 @@ pub fn a_reopened_store_has_everything_acknowledged(subject: &impl Subject) {
 
         let appends = (0..10)
             .map(|n| round * 10 + n)
-            .map(|n| sample(envelopes(1), n, 500 * n as usize));
+            .map(|n| sample(envelopes(1), n, length_of(n)));
         append_batch(
             store,
             vec![
@@ -335,9 +338,13 @@ pub fn answers_of_one_caller_come_in_order(subject: &impl Subject) {
 
     let log = Order::default();
     let control = Order::default();
+    let stream = envelopes(1);
+    let length = 10;
+    // The exact count does not matter, as long as many requests are in flight at once.
     for n in 0..300 {
-        let appends = vec![sample(envelopes(1), n, 10)];
+        let appends = vec![sample(stream, n, length)];
         append_part(store, records_part(appends, vec![]), note(&log, n));
+        // Commits and claims alternate, because they must stay in order with each other too.
         if n % 2 == 0 {
             let batch = ControlBatch {
                 writes: vec![put("k", &n.to_string())],

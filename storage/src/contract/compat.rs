@@ -26,7 +26,8 @@ impl<S: LogStore + ControlStore> Handle<S> {
     }
 }
 
-/// Opens the store under test, for a rule that needs no more than [`LogStore`] and [`ControlStore`] can express.
+/// Opens the store under test, for a contract test whose requests can all be made through [`LogStore`] and
+/// [`ControlStore`].
 pub(super) fn open<S: Subject>(subject: &S) -> Handle<S::Store> {
     let store = Arc::new(subject.open());
     Handle(Joined(store.clone(), store))

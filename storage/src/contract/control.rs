@@ -143,7 +143,8 @@ pub fn the_first_claim_wins_for_good(subject: &impl Subject) {
     assert_eq!(store.directory(DirectoryKind::Group).expect("lists"), []);
 }
 
-/// A commit may set and remove its own realm's entries and claim free ones. Another realm's entry refuses the commit.
+/// A commit may set and remove its own realm's entries and claim free ones. A commit that touches another realm's entry
+/// is refused.
 pub fn a_commit_changes_only_directory_entries_of_its_realm(subject: &impl Subject) {
     let handle = open(subject);
     let store = handle.store();

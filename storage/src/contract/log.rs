@@ -119,7 +119,8 @@ pub fn read_keeps_its_bounds(subject: &impl Subject) {
     assert_eq!(seqs_of(0, 10, 200), [10, 20]);
 }
 
-/// Records come in the order asked, without missing ones, up to the byte limit.
+/// Records come in the order asked, without missing ones. The record that reaches or crosses the byte limit is the
+/// last, so even a limit of 0 gives one record.
 pub fn read_seqs_answers_in_the_order_asked(subject: &impl Subject) {
     let handle = open(subject);
     let store = handle.store();
@@ -164,6 +165,7 @@ pub fn read_seqs_agrees_with_read(subject: &impl Subject) {
         for asked in [
             (0..450).step_by(step).collect::<Vec<u64>>(),
             (0..450).rev().step_by(step).collect(),
+            // 449 is prime, so this shuffles the numbers below it. Only 0 comes twice, and no record has that number.
             (0..450).map(|n| n * step as u64 % 449).collect(),
         ] {
             let expected: Vec<_> = asked
@@ -242,6 +244,7 @@ pub fn deleted_records_are_gone_and_nothing_else(subject: &impl Subject) {
             .collect();
         delete(store, mine, gone.clone());
         delete(store, mine, gone);
+        // A deletion affects only the stream that it names, even if its entries come from another stream's index.
         delete(store, envelopes(2), index(store, other));
         append(store, vec![sample(mine, 13, 50)]);
     }
@@ -281,14 +284,17 @@ pub fn a_deletion_is_seen_whole_or_not_at_all(subject: &impl Subject) {
     assert_eq!(index(store, mine)[0].seq, 49 * 20);
 }
 
-/// A deletion and the resulting usage are applied together, wherever a series of deletions is interrupted.
+/// A deletion and the resulting usage are applied together: they agree each time the store is closed and reopened
+/// between two batches of deletions.
 pub fn a_deletion_shares_its_batch_with_the_usage(subject: &impl Subject) {
     let mine = envelopes(1);
-    let mut left: u64 = (0..40).map(|seq| u64::from(budget_bytes(10 * seq))).sum();
+    // The store does not tie a stream to a realm. The test itself sets the usage of `ws:a` to what is left in `mine`.
+    let length_of = |seq: usize| 10 * seq;
+    let mut left: u64 = (0..40).map(|seq| u64::from(budget_bytes(length_of(seq)))).sum();
     {
         let handle = open(subject);
         let store = handle.store();
-        let appends = (0..40).map(|seq| sample(mine, seq, 10 * seq as usize));
+        let appends = (0..40).map(|seq| sample(mine, seq, length_of(seq as usize)));
         append_batch(
             store,
             vec![

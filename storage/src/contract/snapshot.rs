@@ -9,8 +9,14 @@ const SNAPSHOTS: u64 = 4;
 /// How many rounds (an append and a commit) each writer thread completes before a snapshot is taken, and again before
 /// it is copied.
 const ROUNDS: u64 = 40;
+/// The lengths of the test records. Their exact values do not matter.
+const ENVELOPE_LENGTH: usize = 700;
+const HANDSHAKE_LENGTH: usize = 60;
+/// How far a copy's first sequence number must lie above those that the original has assigned. The store promises no
+/// particular gap, so this is just a number far beyond what the test's writers reach.
+const SEQ_MARGIN: u64 = 1_000_000;
 
-/// Every fourth round deletes the record appended two rounds earlier.
+/// Whether envelope `seq` is gone after round `last`. Every fourth round deletes the envelope of two rounds earlier.
 fn is_deleted(seq: u64, last: u64) -> bool {
     seq + 2 <= last && (seq + 2).is_multiple_of(4)
 }
@@ -19,15 +25,18 @@ fn realm_of(writer: u8) -> RealmId {
     realm(&format!("ws:{writer}"))
 }
 
-/// One round of a writer: a log append, then a control commit, each awaited.
+/// Writes round `seq` of a writer, counted from 1. One batch appends an envelope and a handshake, and sets the realm's
+/// usage to `seq` as a marker. Then a commit records `seq` in a control record. Both are awaited.
 fn write_round(store: &dyn Store, writer: u8, seq: u64) {
     let appends = vec![
-        sample(envelopes(writer), seq, 700),
-        sample(handshakes(writer), seq, 60),
+        sample(envelopes(writer), seq, ENVELOPE_LENGTH),
+        sample(handshakes(writer), seq, HANDSHAKE_LENGTH),
     ];
     let mut deletes = Vec::new();
-    if is_deleted(seq.saturating_sub(2), seq) {
-        let old = sample(envelopes(writer), seq - 2, 700);
+    // Rounds 4, 8, 12 and so on also delete an earlier envelope, so that the snapshots meet deletions too.
+    let deletes_envelope = is_deleted(seq.saturating_sub(2), seq);
+    if deletes_envelope {
+        let old = sample(envelopes(writer), seq - 2, ENVELOPE_LENGTH);
         let entry = IndexEntry {
             seq: old.seq,
             id: old.id,
@@ -55,6 +64,7 @@ fn write_round(store: &dyn Store, writer: u8, seq: u64) {
 /// Checks that a copy holds a complete prefix of this writer's rounds: at least `before` of them, and at most `after`.
 fn check(copy: &dyn Store, writer: u8, before: u64, after: u64) {
     let all = |stream| seqs(&read(copy, stream, 0, usize::MAX, usize::MAX));
+    // Each round appends one handshake and none is deleted, so their count is the number of the last round.
     let last = all(handshakes(writer)).len() as u64;
     assert!(
         last >= before,
@@ -69,12 +79,17 @@ fn check(copy: &dyn Store, writer: u8, before: u64, after: u64) {
     let kept = (1..=last).filter(|seq| !is_deleted(*seq, last));
     assert_eq!(all(envelopes(writer)), kept.collect::<Vec<_>>());
     for found in read(copy, envelopes(writer), 0, usize::MAX, usize::MAX) {
-        assert_eq!(found.bytes, sample(envelopes(writer), found.seq, 700).bytes);
+        assert_eq!(
+            found.bytes,
+            sample(envelopes(writer), found.seq, ENVELOPE_LENGTH).bytes
+        );
     }
+    // Each round sets the usage to its own number.
     let usage = wait(|done| copy.usage(realm_of(writer), done)).expect("reads");
     assert_eq!(usage, last, "writer {writer}");
 
-    // A round commits after its append, so the control record may be one round behind.
+    // `write_round` commits its control record after its append, so in the copy that record may be one round behind
+    // the log.
     let partition = Partition::main(realm_of(writer));
     let round = wait(|done| copy.get(partition, b"round".to_vec(), done)).expect("reads");
     let round = round.map_or(0, |round| {
@@ -136,7 +151,8 @@ pub fn a_snapshot_is_one_moment<S: Subject>(subject: &S) {
             go_on(ROUNDS);
             let before = now();
             let snapshot = store.snapshot().expect("is open");
-            // Each writer may have had one more round in flight.
+            // The snapshot may also hold the `write_round` that each writer has begun but not yet counted as
+            // acknowledged.
             let after: Vec<u64> = now().iter().map(|seq| seq + 1).collect();
 
             go_on(ROUNDS);
@@ -155,7 +171,7 @@ pub fn a_snapshot_is_one_moment<S: Subject>(subject: &S) {
             // copy must therefore start far above them.
             let given = now().into_iter().max().unwrap_or_default();
             assert!(
-                copy.first_seq() > given + 1_000_000,
+                copy.first_seq() > given + SEQ_MARGIN,
                 "a sequence number was reused"
             );
             for (writer, (before, after)) in (0..WRITERS).zip(before.into_iter().zip(after)) {

@@ -103,6 +103,7 @@ pub fn a_head_outlives_its_records(subject: &impl Subject) {
 
 /// Reads and index pages agree with a model after random appends, gaps, trims and holes, also across reopenings.
 pub fn pages_agree_with_a_model(subject: &impl Subject) {
+    // A linear congruential generator with a fixed seed: `below(n)` is a pseudo-random number less than `n`.
     let mut state = 7_u64;
     let mut below = move |n: u64| {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -117,7 +118,8 @@ pub fn pages_agree_with_a_model(subject: &impl Subject) {
             for _ in 0..40 {
                 let mut part = part("a", vec![], vec![]);
                 for _ in 0..=below(30) {
-                    head += 1 + below(8) / 7;
+                    let leaves_gap = below(8) == 7;
+                    head += 1 + u64::from(leaves_gap);
                     let record = sample(stream, head, below(200) as usize);
                     model.insert(head, record.clone());
                     part.appends.push(record);
@@ -232,7 +234,7 @@ pub fn listings_are_complete_in_any_page_size(subject: &impl Subject) {
     });
 }
 
-/// A scan starts at its key and stops at its size, within one partition.
+/// A scan starts at the requested key, stops once it reaches the requested byte limit, and stays within one partition.
 pub fn a_partition_is_scanned_in_pages(subject: &impl Subject) {
     opened(subject, |store| {
         let main = Partition::main(realm("a"));
@@ -269,7 +271,8 @@ pub fn lookup_finds_each_owner(subject: &impl Subject) {
     });
 }
 
-/// The lists of workspaces and of a workspace's groups show claims, new values and releases, and nothing that was refused.
+/// The lists of workspaces and of a workspace's groups follow the directory: a claimed name appears with its latest
+/// value, a released name disappears, and a refused commit changes nothing.
 pub fn names_follow_claims_and_commits(subject: &impl Subject) {
     use DirectoryKind::{Group, Realm};
     let key = |kind, name: u8| DirectoryKey {
@@ -294,6 +297,7 @@ pub fn names_follow_claims_and_commits(subject: &impl Subject) {
         }
     };
     opened(subject, |store| {
+        // The token is a name of another kind, which no list may show. Group 1 stays with `a`, which claims it first.
         for (owner, keys) in [
             ("a", vec![key(Realm, 1), key(Group, 1), key(Group, 2), token("x")]),
             ("b", vec![key(Realm, 2), key(Group, 1), key(Group, 3)]),
@@ -312,6 +316,7 @@ pub fn names_follow_claims_and_commits(subject: &impl Subject) {
                 "a",
                 vec![
                     (key(Group, 1), None),
+                    // Group 3 belongs to `b`, so the whole commit is refused.
                     (key(Group, 3), None),
                     (key(Group, 4), Some("")),
                 ],
@@ -339,9 +344,16 @@ pub fn names_follow_claims_and_commits(subject: &impl Subject) {
 /// A rule for stores that implement [`Store::erase`]: after an erasure, emptied queues and inboxes are no longer
 /// listed, however many they are, and none of their sequence numbers is used again.
 pub fn empty_transient_streams_are_removed(subject: &impl Subject) {
+    // The records' length does not matter, and no request here reaches its limit.
+    const LENGTH: usize = 9;
+    const STREAMS_MAX: usize = 999;
+    const RECORDS_MAX: usize = 9;
+    const BYTES_MAX: usize = 99;
     let stream = |kind, n| Stream { kind, ..queue(n) };
     let listed = |store: &dyn Store| {
-        let listed = wait(|done| store.streams(None, None, 999, done)).expect("lists");
+        let any_kind = None;
+        let from_start = None;
+        let listed = wait(|done| store.streams(any_kind, from_start, STREAMS_MAX, done)).expect("lists");
         let mut streams: Vec<_> = listed.iter().map(|it| it.stream).collect();
         streams.sort();
         streams
@@ -350,15 +362,21 @@ pub fn empty_transient_streams_are_removed(subject: &impl Subject) {
     // Two streams must stay: an inbox that still has a record, and an empty stream of a kind that is not transient.
     let kept = stream(Kind::INBOX, 0);
     let journal = stream(Kind::JOURNAL, 0);
+    // The listing also shows the floors: internal streams that keep the highest number of the removed streams.
     let floors = Kind::TRANSIENT.iter().filter_map(|kind| kind.floor());
     let left: Vec<_> = [kept, journal].into_iter().chain(floors).collect();
     opened(subject, |store| {
-        let appends = vec![sample(kept, 1, 9), sample(kept, 2, 9), sample(journal, 7, 9)];
+        let appends = vec![
+            sample(kept, 1, LENGTH),
+            sample(kept, 2, LENGTH),
+            sample(journal, 7, LENGTH),
+        ];
         let deletes = vec![Delete::Range(kept, 2..=2), Delete::Range(journal, 0..=7)];
         assert_eq!(outcomes(store, vec![part("a", appends, deletes)]), [Ok(())]);
     });
 
     let mut used = BTreeMap::new();
+    // The second pass writes the removed streams again, and many new ones, which must leave no more behind.
     for count in [3, 30] {
         let streams = || (1..=count).flat_map(|n| Kind::TRANSIENT.map(|kind| stream(kind, n)));
         opened(subject, |store| {
@@ -366,9 +384,10 @@ pub fn empty_transient_streams_are_removed(subject: &impl Subject) {
             for stream in streams() {
                 let head = wait(|done| store.head(stream, done)).expect("reads");
                 assert!(head >= used.get(&stream).copied());
+                // Adding the stream's `n` gives the streams of one kind different last numbers.
                 let seq = head.unwrap_or(0) + u64::from(stream.key[0]);
                 used.insert(stream, seq);
-                part.appends.push(sample(stream, seq, 9));
+                part.appends.push(sample(stream, seq, LENGTH));
                 part.deletes.push(Delete::Range(stream, 0..=seq));
             }
             assert_eq!(outcomes(store, vec![part]), [Ok(())]);
@@ -385,18 +404,20 @@ pub fn empty_transient_streams_are_removed(subject: &impl Subject) {
         }
         assert_eq!(wait(|done| store.head(journal, done)), Ok(Some(7)));
         assert_eq!(
-            wait(|done| store.index(kept, 0, 9, done)).expect("reads").len(),
+            wait(|done| store.index(kept, 0, RECORDS_MAX, done))
+                .expect("reads")
+                .len(),
             1
         );
 
         // The store now reports one shared head for all removed queues, which is higher than this queue's own last
-        // number. A caller that still remembers that last number may nevertheless continue from there.
-        let next = sample(queue(1), used[&queue(1)] + 1, 9);
+        // number. A caller that remembers the queue's own last number may still append the one after it.
+        let next = sample(queue(1), used[&queue(1)] + 1, LENGTH);
         assert_eq!(
             outcomes(store, vec![part("a", vec![next.clone()], vec![])]),
             [Ok(())]
         );
-        let records = wait(|done| store.read(queue(1), 0, 9, 99, done)).expect("reads");
+        let records = wait(|done| store.read(queue(1), 0, RECORDS_MAX, BYTES_MAX, done)).expect("reads");
         assert!(records.iter().map(|it| &it.bytes).eq([&next.bytes]));
     });
 }
