@@ -139,8 +139,9 @@ pub struct View {
     pub map: Arc<Map>,
     /// Slots that the map gives to this node, but that it has stopped serving.
     pub stopped: SlotSet,
-    /// Whether this node accepts clients. It is false if the node has drained, was fenced (expelled from the cluster),
-    /// or has failed to renew its lease for too long. The node then also closes the connections that it has.
+    /// Whether this node may have clients, not whether any is connected. It is false if the node has drained, was
+    /// fenced (expelled from the cluster), or has failed to renew its lease for too long. The node then also closes the
+    /// connections that it has.
     pub has_clients: bool,
 }
 
@@ -181,7 +182,8 @@ pub trait Host: Send + Sync {
     /// Asks every shard for its load. Calls `done` once all have answered, and so never while one hangs.
     fn survey(&self, done: Box<dyn FnOnce(Survey) + Send>);
 
-    /// Like [`Host::survey`], but collects the slots in which a voice or video call is in progress.
+    /// Like [`Host::survey`], but collects the slots of the realms in which clients have a realtime call. The prefix
+    /// `internal_` marks the method as not part of the API.
     #[doc(hidden)]
     fn internal_call_slots(&self, done: Box<dyn FnOnce(SlotSet) + Send>) {
         done(SlotSet::default());
@@ -198,8 +200,9 @@ pub trait Membership: Send + Sync {
     /// newer map.
     fn refresh(&self);
 
-    /// Reports that this node, under the id `me`, was fenced (expelled from the cluster): a peer's map lacks it and is
-    /// no older than this node's map. A node that cannot reach the database learns of its expulsion only this way.
+    /// Tells the membership code that this node, under the id `me`, was fenced (expelled from the cluster). A link
+    /// calls it on finding that a peer's map lacks this node and is no older than this node's map. A node that cannot
+    /// reach the database learns of its expulsion only this way.
     fn removed(&self, me: NodeId);
 }
 

@@ -190,9 +190,9 @@ impl<T: AsStore> ControlStore for T {
     }
 }
 
-/// Presents a [`LogStore`] and a [`ControlStore`], each behind a reference or an `Arc`, as one [`Store`]. Unless they
-/// are backed by a real `Store`, what these two traits cannot express (newer kinds of stream, range deletions,
-/// listings) fails with [`StoreError::NotCommitted`].
+/// Presents a [`LogStore`] and a [`ControlStore`], each behind a reference or an `Arc`, as one [`Store`]. Requests that
+/// these two traits cannot express (newer kinds of stream, range deletions, listings) go to the `Store` that
+/// `backing_store` returns. If there is none, they fail with [`StoreError::NotCommitted`].
 pub struct Joined<L, C>(pub L, pub C);
 
 const UNSUPPORTED: StoreError = StoreError::NotCommitted;
@@ -376,7 +376,7 @@ pub struct Held {
     pub usage: Vec<(RealmId, u64)>,
     /// Control records by realm.
     pub records: Vec<(RealmId, Vec<u8>, Bytes)>,
-    /// The directory.
+    /// The entries of the store-wide directory of unique names.
     pub directory: Vec<DirectoryEntry>,
 }
 

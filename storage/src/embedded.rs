@@ -97,7 +97,8 @@ pub struct Embedded {
     inner: Arc<Inner>,
 }
 
-/// The fields' order is their drop order: the log's manifest is in the control store, and the lock is released last.
+/// The fields' order is their drop order. The log must close before the control store, which holds its manifest, and
+/// the lock is released last.
 struct Inner {
     log: SegmentLog,
     renames: Arc<Renames>,
@@ -145,27 +146,30 @@ impl Embedded {
 
     fn open_parts(
         folder: &Path,
-        entered: format::Folder,
+        locked: format::Folder,
         reserve_bytes: u64,
         segment_bytes: u64,
     ) -> Result<Self, OpenError> {
-        let store = entered.format.store;
+        let store_id = locked.format.store;
         let control_folder = folder.join(CONTROL);
         let log_folder = folder.join(LOG);
 
-        // The control store keeps only half the reserve free. A client's DROP request is recorded there before it frees
-        // space in the log, so that commit must still work when the log finds the disk full.
-        let control = Arc::new(FjallControl::open(&control_folder, &store, reserve_bytes / 2)?);
-        let marker = Arc::new(Marker::new(folder, entered.format));
+        // The log refuses appends that would leave less than `reserve_bytes` of the disk free. The control store may go
+        // on to half of that, because a client's DROP request must be committed there before the log can free space.
+        let control = Arc::new(FjallControl::open(&control_folder, &store_id, reserve_bytes / 2)?);
+        // The marker lets a commit raise the store's format version first, if its records need a later one.
+        let marker = Arc::new(Marker::new(folder, locked.format));
         control.mark_with(marker.clone());
 
         let options = Options::new(segment_bytes, reserve_bytes);
+        // The anchor stops the log from opening or changing files while its folder is moved or replaced, since the path
+        // may then name another store.
         let disk = match Anchor::new(&log_folder) {
-            // Opening the log reports the missing folder as damage.
+            // A missing folder is let through here, so that `SegmentLog::open` below reports it as damage.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => System::Plain,
             anchor => System::Anchored(anchor.map_err(|error| format::io(&log_folder, error))?),
         };
-        let log = SegmentLog::open(Arc::new(disk), &log_folder, store, control.clone(), options)?;
+        let log = SegmentLog::open(Arc::new(disk), &log_folder, store_id, control.clone(), options)?;
 
         let renames = Renames::load(&*control).map_err(|e| format::io(folder, std::io::Error::other(e)))?;
         let eraser = Eraser::start(log.eraser(), control.clone()).map_err(|e| format::io(folder, e))?;
@@ -177,7 +181,7 @@ impl Embedded {
                 eraser,
                 control,
                 marker,
-                _lock: entered.lock,
+                _lock: locked.lock,
             }),
         })
     }
@@ -194,7 +198,8 @@ impl Embedded {
         self.inner.log.set_direct_io_rate(bytes_per_s);
     }
 
-    /// The version of the store in `folder`, which may be in use. `None` if there is no store that this release knows.
+    /// The format version of the store in `folder`, which may be in use. `None` if there is no store, or if its
+    /// `FORMAT` file is unreadable or names a version that is too new for this release.
     #[doc(hidden)]
     pub fn internal_version_in(folder: &Path) -> Option<u32> {
         let format = format::read(&folder.join(format::FORMAT));
@@ -234,7 +239,8 @@ impl Embedded {
         repair::repair(from, to, |store, _| complete(store))
     }
 
-    /// As [`Embedded::repair`], but also tells `complete` whether control commits were lost.
+    /// As [`Embedded::repair`], which calls `complete` on the new store before marking it as finished. Here `complete`
+    /// has a second argument, which is `true` if the old control store had lost commits.
     #[doc(hidden)]
     pub fn internal_repair(
         from: &Path,
@@ -250,8 +256,9 @@ impl Embedded {
         self.ailment().is_none()
     }
 
-    /// Why the store is not [`Self::healthy`], as a message for operators without paths or content. A read that met a
-    /// damaged record is reported too, until the store is reopened, although all other records are still served.
+    /// Why the store is not [`Self::healthy`], as a message for operators. The message contains no paths or content.
+    /// After a read has met a damaged record, the store counts as unhealthy until it is reopened, although all other
+    /// records are still served.
     pub fn ailment(&self) -> Option<&'static str> {
         self.inner.log.ailment().or_else(|| self.inner.control.ailment())
     }

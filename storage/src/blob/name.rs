@@ -24,8 +24,8 @@ impl ObjectName {
         is_legal.then(|| Self(text.into()))
     }
 
-    /// The name `REALM/SCOPE/HASH` of an object. In Weald, `scope` is the id of the object's group. The result is never
-    /// `None`, because every realm has a valid prefix.
+    /// The name `REALM/SCOPE/HASH` of an object. In Weald, `scope` is the id of the object's group. The `Option` is
+    /// that of `parse`, and is always `Some` here, because every realm has a valid prefix.
     pub fn new(realm: &RealmId, scope: &[u8; 32], hash: &[u8; 32]) -> Option<Self> {
         Self::parse(&format!(
             "{}/{}",

@@ -98,14 +98,15 @@ pub trait LogStore: Send + Sync {
     /// like [`LogStore::read`].
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] if damage leaves no record.
+    /// [`StoreError::Damaged`] if a record was left out as damaged and there is no other to return.
     fn read_seqs(&self, stream: StreamId, seqs: Vec<u64>, bytes_max: usize, done: Done<Vec<Record>>);
 
     /// The realm's usage in bytes, as set by the last batch that included it.
     fn usage(&self, realm: RealmId, done: Done<u64>);
 
-    /// The lowest number for a group's next envelope. It is 1, except in a repaired or copied store, which skips the
-    /// numbers that lost records or the original may have used. Handshake numbers are never skipped.
+    /// The lowest number for a group's next envelope. It is 1, except in a repaired or copied store, which skips every
+    /// number that the store it was made from may have used. Handshake numbers are never skipped, because the protocol
+    /// allows no gaps in them.
     fn first_seq(&self) -> u64 {
         1
     }
@@ -118,7 +119,7 @@ pub trait LogStore: Send + Sync {
     /// [`StoreError::NotCommitted`] if the store is not open at the moment.
     fn snapshot(&self) -> Result<Box<dyn Snapshot>, StoreError>;
 
-    /// The [`crate::Store`] behind this one, if there is one.
+    /// The [`crate::Store`] to which `self` forwards its requests. `None` if `self` implements this trait directly.
     fn backing_store(&self) -> Option<&dyn crate::Store> {
         None
     }
@@ -148,7 +149,7 @@ pub trait ControlStore: Send + Sync {
     /// [`crate::StoreError::Damaged`] if one can't be read.
     fn directory(&self, kind: DirectoryKind) -> Result<Vec<DirectoryEntry>, crate::StoreError>;
 
-    /// The [`crate::Store`] behind this one, if there is one.
+    /// The [`crate::Store`] to which `self` forwards its requests. `None` if `self` implements this trait directly.
     fn backing_store(&self) -> Option<&dyn crate::Store> {
         None
     }
