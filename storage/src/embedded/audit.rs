@@ -39,7 +39,8 @@ const TAG_ITEM: u8 = 2;
 const TAG_END: u8 = 3;
 const TAG_CLEAR: u8 = 4;
 const TRAILER: &[u8] = b"FJL\x03";
-/// Advice that is appended to an error message if the damage affects only the newest commits.
+/// Advice that ends a message about a damaged or shortened newest journal. A repair keeps the commits before the
+/// damage.
 pub(super) const TRY_REPAIR: &str = " (`drover repair` can save the commits before that)";
 
 pub(super) fn damaged(file: PathBuf, what: impl std::fmt::Display) -> OpenError {
@@ -69,14 +70,16 @@ pub(super) fn before_open(
     contents::check(&db, keyspaces)?;
 
     let journals = journals(&db)?;
-    let mut seqno = None;
+    // fjall's sequence numbers must rise from batch to batch, also from one journal to the next.
+    let mut last_seqno = None;
     let last = journals.len().saturating_sub(1);
     for (n, (_, path)) in journals.iter().enumerate() {
         let bytes = read(path).map_err(|e| io(path, e))?;
-        let scan = scan(&bytes, store, synced, &mut seqno);
+        let scan = scan(&bytes, store, synced, &mut last_seqno);
 
         if let Some(at) = scan.broken_at {
             if n != last || !scan.is_torn(&bytes[at..], store, synced) {
+                // A repair truncates only the newest journal, so it cannot help with an older one.
                 let advice = if n == last { TRY_REPAIR } else { "" };
                 return Err(damaged(
                     path.clone(),
@@ -95,7 +98,7 @@ pub(super) fn before_open(
                 .map_err(|e| io(path, e))?;
         }
 
-        // If the sync of an unacknowledged group failed, it may exist only in the page cache. So write it again.
+        // An unacknowledged commit group whose sync failed may exist only in the page cache, so write it again.
         if let Some(at) = scan.unacknowledged_at {
             File::options()
                 .write(true)
@@ -114,7 +117,7 @@ pub(super) fn before_open(
 pub(super) struct Cut {
     pub(super) journal: PathBuf,
     pub(super) offset: u64,
-    /// The number of the last commit group that the journals still hold.
+    /// The number of the last commit group (batch of requests) that is left in any journal after the cut.
     pub(super) last_kept: Option<u64>,
     /// The number of the last intact commit group after the damage. That group was cut off too.
     pub(super) last_dropped: Option<u64>,
@@ -123,12 +126,15 @@ pub(super) struct Cut {
 /// Cuts the newest journal off at its first damaged byte, if it has one. This discards acknowledged commits, so it is only
 /// for a repair's copy of the database.
 pub(super) fn cut_at_damage(folder: &Path, store: &[u8; 16]) -> Result<Option<Cut>, OpenError> {
-    let mut seqno = None;
+    // This function rewrites no unacknowledged commit groups, so the scan may treat all as synced.
+    let all_synced = u64::MAX;
+    // The scan needs this to check that fjall's sequence numbers also rise from one journal to the next.
+    let mut last_seqno = None;
     let mut last_kept = None;
     let mut cut = None;
     for (_, journal) in journals(&folder.join(DB))? {
         let bytes = read(&journal).map_err(|e| io(&journal, e))?;
-        let scan = scan(&bytes, store, u64::MAX, &mut seqno);
+        let scan = scan(&bytes, store, all_synced, &mut last_seqno);
         last_kept = scan.last_group.or(last_kept);
 
         // Only the newest journal may be truncated, so each pass of the loop overwrites `cut`. Damage in an older
@@ -230,7 +236,7 @@ pub(super) fn is_written(folder: &Path, store: &[u8; 16], group: u64) -> bool {
 struct Scan {
     /// The number of the last intact commit group.
     last_group: Option<u64>,
-    /// The offset at which intact batches end, if anything but preallocated zeros follows.
+    /// The offset of the first batch that is torn or damaged. `None` if only preallocated zeros follow the intact ones.
     broken_at: Option<usize>,
     /// The offset of the first intact commit group that was not acknowledged.
     unacknowledged_at: Option<usize>,
@@ -244,9 +250,9 @@ impl Scan {
     fn is_torn(&self, tail: &[u8], store: &[u8; 16], synced: u64) -> bool {
         let begun = match self.last_group {
             Some(last) => Some(last + 1),
-            // The torn batch is the journal's first, and earlier ones may all have been flushed to tables. So take the
-            // group number from its first item. No checksum confirms that number, but the store's id beside it must
-            // match.
+            // The torn batch is the journal's first, and earlier journals may have been flushed to tables and
+            // deleted. So take the group number from the batch's first item. No checksum confirms that number, but the
+            // store's id beside it must match.
             None => Batch::group_of_torn_batch(tail, store),
         };
         begun.is_some_and(|begun| begun > synced) && intact_groups(&tail[1..], store).next().is_none()
@@ -275,6 +281,7 @@ fn scan(bytes: &[u8], store: &[u8; 16], synced: u64, seqno: &mut Option<u64>) ->
             break;
         };
 
+        // The batches that fill a copy of a database have no group number. They are synced before the copy is used.
         if batch.group.is_some_and(|group| group > synced) {
             scan.unacknowledged_at.get_or_insert(at);
         }
@@ -290,7 +297,7 @@ fn scan(bytes: &[u8], store: &[u8; 16], synced: u64, seqno: &mut Option<u64>) ->
 fn intact_groups(bytes: &[u8], store: &[u8; 16]) -> impl Iterator<Item = u64> {
     let starts = (0..bytes.len()).filter(|at| bytes[*at] == TAG_START);
     starts.filter_map(|at| {
-        // The first item rules out most candidates before a whole batch is hashed.
+        // Most of these offsets start no batch. Looking for a group mark first avoids hashing what follows them.
         Batch::group_of_torn_batch(&bytes[at..], store)?;
         Batch::parse(&bytes[at..], store)?.group
     })
@@ -300,7 +307,7 @@ fn intact_groups(bytes: &[u8], store: &[u8; 16]) -> impl Iterator<Item = u64> {
 struct Batch {
     bytes: usize,
     seqno: u64,
-    /// The batch's group number, if it is a commit group of this store.
+    /// The number of the commit group that the batch holds. `None` unless it begins with this store's `GroupMark`.
     group: Option<u64>,
 }
 
@@ -311,13 +318,13 @@ impl Batch {
         let (count, seqno) = rest.start()?;
 
         let mut hasher = Xxh3::new();
-        let mut group = None;
+        let mut mark = None;
         for n in 0..count {
             let before = rest.0;
             let item = rest.item()?;
             hasher.update(&before[..before.len() - rest.0.len()]);
             if n == 0 {
-                group = item.mark(store);
+                mark = item.mark(store);
             }
         }
 
@@ -328,16 +335,16 @@ impl Batch {
         if rest.take(TRAILER.len())? != TRAILER || checksum != hasher.digest() {
             return None;
         }
-        // The checksum does not cover the batch's sequence number, so that is checked against the lower bound in the
-        // batch's first item, which the checksum does cover.
-        if group.is_some_and(|mark| seqno < mark.seqno_min) {
+        // The checksum does not cover the batch's sequence number, so that number is checked against its lower bound
+        // in the group mark, which the checksum does cover.
+        if mark.is_some_and(|mark| seqno < mark.seqno_min) {
             return None;
         }
 
         Some(Self {
             bytes: bytes.len() - rest.0.len(),
             seqno,
-            group: group.map(|mark| mark.group),
+            group: mark.map(|mark| mark.group),
         })
     }
 
@@ -391,6 +398,7 @@ impl<'a> Cursor<'a> {
         Some((count, u64::from_le_bytes(self.array()?)))
     }
 
+    /// Parses one item of a batch: a write, a deletion, or the clearing of a whole keyspace.
     fn item(&mut self) -> Option<Item<'a>> {
         match self.byte()? {
             TAG_ITEM => {
@@ -414,6 +422,7 @@ impl<'a> Cursor<'a> {
             }
             TAG_CLEAR => {
                 let _keyspace: [u8; 8] = self.array()?;
+                // Callers look at an item's contents only to find a group mark, which this cannot be.
                 Some(Item { key: &[], value: &[] })
             }
             _ => None,

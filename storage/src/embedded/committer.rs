@@ -36,8 +36,9 @@ pub(super) const REQUESTS_MAX: usize = 4096;
 /// A commit group (the requests that share one sync) takes no further requests at this size, so that a burst of large
 /// records does not delay the first request for long.
 const GROUP_BYTES_MAX: usize = 8 << 20;
-/// The disk space that the log keeps free. A running control store may use [part of this reserve](super::reserve). The
-/// reserve exists because fjall needs space for flushes and compactions, and does not recover from running out.
+/// The disk space that the segment log leaves free. The control store's commits may use
+/// [part of this reserve](super::reserve). The reserve exists because fjall, the control store's database, needs space
+/// for flushes and compactions, and does not recover from running out.
 pub(super) const RESERVE_BYTES: u64 = 256 << 20;
 
 /// A request to the committer.
@@ -57,7 +58,7 @@ impl Request {
             Self::Commit(_, _, done) => done.give(Err(StoreError::NotCommitted)),
             Self::Claim(_, _, done) => done.give(Err(StoreError::NotCommitted)),
             Self::Switch(copy, done) => {
-                // Close the copy before the caller removes its folder.
+                // Close the copied database first, because the answer makes the caller remove that database's folder.
                 drop(copy);
                 done.give(Err(StoreError::NotCommitted));
             }
@@ -130,16 +131,16 @@ pub(super) struct Committer<'a> {
     pub(super) folder: PathBuf,
     pub(super) state: State,
     /// For each [`Urgency`], whether the last check found too little disk space for it. Only changes are logged.
-    pub(super) full: [bool; 3],
+    pub(super) full: [bool; Urgency::COUNT],
 }
 
 /// The outcome of writing a commit group: the requests that share one fjall batch and one sync.
 pub(super) enum Written {
     /// The group is durable, or had nothing to write.
     Durable,
-    /// Nothing was written, and fjall accepts no more writes.
+    /// fjall rejected the batch without writing it, because it accepts no more writes after an earlier failure.
     Refused,
-    /// The write or the sync failed.
+    /// The write or the sync failed. `Committer::outcome` finds out which, since a failed write can be recovered from.
     Broken,
     /// The outcome is unknown: fjall panicked, the database is closed, or the group is durable but `SYNCED` could not
     /// be written.
@@ -149,14 +150,17 @@ pub(super) enum Written {
 impl Committer<'_> {
     /// The thread's main loop.
     pub(super) fn run(mut self, requests: &WakeQueue<Request, Parked>, closed: impl Fn() -> bool) {
-        requests.waker(0).register();
+        // This thread is the queue's only consumer.
+        let consumer = 0;
+        requests.waker(consumer).register();
         loop {
             if let State::Down { retry_at, .. } = self.state {
-                let is_over = closed();
+                // Check before draining the queue, so that a request pushed just before the close is still answered.
+                let is_closed = closed();
                 while let Some(request) = requests.pop() {
                     guarded("an answer to a commit", || request.refuse());
                 }
-                if is_over {
+                if is_closed {
                     break;
                 }
                 if Instant::now() < retry_at || !self.health.folder.is_in_place() {
@@ -167,7 +171,7 @@ impl Committer<'_> {
                 continue;
             }
 
-            let Some(first) = requests.pop_wait(0, &closed) else {
+            let Some(first) = requests.pop_wait(consumer, &closed) else {
                 break;
             };
             let mut bytes = first.bytes();
@@ -189,9 +193,11 @@ impl Committer<'_> {
                 self.commit(taken, bytes as u64);
             }
             if let Some(Request::Switch(copy, done)) = switch {
+                // A switch blocks all commits, so one that hangs is reported as a stuck commit.
                 self.health.commits.begin();
                 let switched = catch_unwind(AssertUnwindSafe(|| self.switch(*copy)));
                 self.health.commits.end();
+                // fjall panics on some kinds of damage.
                 done.give(switched.or(Err(StoreError::Damaged)));
             }
         }
@@ -288,7 +294,7 @@ impl Committer<'_> {
     /// Writes the requests as one commit group. Fills `decided` with each request's result, which applies if the group
     /// becomes durable. With no requests, an empty group is written, to test whether writes work.
     pub(super) fn write(&mut self, requests: Vec<Request>, decided: &mut Vec<Decided>) -> Written {
-        // Group numbers are never reused: a failed group's remains in the journal must not pass for the next group.
+        // A number is never reused, so that what a failed commit group left in the journal is not taken for the next.
         self.group += 1;
         let number = self.group;
         let store = self.store;
@@ -318,11 +324,13 @@ impl Committer<'_> {
         });
 
         match written {
-            // Nothing was written, so the group's number is not in the database. It must not go into the `SYNCED` file,
-            // or the next start would take the group for a lost commit.
+            // Nothing was written, so `number` is not in the database. It must not go into the `SYNCED` file, or the
+            // next start would report a lost commit.
             Some(Ok(false)) => Written::Durable,
             Some(Ok(true)) => match self.synced.advance(number) {
                 Ok(()) => Written::Durable,
+                // The commit is durable, but is never acknowledged unless `SYNCED` records it. `advance` has logged the
+                // error.
                 Err(_) => Written::Unknown,
             },
             Some(Err(fjall::Error::Poisoned)) => {
@@ -375,12 +383,13 @@ impl<'a> Group<'a> {
                 let (wrote, result) = self.claim(&realm, &keys);
                 Decided::new(wrote, result, done)
             }
-            // `Committer::run` takes a request to replace the database out of the group, so none should arrive here.
+            // `Committer::run` handles a switch separately from the other requests, so none should arrive here.
             Request::Switch(_, done) => Decided::new(false, Err(StoreError::NotCommitted), done),
         }
     }
 
-    /// Adds a commit to the group, if its checks hold and no other realm owns its directory entries.
+    /// Adds a commit to the group, if its checks hold and no other realm owns its directory entries. Otherwise the
+    /// outcome is `Refused`. A key that is too long for fjall is no such conflict, and gives an error instead.
     fn control(&mut self, realm: &RealmId, batch: ControlBatch) -> Result<Outcome, StoreError> {
         for check in &batch.checks {
             let holds = match check {
@@ -416,12 +425,13 @@ impl<'a> Group<'a> {
         Ok(Outcome::Applied)
     }
 
-    /// Claims the keys that have no owner yet. Returns whether it wrote any, and the owner of each key.
+    /// Claims for `realm` the keys that have no owner yet. Returns whether it claimed any, and the owner of each key.
     fn claim(&mut self, realm: &RealmId, keys: &[DirectoryKey]) -> (bool, Result<Vec<RealmId>, StoreError>) {
         let mut owners = Vec::with_capacity(keys.len());
         let mut claimed = HashMap::new();
         for key in keys {
             let key = tables::directory_key(key);
+            // A directory entry stores the length of its owner's name in two bytes.
             if key.len() > KEY_BYTES_MAX || realm.0.len() > usize::from(u16::MAX) {
                 return (false, Err(StoreError::NotCommitted));
             }
@@ -438,6 +448,7 @@ impl<'a> Group<'a> {
                 Some(Ok((owner, _))) => owners.push(owner),
                 Some(Err(error)) => return (false, Err(error)),
                 None => {
+                    // A claimed entry has an owner and an empty value.
                     claimed.insert(key, Some(tables::directory_value(realm, &[])));
                     owners.push(realm.clone());
                 }

@@ -83,8 +83,8 @@ fn files(folder: &Path) -> Result<Vec<PathBuf>, OpenError> {
     Ok(files)
 }
 
-/// Whether the table of contents is large enough for the sections that it declares. A file without one passes: if fjall
-/// needs that file, it refuses it before allocating.
+/// Whether the table of contents is large enough for the sections that it declares. fjall allocates memory for that
+/// many sections. A file with no recognisable table of contents passes, because fjall refuses it before it allocates.
 fn sections_fit(path: &Path) -> std::io::Result<bool> {
     let file = File::open(path)?;
     let length = file.metadata()?.len();

@@ -82,8 +82,8 @@ impl Drop for Eraser {
 
 /// The thread's main loop. It erases deleted data at each interval, and watches the disk's free space in between.
 fn run(parts: &Mutex<Parts>, intervals: &mpsc::Receiver<Duration>) {
-    // The first erasure pass waits at most `ERASE_RETRY` instead of a whole interval. The store may have been closed
-    // for a long time, or it may be restarted so often that an interval never ends.
+    // The first erasure pass counts as overdue, like one that has failed. The store may have been closed for a long
+    // time, or the process may never run for a whole interval.
     let mut is_overdue = true;
     let mut interval = ERASE_INTERVAL;
     let mut last_pass = Instant::now();
@@ -133,7 +133,8 @@ fn reclaim(parts: &Mutex<Parts>, has_failed: &mut bool) {
 fn pass(parts: &Mutex<Parts>) -> Result<(), StoreError> {
     let parts = &mut *parts.lock().unwrap_or_else(PoisonError::into_inner);
 
-    // The log is erased first, because its manifest is in the control store.
+    // The log goes first. Erasing its deleted records changes its manifest in the control store, and the rewrite below
+    // then erases the outdated manifest entries too.
     let log = parts.log.erase();
     if parts.log.is_closed() {
         return Err(StoreError::NotCommitted);

@@ -100,8 +100,8 @@ impl Health {
         self.folder.space().map_or(u64::MAX, |space| space.free_bytes)
     }
 
-    /// Whether writing `bytes` would leave the free space that requests of this urgency must leave. No extra room for a
-    /// compaction of the database is included.
+    /// Whether writing `bytes` would leave the free space that requests of this urgency must leave. The database counts
+    /// as empty here, so for `Urgency::Bulk` that space lacks the usual allowance for a compaction.
     pub(super) fn has_room(&self, urgency: Urgency, bytes: u64) -> bool {
         self.free_bytes().saturating_sub(bytes) >= urgency.reserve_bytes(self.reserve_bytes, || 0)
     }
@@ -151,12 +151,13 @@ impl FjallControl {
         batch.commit().map_err(|e| open_failed(folder, &e))
     }
 
-    /// Checks and opens the control store, and starts its threads.
+    /// Checks and opens the control store, and starts its threads. `store` is the store's id.
     pub(super) fn open(folder: &Path, store: &[u8; 16], reserve_bytes: u64) -> Result<Self, OpenError> {
         let (synced, synced_group) = Synced::open(folder)?;
-        let (tables, group) = open_checked(folder, store, synced_group)?;
+        let (tables, last_commit_group) = open_checked(folder, store, synced_group)?;
         rewrite::remove_leftovers(folder)?;
-        let folder_file = Anchor::new(folder).map_err(|e| format::io(folder, e))?;
+        // The health checks use the anchor to read the disk's free space, and to notice if the folder is moved.
+        let anchor = Anchor::new(folder).map_err(|e| format::io(folder, e))?;
 
         let shared = Arc::new(Shared {
             database: Handle(RwLock::new(Some(tables))),
@@ -167,7 +168,8 @@ impl FjallControl {
                 (0..readers::READERS).map(|_| Parked::default()),
             ),
             jobs_closed: AtomicBool::new(false),
-            health: Health::new(folder_file, reserve_bytes),
+            health: Health::new(anchor, reserve_bytes),
+            // `mark_with` supplies the store's `FORMAT` file later.
             marker: OnceLock::new(),
         });
 
@@ -207,12 +209,12 @@ impl FjallControl {
                     database: &shared.database,
                     health: &shared.health,
                     marker: &shared.marker,
-                    group,
+                    group: last_commit_group,
                     store,
                     synced,
                     folder: path,
                     state: State::Accepting,
-                    full: [false; 3],
+                    full: [false; Urgency::COUNT],
                 };
                 committer.run(&shared.requests, || {
                     shared.requests_closed.load(Ordering::Acquire)
@@ -280,7 +282,8 @@ pub(super) fn open_checked(folder: &Path, store: &[u8; 16], synced: u64) -> Resu
     open_guarded(folder, store, synced, tables::KEYSPACES)
 }
 
-/// Like [`open_checked`], for a database with `keyspaces` keyspaces, and without finishing an interrupted rewrite.
+/// Like [`open_checked`], but does not finish an interrupted rewrite, and checks that `keyspaces` keyspaces exist. A
+/// `Guard` restores the database's files if opening fails.
 pub(super) fn open_guarded(
     folder: &Path,
     store: &[u8; 16],

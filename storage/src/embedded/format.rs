@@ -93,10 +93,12 @@ pub(super) fn sync_folder(folder: &Path) -> Result<(), OpenError> {
     crate::folder::sync(folder).map_err(|e| io(folder, e))
 }
 
-/// Locks an existing store of the current version, without changing it.
+/// Locks an existing store and reads its format, without changing it. Refuses a store that needs a migration, and
+/// (in `read`) one that is too new for this release.
 pub(super) fn enter_existing(folder: &Path) -> Result<Folder, OpenError> {
     let path = folder.join(FORMAT);
     if !exists(&path)? {
+        // A folder with other files gets a more specific error.
         if exists(folder)? {
             refuse_unexpected_entries(folder)?;
         }
@@ -189,7 +191,8 @@ pub(super) fn enter(folder: &Path) -> Result<Folder, OpenError> {
     enter_for(folder, "")
 }
 
-/// Implements [`enter`] and [`enter_new`]. If the store is new, `purpose` becomes the content of [`CREATING`].
+/// Locks the folder and reads its format or prepares a new store, for [`enter`] and [`enter_new`]. If the store is new,
+/// `purpose` is written into the marker file [`CREATING`].
 fn enter_for(folder: &Path, purpose: &str) -> Result<Folder, OpenError> {
     if !exists(folder)? {
         fs::create_dir_all(folder).map_err(|e| io(folder, e))?;
@@ -210,6 +213,7 @@ fn enter_for(folder: &Path, purpose: &str) -> Result<Folder, OpenError> {
     if exists(&format_path)? {
         let format = read(&format_path)?;
         let format = migrate(folder, format, &STEPS)?;
+        // A migration leaves its old database behind, and a crash just after `FORMAT` was written leaves `CREATING`.
         migrate::clean(folder)?;
         remove_creating(folder)?;
         return Ok(Folder {
@@ -387,6 +391,7 @@ pub(super) fn read(path: &Path) -> Result<Format, OpenError> {
             return None;
         }
         let version: u32 = lines.next()?.strip_prefix("version ")?.parse().ok()?;
+        // The third line may be something else in a later version, so a malformed id is only rejected further down.
         let id = lines.next()?.strip_prefix("id ").unwrap_or_default();
         let id = u128::from_str_radix(id, 16).unwrap_or_default();
         Some(Format {
@@ -410,7 +415,7 @@ pub(super) fn read(path: &Path) -> Result<Format, OpenError> {
         ));
     }
 
-    // Encoding the format again also verifies the id and the checksum.
+    // The file must equal the encoding of what was parsed. This detects a malformed store id and a wrong checksum.
     if text != encode(&format) {
         return Err(unusable(path, DAMAGED));
     }

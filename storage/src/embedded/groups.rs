@@ -39,8 +39,8 @@ impl Groups {
         }
     }
 
-    /// The group ids that were recorded for `owner`. Some may not belong to it, so the caller must look each one up in
-    /// the directory. Returns `None` before [`Self::fill`].
+    /// The group ids that were recorded for `owner`. A claim may have failed or been released since, so the caller must
+    /// look each id up in the directory. Returns `None` before [`Self::fill`].
     pub(super) fn candidates(&self, owner: &RealmId) -> Option<Vec<DirectoryKey>> {
         if !self.is_filled.load(Ordering::Acquire) {
             return None;

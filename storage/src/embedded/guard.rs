@@ -62,7 +62,7 @@ impl Guard {
         }
     }
 
-    /// Discards the links, once they are no longer needed.
+    /// Removes the hard links to the database's files. After this call, the open can no longer be undone.
     pub(super) fn end(&self) -> Result<(), OpenError> {
         let opening = self.folder.join(OPENING);
         let opened = self.folder.join(OPENED);
@@ -73,7 +73,8 @@ impl Guard {
             Ok(()) => {}
         }
 
-        // The rename must be durable before any write, or a later start could restore the links and undo that write.
+        // The rename must be durable before the database is written to. A later start that found `OPENING` would put
+        // the old files back in place of newer ones, and so lose those writes.
         sync_folder(&self.folder)?;
         remove(&opened)
     }
@@ -120,7 +121,8 @@ fn link_all(from: &Path, to: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Links each file of `from` into `to`, unless it is already there. `new_files` applies to what exists only in `to`.
+/// Links each file of `from` into `to`, unless it is already there. `new_files` says whether to keep or remove what
+/// exists only in `to`.
 fn restore(from: &Path, to: &Path, new_files: NewFiles) -> std::io::Result<()> {
     if new_files == NewFiles::Remove {
         for entry in entries(to)? {

@@ -10,15 +10,17 @@ use super::{Damage, OpenError, audit, fjall_control, rewrite};
 use std::path::Path;
 
 /// Rolls `copy`, a copy of the control store in `original`, back to its last commit before any damage. Returns what is
-/// lost, or `None` if it holds every acknowledged commit.
+/// lost, or `None` if it holds every acknowledged commit. `store` is the store's id.
 pub(super) fn roll_back(copy: &Path, original: &Path, store: &[u8; 16]) -> Result<Option<Damage>, OpenError> {
     let (_, synced) = Synced::open(copy)?;
+    // If a rewrite was interrupted between its two renames, the journals are not yet in `db`, where the cut looks.
     rewrite::finish_switch(copy)?;
     let cut = audit::cut_at_damage(copy, store)?;
 
     // A new `SYNCED` file records no commit as acknowledged, so the copy now opens with whatever commits it still has.
     Synced::create(copy)?;
-    let (_, last_saved) = fjall_control::open_checked(copy, store, 0)?;
+    let none_synced = 0;
+    let (_, last_saved) = fjall_control::open_checked(copy, store, none_synced)?;
 
     let mut damage = Damage {
         file: original.join(DB),
@@ -33,9 +35,9 @@ pub(super) fn roll_back(copy: &Path, original: &Path, store: &[u8; 16]) -> Resul
         // as acknowledged too.
         last_acknowledged = last_acknowledged.max(cut.last_dropped.unwrap_or(0));
 
-        // If the database has a later commit than the cut journal, commits after the damage were already flushed to
-        // tables. fjall flushes its keyspaces separately, so their tables would be from different moments, and the
-        // repair is refused.
+        // If the database has a commit that `cut_at_damage` removed from the journal, commits after the damage were
+        // already flushed to tables. fjall flushes each keyspace separately, so the keyspaces could be at different
+        // commits, and the repair is refused.
         if cut.last_kept.is_some_and(|last_kept| last_saved > last_kept) {
             let what = "this journal is damaged among commits of which only a part is in the tables";
             return Err(audit::damaged(damage.file, what));

@@ -29,7 +29,7 @@ impl Marker {
         self.format().version
     }
 
-    /// Returns when the store durably has at least this version. Blocks the first time.
+    /// Raises the store's format version to `version` if it is lower, and then blocks until the change is durable.
     pub(super) fn require(&self, version: u32) -> Result<(), StoreError> {
         let mut format = self.format();
         if version <= format.version {

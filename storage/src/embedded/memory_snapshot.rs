@@ -10,7 +10,8 @@ use bytes::Bytes;
 use std::io;
 use std::path::Path;
 
-/// Implements [`crate::log::Snapshot::copy`] for a log, control records by partition name, and a directory.
+/// Implements [`crate::log::Snapshot::copy`] for an in-memory store. Each of `records` is a control record's partition
+/// name, key and value. `directory` yields the entries of the store's table of names.
 pub(crate) fn write(
     to: &Path,
     log: Batch,

@@ -21,7 +21,8 @@ use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A marker file: the new folders have been fully created, so an interrupted migration can resume in them.
+/// A marker file that is written once the new control store and log exist, still empty. If it is there, an interrupted
+/// migration can resume filling them.
 const MIGRATING: &str = "MIGRATING";
 /// Number of keyspaces in the old database: fjall's own, `log` and `control`.
 const OLD_KEYSPACES: usize = 3;
@@ -37,7 +38,7 @@ const LENGTH_AT: usize = ID_AT + Hash::LEN;
 const BUDGET_AT: usize = LENGTH_AT + 4;
 const KEY_BYTES: usize = BUDGET_AT + 4;
 
-/// The old database.
+/// The format 1 database that is being migrated, which holds both the log and the control records.
 struct Old<'a> {
     folder: &'a Path,
     // The fields' order is their drop order: keyspaces keep the database alive.
@@ -132,7 +133,7 @@ pub(super) fn to_2(folder: &Path, format: &Format) -> Result<(), OpenError> {
     let control_folder = folder.join(CONTROL);
     let log_folder = folder.join(LOG);
 
-    // Without the marker, the new folders may be incomplete, so they are created again.
+    // The marker is written after the empty control store and log are created. Without it they may be half created.
     let mark = folder.join(MIGRATING);
     if !mark.try_exists().map_err(|e| io(&mark, e))? {
         for part in [&control_folder, &log_folder] {
@@ -150,6 +151,7 @@ pub(super) fn to_2(folder: &Path, format: &Format) -> Result<(), OpenError> {
         mib = total >> 20,
         "migrating the store to format 2 by copying its log; an interrupted migration resumes at the next start"
     );
+    // The block closes the new control store, whose database `copy_control` opens again.
     {
         let control = FjallControl::open(&control_folder, &store, committer::RESERVE_BYTES)?;
         import(

@@ -17,11 +17,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 pub(super) const READERS: usize = 2;
 /// Capacity of the read queue; further reads are refused.
 ///
-/// One workspace cannot fill the queue. Its shard keeps its reads waiting, and lets only a few dozen in at a time.
+/// One workspace cannot fill the queue, because a shard submits only a few dozen reads per workspace at a time.
 pub(super) const READS_MAX: usize = 4096;
 
-/// A queued read with its callback. If it is called with `None` for the database, it fails as not committed. Damage is
-/// recorded in [`Health`] before the callback runs.
+/// A queued read with its callback. The job is given `None` if the queue is full or the database is closed, and then
+/// answers `StoreError::NotCommitted`. Damage is recorded in [`Health`] before the callback runs.
 pub(super) type Job = Box<dyn FnOnce(Option<&Tables>, &Health) + Send>;
 
 /// Wraps a read and its callback as a [`Job`].
@@ -94,9 +94,10 @@ impl Tables {
                 .next()
         {
             let key = Bytes::from(item.key().map_err(|e| read_failed(&e))?);
-            // After its first byte, a record's key is the length of the partition's name, that name, and the rest. A
-            // directory value has the same layout, so its decoder is reused.
+            // After the `RECORD` byte, the stored key has the same layout as a directory value: a two-byte length, a
+            // name, and further bytes. So that decoder is reused to get the partition's name.
             let (name, _) = tables::directory_entry(&key.slice(1..))?;
+            // Skip this partition's other records. The key layout treats each partition's name as a realm.
             from = tables::realm_end(&name);
             if name.0.starts_with(prefix) && !own.contains(&&*name.0) {
                 found.push(Partition::from_name(name));

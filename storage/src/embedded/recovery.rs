@@ -70,7 +70,7 @@ impl Committer<'_> {
         }
     }
 
-    /// Refuses commits until the database is open and a write has worked.
+    /// Starts to refuse commits, and schedules the first call of `recover`, which tests whether writes work again.
     pub(super) fn retry_soon(&mut self) {
         self.down(BACKOFF_MIN);
     }

@@ -38,10 +38,11 @@ pub(super) fn repair(
     saved
 }
 
-/// Builds the new store in `to`. `store` is the old store's id.
+/// Builds the new store in `to`. `complete` may make final changes to it before it is marked as finished, and is told
+/// whether control commits were lost.
 fn save(
     from: &Path,
-    store: &[u8; 16],
+    old_id: &[u8; 16],
     to: &Path,
     new: format::Folder,
     complete: impl FnOnce(&Embedded, bool) -> Result<(), StoreError>,
@@ -49,19 +50,21 @@ fn save(
     // Work on a copy: opening the control store writes to it, and the old disk may be read-only.
     let old_control = to.join(OLD_CONTROL);
     format::copy_folder(&from.join(CONTROL), &old_control)?;
-    let lost_commits = lost_commits::roll_back(&old_control, &from.join(CONTROL), store)?;
-    let control = FjallControl::open(&old_control, store, committer::RESERVE_BYTES)?;
+    // Take the copy back to its last commit before any damage. The original's path is only for the report.
+    let lost_commits = lost_commits::roll_back(&old_control, &from.join(CONTROL), old_id)?;
+    let control = FjallControl::open(&old_control, old_id, committer::RESERVE_BYTES)?;
 
     // Find the log's intact records.
     let disk = Arc::new(System::Plain);
     let log = from.join(LOG);
-    let findings = verify(disk.clone(), &log, &control, store);
+    let findings = verify(disk.clone(), &log, &control, old_id);
     format::check_room(to, findings.bytes + committer::RESERVE_BYTES)?;
+    // A lost commit may have listed a compaction's output in the manifest, and the inputs would then be gone.
     let unlisted = match lost_commits {
         Some(_) => UnlistedRewrites::Search,
         None => UnlistedRewrites::Skip,
     };
-    let salvage = Salvage::find(disk.clone(), &log, &control, store, unlisted)?;
+    let salvage = Salvage::find(disk.clone(), &log, &control, old_id, unlisted)?;
 
     // Import the intact records into the new log.
     let format = new.format.clone();
@@ -69,13 +72,13 @@ fn save(
     let control_folder = to.join(CONTROL);
     let log_folder = to.join(LOG);
     {
-        let new = FjallControl::open(&control_folder, &format.store, committer::RESERVE_BYTES)?;
+        let new_control = FjallControl::open(&control_folder, &format.store, committer::RESERVE_BYTES)?;
         let ignore_progress = |_| {};
         import(
             disk,
             &log_folder,
             format.store,
-            &new,
+            &new_control,
             SEGMENT_BYTES,
             &salvage,
             ignore_progress,
@@ -85,11 +88,13 @@ fn save(
     // Copy the control records, except the old log's manifest (its list of segments). The import above has already
     // written a manifest for the new log.
     {
-        let new = fjall_control::open_tables(&control_folder)?;
+        let new_tables = fjall_control::open_tables(&control_folder)?;
         let manifest = RealmId(segments::PARTITION.into());
         let copied = control.with_tables(|tables| match tables {
-            Some(tables) => migrate::copy_records(tables, &tables.db.snapshot(), &new, Some(&manifest))
-                .map_err(io::Error::other),
+            Some(tables) => {
+                migrate::copy_records(tables, &tables.db.snapshot(), &new_tables, Some(&manifest))
+                    .map_err(io::Error::other)
+            }
             None => Err(io::Error::other("the control store is closed")),
         });
         copied.map_err(|e| format::io(&from.join(CONTROL), e))?;
@@ -99,8 +104,8 @@ fn save(
 
     let store = Embedded::open_parts(to, new, committer::RESERVE_BYTES, SEGMENT_BYTES)?;
     // A store that is marked as a copy skips, at its next opening, the sequence numbers that the original may have used.
-    // Opening the new store above has cleared that mark. Set it again, because the old store may keep running, and
-    // assigning numbers, until a relay first starts on the new one.
+    // The clock at that opening decides how many. Opening the new store above has cleared the mark. Set it again,
+    // because the old store may be restarted, and assign more numbers, before a relay first starts on the new one.
     let completed = complete(&store, lost_commits.is_some())
         .and_then(|()| mark_copied(store.first_seq(), &*store.inner.control));
     completed.map_err(|error| format::io(to, io::Error::other(error.explain(&store))))?;

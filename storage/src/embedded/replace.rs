@@ -7,18 +7,21 @@ use crate::segments::mark_copied;
 use std::path::Path;
 use std::{fs, io};
 
-/// Where the new store is built: inside the old one's folder, which may be a mount point.
+/// The subfolder of the old store in which the new one is built. A folder beside the old store could be on another file
+/// system, from which nothing can be renamed into place.
 pub(super) const STAGED: &str = "import";
 
 impl Embedded {
     /// Replaces the store in `folder`, which may be damaged, with one that `fill` writes. `fill` returns the
-    /// [`crate::Store::first_seq`] of its source. The old store is untouched until the new one is complete; if the process
-    /// ends during the final renames, the folder does not open until it is replaced again.
+    /// [`crate::Store::first_seq`] of the store that its data came from, so that the new one can skip the sequence
+    /// numbers used there. The old store is untouched until the new one is complete; if the process ends during the
+    /// final renames, the folder does not open until it is replaced again.
     ///
     /// # Errors
     /// As [`Embedded::open`], and those of `fill`.
     pub fn replace(folder: &Path, fill: impl FnOnce(&Self) -> io::Result<u64>) -> Result<(), OpenError> {
         let failed = |error| format::io(folder, error);
+        // A damaged store that has lost its `FORMAT` file is still recognised by its control database.
         if !format::is_store(folder)? && !folder.join(CONTROL).join(format::DB).exists() {
             format::refuse_unexpected_entries(folder)?;
         }
@@ -36,6 +39,7 @@ impl Embedded {
         });
 
         let swapped = built.and_then(|()| {
+            // The new store is closed by now. Read its format, whose version `fill` may have raised.
             let new = format::enter_existing(&staged)?;
             // Until `finish`, the folder does not open, since it may hold parts of both stores.
             format::mark_unfinished(folder)?;
@@ -61,7 +65,7 @@ impl Embedded {
         create_parts(staged, &new.format.store)?;
         format::finish(staged, &new.format)?;
 
-        // Opening the store takes its lock again.
+        // Release the lock on `staged`, because `open` takes it itself.
         drop(new);
         Self::open(staged)
     }

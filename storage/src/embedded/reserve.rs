@@ -11,10 +11,11 @@ use crate::internal::workspaces::workspace_name;
 /// The most space that is kept for a compaction of the database, which needs room for a copy of what it merges.
 const COMPACTION_BYTES_MAX: u64 = 512 << 20;
 
-/// The name suffixes of the workspace partitions whose writes count as [`Urgency::Bulk`]. Neither a deletion nor the
-/// removal of a device adds records to these partitions, so refusing their writes blocks neither.
+/// The name suffixes of the workspace partitions whose writes count as [`Urgency::Bulk`]. Deleting data and
+/// removing a device add no records to these partitions, so both still work while a full disk refuses such writes.
 const BULK_PARTS: [&str; 3] = ["/wraps", "/packages", "/invites"];
-/// The name prefixes of the store's own partitions, and of those that take over a deleted workspace's group ids.
+/// The name prefixes of the store's own partitions, and of the placeholder realms. A placeholder admits nobody, and
+/// claims a deleted workspace's group ids in the directory, so that no other workspace can claim them.
 const OWN_PARTITIONS: [&str; 2] = ["drover:", "removed:"];
 /// The keys of a workspace's state and limits, and of the progress of its removal. A commit that writes one of them
 /// counts as [`Urgency::Relief`].
@@ -26,7 +27,8 @@ pub(super) enum Urgency {
     /// Writes of recovery wraps, key packages and invites, which are large records that clients can add at will. As the
     /// disk fills, these writes are refused first, while the log still accepts messages.
     Bulk,
-    /// Any other request. It may use half of the space that the log keeps free.
+    /// Any other request. It may use half of the space that the segment log leaves free. The other half remains for
+    /// `Relief` requests and for fjall's flushes and compactions.
     Ordinary,
     /// The operator's changes, the store's own records, and requests that help to free space, such as deletions. They
     /// are the last to be refused.
@@ -34,6 +36,9 @@ pub(super) enum Urgency {
 }
 
 impl Urgency {
+    /// The number of variants.
+    pub(super) const COUNT: usize = 3;
+
     pub(super) fn of(request: &Request) -> Self {
         let is_own = |name: &str| OWN_PARTITIONS.iter().any(|start| name.starts_with(start));
         match request {

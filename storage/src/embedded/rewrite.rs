@@ -25,14 +25,14 @@ use std::{fs, io};
 
 const NEW: &str = "db.new";
 const OLD: &str = "db.old";
-/// A rewrite that only serves to free disk space runs if it frees at least this many bytes, and at least
-/// 1/`DEAD_DIVISOR` of the bytes that it copies.
+/// `FjallControl::reclaim` rewrites the database only if that frees at least this many bytes, and at least
+/// 1/`DEAD_DIVISOR` of the bytes that it copies. An erasure pass has no such threshold.
 const DEAD_BYTES_MIN: u64 = 4 << 20;
 const DEAD_DIVISOR: u64 = 8;
 
 /// The disk space that a copy of the database needs.
 struct SpaceNeeded {
-    /// The urgency of the copy, which decides how much disk space it must leave free.
+    /// How urgent the rewrite is. A more urgent one may leave less disk space free.
     urgency: Urgency,
     /// The size of the records to be copied.
     bytes: u64,
@@ -64,10 +64,10 @@ pub(super) fn remove_leftovers(folder: &Path) -> Result<(), OpenError> {
 
 impl FjallControl {
     /// Replaces the database with a copy of its live records, unless the number of its last commit group is still
-    /// `rewritten_at`. Returns the number of the last group whose deletions are now erased. Blocks, and must not run
-    /// twice at once.
+    /// `rewritten_at`. Returns the number of a commit group: all data deleted up to that group is now gone from the
+    /// disk. Blocks, and must not run twice at once.
     pub(super) fn rewrite(&self, rewritten_at: Option<u64>) -> io::Result<u64> {
-        self.rewrite_within(rewritten_at, |tables| SpaceNeeded {
+        self.rewrite_if_room(rewritten_at, |tables| SpaceNeeded {
             urgency: Urgency::Ordinary,
             bytes: tables.bytes(),
         })
@@ -94,7 +94,9 @@ impl FjallControl {
                 urgency: Urgency::Relief,
                 bytes: live,
             };
-            self.rewrite_within(None, |_| needs).map(drop)
+            // Rewrite even if nothing was committed since the last time. Only erasure passes track the group number.
+            let rewritten_at = None;
+            self.rewrite_if_room(rewritten_at, |_tables| needs).map(drop)
         });
         if reclaimed.is_err() {
             // The space is still to be freed, so the next call must try again.
@@ -103,8 +105,8 @@ impl FjallControl {
         reclaimed
     }
 
-    /// Implements [`Self::rewrite`], with the disk space that `needs` asks for.
-    fn rewrite_within(
+    /// Implements [`Self::rewrite`], and fails before copying if the disk lacks the space that `needs` computes.
+    fn rewrite_if_room(
         &self,
         rewritten_at: Option<u64>,
         needs: impl FnOnce(&Tables) -> SpaceNeeded,
@@ -124,8 +126,8 @@ impl FjallControl {
         Ok(group)
     }
 
-    /// Copies the database and has the committer switch to the copy, unless the last commit group is still `rewritten_at`.
-    /// Returns the last group before the copy.
+    /// Copies the database and has the committer switch to the copy. Does nothing if there was no commit since the
+    /// commit group numbered `rewritten_at`. Returns the number of the last commit group before the copying began.
     fn copy_and_switch(
         &self,
         rewritten_at: Option<u64>,
@@ -217,7 +219,8 @@ fn copy(tables: &Tables, folder: &Path, health: &Health, needs: SpaceNeeded) -> 
     Ok(copy)
 }
 
-/// Writes the keys that have changed since the copy's snapshot to the copy, with the number of the last commit group.
+/// Brings `copy` up to date: writes into it the keys that have changed since it was made, and a mark with the number of
+/// the last commit group.
 fn catch_up(tables: Option<&Tables>, copy: &Tables, store: &[u8; 16]) -> io::Result<()> {
     let reopened = || io::Error::other("it was reopened meanwhile");
     let tables = tables.ok_or_else(reopened)?;
@@ -260,11 +263,14 @@ impl Committer<'_> {
         }
         drop(opened.take());
 
-        // This rename is the commit point. Opening the database then moves the copy into its place.
+        // Moving the old database away is the commit point: `open_into` then finds no `db`, and renames the copy to it.
+        // If the move fails, the old database must be reopened, so the error is returned only at the end.
         let renamed = fs::rename(self.folder.join(DB), self.folder.join(OLD));
-        // The result only says whether the last commit group is durable, and no caller is waiting for that.
+        // `opened` shows whether opening has worked. The result is meant for the requests of a failed commit group, and
+        // there are none here.
         let _ = self.open_into(&mut opened);
         if opened.is_none() {
+            // If `open_into` found damage, it has set the state to `Failed`, which must stay.
             if matches!(self.state, State::Accepting) {
                 self.retry_soon();
             }

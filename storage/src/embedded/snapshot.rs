@@ -19,7 +19,8 @@ use std::sync::Arc;
 struct StoreSnapshot {
     log: LogSnapshot,
     control: fjall::Snapshot,
-    /// Identifies the open database that `control` belongs to.
+    /// The database's `Tables::opening` token when `control` was taken. Comparing the pointers shows whether the
+    /// database has been reopened since.
     opening: Arc<()>,
     /// Keeps the store open.
     store: Arc<Inner>,
@@ -79,13 +80,16 @@ impl StoreSnapshot {
                     ))
                 })?;
             let copy = open_tables(&to.join(CONTROL))?;
-            copy_records(tables, &self.control, &copy, None).map_err(|e| failed(io::Error::other(e)))
+            let skipped_realm = None;
+            copy_records(tables, &self.control, &copy, skipped_realm).map_err(|e| failed(io::Error::other(e)))
         })?;
 
-        // The log is copied second, because it adjusts its manifest in the copy's control store.
+        // The control records had to come first, because copying the log updates the manifest that is among them.
         {
             let control = FjallControl::open(&to.join(CONTROL), self.log.store(), committer::RESERVE_BYTES)?;
-            self.log.copy(Arc::new(System::Plain), &to.join(LOG), &control)?;
+            // The copy needs writable files, but no watch on whether its folder is moved.
+            let disk = Arc::new(System::Plain);
+            self.log.copy(disk, &to.join(LOG), &control)?;
         }
 
         let format = Format {

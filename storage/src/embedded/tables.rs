@@ -20,11 +20,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 const MEMTABLE_BYTES: u64 = 8 << 20;
 /// Limit on the total size of the journals.
 const JOURNAL_BYTES_MAX: u64 = 64 << 20;
-/// The most table files that fjall keeps open; it is also capped at an eighth of the process's descriptor limit.
+/// The most table files that fjall keeps open.
 /// fjall's default of 900, with its other files and the sockets, exceeds the usual limit of 1024. The transport leaves
 /// up to 512 descriptors unused by client sockets. They are for these files, the 128 that the segment log keeps open,
 /// and others.
 const CACHED_FILES: u64 = 128;
+/// Open table files also take at most 1/`DESCRIPTOR_DIVISOR` of the process's descriptor limit. That equals
+/// `CACHED_FILES` at the usual limit of 1024, and leaves most descriptors to sockets at a lower one.
+const DESCRIPTOR_DIVISOR: u64 = 8;
+/// The number of fjall's background threads, which flush memtables and compact tables.
+const WORKER_THREADS: usize = 2;
 /// Size of the block cache.
 ///
 /// The cache is not divided between workspaces, because their state is in the shards' memory, and a miss costs only one
@@ -57,14 +62,16 @@ impl Tables {
     /// Opens or creates the database. fjall panics on some kinds of damage; the caller catches that.
     pub(super) fn open(folder: &Path) -> fjall::Result<Self> {
         let open_files = getrlimit(Resource::Nofile).current;
-        let cached_files = open_files.map_or(CACHED_FILES, |limit| CACHED_FILES.min(limit / 8));
+        let cached_files =
+            open_files.map_or(CACHED_FILES, |limit| CACHED_FILES.min(limit / DESCRIPTOR_DIVISOR));
         let db = Database::builder(folder)
             .cache_size(CACHE_BYTES)
             .max_journaling_size(JOURNAL_BYTES_MAX)
             // Ciphertext does not compress; trying costs more than writing it.
             .journal_compression(CompressionType::None)
+            // Each batch asks for its own sync when it is committed.
             .manual_journal_persist(true)
-            .worker_threads(2)
+            .worker_threads(WORKER_THREADS)
             .max_cached_files(Some(cached_files as usize))
             .open()?;
 
@@ -78,6 +85,7 @@ impl Tables {
         Ok(Self {
             control,
             db,
+            // Snapshots compare this token's address to notice that the database was reopened.
             opening: Arc::new(()),
             changed: Mutex::default(),
         })
@@ -108,8 +116,9 @@ pub(super) fn read_failed(error: &fjall::Error) -> StoreError {
     }
 }
 
-/// The key prefix of a realm's control records. The length keeps one realm's name from being a prefix of another's. If
-/// the name is too long for a key, the committer refuses the records, so the clamped length is never stored.
+/// The key prefix of a realm's control records: `RECORD`, the name's length in two bytes, and the name. The length
+/// keeps one realm's prefix from being the start of another's. It is clamped to `u16::MAX`, but never stored that way,
+/// because the committer refuses such long keys.
 pub(super) fn realm_prefix(realm: &RealmId) -> Vec<u8> {
     let length = u16::try_from(realm.0.len()).unwrap_or(u16::MAX);
     [&[RECORD], &length.to_be_bytes()[..], realm.0.as_bytes()].concat()
@@ -167,10 +176,10 @@ pub(super) fn directory_entry(stored: &Bytes) -> Result<(RealmId, Bytes), StoreE
 /// one sync), and so marks the group's start in the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct GroupMark {
-    /// The group's number.
+    /// The commit group's number.
     pub(super) group: u64,
-    /// The store's id. It distinguishes this mark from another store's journal, and from anything in a client's
-    /// ciphertext.
+    /// The store's id. The audit searches a damaged journal's raw bytes for marks, and the id keeps it from accepting
+    /// one that another store wrote, or bytes in a client's ciphertext that look like one.
     pub(super) store: [u8; 16],
     /// A lower bound on the batch's fjall sequence number. The batch's checksum does not cover that number, and if damage
     /// lowered it, fjall would treat the batch as already flushed.

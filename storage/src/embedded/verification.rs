@@ -9,7 +9,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// [`super::Embedded::verify`].
+/// Implements [`super::Embedded::verify`]: checks the closed store in `folder` without changing it.
 pub(super) fn read_only(folder: &Path) -> Result<Findings, OpenError> {
     let entered = format::enter_existing(folder)?;
 
@@ -21,6 +21,7 @@ pub(super) fn read_only(folder: &Path) -> Result<Findings, OpenError> {
 
     let original = folder.join(CONTROL);
     let copy = scratch.join(CONTROL);
+    // If the control store is missing, `check` reports that as damage.
     let copied = if original.exists() {
         format::copy_folder(&original, &copy)
     } else {
