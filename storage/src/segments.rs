@@ -99,15 +99,15 @@ use std::thread::{self, JoinHandle};
 pub(crate) const REQUESTS_MAX: usize = 4096;
 /// Capacity of the read queue; further reads are refused.
 ///
-/// One workspace cannot fill the queue. Its shard keeps its reads waiting, and lets only a few dozen in at a time.
+/// One workspace cannot fill the queue, because a shard submits only a few dozen reads per workspace at a time.
 const READS_MAX: usize = 4096;
 /// One preallocation takes at most 1/`PREALLOCATION_DIVISOR` of the free space above the reserve, unless the commit
 /// needs more.
 const PREALLOCATION_DIVISOR: u64 = 4;
 /// Reader threads.
 const READERS: usize = 2;
-/// The log starts one writer thread for this many cores. A writer has enough CPU to serve more than twice as many
-/// shards, but it also spends time waiting for the disk.
+/// The log starts one writer thread per `CORES_PER_WRITER` cores. Going by CPU time alone, a writer could serve more
+/// than `2 * CORES_PER_WRITER` shards, but it also spends time waiting for the disk.
 const CORES_PER_WRITER: usize = 2;
 /// The most writer threads. A single maintenance thread has to seal (index) the full segments of all of them.
 const WRITER_THREADS_MAX: usize = 16;
@@ -135,7 +135,8 @@ impl Options {
             segment_bytes,
             reserve_bytes,
             writers: cores.div_ceil(CORES_PER_WRITER).min(WRITER_THREADS_MAX),
-            // This is about what three saturated shards have in flight together.
+            // Three saturated shards together have roughly this many bytes in flight, so a smaller load stays with the
+            // first writer and shares its syncs.
             spill_bytes: 2 << 20,
             direct: direct::Limits::default(),
         }
@@ -177,7 +178,8 @@ impl From<Vec<Part>> for Batch {
     }
 }
 
-/// A queued read with its callback. Called with `None` if the queue is full, and then fails as not committed.
+/// A queued read with its callback. If the queue is full, the job is given `None` and answers
+/// `StoreError::NotCommitted`.
 type Job = Box<dyn FnOnce(Option<&Reader>) + Send>;
 
 /// State shared by the log's threads.
@@ -240,20 +242,20 @@ impl Core {
         }
     }
 
-    /// Preallocates space in a file that has `reserved` bytes, to a total of at least `needed` and ideally `wanted`.
-    /// Returns the new total. On a nearly full disk it takes small steps, so that the reserve stays free and no space is
-    /// claimed before it is needed.
+    /// Grows a file's preallocated space from `allocated` bytes to a total of at least `needed` and ideally `wanted`.
+    /// Returns the new total. On a nearly full disk it takes small steps, so that the disk's reserve stays free and no
+    /// space is claimed before it is needed.
     fn preallocate(
         &self,
         file: &dyn DiskFile,
-        reserved: u64,
+        allocated: u64,
         needed: u64,
         wanted: u64,
         purpose: Purpose,
     ) -> io::Result<u64> {
         // From here on, the amounts count only the bytes to be added.
-        let needed = needed.saturating_sub(reserved);
-        let mut step = wanted.saturating_sub(reserved).max(needed);
+        let needed = needed.saturating_sub(allocated);
+        let mut step = wanted.saturating_sub(allocated).max(needed);
         // If free space is unknown, attempt the write.
         if let Some(free) = self.files.disk.free_bytes(&self.files.folder) {
             let usable = free.saturating_sub(self.reserve_for(purpose));
@@ -264,10 +266,10 @@ impl Core {
             step = step.min((usable / PREALLOCATION_DIVISOR).max(needed));
         }
 
-        match file.reserve(reserved + step) {
-            Ok(()) => Ok(reserved + step),
+        match file.reserve(allocated + step) {
+            Ok(()) => Ok(allocated + step),
             // The larger step may have hit a quota or a file size limit, so try again with only the `needed` bytes.
-            Err(_) if needed < step => file.reserve(reserved + needed).map(|()| reserved + needed),
+            Err(_) if needed < step => file.reserve(allocated + needed).map(|()| allocated + needed),
             Err(error) => Err(error),
         }
     }
@@ -311,7 +313,7 @@ impl Core {
             Ok((file, reserved))
         });
         if made.is_err() {
-            // If this fails, the next start removes the partial file.
+            // If the removal fails too, the next start removes the partial file.
             let _ = self.files.disk.remove(&path);
         }
         let (file, reserved) = made?;
@@ -369,6 +371,9 @@ impl SegmentLog {
         let files = Arc::new(Files::new(disk, folder));
         let recovered = recover::recover(&files, &*control, store)?;
         let view = Arc::new(view::Shared::new(recovered.view));
+        // `found` has the number of each writer's last commit, or 0. Erasure needs to know whether any writer but the
+        // first was ever used, because segments may then be sealed out of order.
+        let has_spilled = recovered.found[1..].iter().any(|lsn| *lsn > 0);
         let core = Arc::new(Core {
             options,
             store,
@@ -379,7 +384,7 @@ impl SegmentLog {
             synced: recovered.synced,
             writers: (0..options.writers).map(|_| Writer::new()).collect(),
             assignments: Mutex::default(),
-            has_spilled: AtomicBool::new(recovered.found[1..].iter().any(|lsn| *lsn > 0)),
+            has_spilled: AtomicBool::new(has_spilled),
             bypass: Arc::new(Bypass::new(options.direct)),
             maintenance: Maintenance::new(options.writers),
             jobs: WakeQueue::new(READS_MAX, (0..READERS).map(|_| Parked::default())),
@@ -396,14 +401,22 @@ impl SegmentLog {
         });
 
         // Each writer resumes its last segment if it can. All other unsealed segments are queued for sealing now.
-        let mut open = recovered.open;
-        let mut opened = Vec::with_capacity(options.writers);
+        let mut last_segments = recovered.open;
+        let mut resumed = Vec::with_capacity(options.writers);
         for writer in 0..options.writers {
-            opened.push(open.remove(&writer).and_then(|number| reopen(&core, number)));
+            resumed.push(
+                last_segments
+                    .remove(&writer)
+                    .and_then(|number| reopen(&core, number)),
+            );
         }
-        let kept: Vec<u64> = opened.iter().flatten().map(|open| open.of.number).collect();
+        let resumed_numbers: Vec<u64> = resumed
+            .iter()
+            .flatten()
+            .map(|segment| segment.of.number)
+            .collect();
         for hot in &core.view.read().hot {
-            if !kept.contains(&hot.of.number) {
+            if !resumed_numbers.contains(&hot.of.number) {
                 core.maintenance.request(Task::Seal(hot.of.number));
             }
         }
@@ -434,7 +447,7 @@ impl SegmentLog {
             Box::new(move || maintenance::run(&maintenance)),
         )?);
 
-        for (writer, open) in opened.into_iter().enumerate() {
+        for (writer, open) in resumed.into_iter().enumerate() {
             let committer = Committer {
                 core: core.clone(),
                 writer,
@@ -449,7 +462,7 @@ impl SegmentLog {
     }
 
     /// The lowest sequence number for a new envelope in any stream. It prevents the reuse of numbers that a repair lost,
-    /// or that the original of a copy assigned later. 0 if the store was neither repaired nor copied.
+    /// or, in a copy, that the original store went on to assign. It is 0 if the store was neither repaired nor copied.
     pub(crate) fn first_seq(&self) -> u64 {
         self.core.first_seq
     }
@@ -478,15 +491,17 @@ impl SegmentLog {
             return Some("a commit is stuck");
         }
         if !core.has_room(Purpose::Records) {
-            // This fault fails the relay's readiness check, so it gets no traffic that would trigger a compaction.
-            // Request a compaction here instead.
+            // A relay with a full disk reports that it is not ready, and so gets no traffic that would trigger a
+            // compaction. Request one here instead.
             core.maintenance.request(Task::Compact);
             return Some("too little free space on its disk");
         }
         if is(&core.is_down) {
-            // This fault fails the relay's readiness check, so it gets no commits that would show that writes work
-            // again. Test the disk by creating a segment instead.
-            core.maintenance.request(Task::NextSegment(0));
+            // After a failed write the relay reports that it is not ready, and so gets no traffic that would show that
+            // writes work again. Test the disk by creating a spare segment instead. All writers share the disk, so any
+            // writer's will do.
+            let first_writer = 0;
+            core.maintenance.request(Task::NextSegment(first_writer));
             return Some("a write failed: writes are refused until one succeeds");
         }
         core.reader.is_damaged().then_some("a record is damaged")
@@ -567,6 +582,7 @@ impl Drop for SegmentLog {
             join(maintenance);
         }
 
+        // The readers end last, so that they still answer reads that the other threads' callbacks have queued.
         core.jobs_closed.store(true, Ordering::Release);
         core.jobs.wake_all();
         for reader in self.readers.drain(..) {

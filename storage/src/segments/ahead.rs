@@ -5,7 +5,8 @@ use super::format::Entry;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Nothing is read ahead after a read of fewer record bytes than this, because the kernel's own read-ahead covers it.
+/// The smallest page (the records that one read returns) after which the log reads ahead. For smaller pages, the
+/// kernel's own read-ahead is enough.
 const PAGE_BYTES_MIN: u64 = 64 << 10;
 /// The size of one read-ahead request to the kernel. A range is requested in parts of this size, because the kernel
 /// shortens a request to what the disk takes at once.

@@ -31,8 +31,8 @@ const BATCH_BYTES_MAX: usize = 1 << 30;
 const ENTRIES_MAX: usize = 1 << 19;
 /// During an import a segment also ends at this many streams. Each takes about 500 bytes in its in-memory index.
 const IMPORTED_STREAMS_MAX: usize = 8192;
-/// During an import a segment ends at this many records, provided that it is already too large for a compaction to
-/// merge it as a small segment.
+/// During an import a segment ends at this many records. A segment that is still small in bytes takes more, because a
+/// compaction would otherwise have to merge it with others later.
 const IMPORTED_ENTRIES_MAX: usize = 1 << 15;
 /// On a full disk, a deletion ends the open segment if that holds records and has reached 1/`EARLY_END_DIVISOR` of the
 /// segment size, because only sealed segments can be compacted.
@@ -44,6 +44,7 @@ const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A segment that is being written.
 pub(super) struct Open {
+    /// The segment's identity, and its length up to the end of its last commit.
     pub(super) of: SegmentVersion,
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) direct: direct::Descriptor,
@@ -59,7 +60,7 @@ pub(super) struct Open {
 
 impl Open {
     /// Ends the segment at its current length if the error is a file size limit: a new segment can still be written.
-    fn end_at_size_limit(&mut self, error: &io::Error) {
+    fn end_if_file_too_large(&mut self, error: &io::Error) {
         if error.kind() == io::ErrorKind::FileTooLarge {
             self.room = self.of.length;
         }
@@ -81,8 +82,10 @@ impl Committer {
     pub(super) fn run(mut self) {
         let core = self.core.clone();
         let queue = &core.writers[self.writer];
-        queue.requests.waker(0).register();
-        while let Some(first) = queue.requests.pop_wait(0, || core.closed()) {
+        // This thread is the queue's only consumer.
+        let consumer = 0;
+        queue.requests.waker(consumer).register();
+        while let Some(first) = queue.requests.pop_wait(consumer, || core.closed()) {
             let mut bytes = first.bytes;
             let mut taken = vec![first];
             while bytes < COMMIT_BYTES_MAX
@@ -100,21 +103,22 @@ impl Committer {
         self.close();
     }
 
-    /// Writes the acceptable requests as one commit, and answers every request.
+    /// Writes the requests as one commit, and answers each. It refuses oversized batches, appends on a full disk, and
+    /// everything after a failed sync.
     fn commit(&mut self, requests: Vec<Request>) {
         let mut batches = Vec::with_capacity(requests.len());
         let mut answers = Vec::with_capacity(requests.len());
 
         // Free space is checked before each commit. The log thus learns that the disk is full, or has room again,
         // without having to try a write. Even on a disk that is too full for new records, deletions may use most of the
-        // reserved space.
-        let is_full = !self.core.has_room(Purpose::Records);
+        // reserve. `write` checks that lower limit.
+        let is_disk_full = !self.core.has_room(Purpose::Records);
         let mut commit_bytes = COMMIT_OVERHEAD;
         for Request {
             batch, done, bytes, ..
         } in requests
         {
-            let is_refused = is_full && !batch.appends.is_empty();
+            let is_refused = is_disk_full && !batch.appends.is_empty();
             if is_refused || self.core.health.has_failed() || bytes > BATCH_BYTES_MAX {
                 refuse(done);
                 continue;
@@ -129,13 +133,13 @@ impl Committer {
 
         let result = if !batches.iter().all(is_empty) {
             self.core.writers[self.writer].progress.begin();
-            let result = self.write(&batches, commit_bytes, is_full);
+            let result = self.write(&batches, commit_bytes, is_disk_full);
             self.core.writers[self.writer].progress.end();
             result
         } else if self.is_end_requested() {
             // An erasure of deleted data can rewrite only sealed segments, so it sends an empty batch to make this
             // writer end its open segment.
-            self.end_segment(is_full)
+            self.end_segment(is_disk_full)
         } else {
             Ok(())
         };
@@ -154,26 +158,29 @@ impl Committer {
     }
 
     /// Begins a new segment although there is nothing to write.
-    fn end_segment(&mut self, is_full: bool) -> Result<(), StoreError> {
-        self.make_room(0, Purpose::Deletions, is_full).map_err(|error| {
-            tracing::warn!(%error, "the open segment could not be ended");
-            StoreError::NotCommitted
-        })
+    fn end_segment(&mut self, is_disk_full: bool) -> Result<(), StoreError> {
+        self.make_room(0, Purpose::Deletions, is_disk_full)
+            .map_err(|error| {
+                tracing::warn!(%error, "the open segment could not be ended");
+                StoreError::NotCommitted
+            })
     }
 
-    /// Writes and syncs one commit of at most `bytes`, then makes it visible. If `is_full`, the disk has no space for
+    /// Writes and syncs one commit of at most `bytes`, then makes it visible. If `is_disk_full`, there is no space for
     /// records, and the caller has already removed the batches that append.
-    fn write(&mut self, batches: &[Batch], bytes: usize, is_full: bool) -> Result<(), StoreError> {
+    fn write(&mut self, batches: &[Batch], bytes: usize, is_disk_full: bool) -> Result<(), StoreError> {
         let core = self.core.clone();
         let purpose = if batches.iter().all(|batch| batch.appends.is_empty()) {
             Purpose::Deletions
         } else {
             Purpose::Records
         };
-        if !core.files.disk.is_in_place() || (is_full && !core.has_room(purpose)) {
+        // Nothing is written while the log's folder is moved or replaced. On a disk that is full for records, deletions
+        // are checked against their own, smaller reserve.
+        if !core.files.disk.is_in_place() || (is_disk_full && !core.has_room(purpose)) {
             return Err(StoreError::NotCommitted);
         }
-        if let Err(error) = self.make_room(bytes as u64, purpose, is_full) {
+        if let Err(error) = self.make_room(bytes as u64, purpose, is_disk_full) {
             core.note_write_failure(&error);
             return Err(StoreError::NotCommitted);
         }
@@ -192,13 +199,14 @@ impl Committer {
         let mut contents = self.encoder.encode(&batches, Vec::new(), salt, previous, lsn, at);
         let length = at + self.encoder.bytes().len() as u64;
 
+        // During a flood of writes, this bypasses the page cache with direct I/O.
         if let Err(error) = core
             .bypass
             .write_at(&*open.file, &mut open.direct, self.encoder.bytes(), at)
         {
             // Without its trailer the partial data does not parse as a commit. The next commit overwrites it.
             open.is_torn = true;
-            open.end_at_size_limit(&error);
+            open.end_if_file_too_large(&error);
             core.note_write_failure(&error);
             return Err(StoreError::NotCommitted);
         }
@@ -218,6 +226,8 @@ impl Committer {
         open.of.length = length;
         open.entries += contents.entries.len();
         core.view.write().add(number, length, &contents);
+        // Recovery uses `SYNCED` to detect lost commits, so even a durable commit is acknowledged only once it is
+        // recorded there.
         if let Err(error) = core.synced.advance(self.writer, lsn) {
             tracing::error!(%error, "writing SYNCED failed; the log refuses writes until restarted");
             crate::health::LAST_FAILURE.note(error);
@@ -238,13 +248,14 @@ impl Committer {
     }
 
     /// Ensures that the open segment has `bytes` of preallocated space, switching to a new segment if necessary.
-    fn make_room(&mut self, bytes: u64, purpose: Purpose, is_full: bool) -> io::Result<()> {
+    fn make_room(&mut self, bytes: u64, purpose: Purpose, is_disk_full: bool) -> io::Result<()> {
         let core = self.core.clone();
-        let is_crowded = self.is_crowded_by_import();
+        let is_index_too_large = self.is_import_index_too_large();
         let fits = |open: &Open| {
             let is_worth_compacting =
                 open.entries > 0 && open.of.length >= core.options.segment_bytes / EARLY_END_DIVISOR;
-            let ends_early = is_crowded || (is_full && is_worth_compacting);
+            // Only sealed segments can be compacted, so on a full disk ending this one early helps to free space.
+            let ends_early = is_index_too_large || (is_disk_full && is_worth_compacting);
             open.of.length + bytes <= open.room && open.entries < ENTRIES_MAX && !ends_early
         };
         if !self.open.as_ref().is_some_and(fits) || self.is_end_requested() {
@@ -257,11 +268,12 @@ impl Committer {
                 match core.preallocate(&*open.file, open.reserved, end, open.room, purpose) {
                     Ok(reserved) => open.reserved = reserved,
                     Err(error) => {
-                        open.end_at_size_limit(&error);
+                        open.end_if_file_too_large(&error);
                         return Err(error);
                     }
                 }
             }
+            // From half of the capacity on, have the next segment created, so that it is ready before it is needed.
             if end > open.room / 2 {
                 core.maintenance.request(Task::NextSegment(self.writer));
             }
@@ -270,7 +282,7 @@ impl Committer {
     }
 
     /// Whether an import has put so many streams or records into the newest segment that it must end to save memory.
-    fn is_crowded_by_import(&self) -> bool {
+    fn is_import_index_too_large(&self) -> bool {
         if !self.core.is_importing.load(Ordering::Relaxed) {
             return false;
         }
@@ -285,7 +297,7 @@ impl Committer {
 
     /// Opens a new segment that can take a commit of `bytes`, and has the old one sealed.
     fn switch_segment(&mut self, core: &Core, bytes: u64, purpose: Purpose) -> io::Result<()> {
-        self.wait_for_maintenance()?;
+        self.wait_for_sealing_backlog()?;
 
         // Recovery accepts a torn tail only in a writer's last segment, so truncate it before the switch.
         if let Some(open) = &mut self.open
@@ -316,6 +328,7 @@ impl Committer {
             }
         };
 
+        // The segment's in-memory index starts empty, and reuses the allocation of a sealed segment's if possible.
         core.view.write().hot.push(Hot {
             of: new.of,
             writer: self.writer,
@@ -330,28 +343,29 @@ impl Committer {
 
     /// Applies backpressure: blocks while too many segments wait to be sealed, so that the queue fills and refuses
     /// requests.
-    fn wait_for_maintenance(&self) -> io::Result<()> {
+    fn wait_for_sealing_backlog(&self) -> io::Result<()> {
         let core = &self.core;
         let begun = Instant::now();
+        // Only a failure during this wait counts. Another waiting writer may miss one this way, but still times out.
         core.maintenance.seal_failed.store(false, Ordering::Relaxed);
         loop {
-            let full = maintenance::complete(core);
+            let ready_to_seal = maintenance::complete(core);
             // To save memory, an import waits until all earlier segments are sealed, so that only one in-memory index
             // waits for sealing at a time. It stops insisting on that if sealing fails or is very slow.
             let is_frugal = core.is_importing.load(Ordering::Relaxed)
                 && begun.elapsed() < MAINTENANCE_TIMEOUT
                 && !core.maintenance.seal_failed.load(Ordering::Relaxed);
-            if full.is_empty() || (full.len() < HOT_MAX && !is_frugal) {
+            if ready_to_seal.is_empty() || (ready_to_seal.len() < HOT_MAX && !is_frugal) {
                 return Ok(());
             }
 
             let has_failed = core.maintenance.seal_failed.load(Ordering::Relaxed);
-            if full.len() >= HOT_MAX && (has_failed || begun.elapsed() > MAINTENANCE_TIMEOUT) {
+            if ready_to_seal.len() >= HOT_MAX && (has_failed || begun.elapsed() > MAINTENANCE_TIMEOUT) {
                 return Err(io::Error::other("segments can't be sealed"));
             }
 
             // Request the sealing again, in case an earlier attempt has failed.
-            for number in &full {
+            for number in &ready_to_seal {
                 core.maintenance.request(Task::Seal(*number));
             }
             core.maintenance.wait_for_sealing();

@@ -41,6 +41,9 @@ pub(super) const SMALL_DIVISOR: u64 = 4;
 const SMALL_COUNT: usize = 4;
 /// The most segments that one compaction rewrites.
 const INPUTS_MAX: usize = 16;
+/// One compaction copies at most this many segments' worth of live records. That bounds the disk space that it takes
+/// before its inputs are freed.
+const COPIED_SEGMENTS_MAX: u64 = 2;
 
 /// A stream's index rows in the input segments.
 type StreamRows = Vec<(Arc<Sealed>, Row)>;
@@ -69,13 +72,14 @@ pub(super) fn room(core: &Core) -> u64 {
 
 /// Chooses the inputs of the next compaction. Empty if no segment is worth rewriting.
 pub(super) fn candidates(core: &Core) -> Vec<Arc<Sealed>> {
+    // An import runs without compactions to save memory.
     if core.is_importing.load(Ordering::Relaxed) {
         return Vec::new();
     }
 
     let sealed = core.view.read().sealed.clone();
     let segment_bytes = core.options.segment_bytes;
-    let mut room = room(core).min(2 * segment_bytes);
+    let mut room = room(core).min(COPIED_SEGMENTS_MAX * segment_bytes);
     let live = Sealed::live_bytes;
 
     // On a full disk, fewer dead bytes justify a rewrite.
@@ -139,9 +143,10 @@ pub(super) fn count(reader: &Reader, stream: Stream, ranges: &Ranges) -> Result<
                 && location.entry.seq <= to
             {
                 if from <= location.entry.seq {
-                    // An empty record counts as one byte.
+                    // An empty record counts as one byte, because erasure rewrites only segments with dead bytes.
                     bytes += u64::from(location.entry.bytes.max(1));
                 }
+                // This skips the live records before the range. A cursor never moves back, so later it does nothing.
                 cursor.seek(from)?;
                 next = cursor.next()?;
             }
@@ -151,7 +156,8 @@ pub(super) fn count(reader: &Reader, stream: Stream, ranges: &Ranges) -> Result<
     Ok(())
 }
 
-/// Counts every deletion that has not been counted yet. The counts are in memory only, so each start needs this.
+/// Brings each sealed segment's `dead_bytes` up to date with all deletions in the log. These counts decide which
+/// segments are compacted. They are in memory only, so each start needs this.
 pub(super) fn count_all(core: &Arc<Core>) -> Result<(), Stopped> {
     let (sealed, unsealed) = {
         let view = core.view.read();
@@ -224,6 +230,7 @@ pub(super) fn compact(core: &Arc<Core>, inputs: &[Arc<Sealed>]) -> Result<(), St
 
     let outputs = outputs.into_iter().map(|output| Arc::new(output.sealed));
     core.view.write().switch(&numbers, outputs);
+    // Clear the reader's cached routes, which would keep the replaced segments alive.
     core.reader.forget();
     for segment in inputs {
         segment.remove();
@@ -264,16 +271,16 @@ fn write_outputs(
         // Look up the stream's segments again. While the copying paused, another writer's segment may have been sealed,
         // with records that these deletions must go on hiding.
         let route = core.reader.current_route(stream)?;
-        let dropped = keep_deletions(core, stream, &route, &deletions, inputs, rewriter)?;
-        if let (Some(floor), Some(dropped)) = (kind.floor(), dropped) {
+        let highest_dropped = keep_deletions(core, stream, &route, &deletions, inputs, rewriter)?;
+        if let (Some(floor), Some(dropped)) = (kind.floor(), highest_dropped) {
             let highest = floors.entry(floor).or_default();
             *highest = dropped.max(*highest);
         }
     }
 
-    // A dropped deletion may have been the only evidence of the highest number that a queue or inbox has used. Raise
-    // the floor of its kind to that number, so that it is not used again. A floor is stored as a deletion in a stream
-    // of its own.
+    // A dropped deletion may have been the only evidence of the highest number that a queue or inbox has used. All
+    // streams of such a kind share one floor, a lower bound on their heads. Raise it to that number, so that the number
+    // is not used again. A floor is stored as a deletion in a stream of its own, whose `own_head` is its value.
     for (floor, highest) in floors {
         if Some(highest) > core.reader.own_head(floor)? {
             let mut ranges = Ranges::default();
@@ -319,6 +326,7 @@ fn copy(
             return Ok(());
         }
 
+        // A compaction frees space in the end, so it may use as much of the reserve as a deletion.
         if !core.has_room(Purpose::Deletions) {
             return Err(io::Error::from(io::ErrorKind::StorageFull).into());
         }
@@ -342,9 +350,9 @@ fn copy(
 /// Copies the stream's deletions that are still needed to the compaction's output, and drops the others. Returns the
 /// highest sequence number among the dropped ones.
 ///
-/// A deletion is needed if a segment outside `inputs` holds its records. It is also needed if it covers the highest
-/// number that the stream has used, so that this number is remembered. That second rule does not apply to queues and
-/// inboxes: for those, the caller remembers the returned number by raising their kind's floor.
+/// A deletion is needed if a segment outside `inputs` holds records that it deletes. It is also needed if it covers the
+/// highest number that the stream has used, so that this number is remembered. That second rule does not apply to
+/// queues and inboxes: for those, the caller raises the floor, a lower bound on the heads of all streams of the kind.
 fn keep_deletions(
     core: &Core,
     stream: Stream,
@@ -353,6 +361,7 @@ fn keep_deletions(
     inputs: &[u64],
     rewriter: &mut Rewriter<'_>,
 ) -> Result<Option<u64>, Stopped> {
+    // This is the highest number among the stream's records and deletions, regardless of any floor.
     let head = core.reader.own_head(stream)?;
     let head_to_keep = if stream.kind.floor().is_none() { head } else { None };
 

@@ -17,7 +17,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// Records at most this far apart are fetched together, since reading the gap costs less than another read.
 const GAP_BYTES: u64 = 16 * 1024;
-/// Limit on a combined read, so that a caller who keeps one record pins little other memory.
+/// The most bytes of neighbouring records that are read into one shared buffer. A caller who keeps one record keeps the
+/// whole buffer alive.
 const PIECE_BYTES: u64 = 256 * 1024;
 /// Index blocks read at once during a scan.
 const BLOCKS_AHEAD: usize = 4;
@@ -40,7 +41,7 @@ pub(super) enum Source {
         entries: Vec<Entry>,
         /// The position of the next entry in `entries`.
         at: usize,
-        /// The first block after `entries`.
+        /// The number of the row's index block to read once `entries` is used up.
         next_block: usize,
     },
 }
@@ -78,7 +79,7 @@ impl Source {
         }
     }
 
-    /// Advances to the first record numbered `seq` or higher.
+    /// Advances to the first record numbered `seq` or higher. It never moves back.
     pub(super) fn seek(&mut self, seq: u64) -> Result<(), StoreError> {
         match self {
             Self::Hot { entries, at, .. } => {
@@ -95,6 +96,8 @@ impl Source {
                 *at += entries[*at..].partition_point(|e| e.seq < seq);
                 let is_in_memory = *at < entries.len();
                 let has_no_more_blocks = *next_block >= row.blocks();
+                // `row` describes the stream's entries in this segment. Until one is loaded, `next_seq` gets the first
+                // number from there, so nothing needs to be read yet.
                 let is_before_row = *next_block == 0 && seq <= row.first;
                 if is_in_memory || has_no_more_blocks || is_before_row {
                     return Ok(());
@@ -108,7 +111,8 @@ impl Source {
                     return Ok(());
                 }
 
-                // Find the last block that begins at or below `seq`.
+                // Find the last block that begins at or below `seq`. If the row's numbers have no gaps, `block_of`
+                // computes it. A block that was already passed means that `seq` is behind the source's position.
                 let (mut low, mut high) = match row.block_of(seq) {
                     Some(block) if block >= *next_block => (block, block),
                     _ => (*next_block, row.blocks()),
