@@ -15,7 +15,8 @@ use crate::control::ControlBatch;
 
 pub use crate::version::Version;
 
-/// The schema version from which a ScyllaDB keyspace saves realms' usage and workspaces' totals with fewer writes.
+/// The schema version from which a ScyllaDB keyspace saves a workspace's totals with plain writes instead of Paxos
+/// rounds, and a realm's usage in occasional checkpoints instead of after each batch.
 pub const PLAIN_COUNTS: u32 = 4;
 
 impl Version {
@@ -59,7 +60,7 @@ impl Formats {
         Introduced::new(3, workspaces::PREFIX, b"terms"),
         Introduced::new(3, workspaces::PREFIX, b"importing"),
         Introduced::new(3, workspaces::PREFIX, b"first-seq"),
-        // The embedded store's list of the streams that it has reset.
+        // The embedded store's list of the streams that `Store::reset` has emptied so that their numbers start over.
         Introduced::new(3, "drover:streams", b""),
     ]);
 
@@ -80,7 +81,7 @@ impl Formats {
 }
 
 impl Introduced {
-    /// A row of [`Formats`].
+    /// A row of [`Formats`]: records whose partition and key begin like this need at least version `format`.
     pub const fn new(format: u32, partition: &'static str, key: &'static [u8]) -> Self {
         Self {
             format,

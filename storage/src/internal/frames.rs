@@ -41,7 +41,7 @@ pub enum Frames {
 }
 
 impl Frames {
-    /// Visits each chunk.
+    /// Calls `visit` with each chunk in order, without the length that precedes it.
     pub fn each<E: From<io::Error>>(&self, mut visit: impl FnMut(Bytes) -> Result<(), E>) -> Result<(), E> {
         let mut input: Box<dyn BufRead + '_> = match self {
             Self::Memory(bytes) => Box::new(&bytes[..]),

@@ -26,7 +26,8 @@ impl Pace {
         }
     }
 
-    /// Limits the pause, since a step that took long was probably blocked rather than busy.
+    /// Caps the pause, which otherwise grows with the step's duration. A step that took long was probably blocked
+    /// rather than busy, and needs no long pause.
     pub const fn at_most_ms(self, pause_ms: u64) -> Self {
         Self {
             pause_max: Duration::from_millis(pause_ms),
@@ -43,12 +44,12 @@ impl Pace {
         step.saturating_mul(self.factor).min(self.pause_max)
     }
 
-    /// Pauses after a step of this length.
+    /// Sleeps in proportion to `step`, the time that the last step took.
     pub fn pause_after(self, step: Duration) {
         std::thread::sleep(self.pause(step));
     }
 
-    /// Runs a step, and pauses unless it has failed.
+    /// Runs a step. If it succeeds, sleeps in proportion to the time that it took, to leave room for other work.
     pub fn step<T, E>(self, step: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
         let began = Instant::now();
         let output = step()?;
@@ -74,7 +75,7 @@ impl PacedFile {
         }
     }
 
-    /// As [`io::Write::write`], but syncs at this pace whenever `step_bytes` have been written.
+    /// As [`io::Write::write`], but syncs whenever `step_bytes` have been written. `pace` sets the pause after a sync.
     pub fn write(&mut self, bytes: &[u8], step_bytes: usize, pace: Pace) -> io::Result<usize> {
         if self.unsynced_bytes >= step_bytes {
             pace.step(|| self.file.sync_data())?;

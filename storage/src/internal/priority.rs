@@ -12,7 +12,7 @@ pub fn may_set_priority() -> bool {
     !IS_FORBIDDEN.load(Ordering::Relaxed)
 }
 
-/// Makes all threads keep the priority that they start with.
+/// Makes `may_set_priority` return `false`, so that no thread changes its priority from now on. Earlier changes stay.
 pub fn forbid_priorities() {
     IS_FORBIDDEN.store(true, Ordering::Relaxed);
 }

@@ -16,10 +16,10 @@ pub fn may_take_more(held: u64, left: u64) -> bool {
 /// either bound.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// How much all tenants may hold together.
+    /// How much of the resource all tenants may hold together, in the caller's unit, such as bytes or requests.
     pub total: usize,
-    /// How much one tenant may hold. Keeping this below `total` lets another tenant start without waiting for this
-    /// one's slow requests.
+    /// How much of the resource one tenant may hold, in the same unit as `total`. Keeping this below `total` lets
+    /// another tenant start without waiting for this one's slow requests.
     pub tenant: usize,
 }
 
