@@ -20,7 +20,7 @@ pub struct Anchor {
     path: PathBuf,
     /// The folder to name in log messages, which may show only paths that the operator has configured.
     shown: PathBuf,
-    /// The folder, or its watched file. Kept open, so that nothing else can get its inode.
+    /// The folder or file that `path` named at first. It is kept open, so that nothing else can get its inode.
     file: File,
     /// The device and inode of `file`.
     identity: (u64, u64),
@@ -28,7 +28,8 @@ pub struct Anchor {
 }
 
 impl Anchor {
-    /// Watches the `SYNCED` file in `folder`, a subfolder of the store. Log messages name the store's own folder.
+    /// Watches for a move or replacement of the `SYNCED` file in `folder`, a subfolder of the store. Log messages name
+    /// the parent of `folder`, which is the path that the operator has configured.
     pub(crate) fn new(folder: &Path) -> io::Result<Self> {
         Self::shown_as(&folder.join("SYNCED"), folder.parent().unwrap_or(folder))
     }

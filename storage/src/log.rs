@@ -32,13 +32,14 @@ pub struct Record {
 /// A point-in-time view of a log, unaffected by later appends, deletions and compactions. See [`crate::Store::snapshot`].
 pub trait Snapshot: Send {
     /// Writes the snapshot into `to`, which must be missing or empty, as an [`crate::embedded::Embedded`] store, then
-    /// verifies every byte. It blocks the calling thread, so never call it on a shard's. Users of the log are not
-    /// blocked.
+    /// verifies every byte. It blocks the calling thread, so never call it on a shard's thread. Other threads can go on
+    /// reading and writing the log.
     ///
     /// # Errors
     /// As [`crate::embedded::Embedded::open`] on an empty folder; any read or write error;
     /// [`std::io::ErrorKind::StorageFull`] if less than [`crate::embedded::Embedded::RESERVE_BYTES`] would stay free.
-    /// An embedded store removes its partial copy.
+    /// After an error, a snapshot of an embedded store removes its partial copy, while one of an in-memory store
+    /// leaves it.
     fn copy(&self, to: &Path) -> Result<Findings, OpenError>;
 
     /// Like [`Self::copy`], but may skip the verification, which takes memory for each stream of a segment. It is for a

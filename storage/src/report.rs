@@ -8,7 +8,7 @@ pub enum OpenError {
     /// Another process holds the store (exit code 69).
     #[error("{0}: another process has this store open: stop it first")]
     Locked(PathBuf),
-    /// Written by a newer Drover, damaged, or not a store (exit code 78): names the file and what to do.
+    /// The folder holds no store, a damaged one, or one that a newer Drover wrote (exit code 78).
     #[error("{file}: {reason}")]
     Unusable {
         /// The file or folder concerned.

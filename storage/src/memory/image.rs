@@ -31,7 +31,7 @@ pub struct StoredRecord {
 #[derive(Clone, Debug, Default)]
 pub struct Image {
     streams: BTreeMap<Stream, BTreeMap<u64, StoredRecord>>,
-    /// The highest number deleted from each stream.
+    /// The highest sequence number that was deleted from each stream.
     deleted_max: BTreeMap<Stream, u64>,
     /// For each stream and record id, the number under which that id was last appended. It covers envelopes and
     /// handshakes, whose ids are content addresses, and serves to detect duplicates.
@@ -87,7 +87,7 @@ impl Image {
         newest.max(self.deleted_max.get(&stream).copied())
     }
 
-    /// Lists every stream that has used a number, including streams whose records are all deleted.
+    /// Lists every stream that has used a sequence number, including streams whose records are all deleted.
     pub fn listing(&self) -> impl Iterator<Item = Listed> {
         self.listing_from(Unbounded)
     }
@@ -129,7 +129,7 @@ impl Image {
         }
     }
 
-    /// The rules of the contract that callers broke since the last call.
+    /// Returns and clears the list of the contract's rules that users of the store have broken.
     pub fn take_violations(&mut self) -> Vec<String> {
         std::mem::take(&mut self.violations)
     }
@@ -357,7 +357,8 @@ impl Snapshot for Image {
                     budget_bytes: record.budget_bytes,
                 }));
         }
-        // Deleting a number raises the stream's head to it, so the copy keeps each head.
+        // A stream's head is the highest sequence number among its records and deletions. Repeating each stream's
+        // highest deletion therefore gives the copy the same heads.
         log.deletes.extend(
             self.deleted_max
                 .iter()
