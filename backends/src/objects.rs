@@ -26,11 +26,15 @@ use tokio::runtime::{Builder, Runtime};
 
 /// Requests that one call keeps in flight.
 const CONCURRENCY: usize = 16;
-/// The smallest part of a write, which is held in memory. S3 requires at least 5 MiB.
+/// After this many failed deletions, a call takes the store to be out of order and skips the remaining objects. The
+/// exact number does not matter.
+const DELETE_FAILURES_MAX: usize = 16;
+/// The smallest part size of a multipart upload by the relay, which holds one part in memory at a time. S3 requires at
+/// least 5 MiB.
 const WRITE_BYTES: u64 = 8 << 20;
 /// The most parts that S3 allows in one upload.
 const PARTS_MAX: u64 = 10_000;
-/// The largest size that [`BlobStore::write`] allows for anything but a media object.
+/// The size that [`BlobStore::write`] assumes at most for content of unknown length that is not a media object.
 const UNKNOWN_BYTES_MAX: u64 = 512 << 30;
 
 /// Receives a message for the operator, which names no object and no credential.
@@ -148,8 +152,8 @@ impl BlobStore {
     }
 
     /// Tells the store that other nodes of a cluster share its bucket. `is_own` says whether this node serves an
-    /// object's workspace. [`Job::ExpireStaged`] then leaves the uploads of other workspaces to their nodes, since only
-    /// one process at a time may move or delete an object.
+    /// object's workspace. [`Job::ExpireStaged`] then skips the uploads for which `is_own` is false, since only one
+    /// process at a time may move or delete an object.
     #[must_use]
     pub fn shared(self, is_own: impl Fn(&ObjectName) -> bool + Send + Sync + 'static) -> Self {
         if let Some(bucket) = self.as_bucket() {
@@ -191,8 +195,8 @@ impl BlobStore {
 
     /// The length of each object; `None` for one that is known to be absent.
     ///
-    /// In a bucket, clients upload to a staging key. This call moves such uploads to their final keys and waits for
-    /// that, so no upload URL can replace an object that it has reported.
+    /// In a bucket, clients upload to a staging key. Those of `names` that are still there are moved to their final
+    /// keys before this call returns, so no upload URL can replace an object whose length has been returned.
     ///
     /// # Errors
     /// If the state of any of the objects is unknown, or an upload cannot be moved.
@@ -209,7 +213,7 @@ impl BlobStore {
         let lengths: Vec<_> =
             RUNTIME.block_on(stream::iter(names).map(head).buffered(CONCURRENCY).try_collect())?;
 
-        // If the directory itself is gone, every object looks absent.
+        // A missing directory must be an error, or every object would look absent.
         if lengths.contains(&None) {
             self.probe()?;
         }
@@ -254,13 +258,15 @@ impl BlobStore {
     pub fn delete(&self, names: &[ObjectName]) -> io::Result<Vec<bool>> {
         self.probe()?;
 
+        // A bucket may also hold the object under a staging key, so it has its own way to delete. An object that is not
+        // found counts as deleted.
         let remove = async |name: &ObjectName| match self.as_bucket() {
             Some(bucket) => bucket.delete(name).await,
             None => found(self.objects.delete(&location(name.as_str())?).await).map(drop),
         };
         let failures = Cell::new(0);
         let delete = async |name: &ObjectName| {
-            if failures.get() >= CONCURRENCY {
+            if failures.get() >= DELETE_FAILURES_MAX {
                 return false;
             }
             let removed = remove(name).await;
@@ -318,7 +324,7 @@ impl BlobStore {
             Backend::S3(bucket) => RUNTIME.block_on(bucket.read(key))?,
             Backend::Directory(directory) => {
                 let got = found(RUNTIME.block_on(self.objects.get(&location(key)?)))?;
-                // If the directory itself is gone, every object looks absent.
+                // A missing directory must be an error, or every object would look absent.
                 if got.is_none() {
                     directory.probe()?;
                 }
@@ -362,8 +368,8 @@ impl BlobStore {
     }
 }
 
-/// What may be logged of an error of a [`BlobStore`]: for a bucket, the service's error code and what to do. The error's
-/// own message may name objects.
+/// Describes an error of a [`BlobStore`] for the log: a bucket's error code and what to do, or else only the error's
+/// kind. The error's own message is left out, because it may name objects.
 pub fn cause(error: &io::Error) -> String {
     Fault::within(error).map_or_else(|| error.kind().to_string(), Fault::to_string)
 }

@@ -29,12 +29,12 @@ const WRITEBACK_BYTES: u64 = 1 << 20;
 /// The fewest bytes that a paced upload syncs at a time. A paced upload (see [`Upload::write`]) syncs in small pieces,
 /// so that a commit of the message log on the same disk waits for at most one piece.
 const PIECE_BYTES_MIN: u64 = 128 << 10;
-/// On a slow disk, paced uploads sync larger pieces to keep their throughput: this many bytes for each microsecond that
-/// the fastest sync so far has taken.
+/// A paced upload (see [`Upload::write`]) syncs this many bytes at a time for each microsecond that the fastest sync so
+/// far has taken. A slow disk thus gets larger pieces, which keeps the upload's throughput.
 const PIECE_BYTES_PER_US: u64 = 256;
 /// The least space that uploads leave free. The embedded store may be on the same volume, and refuses messages below 256 MiB.
 const RESERVE_BYTES_MIN: u64 = 272 << 20;
-/// The most space that uploads leave free.
+/// The upper bound on `reserve_bytes`, the disk space that uploads must leave free.
 const RESERVE_BYTES_MAX: u64 = 512 << 20;
 
 /// An open upload's state, which other requests can reach too. Whoever finishes, suspends or discards the upload takes
@@ -59,9 +59,9 @@ pub struct Directory {
     active: Mutex<Vec<ActiveUpload>>,
     /// The disk space that is reserved for writes in progress: the sum of all [`Room`]s.
     promised_bytes: AtomicU64,
-    /// Held during each sync of a paced upload (see [`Upload::write`]), so that only one runs at a time. Otherwise
-    /// uploads would fill the disk's queue, and the message log's syncs would wait behind them. The value is the
-    /// duration of the fastest sync so far.
+    /// Held during each sync of a paced upload (see [`Upload::write`]), so that only one such sync runs at a time.
+    /// Otherwise uploads would fill the disk's queue, and the message log's syncs would wait behind them. The value is
+    /// the duration of the fastest sync so far, which sets how many bytes are synced at a time.
     disk: Mutex<Option<Duration>>,
     /// Held between looking for an object and renaming another file to its name.
     publishing: Mutex<()>,
@@ -78,7 +78,8 @@ struct Staged {
     total: u64,
     /// The bytes received so far, including those before a resumption.
     written: u64,
-    /// The bytes that are synced, or whose writeback has been started.
+    /// The bytes that are synced, or whose writeback has been started. This only schedules the next flush: durability
+    /// comes from `Staged::sync`.
     flushed: u64,
 }
 
@@ -146,14 +147,14 @@ impl Directory {
     /// # Errors
     /// If the directory is unavailable.
     pub fn file(&self, name: &ObjectName) -> io::Result<Option<File>> {
-        match existing(File::open(self.root.join(name.as_str())))? {
+        match none_if_missing(File::open(self.root.join(name.as_str())))? {
             None => self.probe().map(|()| None),
             file => Ok(file),
         }
     }
 
     fn length(&self, key: &str) -> io::Result<Option<u64>> {
-        Ok(existing(fs::metadata(self.root.join(key)))?.map(|meta| meta.len()))
+        Ok(none_if_missing(fs::metadata(self.root.join(key)))?.map(|meta| meta.len()))
     }
 
     /// The offset at which an upload of `total` bytes resumes; `total` if it is complete. Interrupts uploads of this name
@@ -184,7 +185,7 @@ impl Directory {
     /// # Errors
     /// If the directory is unavailable or nearly full.
     pub fn upload(&self, name: &ObjectName, from: u64, total: u64) -> io::Result<Option<Upload<'_>>> {
-        let (key, _room) = self.staging_key(total.saturating_sub(from))?;
+        let (key, room) = self.reserve_staging(total.saturating_sub(from))?;
         let path = self.root.join(&key);
         let suspended = suspended_key(name, total);
 
@@ -196,6 +197,7 @@ impl Directory {
             if self.length(&suspended)?.unwrap_or(0) < from {
                 return Ok(None);
             }
+            // Continue in the suspended file. Whatever it holds beyond `from` is overwritten.
             fs::rename(self.root.join(suspended), &path)?;
         }
 
@@ -205,12 +207,12 @@ impl Directory {
         if let Some((upload, number)) = name.as_part() {
             fs::create_dir_all(self.root.join(upload.prefix()))?;
             data = Some((open_for_part(&self.root.join(data_key(upload)))?, offset(number)));
-            existing(fs::remove_file(self.root.join(name.as_str())))?;
+            none_if_missing(fs::remove_file(self.root.join(name.as_str())))?;
         }
 
         let staged = Staged {
             key,
-            file: create(&path)?,
+            file: open_or_create(&path)?,
             data,
             total,
             written: from,
@@ -225,19 +227,20 @@ impl Directory {
             directory: self,
             name: name.clone(),
             state,
-            _room,
+            _room: room,
         }))
     }
 
-    /// How many more bytes of objects the volume takes. `None` if its file system reports no size.
+    /// How many more bytes of objects fit on the volume. `None` if its file system reports no size.
     #[doc(hidden)]
     pub fn internal_room_bytes(&self) -> Option<u64> {
         let space = Space::of(&self.root)?;
         Some(space.free_bytes.saturating_sub(reserve_bytes(space.total_bytes)))
     }
 
-    /// A new key in the staging directory, if the volume has room for `bytes` beside what is being written.
-    fn staging_key(&self, bytes: u64) -> io::Result<(String, Room<'_>)> {
+    /// Reserves `bytes` of disk space beside what is being written, and returns a new key in the staging directory with
+    /// the reservation.
+    fn reserve_staging(&self, bytes: u64) -> io::Result<(String, Room<'_>)> {
         self.probe()?;
         self.check_durable()?;
 
@@ -257,8 +260,8 @@ impl Directory {
         Ok((format!("{INCOMING}/.{random:016x}"), room))
     }
 
-    /// Syncs a paced upload's file if it has enough unsynced (`dirty`) bytes, and returns whether it did. The threshold
-    /// rises with the time that the disk needs for a sync.
+    /// Syncs the file of a paced upload (see [`Upload::write`]) if it has enough unsynced (`dirty`) bytes, and returns
+    /// whether it did. A slow disk gets a higher threshold, because frequent syncs would cost it too much throughput.
     fn sync_if_due(&self, file: &File, dirty: u64) -> io::Result<bool> {
         let mut fastest = lock(&self.disk);
         let piece = fastest.unwrap_or_default().as_micros() as u64 * PIECE_BYTES_PER_US;
@@ -290,13 +293,17 @@ impl Directory {
 
         let publishing = lock(&self.publishing);
         if name.as_part().is_some() {
+            // A part is the exception: it may be sent again, and the last copy counts.
             fs::rename(&staged, &path)?;
         } else if self.length(name.as_str())?.is_none() {
+            // The check above is needed on file systems where this falls back to a plain rename.
             move_unless_taken(&staged, &path)?;
         }
         drop(publishing);
+
+        // `assemble` passes the object's own key when it only needs the directories synced.
         if staged != path {
-            existing(fs::remove_file(staged))?;
+            none_if_missing(fs::remove_file(staged))?;
         }
 
         // Always sync the object's two parent directories and the root, even if they existed already. Another upload
@@ -366,7 +373,8 @@ impl Directory {
             return self.publish(target.as_str(), target);
         }
 
-        let closed = self.close_parts(upload);
+        // While this guard is held, no upload in this process can open `.data`, which may soon become the object.
+        let uploads_blocked = self.close_parts(upload);
         let mut data = self.open_data(upload)?;
         let is_alone = data.try_lock().is_ok();
 
@@ -384,9 +392,11 @@ impl Directory {
         if is_alone && is_contiguous && data.metadata()?.len() == total {
             return self.publish(&data_key(upload), target);
         }
-        drop(closed);
 
-        let (key, _room) = self.staging_key(total)?;
+        // A copy takes long and must not block all uploads. Later writes to `.data` cannot alter the finished copy.
+        drop(uploads_blocked);
+
+        let (key, _reservation) = self.reserve_staging(total)?;
         let joined = File::create(self.root.join(&key)).and_then(|mut file| {
             for &(number, bytes) in parts {
                 data.seek(SeekFrom::Start(offset(number)))?;
@@ -406,12 +416,12 @@ impl Directory {
     pub(super) fn delete_parts(&self, upload: UploadId) -> io::Result<()> {
         self.probe()?;
         drop(self.close_parts(upload));
-        existing(fs::remove_dir_all(self.root.join(upload.prefix()))).map(drop)
+        none_if_missing(fs::remove_dir_all(self.root.join(upload.prefix()))).map(drop)
     }
 
-    /// Deletes staged files that nobody resumed.
+    /// Deletes the files of unfinished uploads that have not been written to for longer than `RESUMABLE`.
     pub(super) fn expire_staged(&self) -> io::Result<()> {
-        let Some(entries) = existing(fs::read_dir(self.root.join(INCOMING)))? else {
+        let Some(entries) = none_if_missing(fs::read_dir(self.root.join(INCOMING)))? else {
             return Ok(());
         };
 
@@ -420,9 +430,9 @@ impl Directory {
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 continue;
             }
-            let modified = existing(entry.metadata().and_then(|meta| meta.modified()))?;
+            let modified = none_if_missing(entry.metadata().and_then(|meta| meta.modified()))?;
             if modified.is_some_and(|at| at.elapsed().is_ok_and(|age| age > RESUMABLE)) {
-                existing(fs::remove_file(entry.path()))?;
+                none_if_missing(fs::remove_file(entry.path()))?;
             }
         }
         Ok(())
@@ -472,6 +482,7 @@ impl Upload<'_> {
             return Ok(());
         }
 
+        // Start writing whole chunks to disk while the rest arrives, so that the final sync has little left to do.
         dirty -= dirty % WRITEBACK_BYTES;
         if dirty > 0 {
             // On dirty pages this advice starts writeback without waiting for it.
@@ -545,7 +556,8 @@ fn reserve_bytes(volume_bytes: u64) -> u64 {
     (volume_bytes / 20).clamp(least, RESERVE_BYTES_MAX)
 }
 
-fn create(path: &Path) -> io::Result<File> {
+/// Opens a file for reading and writing without truncating it.
+fn open_or_create(path: &Path) -> io::Result<File> {
     File::options()
         .read(true)
         .write(true)
@@ -557,14 +569,14 @@ fn create(path: &Path) -> io::Result<File> {
 /// Opens a multipart upload's `.data` file, with a shared lock. Fails if another process is renaming the file to the
 /// finished object, or has just done so.
 fn open_for_part(path: &Path) -> io::Result<File> {
-    let file = create(path)?;
+    let file = open_or_create(path)?;
     // On a file system without locks this fails with another error, which is ignored. `assemble` then gets no lock
     // either, and copies the file instead of renaming it.
     let is_assembling = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
 
     // Another process may have linked or renamed the file to the object's name before the lock was taken.
     let opened = file.metadata()?;
-    let named = existing(fs::metadata(path))?;
+    let named = none_if_missing(fs::metadata(path))?;
     let is_unpublished = opened.nlink() <= 1 && named.is_some_and(|named| named.ino() == opened.ino());
     if is_assembling || !is_unpublished {
         return Err(ErrorKind::ResourceBusy.into());
@@ -614,7 +626,7 @@ fn is_part_of(name: &ObjectName, upload: UploadId) -> bool {
 }
 
 /// Turns the error "not found" into `None`.
-fn existing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+fn none_if_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         result => result.map(Some),

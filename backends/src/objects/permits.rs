@@ -49,7 +49,8 @@ impl Permits {
         }
     }
 
-    /// Takes a permit for the next waiter that has not given up.
+    /// Dequeues the next waiter that has not given up, and counts one permit as held by its tenant. The caller must
+    /// create the `Permit` and send it.
     fn next_waiter(&self) -> Option<(Tenant, oneshot::Sender<Permit>)> {
         let mut waiters = self.waiters();
         loop {

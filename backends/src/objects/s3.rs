@@ -61,7 +61,8 @@ pub(super) struct Bucket {
     /// The locks that [`Bucket::lock`] takes, one for each object in use.
     locks: Mutex<HashMap<ObjectName, Arc<tokio::sync::Mutex<()>>>>,
     moves: Moves,
-    /// Whether the operator has been told that the bucket does not delete versions.
+    /// Set once a bucket with versioning has kept an object version that the relay tried to delete, so that the warning
+    /// about it is logged only once.
     has_kept_version: AtomicBool,
     /// In a cluster, tells whether this node serves an object's workspace; see [`super::BlobStore::shared`].
     pub(super) is_own: OnceLock<NameFilter>,
@@ -84,11 +85,13 @@ struct Settings {
 
 impl Settings {
     fn read(environment: impl IntoIterator<Item = (String, String)>) -> Self {
-        // A whole request has no time limit, because an export streams objects of 2 GiB.
+        // By default the endpoint's URL decides whether TLS is used, so `http://` is allowed. A whole request has no
+        // time limit, because an export streams objects of 2 GiB.
         let mut options = ClientOptions::new()
             .with_allow_http(true)
             .with_timeout_disabled()
             .with_read_timeout(Duration::from_secs(60));
+        // Some providers lack `DeleteObjects`, whereas all support the DELETE of a single key.
         let mut builder = AmazonS3Builder::new().with_disable_bulk_delete(true);
         let mut credentials_end = None;
 
@@ -149,6 +152,8 @@ impl Bucket {
             .with_virtual_hosted_style_request(false)
             .with_client_options(options);
 
+        // Credentials are not fetched through `Http`, so `object_store` retries for them. Its default of ten retries
+        // would delay the report that there are none; any small number will do.
         let few_retries = RetryConfig {
             max_retries: 2,
             ..RetryConfig::default()
@@ -158,8 +163,9 @@ impl Bucket {
             credentials_end,
         )?);
 
-        // `Http` retries failed requests itself. The retries of `object_store` only serve to continue a download that
-        // broke off, so they get no time limit.
+        // `Http` retries failed requests itself, and then fails with a kind of error that `object_store` does not
+        // retry. The retries of `object_store` thus only continue a download that broke off. Their time limit is
+        // lifted, because it counts from the start of the download, which may be long ago.
         let resumption = RetryConfig {
             retry_timeout: Duration::MAX,
             ..RetryConfig::default()
@@ -222,8 +228,10 @@ impl Bucket {
     pub(super) async fn url(&self, name: &ObjectName, access: Access, now_s: u64) -> io::Result<String> {
         let relative_key = match access {
             Access::Get => {
-                self.download_key(name, now_s.saturating_add(URL_LIFETIME_S))
-                    .await?
+                // If the URL leads to an upload in `_incoming/`, that must be kept while the URL is valid. The actual
+                // lifetime depends on the credentials and is not known yet, so the longest one is assumed.
+                let keep_until_s = now_s.saturating_add(URL_LIFETIME_S);
+                self.download_key(name, keep_until_s).await?
             }
             Access::Put(_) => incoming::upload_key(name),
         };
@@ -313,10 +321,12 @@ impl Bucket {
         }
     }
 
-    /// Checks a refused request with a listing, and returns `None` if the object is merely absent.
+    /// If the request for `key` was refused, lists the keys that begin with `key`, and returns `None` if the object is
+    /// merely absent.
     ///
-    /// S3 answers 403 for a missing object unless the credentials may list the whole bucket. Also, the refusal of a HEAD has
-    /// no error code, whereas that of the listing has one.
+    /// S3 answers 403 for a missing object if the credentials may list only a prefix and not the whole bucket. Other
+    /// refusals are followed by a listing too, because a refused HEAD has no error code, whereas a refused listing has
+    /// one.
     async fn absent_if_unlisted<T>(&self, key: &str, result: io::Result<Option<T>>) -> io::Result<Option<T>> {
         let status = result
             .as_ref()

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Jobs that run at a time. Workspaces share them as [`Permits`](super::permits::Permits).
+/// The most jobs that run at a time. [`Permits`](super::permits::Permits) divides these slots fairly among the
+/// workspaces.
 pub(super) const WORKERS_MAX: usize = 64;
 /// How long [`BlobStore::internal_submit_prompt`] waits for uploads to be moved to their final keys. Most moves are
 /// done by then, so download URLs rarely have to lead to `_incoming/`.
@@ -42,7 +43,8 @@ impl BlobStore {
         let store = self.clone();
         RUNTIME.spawn(async move {
             let output = match (job, store.as_bucket()) {
-                // Waiting for a move must not take a worker from other jobs.
+                // In a bucket, the lengths are final only once the uploads have been moved out of `_incoming/`. That
+                // can take long, so this job waits for it without holding a worker.
                 (Job::Lengths(names), Some(bucket)) => {
                     let lengths = async { Found::moved(&store.find(tenant, bucket, names).await?).await };
                     store.reported(lengths.await.map(Output::Lengths))
@@ -53,10 +55,10 @@ impl BlobStore {
         });
     }
 
-    /// As [`BlobStore::internal_submit_for`], but [`Job::Lengths`] waits only briefly for a bucket's uploads to be
-    /// moved to their final keys. If a move is slow or fails, the upload's length is reported anyway, since it can be
-    /// downloaded already. The second argument of `done` is then true, which says that the answer is not final: the
-    /// upload URL can still replace that object.
+    /// As [`BlobStore::internal_submit_for`], but answers [`Job::Lengths`] promptly. In a bucket, that job moves
+    /// uploads to their final keys, where no upload URL can replace them. This call waits only briefly for the moves,
+    /// and then reports the lengths anyway, since an upload can be downloaded already. The second argument of `done` is
+    /// true if any move is unfinished or has failed, so that the answer is not final.
     #[doc(hidden)]
     pub fn internal_submit_prompt(
         self: &Arc<Self>,
@@ -87,7 +89,7 @@ impl BlobStore {
             let has_unmoved_uploads = are_placed.contains(&false);
             done(Output::Lengths(lengths), has_unmoved_uploads);
 
-            // The caller has its answer, but the operator must still learn of a move that fails.
+            // Uploads may still be on their way to their final keys, and the operator must learn if that fails.
             if let Err(error) = Found::moved(&all).await {
                 store.report(&error);
             }
@@ -105,7 +107,8 @@ impl BlobStore {
         waited?.map_err(io::Error::other)
     }
 
-    /// Looks for objects in a bucket and begins their moves. It holds a worker only for the look-up.
+    /// Looks for objects in a bucket, and begins to move those in `_incoming/` to their final keys, where no upload URL
+    /// can replace them. It holds a worker only for the look-up.
     async fn find(
         &self,
         tenant: Tenant,

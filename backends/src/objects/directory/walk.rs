@@ -1,7 +1,7 @@
 //! Listing the directory store. It may be the root of a volume, or hold other people's files, so whatever cannot be an
 //! object is skipped. A failure to read what the relay may have written is an error: an export must not miss objects.
 
-use super::existing;
+use super::none_if_missing;
 use crate::objects::{Object, ObjectName};
 use drover_storage::internal::workspaces::workspace_name;
 use std::fs::{self, ReadDir};
@@ -22,7 +22,7 @@ pub(in crate::objects) struct Walk {
 impl Walk {
     pub(super) fn new(root: PathBuf, prefix: &str) -> io::Result<Self> {
         let prefix = prefix.trim_matches('/');
-        let entries = existing(fs::read_dir(root.join(prefix)))?;
+        let entries = none_if_missing(fs::read_dir(root.join(prefix)))?;
         let open = entries
             .map(|entries| (prefix.to_owned(), entries))
             .into_iter()
@@ -30,12 +30,13 @@ impl Walk {
         Ok(Self { root, open })
     }
 
-    /// The object at `key`, if it is one. A directory that may hold objects is opened.
+    /// Returns the object if `key` names an object's file. If `key` names a directory that may hold objects, that is
+    /// pushed onto `self.open`, so the walk descends into it next.
     fn visit(&mut self, key: String) -> io::Result<Option<Object>> {
         let path = self.root.join(&key);
         let depth = key.split('/').count();
 
-        // A shorter key is padded, to find out whether a legal name can begin with it.
+        // A key with fewer than `DEPTH` components is padded, to find out whether a legal name can begin with it.
         let padding = "/x".repeat(DEPTH.saturating_sub(depth));
         let Some(name) = ObjectName::parse(&format!("{key}{padding}")) else {
             return Ok(None);
@@ -53,6 +54,7 @@ impl Walk {
         Ok((depth == DEPTH && meta.is_file()).then(|| Object {
             name,
             bytes: meta.len(),
+            // A time of 0 counts as unknown, or the garbage collector would take the object for a very old one.
             modified_ms: modified
                 .map(|since| since.as_millis() as u64)
                 .filter(|ms| *ms > 0),
@@ -84,10 +86,11 @@ impl Iterator for Walk {
             };
 
             let is_ours = is_ours(&key);
-            match existing(self.visit(key)) {
-                Ok(Some(Some(object))) => return Some(Ok(object)),
+            match none_if_missing(self.visit(key)).map(Option::flatten) {
+                Ok(Some(object)) => return Some(Ok(object)),
                 Err(error) if is_ours => return Some(Err(error)),
-                // The entry is no object, has just been deleted, or is somebody else's and unreadable.
+                // The entry is no object (`visit` has queued it if it is a directory to walk), has just been deleted,
+                // or is unreadable but was not created by Drover.
                 _ => {}
             }
         }

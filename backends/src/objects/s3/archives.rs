@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read};
 use std::ops::Range;
 
-/// Requests that a backup or a restore keeps in flight. At 20 ms each, that is below the 3 500 writes a second that AWS
-/// allows for one prefix.
+/// Requests that a backup or a restore keeps in flight. If each takes 20 ms, they make 1 600 requests a second, which
+/// is below the 3 500 writes a second that AWS allows for one prefix.
 const TRANSFERS_AT_ONCE: usize = 32;
 
 #[doc(hidden)]
@@ -26,7 +26,8 @@ impl BlobStore {
             None => Ok(None),
         };
 
-        // The reads finish in any order. Otherwise one slow or repeated request would keep all later ones from starting.
+        // Results are taken as they finish, and sorted afterwards. If they were taken in order, those behind one slow
+        // read would fill the buffer, and no further read could start.
         let reads = stream::iter(names.iter().enumerate())
             .map(|(position, name)| read(name).map_ok(move |content| (position, content)))
             .buffer_unordered(TRANSFERS_AT_ONCE);
@@ -90,7 +91,7 @@ impl BlobStore {
 
     /// As [`BlobStore::write_sized`], but fails with [`ErrorKind::AlreadyExists`] if the bucket has `key`. On a service
     /// without conditional writes, that is checked only before the upload. No other thread may write through this store
-    /// meanwhile, because its writes would become conditional too.
+    /// meanwhile, because the condition is switched on for all of the store's writes.
     pub fn internal_create(&self, key: &str, content: &mut dyn Read, bytes: u64) -> io::Result<()> {
         if self.internal_length_of(key)?.is_some() {
             return Err(ErrorKind::AlreadyExists.into());

@@ -29,13 +29,15 @@ impl Bucket {
             .iter()
             .map(|&(number, _)| upload.part(number).as_str().to_owned())
             .collect();
+        // S3 joins parts only if all but the last have its minimum size.
         let are_large_enough = parts
             .iter()
             .rev()
             .skip(1)
             .all(|&(_, bytes)| bytes >= PART_BYTES_MIN);
         if are_large_enough {
-            // Services differ in what they refuse and how, so after any failure but a lack of room the relay joins the parts.
+            // Services differ in how they refuse a server-side copy. So after any failure of it, except in a full
+            // bucket, the relay downloads the parts and uploads them as one object.
             match self.copy_parts(&keys, target.as_str()).await {
                 Ok(()) => return Ok(()),
                 Err(error) if Fault::of(&error).is_full => return Err(error),
@@ -122,7 +124,7 @@ impl Bucket {
         }
 
         let answer = self.send_signed(copy).await?;
-        // A service that ignores the header stores an empty part, and answers without a body.
+        // A service that ignores `x-amz-copy-source` stores an empty part, and answers without a body.
         let tag = element(&answer, "ETag").ok_or_else(|| Fault::new("the bucket did not copy a part"))?;
         Ok(PartId {
             content_id: quick_xml::escape::unescape(tag)

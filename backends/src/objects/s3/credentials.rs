@@ -131,7 +131,7 @@ impl CredentialProvider for Credentials {
     }
 }
 
-/// Makes `object_store` fetch credentials through a [`Source`].
+/// Makes `object_store` fetch credentials through a [`Source`], which records in this `Expiry` when they expire.
 #[derive(Debug)]
 struct Connector(Expiry);
 

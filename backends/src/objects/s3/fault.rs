@@ -63,12 +63,14 @@ impl Fault {
             "InvalidObjectState" => "the object is in cold storage; have the provider restore it first".into(),
             "NoSuchBucket" => "create the bucket, or correct its name".into(),
             code if code == "RequestTimeTooSkewed" || skew_s.abs() > SKEW_MAX_S => match skew_s {
+                // A measured difference this far below `SKEW_MAX_S` cannot explain the refusal, so it is not shown.
                 -60..=60 => "synchronise this machine's clock".into(),
                 _ => format!("the bucket's clock differs by {} s; synchronise this machine's clock", skew_s.abs()),
             },
             code if code == "SignatureDoesNotMatch" || message.contains("invalid signature") => {
                 "check AWS_SECRET_ACCESS_KEY, and that no proxy changes the Host header or the path".into()
             }
+            // "No such key" is how Garage reports an unknown access key.
             code if code == "InvalidAccessKeyId" || message.contains("no such key:") => "check AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL_S3".into(),
             "ExpiredToken" | "InvalidToken" | "TokenRefreshRequired" => "renew the temporary credentials (AWS_SESSION_TOKEN)".into(),
             code if status == 301 || matches!(code, "AuthorizationHeaderMalformed" | "AuthorizationQueryParametersError" | "InvalidRegion" | "InvalidRegionName") => {
@@ -82,6 +84,8 @@ impl Fault {
             _ => "look this code up in the provider's documentation".to_owned(),
         };
 
+        // The backup commands recognise an archive in cold storage by `ResourceBusy`. `AlreadyExists` tells them that a
+        // conditional write found its key taken (412), or met another write to that key (409).
         let kind = match (status, code) {
             (_, Some("InvalidObjectState")) => ErrorKind::ResourceBusy,
             (412, _) | (409, Some("ConditionalRequestConflict")) => ErrorKind::AlreadyExists,
@@ -142,7 +146,8 @@ impl From<Fault> for HttpError {
     }
 }
 
-/// An error of `object_store` as its [`Fault`], if it has one.
+/// Converts an error of `object_store` to an I/O error. The result wraps a [`Fault`] if the cause is a fault or a
+/// failed HTTP exchange, and otherwise the original error.
 pub(in crate::objects) fn to_io_error(error: object_store::Error) -> io::Error {
     let broken = causes(&error).find_map(|cause| cause.downcast_ref().map(Fault::unanswered));
     match Fault::within(&error).cloned().or(broken) {
@@ -167,7 +172,8 @@ fn is_about_a_certificate(error: &(dyn Error + 'static)) -> bool {
     )
 }
 
-/// The innermost cause, short and escaped: it may quote a service.
+/// The text of the innermost cause, shortened and reduced to printable ASCII, because a remote service may have
+/// supplied it.
 pub(super) fn root_cause(error: &(dyn Error + 'static)) -> String {
     let text = causes(error).last().unwrap_or(error).to_string();
     let printable = |c: char| if c.is_ascii_graphic() { c } else { ' ' };

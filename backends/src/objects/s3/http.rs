@@ -16,11 +16,11 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-/// How often a running relay retries a request. The number is low because its clients retry too, and so an outage is
-/// reported quickly.
+/// The most retries of a request while serving clients. The number is low so that an outage is reported quickly, and
+/// the clients retry anyway.
 const RETRIES_SHORT: u32 = 2;
-/// How often a command-line tool, such as a backup, retries a request. With the pauses between them, the retries
-/// outlast 50 s of throttling.
+/// The most retries of a request in a command-line tool, such as a backup. The pauses between them add up to about 50
+/// s, so the tool outlasts throttling of that length.
 const RETRIES_LONG: u32 = 15;
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -64,11 +64,11 @@ impl Http {
         self.0.only_creates.store(is_on, Relaxed);
     }
 
-    /// The callback that announces each retry, if this client currently retries for a long time. It does so only for a
-    /// command-line tool, and only once the endpoint has answered some request.
+    /// Returns the callback that announces each retry if `RETRIES_LONG` applies, and `None` if `RETRIES_SHORT` does.
+    /// Long retries apply only in a command-line tool, and only once the endpoint has answered some request.
     fn long_retries(&self) -> Option<&Reporter> {
         let notice = self.0.long_retries.get()?;
-        // An endpoint that has never answered is more likely wrong than busy, so nobody waits for it.
+        // An endpoint that has never answered is more likely wrong than busy, so it gets only the short retries.
         self.0.has_answered.load(Relaxed).then_some(notice)
     }
 
@@ -91,8 +91,8 @@ impl Http {
         }
     }
 
-    /// Sends a request, and retries it after transient faults. A response is either a success, or says that an object does
-    /// not exist.
+    /// Sends a request, and retries it after transient faults. `Ok` holds a success, or a 404 for a missing object.
+    /// Every other answer becomes a `Fault`.
     pub(super) async fn send(&self, request: &HttpRequest) -> Result<HttpResponse, Fault> {
         let mut retries = 0;
         loop {
@@ -100,6 +100,8 @@ impl Http {
                 Err(fault) if fault.is_transient => fault,
                 result => return result,
             };
+
+            // Command-line tools retry for longer, and announce each retry through a callback.
             let retries_max = if self.long_retries().is_some() {
                 RETRIES_LONG
             } else {
@@ -146,8 +148,10 @@ impl Http {
         }
         let text = read(body).await?;
         let is_error = match head.status.as_u16() {
-            // A copy or a completion can fail after its status was sent.
+            // A copy, or the completion of a multipart upload, can fail after its status 200 has been sent.
             200..300 => text.contains("<Error>"),
+            // A 404 for a missing object is passed on to the caller. It has the code `NoSuchKey`, or none if it answers
+            // a HEAD. Any other 404, such as for a missing bucket, is a fault.
             404 => is_listing || element(&text, "Code").is_some_and(|code| code != "NoSuchKey"),
             _ => true,
         };
@@ -210,7 +214,8 @@ impl HttpService for Http {
         let storing_method = if is_multipart { "POST" } else { "PUT" };
         let stores_object = request.method() == storing_method;
         if stores_object && self.0.only_creates.load(Relaxed) {
-            // The signature need not cover this header.
+            // Ask the service not to replace an object. The request is signed already, but the signature need not cover
+            // this header.
             let mut conditional = request.clone();
             let any = "*".parse().expect("it is a valid header value");
             conditional.headers_mut().insert("if-none-match", any);

@@ -46,13 +46,13 @@ impl Bucket {
             if is_part || is_placed(self.head(key).await?) {
                 self.purge(&upload, latest).await?;
             } else {
-                // The upload was never moved, so it is the object's only copy. A plain DELETE leaves its versions in a
-                // bucket with versioning, as it does for any stored object.
+                // The upload was never moved, so it is the object's only copy. Unlike `purge`, `remove` keeps its
+                // versions, so a bucket with versioning protects it like any stored object.
                 self.remove(&upload).await?;
             }
         }
 
-        // A part is uploaded straight to its name, so it has no second key.
+        // A part does not pass through `_incoming/`, so for it `key` equals `upload` and has been deleted above.
         if !is_part {
             self.remove(key).await?;
         }
@@ -72,7 +72,7 @@ impl Bucket {
         };
 
         match self.get(&upload_key(&name)).await? {
-            // The upload may have been moved to its name just now.
+            // The upload may have been moved from `_incoming/` to `key` between the two requests.
             None => self.get(key).await,
             uploaded => Ok(uploaded),
         }
@@ -89,7 +89,8 @@ impl Bucket {
         Ok(all)
     }
 
-    /// The objects under `prefix`. Uploads are listed first, so that one that is moved meanwhile is seen in either place.
+    /// The objects under `prefix`, including those still in `_incoming/`. That is listed first, so an upload that is
+    /// moved to its final key meanwhile appears in at least one of the two listings.
     pub(in crate::objects) fn list(
         self: &Arc<Self>,
         prefix: &str,
@@ -125,8 +126,9 @@ fn object(entry: Entry, within: &str) -> Option<Object> {
     })
 }
 
-/// Whether an object of this length at its final key is a real copy of the upload. An empty object is not. Clients
-/// never upload empty objects, but a service without CopyObject may mistake the copy request for an empty upload.
+/// Whether an upload has been copied from `_incoming/` to its final key, given the length found at that key. An empty
+/// object does not count. Clients never upload one, but a service without `CopyObject` may take the copy request, a PUT
+/// without a body, for an empty upload.
 pub(super) fn is_placed(bytes: Option<u64>) -> bool {
     bytes.is_some_and(|bytes| bytes > 0)
 }

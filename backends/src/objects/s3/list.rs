@@ -42,6 +42,7 @@ impl Bucket {
     ) -> io::Result<(Vec<Entry>, Option<String>)> {
         let escaped = |text| utf8_percent_encode(text, ESCAPED);
         let prefix = self.key(prefix);
+        // `internal` is the address at which the relay reaches the bucket; clients may be given another.
         let mut url = format!(
             "{}?list-type=2&max-keys={keys}",
             self.internal.base_url().as_str().trim_end_matches('/')
@@ -72,6 +73,7 @@ impl Bucket {
             Some(Entry {
                 key: listed.key.strip_prefix(&self.prefix)?.to_owned(),
                 bytes: listed.size,
+                // A time of 0 counts as unknown, or the garbage collector would take the object for a very old one.
                 modified_ms: modified
                     .and_then(|at| u64::try_from(at.as_millisecond()).ok())
                     .filter(|ms| *ms > 0),

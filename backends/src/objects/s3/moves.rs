@@ -19,7 +19,8 @@ use tokio::sync::watch;
 
 /// Tracks this process's moves of uploads from `_incoming/NAME` to their final key, `NAME`.
 pub(super) struct Moves {
-    /// The uploads that this process has begun to move, until they are deleted.
+    /// The uploads that this process has begun to move to their final keys. An entry stays until the copy in
+    /// `_incoming/` is deleted.
     uploads: Mutex<HashMap<ObjectName, Upload>>,
     /// How many moves have copied their object to its final key. `Bucket::find` compares it to notice a move between
     /// two of its requests.
@@ -29,7 +30,8 @@ pub(super) struct Moves {
 
 struct Upload {
     progress: watch::Receiver<Progress>,
-    /// When the last download URL that leads to the upload ends, in Unix seconds.
+    /// When the last download URL for the copy in `_incoming/` expires, in Unix seconds. Such URLs are signed while the
+    /// object has not reached its final key.
     needed_until_s: u64,
 }
 
@@ -137,7 +139,8 @@ impl Moves {
 }
 
 impl Bucket {
-    /// Looks for objects, and begins to move those that are still uploads. Waits for no move.
+    /// Looks for objects, and begins to move those that are still in `_incoming/` to their final keys. It does not wait
+    /// for the moves.
     pub(in crate::objects) async fn find_all(
         self: &Arc<Self>,
         names: Vec<ObjectName>,
@@ -177,7 +180,8 @@ impl Bucket {
     /// The key that a download URL should lead to: the object's final key, or its key in `_incoming/` if it has not
     /// been moved yet. In that case the upload is kept until `until_s`, when the URL expires.
     pub(super) async fn download_key(&self, name: &ObjectName, until_s: u64) -> io::Result<String> {
-        // The upload is marked as needed before the HEAD, so that a move that ends after the HEAD does not delete it.
+        // `keep_until` runs before the HEAD of the final key. A move that ends after the HEAD then leaves the copy in
+        // `_incoming/`, to which the URL will lead.
         let is_upload = self.moves.keep_until(name, until_s) && !is_placed(self.head(name.as_str()).await?);
         if is_upload {
             Ok(upload_key(name))
@@ -228,9 +232,11 @@ impl Bucket {
         let source = upload_key(name);
         let (mut stored, upload) = try_join(self.head(key), self.meta(&source)).await?;
         let Some(upload) = upload else {
+            // The two requests ran concurrently, so another process may have moved the upload after `stored` was read.
             return self.head(key).await;
         };
 
+        // An empty object is not placed: a service without `CopyObject` may leave one in answer to the copy request.
         if !is_placed(stored) {
             if let Err(error) = self.copy(&source, key).await
                 && Fault::of(&error).is_full
@@ -241,12 +247,13 @@ impl Bucket {
             stored = self.head(key).await?;
         }
 
-        // If the service could not copy the upload, it passes through the relay.
+        // If the bucket could not make the copy itself, the relay downloads the bytes and uploads them again.
         if !is_placed(stored) {
             self.stream(vec![source.clone()], upload.size, key).await?;
             stored = self.head(key).await?;
         }
 
+        // `stream` writes the real content, so after it even an empty object counts.
         let bytes =
             stored.ok_or_else(|| Fault::new("the bucket does not show an object that it has stored"))?;
         self.moves.placed.fetch_add(1, SeqCst);
@@ -259,13 +266,14 @@ impl Bucket {
         Ok(stored)
     }
 
-    /// Goes through `_incoming/`. It moves the uploads that no request has looked for, or whose move failed in a full
-    /// bucket, and deletes those whose object is already at its final key.
+    /// Moves the uploads that are left in `_incoming/` to their final keys: those whose length nobody has asked for,
+    /// which would have begun the move, and those whose move failed in a full bucket. An upload whose object is already
+    /// at its final key is only deleted.
     pub(in crate::objects) fn clean_up_incoming(self: &Arc<Self>) -> io::Result<()> {
         let known = Vec::from_iter(self.moves.uploads().keys().cloned());
         let listed = self.incoming("")?;
 
-        // Forget the ended moves whose upload is gone.
+        // Forget the moves that have ended and whose upload is no longer in `_incoming/`.
         for name in known.iter().filter(|name| !listed.contains_key(name)) {
             let mut uploads = self.moves.uploads();
             if uploads.get(name).is_some_and(|upload| !upload.is_running()) {
