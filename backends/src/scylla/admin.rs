@@ -39,7 +39,8 @@ impl Admin {
         self.run(|cql| async move { Ok(admin::read_map(&cql).await?.tenure(slot).node) })
     }
 
-    /// Returns when the node has no slots and no clients, or is gone. If it cannot get rid of its slots, it serves on.
+    /// Asks the node to drain, and returns when it has no slots and no clients, or is gone. If it cannot hand over its
+    /// slots in time, the drain is cancelled, the node keeps serving, and this call fails.
     ///
     /// # Errors
     /// See [`AdminError`].

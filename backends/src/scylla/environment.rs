@@ -20,7 +20,7 @@ pub struct Columns {
 pub struct Request {
     /// Each statement as its index in `simulated::statements()`, with its encoded bind values.
     pub statements: Vec<(usize, Bytes)>,
-    /// The timestamp of a plain write.
+    /// The timestamp of an unconditional write, in microseconds. `None` for a read or a conditional write.
     pub timestamp: Option<i64>,
     /// The node of the database that the request is sent to.
     pub coordinator: usize,

@@ -8,8 +8,9 @@ use rustix::time::{ClockId, clock_gettime};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// How many timestamps (microseconds) are kept free below the ceiling when the wall clock or the floor jumps ahead.
-/// Writes can use them until the next beat raises the ceiling.
+/// How far, in microseconds, a jump of the wall clock or of the former owners' timestamps (the floor) must stay below
+/// the highest timestamp that the node may use (the ceiling). Writes use up this gap, one microsecond each, until the
+/// node's next heartbeat raises the ceiling.
 const RESERVE_US: i64 = 1_000_000;
 
 /// Where the time comes from. Waiting is left to `tokio::time`.
@@ -52,7 +53,8 @@ impl Timestamps {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A new timestamp, unless the ceiling is reached.
+    /// A new timestamp. Returns `None` if the node has used all timestamps up to the ceiling that its last heartbeat
+    /// stored. The write must then be refused.
     pub(crate) fn next(&self, wall_us: i64) -> Option<i64> {
         let mut range = self.range();
         let next = (range.last + 1).max(wall_us.min(range.ceiling - RESERVE_US));
@@ -84,8 +86,9 @@ impl Timestamps {
         self.range().ceiling = ceiling;
     }
 
-    /// Makes all later timestamps higher than `floor`. Returns false, and changes nothing, if a beat must store a
-    /// higher ceiling first.
+    /// Makes all later timestamps higher than `floor`. Returns false, and changes nothing, if that would leave too few
+    /// below the ceiling, the limit that the node has published for its successors. The next heartbeat must then
+    /// publish a higher one first.
     pub(crate) fn rise_above(&self, floor: i64) -> bool {
         let mut range = self.range();
         let fits = floor <= range.last.max(range.ceiling - RESERVE_US);

@@ -14,7 +14,8 @@ use std::time::Duration;
 
 /// The tables in which ScyllaDB and Cassandra show a node's settings.
 const SETTINGS_TABLES: [&str; 2] = ["system.config", "system_views.settings"];
-/// How long a node may take to answer. A start does not wait long for what is only a warning.
+/// How long a database node may take to report its `commitlog_sync`. The limit is short, because the relay's start
+/// waits for the answer, which can only lead to a warning.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Logs a warning if any connected database node has `commitlog_sync` set to `periodic`. A node that does not show the

@@ -18,6 +18,9 @@ use tokio::time::timeout;
 
 /// Interval and timeout of the driver's keep-alive.
 const KEEPALIVE: Duration = Duration::from_secs(5);
+/// The interval at which the driver checks whether all nodes know of a schema change. Every change waits for that, so
+/// it is well below the default of 200 ms.
+const SCHEMA_AGREEMENT_POLL: Duration = Duration::from_millis(20);
 const DEFAULT_PORT: u16 = 9042;
 
 /// Opens a driver session.
@@ -25,10 +28,13 @@ const DEFAULT_PORT: u16 = 9042;
 /// The driver asks a contact point for the nodes' addresses, and then connects only to those. A cluster of one node is
 /// always used through the contact point: behind a published port or a tunnel, its own address leads elsewhere.
 pub(super) async fn session(options: &Options) -> Result<Session, ConnectError> {
+    // If the lookup times out, the driver gets the host names below, resolves them itself and reports any failure.
     let given = timeout(options.timeout, addresses(options))
         .await
         .unwrap_or_default();
     let contact_point = choose_contact_point(&given, options).await;
+    // Among several addresses, the driver gets only the one that has answered, so that it does not wait for a silent
+    // one. With a single address there is nothing to choose.
     let builder = match contact_point {
         Some(address) if given.len() > 1 => builder(options).known_node_addr(address),
         _ => builder(options).known_nodes(&options.hosts),
@@ -41,6 +47,7 @@ pub(super) async fn session(options: &Options) -> Result<Session, ConnectError> 
         && !given.contains(&node)
         && let Ok(Some(given)) = timeout(options.timeout, first_to_accept(&given)).await
     {
+        // A published port or a tunnel forwards only the configured port, and not ScyllaDB's shard-aware one.
         let translated = builder
             .address_translator(Arc::new(HashMap::from([(node, given)])))
             .disallow_shard_aware_port(true);
@@ -139,6 +146,7 @@ fn builder(options: &Options) -> SessionBuilder {
     } else {
         (Consistency::LocalQuorum, SerialConsistency::LocalSerial)
     };
+    // The driver must not retry, because that would hide whether an earlier attempt reached a node.
     let profile = ExecutionProfile::builder()
         .consistency(consistency)
         .serial_consistency(Some(serial))
@@ -148,11 +156,13 @@ fn builder(options: &Options) -> SessionBuilder {
     let mut builder = SessionBuilder::new()
         .default_execution_profile_handle(profile.build().into_handle())
         .tls_context(options.tls.clone())
+        // The store may turn out to be under the lower-case name; see `Schema::resolve_keyspace_name`.
         .keyspaces_to_fetch([options.keyspace.clone(), options.keyspace.to_ascii_lowercase()])
+        // A node gets as long to accept a connection as `probe::ask` gives it to answer.
         .connection_timeout(options.timeout / 2)
         .keepalive_interval(KEEPALIVE)
         .keepalive_timeout(KEEPALIVE.max(options.timeout))
-        .schema_agreement_interval(Duration::from_millis(20));
+        .schema_agreement_interval(SCHEMA_AGREEMENT_POLL);
 
     if let Some((user, password)) = &options.credentials {
         builder = builder.user(user, password);
@@ -179,7 +189,8 @@ async fn build(builder: &SessionBuilder, options: &Options) -> Result<Session, C
     })
 }
 
-/// What a node's certificate lacks, if the TLS library has refused it. The driver passes that error on only as text.
+/// What a database node's certificate lacks, if the TLS library has refused it. The CQL driver passes that error on
+/// only as text.
 fn certificate_advice(reason: &str) -> Option<&'static str> {
     if reason.contains("UnsupportedCertVersion") {
         Some(

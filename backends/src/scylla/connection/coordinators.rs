@@ -27,7 +27,7 @@ const PROBE_EVERY: Duration = Duration::from_secs(2);
 /// How many nodes of the driver's load-balancing plan are considered as a request's coordinator. The plan lists the
 /// replicas of the request's partition first.
 const CANDIDATES: usize = 8;
-/// How often a request is sent again to a node that does not know its statement.
+/// The most times that a request is repeated because the database node has forgotten its prepared statement.
 const UNPREPARED_REPEATS: usize = 4;
 
 /// A node's host id.
@@ -77,7 +77,7 @@ impl Coordinators {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How long a node may leave such a request unanswered before it counts as silent.
+    /// How long a node may leave a request of the kind `access` unanswered before it counts as silent.
     fn silence(&self, access: Access) -> Duration {
         let usual = self.state().latencies[access as usize] * LATENCIES;
         usual.min(self.timeout / 3).max(SILENCE_MIN)
@@ -95,8 +95,9 @@ impl Coordinators {
     /// Sends a request by calling `attempt`. If the chosen database node falls silent and `on_silence` returns true, a
     /// copy of the request goes to another node.
     ///
-    /// A write that was sent twice succeeds if `has_effect` returns true for either result. Otherwise it counts as
-    /// timed out, even if its condition has failed, because the other attempt may be what made the condition fail.
+    /// A request that was sent twice succeeds if `has_effect` returns true for either result, as it does for any answer
+    /// to a read. Otherwise a write counts as timed out, even if its condition has failed: one copy may have been
+    /// applied unnoticed, and so have made the other's condition fail.
     #[allow(clippy::result_large_err, reason = "the driver's error type")]
     pub(super) async fn send<T, F>(
         self: &Arc<Self>,
@@ -108,7 +109,8 @@ impl Coordinators {
     where
         F: Future<Output = Result<T, ExecutionError>>,
     {
-        // The driver's futures are large, and would be part of every waiting request.
+        // The attempt is boxed because the driver's futures are large. Inline, they would take up memory in every
+        // request that is still waiting to be sent.
         let start = |route: Arc<Route>| {
             let began = Instant::now();
             let sent = while_unprepared(&attempt, route.clone());
@@ -151,6 +153,7 @@ impl Coordinators {
         if is_success(&first) {
             first
         } else if is_success(&second) || access == Access::Read {
+            // If both copies of a read have failed, either error will do.
             second
         } else {
             Err(ExecutionError::RequestTimeout(self.timeout))
@@ -190,7 +193,8 @@ impl State {
 pub(super) struct Route {
     coordinators: Arc<Coordinators>,
     access: Access,
-    /// If this attempt is the copy of a request, the silent node that got the original. That node is chosen last.
+    /// Set if this attempt sends a request a second time because the first node is silent. It names that node, which is
+    /// then chosen only if there is no other.
     except: Option<Id>,
     choice: OnceLock<Choice>,
 }
@@ -210,8 +214,8 @@ impl Route {
         let mut state = self.coordinators.state();
         let now = Instant::now();
 
-        // A database node that has failed or been silent is avoided. It may be chosen only to probe whether it answers
-        // again. That needs a read that is not the copy of another attempt, and the node's next probe must be due.
+        // A database node that has failed or been silent is avoided, except that a read probes it whenever a probe is
+        // due. A read that is being sent a second time never probes, because it has waited for a silent node already.
         let is_usable = |node: &Id| {
             let probe_at = state.avoided.get(node);
             probe_at.is_none_or(|at| self.access == Access::Read && self.except.is_none() && *at <= now)

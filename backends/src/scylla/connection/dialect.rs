@@ -3,7 +3,7 @@
 use scylla::response::{PagingState, PagingStateResponse};
 use scylla::value::Row;
 
-/// The most statements in one plain batch.
+/// The most statements in one unconditional batch.
 pub(crate) const BATCH_ROWS: usize = 512;
 /// The most payload bytes in one unconditional batch. The databases' limits on a batch's size differ, but both exempt a
 /// batch within one partition of one table, which only has to fit half a commit log segment.
@@ -53,7 +53,8 @@ where
     Ok(rows)
 }
 
-/// Whether a warning or an error of Cassandra's says that a query met many tombstones. It has no code for that.
+/// Whether a warning or an error of Cassandra's says that a query met many tombstones. The text is searched because the
+/// protocol has no error code for that.
 pub(crate) fn is_about_tombstones(message: &str) -> bool {
     message.contains("tombstone") || message.contains("TOMBSTONE")
 }

@@ -20,8 +20,8 @@ impl Failed {
         self.fault == Some(Fault::Tombstones)
     }
 
-    /// Whether the query may succeed over a smaller token range. A timeout counts too: Cassandra does not count deleted
-    /// partitions against its tombstone limit, so too many of them only make the query slow.
+    /// Whether the query may succeed over a smaller token range, because it hit the tombstone limit or timed out.
+    /// Cassandra does not count deleted partitions against that limit, so too many of them only make the query slow.
     pub(crate) fn may_be_too_wide(&self) -> bool {
         matches!(self.fault, Some(Fault::Tombstones | Fault::Timeout))
     }
@@ -78,7 +78,7 @@ impl Fault {
     }
 }
 
-/// Whether a conditional write was applied, if its result says so.
+/// Whether a conditional write was applied. Returns `None` if the result has no readable `[applied]` column.
 pub(super) fn applied(result: QueryResult) -> Option<bool> {
     let result = result.into_rows_result().ok()?;
     dialect::applied(
@@ -130,7 +130,8 @@ fn redacted(message: &str) -> String {
     words.join(" ")
 }
 
-/// The failure of a request at start. No stored data is involved, so the server's message is shown.
+/// The failure of a request at start. The server's message is shown in full, unlike in `cause`, because such a request
+/// has no stored keys or values that the message could quote.
 pub(super) fn startup_error(error: &ExecutionError, options: &Options) -> ConnectError {
     match (Fault::of(error), database_error(error)) {
         (Fault::Rejected, Some((_, message))) => ConnectError::Unusable(

@@ -33,19 +33,22 @@ pub(crate) struct LastBeat {
 /// lost writes, as after the restore of a snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Seen {
-    /// The keyspace's first sequence number. It is 0 until the node has passed the checks of its start.
+    /// The sequence number at which the keyspace's streams begin, which `drover node raise-floors` raises. It is 0
+    /// until this node has passed its start-up checks and joined the cluster.
     pub(crate) first_seq: u64,
     pub(crate) map_version: u64,
-    /// The last beat under this process's newest node id.
+    /// The last heartbeat under this process's newest node id. A process gets a new id each time it joins the cluster.
     pub(crate) newest: LastBeat,
-    /// The last beat under the node id that the process had before it last rejoined. That id's row may still exist.
+    /// The last heartbeat under the node id that this process had before it rejoined. That id's row may still be read,
+    /// and can then be checked for lost writes too.
     previous: LastBeat,
     /// Whether the running node has found that the database lost writes that it had seen there.
     pub(crate) went_back: bool,
 }
 
 impl Seen {
-    /// The number of this process's last successful beat under the id `node`. It is 0 for any other node's id.
+    /// The number of this process's last successful heartbeat under the id `node`, or 0 if `node` is neither its newest
+    /// nor its previous id.
     pub(crate) fn beat_of(&self, node: NodeId) -> i64 {
         let own = [self.newest, self.previous]
             .into_iter()
@@ -82,12 +85,14 @@ impl Seen {
             went_back: went_back != 0,
         };
 
-        // The stored numbers are signed, and must have room to rise.
+        // The database stores these numbers as `i64`. Allowing only half of its positive range leaves them room to
+        // rise.
         (seen.encode() == text && first_seq.max(map_version) < 1 << 62).then_some(seen)
     }
 }
 
-/// Tracks the highest values that this process has seen in the database, in order to notice a restored snapshot.
+/// Tracks the highest map version and heartbeat numbers that this process has seen in the database, in order to notice
+/// a restored snapshot.
 #[derive(Default)]
 pub(crate) struct History {
     seen: watch::Sender<Seen>,
@@ -97,8 +102,9 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// The highest values that this process has seen in the database so far. To check a read against them, call this
-    /// before the read begins, because they may rise while it runs.
+    /// The highest map version and heartbeat numbers that this process has seen in the database. A read that returns
+    /// lower ones shows that the database has lost writes. Call this before that read begins, because the numbers may
+    /// rise while it runs.
     pub(crate) fn seen(&self) -> Seen {
         *self.seen.borrow()
     }
@@ -132,8 +138,8 @@ impl History {
         let _ = self.seen.subscribe().wait_for(|seen| seen.went_back).await;
     }
 
-    /// Saves what has been seen to the file at `path` (the witness, which the next start reads), unless the file is up
-    /// to date.
+    /// Saves the numbers of `History::seen` to the witness file at `path`, unless it is up to date. The next start
+    /// checks the database against them.
     pub(crate) async fn write_witness(&self, path: &Path) -> io::Result<()> {
         let seen = self.seen.subscribe();
         let path = path.to_owned();

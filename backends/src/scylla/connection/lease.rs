@@ -21,7 +21,8 @@ pub(super) const OUTSIDE: Health = Health::Degraded("the node is not a member of
 const HUNG: Health = Health::Degraded("a shard does not answer, so the node's lease has run out");
 const LOST: Health = Health::Failed("another process has taken over the keyspace");
 
-/// This node's right to write, and the signals between the requests and the membership.
+/// This node's right to write. It also holds the wake-ups for the membership, the task that sends the node's heartbeats
+/// and follows the cluster's map.
 #[derive(Default)]
 pub(crate) struct Lease {
     state: Mutex<State>,
@@ -31,7 +32,8 @@ pub(crate) struct Lease {
     pub(crate) beat_now: Notify,
     /// Wakes the membership, so that it reads the cluster's map and the nodes' rows ahead of schedule.
     pub(crate) read_now: Notify,
-    /// Wakes the requests that may hang on a session that has been replaced.
+    /// Signals that the driver's session has been replaced, so that the membership abandons its requests that may be
+    /// stuck on the old one.
     pub(crate) reconnected: Notify,
 }
 
@@ -40,7 +42,8 @@ pub(crate) struct Lease {
 struct State {
     /// When the right to serve ends. It is 0 while the node is not a member.
     valid_until_ms: u64,
-    /// When the next beat counts as overdue. If none has succeeded by then, the connection is checked for an outage.
+    /// When the next heartbeat counts as overdue. If none has succeeded by then, `maintenance` checks whether the
+    /// database is reachable, and replaces the driver's session after an outage.
     overdue_ms: Option<u64>,
     /// The last beat has failed.
     is_down: bool,
@@ -54,7 +57,7 @@ struct State {
     is_waiting_for_shards: bool,
     /// A statement was rejected, so the schema may have changed.
     check_schema: bool,
-    /// When the next failed request may be logged.
+    /// The earliest time at which another failed database request, of any kind, is logged.
     next_log: Option<Instant>,
 }
 
@@ -135,7 +138,8 @@ impl Lease {
         self.update(|state| state.is_lost = true);
     }
 
-    /// Notes that the database has gone back in time. The store accepts nothing from now on.
+    /// Notes that the database has lost writes, as after the restore of a snapshot. The store accepts nothing from now
+    /// on.
     pub(crate) fn note_went_back(&self) {
         self.update(|state| state.went_back = true);
     }
@@ -159,7 +163,8 @@ impl Lease {
         });
     }
 
-    /// Notes a failed request, and asks for a beat, which checks the database's health.
+    /// Logs a failed request, and wakes the membership for an early heartbeat, whose outcome shows the database's
+    /// health.
     pub(super) fn report(&self, query: Query, fault: Fault, cause: &str) {
         let mut state = self.state();
         state.check_schema |= fault == Fault::Rejected;

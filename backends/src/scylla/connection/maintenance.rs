@@ -10,7 +10,8 @@ use tokio::time::{sleep, timeout};
 /// How often the schema is read again after the database has rejected a statement, until no table or column is found
 /// missing.
 const SCHEMA_EVERY: Duration = Duration::from_millis(500);
-/// How long a contact point may take to accept a connection. TCP would repeat a lost SYN at ever longer intervals.
+/// How long a contact point may take to accept a connection. A probe gives up early and starts afresh, because TCP
+/// repeats a lost SYN at ever longer intervals and would notice the end of an outage late.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Watches the schema and replaces the session after an outage. Never ends.

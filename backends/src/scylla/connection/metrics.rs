@@ -84,8 +84,8 @@ impl Metrics {
             );
         }
 
-        // Each kind of histogram has the range of buckets to show, and a divisor that converts its values to the shown
-        // unit, such as microseconds to seconds.
+        // Each kind of histogram has the buckets to show, as exponents of two, and a divisor that converts its values
+        // to the shown unit. Rows are shown from 1 to 512, and latencies from 256 µs to about 8 s.
         let rows = &(0..10, 1.0);
         let seconds = &(8..24, 1e6);
         for (name, histogram, (shown, unit), help) in [

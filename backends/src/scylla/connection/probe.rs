@@ -56,7 +56,8 @@ pub(super) struct SilentNodeFilter {
 }
 
 impl SilentNodeFilter {
-    /// The contact point is not probed: the driver has learnt of the nodes from it, so it answers, however slowly.
+    /// Creates a filter that probes every node but `contact_point`. That node has answered if the driver knows of any
+    /// others, so it must not be failed for being slow.
     pub(super) fn new(options: &Options, contact_point: Option<SocketAddr>) -> Self {
         Self {
             options: options.clone(),

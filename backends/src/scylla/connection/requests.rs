@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Instant;
 
-/// How often an idempotent request is attempted.
+/// The most attempts of an idempotent request.
 const ATTEMPTS: usize = 2;
 
 impl Cql {
@@ -27,15 +27,18 @@ impl Cql {
     ) -> Result<(Vec<R>, bool), Failed> {
         if let Some(simulated) = &self.options.simulated {
             let attempt = |route| {
+                let write_timestamp = None;
                 simulation::execute(
                     &**simulated,
                     route,
                     std::slice::from_ref(&query),
-                    None,
+                    write_timestamp,
                     &self.options,
                 )
             };
-            let response = self.send(query.kind, Access::Read, attempt, |_| true).await?;
+            let response = self
+                .send(query.kind, Access::Read, attempt, accept_any_answer)
+                .await?;
             return Ok((simulation::decode(&**simulated, &query, &response)?, false));
         }
 
@@ -50,7 +53,9 @@ impl Cql {
             Some(statement) => statement,
             None => {
                 let prepare = |_| async { Ok(session.prepare(query.kind.statement(&self.options)).await?) };
-                rare = self.send(query.kind, Access::Read, prepare, |_| true).await?;
+                rare = self
+                    .send(query.kind, Access::Read, prepare, accept_any_answer)
+                    .await?;
                 &rare
             }
         };
@@ -62,7 +67,9 @@ impl Cql {
                 statement.set_load_balancing_policy(Some(route));
                 async move { session.execute_single_page(&statement, query, state).await }
             };
-            let (result, next) = self.send(query.kind, Access::Read, fetch, |_| true).await?;
+            let (result, next) = self
+                .send(query.kind, Access::Read, fetch, accept_any_answer)
+                .await?;
             was_crowded.fetch_or(result.warnings().any(dialect::is_about_tombstones), Relaxed);
             Ok::<_, Failed>((decode(result)?, next))
         });
@@ -75,7 +82,7 @@ impl Cql {
         Ok(rows)
     }
 
-    /// As [`Self::rows`]; `None` if the database refuses to pass over the tombstones among them.
+    /// As [`Self::rows`]; `None` if the query hits the database's tombstone limit.
     pub(crate) async fn try_rows<R: for<'a> DeserializeRow<'a, 'a>>(
         &self,
         query: Bound<'_>,
@@ -136,13 +143,17 @@ impl Cql {
 
     /// Sends a plain or a conditional write. Returns whether it was applied.
     async fn batch(&self, access: Access, statements: &[Bound<'_>]) -> Result<bool> {
+        // The first statement stands for the whole batch, in the checks below and in the log.
         let query = statements[0].kind;
+
+        // The operator's commands open the keyspace for reading, but may make a few writes that need no lease.
         if !self.is_writer && !query.is_for_commands() {
             self.last_failure.note("the keyspace is open for reading only");
             return Err(StoreError::NotCommitted);
         }
 
-        // Every attempt of a plain write carries the same timestamp.
+        // Every attempt of a plain write carries the same timestamp. There is none if the node has used all that its
+        // last heartbeat allowed.
         let timestamp = if access == Access::Write {
             let next = self.timestamps.next(self.time.wall_us());
             Some(next.ok_or(StoreError::NotCommitted)?)
@@ -158,6 +169,7 @@ impl Cql {
         }
 
         let connection = &*self.connection();
+        // A statement is unprepared if the keyspace has an old schema that lacks its columns.
         if statements.iter().any(|it| connection.prepared(it.kind).is_none()) {
             return Err(StoreError::NotCommitted);
         }
@@ -178,6 +190,7 @@ impl Cql {
             let mut batch = Batch::new_with_statements(BatchType::Unlogged, prepared);
             batch.set_timestamp(timestamp);
             batch.set_load_balancing_policy(Some(route));
+            // A batch does not inherit its statements' consistency, so a quorum of all datacenters is set here.
             if query.is_global() {
                 batch.set_consistency(Consistency::Quorum);
                 batch.set_serial_consistency(Some(SerialConsistency::Serial));
@@ -190,11 +203,13 @@ impl Cql {
             })
         };
 
+        // An attempt returns whether the write was applied, or `None` if the database's answer does not say.
         let is_applied = self.send(query, access, attempt, |it| *it == Some(true)).await?;
         is_applied.ok_or(StoreError::Unknown)
     }
 
-    /// Makes the attempts of a request, and records how each has ended. `has_effect` tells whether a write was applied.
+    /// Makes the attempts of a request, and records how each has ended. If a silent node causes an attempt to be sent
+    /// twice, `has_effect` tells which answer is a success: one that says that the write was applied.
     async fn send<T, F>(
         &self,
         query: Query,
@@ -206,7 +221,7 @@ impl Cql {
         F: Future<Output = Result<T, ExecutionError>>,
     {
         // The membership's requests skip the limit on requests in flight, so that load cannot delay a beat. They also
-        // skip the health check below, because they are how the node finds out that the database is back.
+        // skip the health check (`admits`), because they are how the node finds out that the database is back.
         let is_membership = query.is_membership();
         let _permit = if is_membership {
             None
@@ -224,6 +239,7 @@ impl Cql {
         let mut outcome = StoreError::NotCommitted;
         let mut last = None;
         for number in 0..attempts {
+            // A node that has not joined the cluster yet may read but not write.
             if !is_membership && !self.admits(access == Access::Read) {
                 break;
             }
@@ -232,14 +248,16 @@ impl Cql {
             }
 
             let began = Instant::now();
+            // If the coordinator falls silent, this decides whether the request also goes to a second one. A
+            // conditional write does so only if its statement is safe to send twice.
             let on_silence = || {
-                let is_copied = access != Access::Conditional || query.may_be_copied();
-                if is_copied {
+                let sends_copy = access != Access::Conditional || query.may_be_copied();
+                if sends_copy {
                     metrics.retries.add(1);
                 }
                 let cause = "a database node does not answer, so others are used";
                 self.lease.report(query, Fault::Timeout, cause);
-                is_copied
+                sends_copy
             };
             let result = self
                 .coordinators
@@ -260,6 +278,7 @@ impl Cql {
                 metrics.timeouts.add(1);
             }
             let cause = cause(&error);
+            // This logs the failure and triggers an early heartbeat. It does not end the lease.
             self.lease.report(query, fault, &cause);
             self.last_failure.note(cause);
             last = Some(fault);
@@ -270,6 +289,8 @@ impl Cql {
                 // had accepted the write.
                 Fault::NoQuorum => access == Access::Conditional,
                 Fault::NotSent | Fault::Rejected => false,
+                // A write meets tombstones when it reads to check its condition. Its outcome is then treated as
+                // unknown, which is always safe.
                 Fault::Tombstones => access != Access::Read,
             };
             if may_have_happened {
@@ -285,4 +306,9 @@ impl Cql {
         }
         Err(Failed { outcome, fault: last })
     }
+}
+
+/// The `has_effect` of a read, for which every answer is a success.
+fn accept_any_answer<T>(_: &T) -> bool {
+    true
 }

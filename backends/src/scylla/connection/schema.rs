@@ -19,16 +19,19 @@ use tokio::time::{Instant, sleep};
 const VERSION_PATIENCE: Duration = Duration::from_secs(2);
 /// Schema changes and `TRUNCATE` are much slower than other requests.
 const DDL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The replication factor of a new keyspace, if none is configured and there are enough nodes.
+const DEFAULT_REPLICAS: usize = 3;
 
-/// Whether a keyspace exists, and whether it has Drover's tables. When two spellings of the keyspace's name are
-/// possible, the one whose state compares as greater is used.
+/// Whether a keyspace exists, and whether it has Drover's tables. The order is: absent, without a store, with a store.
+/// It decides between the configured name and its lower-case form.
 #[derive(PartialEq, PartialOrd)]
 struct KeyspaceState {
     exists: bool,
     holds_store: bool,
 }
 
-/// Unprepared requests about the keyspace as a whole.
+/// Inspects and changes the keyspace and its tables. It sends plain CQL text instead of prepared statements, in which
+/// `$` stands for the keyspace's name.
 pub(crate) struct Schema<'a> {
     session: &'a Session,
     options: &'a Options,
@@ -98,6 +101,8 @@ impl<'a> Schema<'a> {
             ));
         }
 
+        // `VERSION` is the last version that changed the tables; later ones only add kinds of records. An older
+        // keyspace is expected to lack tables and columns, which its upgrade adds.
         let is_old = |version: Option<i32>| version.is_some_and(|version| version < VERSION);
         match missing(&columns)?.first() {
             Some(_) if is_new || mode == Mode::Migrate => self.add_missing().await?,
@@ -112,9 +117,12 @@ impl<'a> Schema<'a> {
         }
 
         if version.is_none() && mode != Mode::Read {
-            // This is a conditional write, so it also shows at the start whether the keyspace supports those.
+            // This is a conditional write, so a keyspace that does not support conditional writes fails here, at
+            // start-up.
             version = self.version(IfMissing::Initialize).await?;
         }
+
+        // A reader finds no version if the first writer has not stored it yet. The tables were found complete above.
         Ok(version.unwrap_or(VERSION))
     }
 
@@ -136,7 +144,7 @@ impl<'a> Schema<'a> {
         let began = Instant::now();
         loop {
             match attempt().await {
-                // A busy replica can take as long to learn of a new table as its creation may.
+                // A busy replica may be slow to learn of a new table, so it gets as much time as a schema change.
                 Err(ConnectError::Unavailable(_)) if initialize && began.elapsed() < DDL_TIMEOUT => {}
                 Err(_) if began.elapsed() < VERSION_PATIENCE => {}
                 version => return version,
@@ -204,9 +212,11 @@ impl<'a> Schema<'a> {
             return self.create_keyspace(&nodes, &datacenters).await;
         };
 
+        // The map also has the entry `class`, which is dropped because its value is not a number.
         let factors = factors
             .into_iter()
             .filter_map(|(name, count)| Some((name, count.parse().ok()?)));
+        // `named` expands a bare `replication_factor` into one entry for each datacenter.
         let required_increase = Replication(factors.collect())
             .named(&datacenters)
             .required_increase(
@@ -235,11 +245,14 @@ impl<'a> Schema<'a> {
         let keyspace = &options.keyspace;
         let replicas_min = options.replicas_min;
 
+        // By default all datacenters get the same number of replicas, so the smallest one limits it.
         let smallest = nodes.values().copied().min().unwrap_or(1);
         let replication = options
             .replication
             .clone()
-            .unwrap_or(Replication::uniform(smallest.min(3).max(replicas_min)))
+            .unwrap_or(Replication::uniform(
+                smallest.min(DEFAULT_REPLICAS).max(replicas_min),
+            ))
             .named(datacenters);
         for (name, count) in &replication.0 {
             let available = nodes.get(name.as_str()).copied().unwrap_or(0);
@@ -250,6 +263,8 @@ impl<'a> Schema<'a> {
             }
         }
 
+        // `$` stands for the keyspace's name. Tablets are turned off because ScyllaDB before 2025.4 has no conditional
+        // writes on them.
         let create = format!("CREATE KEYSPACE IF NOT EXISTS $ WITH {}", replication.cql());
         self.create(&create, dialect::WITHOUT_TABLETS).await
     }
@@ -308,7 +323,7 @@ impl<'a> Schema<'a> {
 #[derive(PartialEq)]
 enum IfMissing {
     Leave,
-    /// The keyspace gets the current version first.
+    /// The version of a new keyspace is stored, and then read back.
     Initialize,
 }
 
@@ -324,7 +339,8 @@ struct Missing {
     statement: String,
 }
 
-/// What a keyspace with these columns lacks. Fails if a column has another type than Drover's.
+/// What a keyspace with these columns lacks. Fails if a column has another type than Drover's. In the returned
+/// statements, `$` stands for the keyspace's name.
 fn missing(found: &[Column]) -> Result<Vec<Missing>, ConnectError> {
     let mut missing = Vec::new();
     for (table, columns, key) in TABLES {
@@ -346,6 +362,7 @@ fn missing(found: &[Column]) -> Result<Vec<Missing>, ConnectError> {
                     what: format!("column {table}.{name}"),
                     statement: format!("ALTER TABLE $.{table} ADD {name} {kind}"),
                 }),
+                // The database reports a column's type without `static`.
                 Some((.., found)) if found == kind.trim_end_matches(" static") => {}
                 Some(_) => {
                     return Err(ConnectError::Unusable(format!(

@@ -35,12 +35,14 @@ pub(crate) struct Cql {
     /// after `Scylla::open_node`. Without a host, a writer owns the whole keyspace, and its callers know nothing of
     /// slots.
     pub(crate) has_host: bool,
-    /// Whether the keyspace had schema 1 or 2 when it was opened. A writer has upgraded it since.
+    /// Whether the keyspace had schema 1 or 2 when it was opened. If this process is a writer, it upgrades the keyspace
+    /// during its start, and this stays true.
     pub(crate) is_old_schema: bool,
     /// The highest schema version that this process knows the keyspace to have. Another process may have raised it
     /// since.
     pub(crate) version: AtomicI32,
-    /// The session of the first thread. `None` in the simulator.
+    /// The driver session, with its prepared statements, of the first database thread, which also runs the membership.
+    /// The other threads open their own (see `threads`). `None` in the simulator.
     connection: ArcSwapOption<Connection>,
     pub(super) coordinators: Arc<Coordinators>,
     /// How many datacenters the database had at the start.
@@ -55,7 +57,8 @@ pub(crate) struct Cql {
 }
 
 impl Cql {
-    /// Connects, checks the keyspace, creates what `mode` allows, and prepares the statements.
+    /// Connects, checks the keyspace, creates what `mode` allows, and prepares the statements. `has_host` says whether
+    /// the store serves a cluster node, whose shards are told which slots it owns.
     pub(crate) async fn connect(
         mut options: Options,
         mode: Mode,
@@ -79,8 +82,8 @@ impl Cql {
             (Some(connection), _) => connect::datacenters(&connection.session).into_keys().collect(),
             (None, simulated) => simulated.as_ref().map_or(Vec::new(), |it| it.datacenters()),
         };
-        // Fix the datacenter now. If another were added later, a `LOCAL_QUORUM` request sent to it would use its
-        // replicas.
+        // Pin the datacenter. There is only one, or `Schema::ensure` would have failed. If another were added later, a
+        // `LOCAL_QUORUM` request sent to it would use its replicas, whose quorum does not overlap with this one's.
         if !options.global_quorum && options.datacenter.is_none() {
             options.datacenter = datacenters.first().cloned();
         }
@@ -201,7 +204,7 @@ impl Cql {
 
     /// Why requests have failed lately, as [`drover_storage::Store::cause`] reports it.
     pub(crate) fn cause(&self) -> Option<String> {
-        // A node that has not joined yet is expected to be outside the cluster.
+        // `OUTSIDE` is reported as a problem only once the node has joined, because it is the normal state before.
         let problem = Some(self.health()).filter(|health| *health != OUTSIDE || self.view().is_some());
         self.last_failure.beside(problem.and_then(Health::problem))
     }

@@ -52,16 +52,20 @@ pub(super) async fn execute(
     timestamp: Option<i64>,
     options: &Options,
 ) -> Result<Response, ExecutionError> {
+    // A global request needs replicas in other datacenters. As in `Cql::batch`, the first statement stands for all.
     let is_global = options.global_quorum || options.needs_all_replicas || statements[0].kind.is_global();
     let statements: Vec<_> = statements
         .iter()
         .map(|it| encode(environment, it))
         .collect::<Result<_, _>>()?;
 
-    // The candidates may come in any order, as long as it differs between requests.
+    // In place of the driver's load balancing, spread different requests over the simulated coordinators: a sum of the
+    // statement's index and its values picks the first candidate, without a random draw.
     let count = environment.coordinators();
-    let (number, values) = &statements[0];
-    let first = values.iter().fold(*number, |sum, byte| sum + usize::from(*byte));
+    let (statement_index, values) = &statements[0];
+    let first = values
+        .iter()
+        .fold(*statement_index, |sum, byte| sum + usize::from(*byte));
     let nodes = Vec::from_iter((first..first + count).map(|node| (node % count) as u128));
     let coordinator = nodes[route.choose(&nodes).ok_or(ExecutionError::EmptyPlan)?] as usize;
 

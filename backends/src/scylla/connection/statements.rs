@@ -12,9 +12,9 @@ use scylla::statement::{Consistency, Statement};
 /// The last schema version that changed the tables. Version 2 added the rows that repeat a stream's index entries, and
 /// version 3 what a cluster needs. Later versions only add [kinds of records](drover_storage::internal::formats).
 pub(crate) const VERSION: i32 = 3;
-/// The schema version of a new keyspace. From this version on, a realm's byte count and a workspace's traffic totals
-/// are saved by unconditional writes to the table `names`. Those values can be newer than the ones in `usage` and
-/// `control`.
+/// The schema version that introduced saving a realm's byte count and a workspace's traffic totals by unconditional
+/// writes to the table `names`. Those values can be newer than the ones in `usage` and `control`. A new keyspace starts
+/// at this version.
 pub(crate) const PLAIN_COUNTS: i32 = drover_storage::internal::formats::PLAIN_COUNTS as i32;
 
 /// Each table's name, columns and primary key. `meta` is created last, so it marks a complete schema.
@@ -32,7 +32,8 @@ pub(crate) const TABLES: [(&str, &str, &str); 8] = [
     ("usage", "realm text, bytes bigint", "realm"),
     ("nodes", "id bigint, fenced boolean, beat bigint, lease_ms bigint, ceiling bigint, identity bigint, settings text, \
                release text, schema_version int, connections bigint, drained boolean", "id"),
-    // `holder`, `identity` and `beat` are the lease of schema 2, which only the upgrade takes.
+    // `holder`, `identity` and `beat` hold the single-writer lease of the old schemas. Only the schema upgrade still
+    // acquires that lease.
     ("meta", "id int, version int, holder bigint, identity bigint, beat bigint, first_seq bigint, origin tinyint, \
               map_version bigint, map_data blob", "id"),
 ];
@@ -61,8 +62,8 @@ statements! {
     Home "SELECT map_data FROM $.meta WHERE id = 1"
     GlobalHome "SELECT map_data FROM $.meta WHERE id = 1"
     ClaimHome "UPDATE $.meta SET map_data = ? WHERE id = 1 IF map_data = null"
-    // The condition always holds, since this row has no `version`. It is there because `meta` takes only conditional
-    // writes.
+    // The condition always holds, since this row has no `version`. It is there because all writes to `meta` must be
+    // conditional: the databases do not order plain writes against conditional ones.
     SetHome "UPDATE $.meta SET map_data = ? WHERE id = 1 IF version = null"
     MapVersion "SELECT map_version, origin FROM $.meta WHERE id = 0"
     Map "SELECT map_version, map_data, beat FROM $.meta WHERE id = 0"
@@ -134,13 +135,14 @@ statements! {
     PutName "INSERT INTO $.names (kind, realm, name, owner, value) VALUES (?, ?, ?, ?, ?)"
     RemoveName "DELETE FROM $.names WHERE kind = ? AND realm = ? AND name = ? AND owner = ?"
 
-    // Last, because it is prepared only when it is needed: a guardrail may forbid filtering.
+    // This must stay last, because only the statements before it are prepared at the start. It is prepared when needed,
+    // since a guardrail in the database's configuration may forbid `ALLOW FILTERING`.
     PartitionsInSlice "SELECT token(name), name FROM $.control WHERE token(name) > ? AND token(name) <= ? \
                        AND key >= ? AND key < ? PER PARTITION LIMIT 1 ALLOW FILTERING"
 }
 
 impl Query {
-    /// Whether the statement concerns the membership or the upgrade, and not stored data.
+    /// Whether the statement concerns the membership or the schema upgrade, and not stored data.
     pub(crate) fn is_membership(self) -> bool {
         self as usize <= Self::IsFenced as usize
     }
@@ -150,7 +152,8 @@ impl Query {
         matches!(self, Self::GlobalHome | Self::ClaimHome)
     }
 
-    /// Whether an operator's command may send this write although it has opened the keyspace only for reading.
+    /// Whether an operator's command may send this write although it has opened the keyspace only for reading. These
+    /// are conditional writes to the cluster's own rows, which touch no stored data and need no lease.
     pub(crate) fn is_for_commands(self) -> bool {
         matches!(
             self,
@@ -158,8 +161,8 @@ impl Query {
         )
     }
 
-    /// Whether the conditional write that begins with this statement is safe to send twice. It is safe if applying it
-    /// again changes nothing, or if the first copy replaces the version that the second copy's condition requires.
+    /// Whether a conditional batch whose first statement is this one is safe to send twice. It is safe if applying it
+    /// again changes nothing, or if applying it changes the version in its condition, so that the second copy fails.
     pub(crate) fn may_be_copied(self) -> bool {
         use Query::*;
         matches!(

@@ -17,19 +17,22 @@ pub(crate) const NAME: &str = "drover-cql";
 /// With at least this many requests in flight, an idle thread sleeps briefly before it polls its sockets. It then
 /// handles several answers in one wake-up, which matters because a wake-up costs more CPU than handling an answer.
 const GATHER_FROM: usize = 32;
-/// An idle thread that lets answers accumulate sleeps for the last request's latency divided by this.
+/// An idle thread sleeps briefly so that one wake-up handles several of the database's answers. The sleep lasts for the
+/// last request's latency divided by this.
 const GATHER_SHARE: u32 = 8;
-/// The longest that an idle thread sleeps to let answers accumulate.
+/// The longest that an idle thread sleeps in order to handle several of the database's answers in one wake-up.
 const GATHER_MAX: Duration = Duration::from_millis(1);
 
 thread_local! {
     static IN_FLIGHT: Cell<usize> = const { Cell::new(0) };
     static LAST_LATENCY: Cell<Duration> = const { Cell::new(Duration::ZERO) };
-    /// The thread's own session. It is set on every thread but the first.
+    /// The thread's own session. It is set on the threads that `Thread::start` spawns, and not on the first database
+    /// thread, which uses the session in `Cql`.
     static OWN: OnceCell<Arc<OwnSession>> = const { OnceCell::new() };
 }
 
-/// The driver session of a database thread other than the first. It is opened in the background at first use.
+/// The CQL session of an additional database thread. It is opened in the background at first use. Until then, the
+/// thread uses the first thread's session, which `Cql` holds.
 #[derive(Default)]
 struct OwnSession {
     opened: ArcSwapOption<OpenedSession>,
@@ -37,8 +40,8 @@ struct OwnSession {
 }
 
 struct OpenedSession {
-    /// The session that the first thread had when `own` was opened. Once the first thread has replaced its session
-    /// after an outage, the two no longer match, and `own` is replaced too.
+    /// The session that the first database thread had when `own` was opened. Only that thread reconnects after an
+    /// outage. Once its session differs from this one, `own` is stale and is replaced too.
     first: Arc<Connection>,
     own: Arc<Connection>,
 }
@@ -49,16 +52,19 @@ pub(crate) fn session<F>(first: Arc<Connection>, open: impl FnOnce() -> F) -> Ar
 where
     F: Future<Output = Option<Connection>> + Send + 'static,
 {
-    OWN.with(|own| {
-        let Some(own) = own.get() else { return first };
-        if let Some(opened) = own.opened.load().as_deref()
+    OWN.with(|cell| {
+        // Only the threads that `Thread::start` spawns open a session of their own.
+        let Some(state) = cell.get() else { return first };
+
+        // The thread's session is current unless the first thread has reconnected since it was opened.
+        if let Some(opened) = state.opened.load().as_deref()
             && Arc::ptr_eq(&opened.first, &first)
         {
             return opened.own.clone();
         }
 
-        if !own.is_opening.swap(true, Relaxed) {
-            let own = own.clone();
+        if !state.is_opening.swap(true, Relaxed) {
+            let state = state.clone();
             let first = first.clone();
             let opening = open();
             tokio::spawn(async move {
@@ -66,8 +72,8 @@ where
                     first,
                     own: Arc::new(session),
                 });
-                own.opened.store(opened.map(Arc::new));
-                own.is_opening.store(false, Relaxed);
+                state.opened.store(opened.map(Arc::new));
+                state.is_opening.store(false, Relaxed);
             });
         }
         first
