@@ -14,7 +14,8 @@ pub enum ConnectError {
     /// The keyspace or the settings cannot be used. The text says what to change.
     #[error("{0}")]
     Unusable(String),
-    /// Another running process uses the keyspace, and either it or this process needs the keyspace for itself.
+    /// Another running process uses the keyspace, and one of the two needs exclusive use of it, as a relay that is not
+    /// part of a cluster does.
     #[error(
         "another process is using this keyspace: stop it first, or all nodes of a cluster. To join a cluster, a relay needs its DROVER_NODE_SECRET"
     )]

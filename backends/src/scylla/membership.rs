@@ -69,7 +69,8 @@ const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeState {
-    /// The node has not been a member yet, or is waiting for a read-only member to hand over its slots.
+    /// The node has not been a member yet, or a member that is set to refuse writes still owns slots and would refuse
+    /// those of this node's clients.
     Joining,
     /// The node is a member with a valid lease.
     Live,
@@ -94,8 +95,8 @@ enum Request {
 /// The membership's state, which its task publishes and the methods of [`Node`] read or wait for.
 #[derive(Clone, Default)]
 struct Progress {
-    /// Where the keyspace's sequence numbers start, and the state of any import. It is set once the node has found that
-    /// it conflicts with no running member.
+    /// Where the keyspace's sequence numbers start, and the state of any import. `None` until the node has found that
+    /// no running member's address or settings keep it from joining.
     origin: Option<Origin>,
     has_joined: bool,
     /// Whether the map lists the node as draining. The flag is kept if the node is fenced and joins again.
@@ -103,10 +104,10 @@ struct Progress {
     /// Whether the node has been outside the [core](reach), the set of members that all have links to each other, for a
     /// whole lease. The flag is kept if the node is fenced and joins again.
     is_cut_off: bool,
-    /// Whether a read-only member still owns slots. It would refuse the writes of this node's clients, so this node
-    /// reports that it is still joining.
+    /// Whether this node accepts writes while another member, which is read-only, still owns slots. That member would
+    /// refuse the writes of this node's clients, so this node reports `Joining` until the slots have moved.
     awaits_slots: bool,
-    /// The number of settings of the node's policy in which some member differs.
+    /// How many settings of this node's `Policy` have a different value on some other member.
     settings_differing: usize,
     /// Whether [`Node::drain`] should return, because nothing is left to hand over or its time is up.
     has_drained: bool,
@@ -119,7 +120,8 @@ struct Progress {
 pub struct Node {
     cql: Arc<Cql>,
     options: NodeOptions,
-    /// The policy that the beats report. At first it is that of `options`.
+    /// The rules and limits that this node applies to clients, which each beat stores for the other members to compare.
+    /// It is that of `options` until `internal_set_policy` replaces it.
     policy: ArcSwap<Policy>,
     host: OnceLock<Arc<dyn Host>>,
     request: watch::Sender<Request>,
@@ -231,8 +233,8 @@ impl Node {
         self.host.get().is_some_and(|host| host.reaches(node))
     }
 
-    /// The other members that this node has a link to, in the map's order. The list is empty unless the current view
-    /// belongs to the node id `me`.
+    /// The other members that this node has a link to, in the map's order. The list is empty until the node has joined
+    /// under the id `me`. A node that joins again has a new id, while its view still has the old one.
     fn links(&self, me: NodeId) -> Vec<NodeId> {
         let view = self.view().filter(|view| view.me == me);
         let ids = view.iter().flat_map(|view| &view.map.members).map(|it| it.id);
@@ -272,7 +274,7 @@ impl Node {
         let _ = self.removed.subscribe().wait_for(|id| *id == Some(me)).await;
     }
 
-    /// Waits until `find` has a result, or the task has ended.
+    /// Waits until `find` has a result. Fails once the node's background `Task` has ended.
     async fn until<T>(&self, find: impl Fn(&Progress) -> Option<T>) -> Result<T, ConnectError> {
         let mut progress = self.progress.subscribe();
         loop {
@@ -287,8 +289,8 @@ impl Node {
         }
     }
 
-    /// Joins the cluster, and joins again under a new id each time the node is fenced. Returns `None` when the node
-    /// leaves on request, or else the reason why it cannot join.
+    /// Joins the cluster and, if the node has an address, joins again under a new id each time it is fenced. Returns
+    /// `None` when the node leaves on request, or else the reason why it cannot join.
     async fn serve(&self) -> Option<ConnectError> {
         loop {
             let beats = match self.unless_leaving(self.register()).await? {
@@ -305,22 +307,22 @@ impl Node {
                     stop = steering.run() => stop,
                 }
             };
-            let stop = self.unless_leaving(member).await;
+            let forced_stop = self.unless_leaving(member).await;
 
-            // `stop` is `None` if the node was asked to leave. In that case it first gives its last writes some time to
-            // end.
+            // A node that leaves on request first gives its last writes some time to end.
             let mut stopped = steering.stop_all();
-            if stop.is_none()
+            if forced_stop.is_none()
                 && let Some(settled) = stopped.take()
             {
                 let _ = timeout(SETTLE_TIMEOUT, settled).await;
             }
-            self.renew(0);
+            self.end_lease();
             let _ = timeout(WITHDRAW_TIMEOUT, steering.withdraw()).await;
 
-            match stop? {
+            match forced_stop? {
                 Stop::Failed(error) => return Some(error.into()),
                 Stop::Refused(error) => return Some(error),
+                // A node without an address is a cluster of one, so it was fenced by a process that wants the keyspace.
                 Stop::Fenced if self.options.address.is_none() => return Some(ConnectError::InUse),
                 Stop::Fenced => {
                     tracing::warn!(node = %beats.id, "this node was fenced, and joins again under a new id")
@@ -328,8 +330,8 @@ impl Node {
             }
 
             self.metrics.rejoins.add(1);
-            // Wait for the writes that began under the old node id, so that none of them gets a timestamp after the
-            // node has joined again.
+            // Wait for the writes that began under the old node id. One that drew its timestamp after the node has
+            // joined again could win over the writes of the slot's new owner.
             if let Some(settled) = stopped {
                 let _ = self.unless_leaving(settled).await?;
             }
@@ -390,13 +392,17 @@ impl Node {
         settled
     }
 
-    /// Tells the store and the shards that they may serve this node's slots until `until_ms`. With 0, they must stop at
-    /// once.
+    /// Tells the store and the shards that they may serve this node's slots until `until_ms`.
     fn renew(&self, until_ms: u64) {
         self.cql.lease.set_valid_until(until_ms);
         if let Some(host) = self.host.get() {
             host.renew(until_ms);
         }
+    }
+
+    /// Tells the store and the shards to stop serving this node's slots at once.
+    fn end_lease(&self) {
+        self.renew(0);
     }
 
     /// Asks every shard for its busy slots and its number of connections, and waits for all answers. `None` if the
@@ -436,6 +442,8 @@ struct Task(Arc<Node>);
 impl Task {
     async fn run(&self) {
         let node = &self.0;
+        // Makes `Node::drain` return when its time is up, even if slots are left. The future never ends, because the
+        // node keeps running until it is asked to leave.
         let limit_drain = async {
             node.until_asked(Request::Drain).await;
             sleep(DRAIN_TIMEOUT).await;
@@ -445,6 +453,8 @@ impl Task {
 
         let refusal = tokio::select! {
             biased;
+            // A database that has lost writes, as after the restore of a snapshot, stops the node before it does
+            // anything else. `close_history` supplies the error for that.
             () = node.cql.history.until_went_back() => None,
             refusal = node.serve() => refusal,
             () = witness::keep_witness(&node.cql) => None,
@@ -458,9 +468,12 @@ impl Task {
             tracing::error!(%error, "this node was fenced and cannot join again");
             node.cql.lease.note_lost();
         }
-        node.renew(0);
-        let refusal = witness::close_history(&node.cql).await.or(refusal);
-        node.progress.send_modify(|it| it.end = refusal);
+        node.end_lease();
+
+        // Lost writes are reported in preference to a refusal, because no node can start until the operator has acted.
+        let lost_writes_error = witness::close_history(&node.cql).await;
+        node.progress
+            .send_modify(|it| it.end = lost_writes_error.or(refusal));
     }
 }
 

@@ -24,7 +24,7 @@ pub struct NodeInfo {
     pub id: NodeId,
     /// The address that the member advertises; `None` for a cluster of one.
     pub address: Option<SocketAddr>,
-    /// Whether the member gives up its slots, or has done so.
+    /// Whether the member is draining: it is handing all its slots over, or has already done so.
     pub is_draining: bool,
     /// Whether the member takes no slots because it lacks links with the others.
     pub is_cut_off: bool,
@@ -43,10 +43,10 @@ pub enum AdminError {
     /// The id is not that of a member.
     #[error("no member of the cluster has this id")]
     UnknownNode,
-    /// Every other member drains, has weight 0, is cut off or is read-only.
+    /// No member can take the slots: each candidate is draining, has weight 0, is cut off or is read-only.
     #[error("no other node can take over")]
     NoSuccessor,
-    /// The members did not finish in time.
+    /// The members did not finish the drain or the balance in time.
     #[error("the nodes did not finish in time: check that they run and can reach each other")]
     Stalled,
     /// The database did not answer.
@@ -84,7 +84,7 @@ pub(crate) async fn read_map(cql: &Cql) -> Result<StoredMap, StoreError> {
     if cql.is_old_schema {
         Ok(StoredMap::initial(0))
     } else {
-        rows::read_map(cql, None).await
+        rows::read_map(cql, rows::NO_KNOWN_MAP).await
     }
 }
 
@@ -96,8 +96,8 @@ pub(crate) enum Task {
 }
 
 impl Task {
-    /// Sets the flag in the cluster's map that asks the members for this task, and waits until they have carried it
-    /// out. If they cannot, the flag is cleared again.
+    /// Asks the members to carry out this task, by a flag in the stored map of members and slots, and waits until they
+    /// have done so. If they cannot, the flag is cleared again, unless the node to drain has no slots left.
     pub(crate) async fn pursue(self, cql: &Cql) -> Result<(), AdminError> {
         let began = Instant::now();
         if !cql.is_old_schema
@@ -119,19 +119,20 @@ impl Task {
         }
     }
 
-    /// Reads the map once, and sets or clears the request in it. Returns the outcome, once there is one.
+    /// Reads the map once, and sets this task's flag in it, or clears the flag if the task has failed. Returns the
+    /// outcome, once there is one.
     async fn step(self, cql: &Cql, elapsed: Duration) -> Result<Option<Result<(), AdminError>>, StoreError> {
         let map = read_map(cql).await?;
         let rows = rows::read_rows(cql, map.ids().collect()).await?;
 
-        let (is_done, has_successor) = match self {
+        let (is_done, has_taker) = match self {
             Self::Drain(node) => {
                 let is_empty = map.draining.contains(&node) && map.slots_of(Some(node)).is_empty();
                 let has_no_clients = rows
                     .unfenced(node)
                     .is_some_and(|row| row.drained && row.connections == 0);
-                let has_successor = map.takers().any(|id| id != node && rows.unfenced(id).is_some());
-                (!map.has(node) || (is_empty && has_no_clients), has_successor)
+                let has_taker = map.takers().any(|id| id != node && rows.unfenced(id).is_some());
+                (!map.has(node) || (is_empty && has_no_clients), has_taker)
             }
             Self::Balance => (placement::is_even(&map), map.takers().next().is_some()),
         };
@@ -139,10 +140,11 @@ impl Task {
             return Ok(Some(Ok(())));
         }
 
-        let lease_ms = rows.0.values().map(|row| row.lease_ms as u64).max().unwrap_or(0);
-        let failure = if !has_successor {
+        // A member that has just died holds up the task until its lease has run out and it is fenced.
+        let longest_lease_ms = rows.0.values().map(|row| row.lease_ms as u64).max().unwrap_or(0);
+        let failure = if !has_taker {
             Some(AdminError::NoSuccessor)
-        } else if elapsed > PATIENCE + Duration::from_millis(lease_ms) {
+        } else if elapsed > PATIENCE + Duration::from_millis(longest_lease_ms) {
             Some(AdminError::Stalled)
         } else {
             None
@@ -154,13 +156,14 @@ impl Task {
             // The drain has failed and the node still owns slots, so cancel the drain and let the node continue to
             // serve.
             Self::Drain(node) if !map.slots_of(Some(node)).is_empty() => drop(next.draining.remove(&node)),
+            // A node without slots has nothing left to hand over, so a drain that has begun is left to finish.
             Self::Drain(_) => {}
             Self::Balance => next.is_balancing = failure.is_none(),
         }
 
-        // After a failure, `next` cancels the drain or balance. The failure is reported only once that map is stored,
-        // or if the map needs no change.
-        let is_stored = next == map.successor() || rows::write_map(cql, &next).await?;
+        // A failure is reported only once the map that cancels the task is stored, or if the map needs no change.
+        let is_unchanged = next == map.successor();
+        let is_stored = is_unchanged || rows::write_map(cql, &next).await?;
         Ok(if is_stored { failure.map(Err) } else { None })
     }
 }

@@ -9,6 +9,10 @@ use drover_storage::cluster::{NodeId, SlotSet, Survey};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
+/// How many beats a node sends per lease. It serves for three quarters of a lease after a successful beat, so several
+/// in a row can fail before it lapses.
+const BEATS_PER_LEASE: u32 = 8;
+
 /// Renews this node's row, and with it its lease, under one node id. A node that joins again gets a new `Beats`.
 pub(super) struct Beats<'a> {
     node: &'a Node,
@@ -58,10 +62,11 @@ impl<'a> Beats<'a> {
         Ok(beats)
     }
 
-    /// Beats until the row turns out to be fenced.
+    /// Renews this node's row in `nodes` at regular intervals. Returns when a beat is refused, as it is once the row
+    /// has been fenced.
     pub(super) async fn run(&self) {
         let lease = &self.node.cql.lease;
-        let period = self.node.options.lease / 8;
+        let period = self.node.options.lease / BEATS_PER_LEASE;
         let mut began = Instant::now();
         let mut number = 0;
         loop {
@@ -72,6 +77,8 @@ impl<'a> Beats<'a> {
             began = Instant::now();
 
             let refuses_clients = self.node.view().is_some_and(|view| !view.has_clients);
+            // No beat is sent while a shard hangs or after the shards have ended, so the lease runs out and other nodes
+            // take the slots. The flag lets the health check name the shards as the cause.
             lease.set_waiting_for_shards(true);
             let Some(survey) = self.node.survey().await else {
                 continue;
@@ -80,8 +87,8 @@ impl<'a> Beats<'a> {
 
             // The node reports itself as drained once it refuses clients and has no busy slot. A slot that was handed
             // over stays busy until its new owner has received the workspaces' unsaved traffic totals. When all nodes
-            // stop at once, the last one waits for the others to report that they are drained, and so receives those
-            // totals.
+            // stop at once, the one that is left with the slots waits for this report in `Steering::has_drained`, so
+            // that it does not exit before those totals arrive.
             let is_drained = refuses_clients && survey.busy == SlotSet::default();
 
             // A failed beat is retried at once, because the fault may lie with just one database node. Each attempt has
@@ -93,6 +100,7 @@ impl<'a> Beats<'a> {
             };
             match renewed {
                 Ok(true) => {}
+                // The row is fenced, or has lost a beat that had succeeded.
                 Ok(false) => return,
                 Err(_) => lease.note_down(),
             }
@@ -101,12 +109,14 @@ impl<'a> Beats<'a> {
 
     /// Renews the row once, and returns false if its conditions refuse that.
     ///
-    /// The write requires the stored beat number to be at most `number`, so a delayed beat cannot replace the timestamp
-    /// ceiling of a newer one. It also requires it to be at least that of the last successful beat, so no beat can hide
-    /// that the row was restored from a snapshot.
+    /// The beat stores a *ceiling*, the highest write timestamp that this node may use. Whoever takes over the node's
+    /// slots continues above it, so a delayed beat must not replace the ceiling of a newer one: the stored beat number
+    /// must be at most `number`. The stored number must also be at least that of the last successful beat. A lower one
+    /// shows that the row was restored from a snapshot, and overwriting it would hide that.
     async fn beat(&self, number: i64, survey: &Survey, is_drained: bool) -> Result<bool> {
         let cql = &self.node.cql;
         let sent_ms = cql.time.boot_ms();
+        // The ceiling must leave room above the floor, the highest timestamp that former owners can have used.
         let floor = self.state.borrow().floor;
         let ceiling = cql
             .timestamps
@@ -121,7 +131,9 @@ impl<'a> Beats<'a> {
             survey.connections as i64,
             is_drained,
             self.node.settings(self.id),
+            // The row's key.
             self.id.0 as i64,
+            // The upper and the lower bound for the stored beat number.
             number,
             cql.history.seen().beat_of(self.id),
         );
@@ -134,8 +146,8 @@ impl<'a> Beats<'a> {
         Ok(is_renewed)
     }
 
-    /// Puts a successful beat into effect, which was sent at `sent_ms`: allows write timestamps up to `ceiling`, marks
-    /// the database as healthy, and extends the right to serve.
+    /// Puts into effect a successful beat that was sent at `sent_ms`: marks the database as healthy, extends the lease,
+    /// and allows write timestamps up to `ceiling`, which later owners can now read from the row and rise above.
     fn note_success(&self, sent_ms: u64, ceiling: i64) {
         let cql = &self.node.cql;
         let lease_ms = self.node.options.lease_ms();
@@ -171,8 +183,8 @@ impl<'a> Beats<'a> {
         self.state.borrow().streak
     }
 
-    /// Makes this node's later write timestamps higher than `floor`. If the ceiling stored in its row does not allow
-    /// that, this asks for a beat that stores a higher one, and waits for it.
+    /// Makes this node's later write timestamps higher than `floor`. The node may use timestamps only up to the ceiling
+    /// stored in its row, so it may have to ask for a beat that raises the ceiling, and wait for that beat.
     pub(super) async fn rise_above(&self, floor: i64) -> Result<()> {
         let cql = &self.node.cql;
         if cql.timestamps.rise_above(floor) {

@@ -58,9 +58,10 @@ impl Detector {
             });
 
             // Time in which this node may have been unable to reach the database does not count as the other node's
-            // silence. There are two signs of such a time: this node's own beats have failed, or this read is late by
-            // more than a quarter of the other node's lease. The second sign is needed because an outage can be too
-            // short to break this node's series of beats, and still be long compared with the other node's lease.
+            // silence. There are two signs of such a time: none of this node's own beats has succeeded for three
+            // eighths of its lease (`own.until_ms`), or this read is late by more than a quarter of the other node's
+            // lease. The second sign is needed because an outage can be too short for the first, and still be long
+            // compared with the other node's lease.
             let is_blind = now_ms >= own.until_ms || late_ms > seen.lease_ms / 4;
             seen.has_changed |= seen.beat != row.beat;
             seen.since_ms = if seen.beat != row.beat || is_blind {
@@ -72,7 +73,7 @@ impl Detector {
         }
     }
 
-    /// Whether the node was seen to beat.
+    /// Whether the beat number in the node's row has changed at any time since this detector first saw the row.
     pub(super) fn is_running(&self, node: NodeId) -> bool {
         self.seen.get(&node).is_some_and(|seen| seen.has_changed)
     }

@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 /// The first byte of the encoding.
 const FORMAT: u8 = 1;
-/// The owner of a free slot in the encoding, in place of a member's index.
+/// The byte that marks a slot without an owner in the encoding, in place of the owner's index.
 const FREE: u8 = u8::MAX;
 
-/// The [`Map`], and what only the membership needs to know with it.
+/// The [`Map`] of members and slots, together with the stored state that the shards do not need: the requests to drain
+/// or balance, and the floor for write timestamps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StoredMap {
     pub(super) map: Arc<Map>,
@@ -20,7 +21,8 @@ pub(crate) struct StoredMap {
     /// Whether an operator has asked for a balance. Slots with connections then move quickly too, until every member
     /// has its share.
     pub(super) is_balancing: bool,
-    /// The highest write timestamp that a former owner of any slot can have used.
+    /// The bound above which the write timestamps of every slot's owner must lie. No former owner of any slot can have
+    /// used a higher timestamp.
     pub(super) floor: i64,
 }
 

@@ -16,7 +16,8 @@ pub(super) struct Metrics {
 }
 
 impl Metrics {
-    /// Counts the slots that this node has gained or lost. It compares two maps, because the outcome of a write can be unknown.
+    /// Counts the slots that this node has gained or lost between two maps that it has adopted. Counting at each write
+    /// of the map would miss the writes that applied although their outcome was unknown.
     pub(super) fn count_moves(&self, old: &StoredMap, new: &StoredMap, me: NodeId) {
         for slot in Slot::all() {
             match (old.tenure(slot).node, new.tenure(slot).node) {

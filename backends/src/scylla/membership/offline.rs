@@ -19,21 +19,24 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::{Instant, sleep};
 
-/// The least amount by which `raise_floors` raises the map's version. A snapshot's tables are not from one moment, so
-/// its data can carry later generations than its map.
+/// The least amount by which `raise_floors` raises the map's version, from which slots take their generations. A
+/// snapshot's tables are not from one moment, so its data can carry generations above its map's version. An owner with
+/// a lower generation could not write to that data.
 const VERSIONS_SKIPPED: u64 = 1 << 24;
 
 /// Waits until every member is fenced, and returns the next map, without members and not yet stored. It fences each
-/// member whose row stays unchanged for its lease. Fails with [`ConnectError::InUse`] if a member is running.
+/// member that sends no beat for the length of its lease. Fails with [`ConnectError::InUse`] if a member is running.
 async fn vacate(cql: &Cql) -> Result<StoredMap, ConnectError> {
     let mut first_seen = BTreeMap::new();
     loop {
-        let map = rows::read_map(cql, None).await?;
+        let map = rows::read_map(cql, rows::NO_KNOWN_MAP).await?;
         let rows = rows::read_rows(cql, map.ids().collect()).await?;
         if map.ids().all(|id| rows.unfenced(id).is_none()) {
             let mut next = map.successor();
             for id in map.ids() {
-                next.remove(id, rows.ceiling(id, &map, cql.time.wall_us()));
+                // The slots' next owners must continue above the member's write timestamps.
+                let highest_timestamp = rows.ceiling(id, &map, cql.time.wall_us());
+                next.remove(id, highest_timestamp);
             }
             return Ok(next);
         }
@@ -43,8 +46,10 @@ async fn vacate(cql: &Cql) -> Result<StoredMap, ConnectError> {
             if beat != row.beat {
                 return Err(ConnectError::InUse);
             }
+            // A member with this process's identity had the data folder that this process now holds, so it has ended.
             let is_predecessor = row.identity.is_some() && row.identity == cql.options.identity;
             if is_predecessor || since.elapsed() >= Duration::from_millis(row.lease_ms as u64) {
+                // The fence applies only if the column `beat` is unchanged. The next pass reads whether it did.
                 let fence = Query::FenceNode.with((id.0 as i64, row.stored_beat()));
                 cql.conditional(&[fence]).await?;
             }
@@ -53,14 +58,16 @@ async fn vacate(cql: &Cql) -> Result<StoredMap, ConnectError> {
     }
 }
 
-/// Makes sequence numbers, generations and write timestamps continue above all that the keyspace can have used before
-/// it was restored from a snapshot. `witness` is what this node had seen before it stopped. If it is given, and shows
-/// that another process has raised the numbers since, nothing is done.
+/// Raises the first sequence number, the map's version and the timestamp floor, so that they exceed every value that
+/// the keyspace can have used before it was restored from a snapshot. `witness` is what this node had seen before it
+/// stopped. If it is given, and another process has raised `first_seq` above the value in it, nothing is done.
 pub(crate) async fn raise_floors(cql: &Cql, witness: Option<Seen>) -> Result<(), ConnectError> {
+    // The witness file is read even if `witness` is `None`. It only adds lower bounds to those from the stored values
+    // and the clock, so it may be missing.
     let known = witness::read_witness(cql).unwrap_or_default();
     loop {
-        // `vacate` fails if a member is running. That is not an error if another process has already raised the
-        // numbers, so the result is examined only after the check for that below.
+        // `vacate` fails if a member is running. That is not an error if another process has already raised the floors,
+        // so the result is examined only after the check for that below.
         let next = vacate(cql).await;
         let (origin, _) = origin::stored_origin(cql).await?;
         if witness.is_some_and(|seen| origin.first_seq > seen.first_seq) {
@@ -69,24 +76,29 @@ pub(crate) async fn raise_floors(cql: &Cql, witness: Option<Seen>) -> Result<(),
 
         let mut next = next?;
         let now_us = cql.time.wall_us();
-        let previous = next.version() - 1;
-        // The Unix time in milliseconds exceeds every version that the lost writes can have reached, even if they
-        // include an earlier run of this function.
-        let version = (previous.max(known.map_version) + VERSIONS_SKIPPED).max(now_us as u64 / 1000);
+        let stored_version = next.version() - 1;
+        // The map changes far less often than once per millisecond, so the Unix time in milliseconds exceeds every
+        // version that the restore has undone, even one from an earlier run of this function. Skipping versions covers
+        // a clock that is behind.
+        let version = (stored_version.max(known.map_version) + VERSIONS_SKIPPED).max(now_us as u64 / 1000);
         Arc::make_mut(&mut next.map).version = version;
         next.floor = next.floor.max(now_us);
 
         let now = UNIX_EPOCH + Duration::from_micros(now_us as u64);
+        // The column for the state of an import also holds the mark that keeps nodes from starting after a restore.
+        // Raising the floors clears that mark.
         let import = match origin.import {
             Import::WentBack => Import::None,
             import => import,
         };
+        // The write is conditional on the map's version, which is null while the map is still the initial one.
+        let expected_version = (stored_version > Generation::FIRST.0).then_some(stored_version as i64);
         let values = (
             first_seq_of_copy(origin.first_seq.max(known.first_seq), now) as i64,
             import as i8,
             version as i64,
             next.encode(),
-            (previous > Generation::FIRST.0).then_some(previous as i64),
+            expected_version,
         );
         if cql.conditional(&[Query::RaiseFloors.with(values)]).await? {
             return Ok(());
@@ -97,8 +109,9 @@ pub(crate) async fn raise_floors(cql: &Cql, witness: Option<Seen>) -> Result<(),
 /// Checks at a start whether the database has gone back in time. A keyspace that a node has marked as such is refused.
 /// Otherwise the keyspace is compared with the witness, the file in which this node recorded what it had seen.
 ///
-/// If the database went back while every node was stopped, this calls [`raise_floors`]. If it went back while this node
-/// was running, the restore may still be under way, so the start fails and the operator has to raise the floors.
+/// If the database went back while every node was stopped, this calls [`raise_floors`], so that no number is used
+/// twice. If the witness says that it went back during this node's previous run, the restore may still be under way, so
+/// the start fails and the operator has to run `drover node raise-floors`.
 pub(crate) async fn check_witness(cql: &Cql) -> Result<(), ConnectError> {
     let (origin, _) = origin::stored_origin(cql).await?;
     if origin.import == Import::WentBack {
@@ -113,17 +126,21 @@ pub(crate) async fn check_witness(cql: &Cql) -> Result<(), ConnectError> {
         Err(ConnectError::Unusable(format!("{WENT_BACK}. {advice}")))
     };
 
-    let version = rows::read_map(cql, None).await?.version();
-    let me = NodeId(seen.newest.id);
-    let rows = rows::read_rows(cql, vec![me]).await?;
+    let version = rows::read_map(cql, rows::NO_KNOWN_MAP).await?.version();
+    let previous_id = NodeId(seen.newest.id);
+    let rows = rows::read_rows(cql, vec![previous_id]).await?;
+    // Another process may have marked the keyspace or raised its floors during the reads above.
     let (origin, _) = origin::stored_origin(cql).await?;
-    let beat = rows.0.get(&me).and_then(|row| row.stored_beat());
-    let is_behind =
-        origin.first_seq < seen.first_seq || version < seen.map_version || seen.is_ahead_of(me, beat);
+    let beat = rows.0.get(&previous_id).and_then(|row| row.stored_beat());
+    let is_behind = origin.first_seq < seen.first_seq
+        || version < seen.map_version
+        || seen.is_ahead_of(previous_id, beat);
 
     match origin.import {
         Import::WentBack => return refusal(),
+        // An import replaces the data on purpose, and `first_seq` is raised before that data is served.
         Import::Unfinished | Import::Finished => return Ok(()),
+        // The floors were raised, or an import was completed, after the witness was written.
         Import::None if origin.first_seq > seen.first_seq => return Ok(()),
         Import::None if seen.went_back => return refusal(),
         // A keyspace without a map is a new one.
@@ -138,8 +155,8 @@ pub(crate) async fn check_witness(cql: &Cql) -> Result<(), ConnectError> {
     }
 }
 
-/// Stores `home` as the set of replicas whose quorum decides the keyspace's conditional writes. The driver's session
-/// must wait for all replicas, so that no datacenter keeps the old value.
+/// Stores `home` as the set of replicas whose quorum decides the keyspace's conditional writes. The caller must have
+/// opened `cql` with `needs_all_replicas`, so that no datacenter keeps the old value.
 pub(crate) async fn move_home(cql: &Cql, home: &Home) -> Result<(), ConnectError> {
     let set = async |home: &Home| cql.conditional(&[Query::SetHome.with((home.encode(),))]).await;
     vacate(cql).await?;

@@ -23,7 +23,7 @@ pub struct NodeOptions {
     /// The settings on which the members must agree. Each entry has a setting's name and the values that this node
     /// accepts. The first value is the one that the node uses.
     settings: Vec<(String, Vec<Vec<u8>>)>,
-    /// Names of settings, each with what to do if it differs.
+    /// Names of settings, each with advice for the operator in case its value differs from that of a running member.
     pub(super) advice: Vec<(&'static str, &'static str)>,
     pub(super) policy: Policy,
 }

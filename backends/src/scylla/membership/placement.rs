@@ -41,7 +41,8 @@ pub(super) fn is_even(map: &StoredMap) -> bool {
     deficits(map).iter().all(|(_, deficit)| *deficit == 0)
 }
 
-/// Gives each free slot to the `eligible` member that lacks most. Without such a member the slots stay free.
+/// Gives each free slot to the `eligible` member that is furthest below its share. Without an eligible member that
+/// takes slots, they stay free.
 pub(super) fn spread(map: &mut StoredMap, eligible: impl Fn(NodeId) -> bool) {
     let free = map.slots_of(None);
     if free.is_empty() {
@@ -75,8 +76,8 @@ pub(super) fn surplus(map: &StoredMap, me: NodeId, reaches: impl Fn(NodeId) -> b
 }
 
 /// Chooses at most `count` slots of `me` to give away, leaving out those in `spared`. Idle slots come first, then at
-/// most `busy_max` of those in `busy`. Within each group high numbers go first, so that [`Slot::FIRST`] moves as seldom
-/// as possible.
+/// most `busy_max` of those in `busy`. Among both, high numbers go first, so that [`Slot::FIRST`], whose owner does the
+/// work that only one node may do, moves as seldom as possible.
 pub(super) fn choose(
     map: &StoredMap,
     me: NodeId,
@@ -94,8 +95,9 @@ pub(super) fn choose(
         .collect()
 }
 
-/// Gives the slots that `me` has stopped serving to members that it `reaches`. Slots that those cannot take return to
-/// `me`, and get a new generation too.
+/// Gives the slots that `me` has stopped serving to members that it `reaches`. A slot returns to `me` if none of those
+/// takes slots any more, or if `me` is furthest below its share. Every stopped slot gets a new generation, also one
+/// that returns.
 pub(super) fn hand_over(map: &mut StoredMap, me: NodeId, stopped: &[Slot], reaches: impl Fn(NodeId) -> bool) {
     for slot in stopped {
         map.give(*slot, None);

@@ -3,28 +3,30 @@
 
 use super::report::Report;
 
-/// The number of hexadecimal digits that are kept of the hash of a setting's name, and again of its value.
+/// How many hexadecimal digits are kept of each of a setting's two hashes, that of its name and that of its value.
 const DIGITS: usize = 6;
 
 /// The settings that a node applies to all clients of the realms that it owns, whichever node they are connected to.
 /// Their names are stored in the database, so later releases must keep them. A name must hold no white space.
 #[derive(Clone, Default)]
 pub struct Policy {
-    /// The node refuses writes, so it owns slots only while no other can.
+    /// Whether the node refuses writes. It then owns slots only while no writable member can take them.
     pub is_read_only: bool,
     rules: Vec<Rule>,
-    /// The hashed name and value of every setting that was added with `rule` or `limit`.
+    /// Every setting that was added with `Policy::rule` or `Policy::limit`, in the short hashed form that the node
+    /// stores in its row for the other members to compare.
     hashes: Vec<HashedSetting>,
 }
 
-/// An on/off setting that a node must enforce if it wants to join members that do, and whether this node enforces it.
+/// An on/off restriction on clients, and whether this node enforces it. While any member enforces it, a node that does
+/// not is refused when it joins the cluster.
 #[derive(Clone)]
 struct Rule {
     name: String,
     is_enforced: bool,
 }
 
-/// A setting as the members compare it.
+/// A setting in the form in which a node compares its own value with those of the cluster's other members.
 #[derive(Clone)]
 struct HashedSetting {
     name: String,
@@ -33,7 +35,7 @@ struct HashedSetting {
 }
 
 impl Policy {
-    /// Adds a rule. A node that does not enforce it cannot join a member that does.
+    /// Adds a rule. A node that does not enforce it cannot join a cluster in which some member does.
     pub fn rule(&mut self, name: &str, is_enforced: bool) {
         self.rules.push(Rule {
             name: name.into(),
@@ -66,7 +68,8 @@ impl Policy {
             .collect()
     }
 
-    /// The hashes of all settings, for [`Report::limits`].
+    /// The hashes of all settings, for [`Report::limits`]. They include the rules, since each rule is also added as a
+    /// limit.
     pub(super) fn limits(&self) -> Vec<&str> {
         self.hashes.iter().map(|it| &*it.hashes).collect()
     }

@@ -28,21 +28,23 @@ impl Peer<'_> {
 #[derive(Default)]
 pub(super) struct Reach {
     pub(super) has_core: bool,
-    /// The members of the core, which all have links to each other. If there is no core, the members to which all
-    /// others have a link.
+    /// The members that may get slots. They are those of the core, a set of members that all have links to each other
+    /// and that are a majority or hold all owned slots. If no such set exists, they are the members to which all others
+    /// have a link.
     pub(super) reached: Vec<NodeId>,
 }
 
 impl Reach {
-    /// Finds the core among `peers`, which are in the map's order. `owned` counts the slots of all members, silent ones too.
+    /// Searches `peers` for the core: the largest set that is fully linked, and is a majority or holds all `owned`
+    /// slots. `peers` are in the order in which they joined. `owned` counts the slots of all members, silent ones too.
     pub(super) fn of(peers: &[Peer<'_>], owned: usize) -> Self {
         let links_of = |a: &Peer<'_>| Vec::from_iter(peers.iter().map(|b| a.reaches(b) && b.reaches(a)));
         let linked = Vec::from_iter(peers.iter().map(links_of));
 
-        // If two members lack only their link with each other, one of them must stay out of the core and give up its
-        // slots. The one that sorts last here stays out. That is preferably one that reports its links (an older
-        // release neither reports them nor gives up slots), then the one with fewer slots, and then the one that joined
-        // later.
+        // Members that sort first are the first to be admitted to the core, and those left out give up their slots. The
+        // member with fewer missing links comes first. On a tie it is one that reports no links (an older release,
+        // which would not give up its slots), then the one with more slots, and then, as the sort is stable, the one
+        // that joined earlier.
         let mut order = Vec::from_iter(0..peers.len());
         order.sort_by_cached_key(|at| {
             let missing = linked[*at].iter().filter(|is_linked| !**is_linked).count();
@@ -64,10 +66,12 @@ impl Reach {
             2 * set.len() > peers.len() || set.iter().map(|at| peers[*at].slots).sum::<usize>() == owned
         };
         let sets = order.iter().filter(|at| peers[**at].is_taker).map(grow);
+        // Of equally large sets the first must win, and `max_by_key` would return the last.
         let core = sets.filter(is_large_enough).min_by_key(|set| Reverse(set.len()));
 
         let is_reached = |(at, peer): &(usize, &Peer<'_>)| match &core {
             Some(core) => core.contains(at),
+            // Without a core, slots should go to members to which every other node can forward its clients.
             None => peers.iter().all(|other| other.reaches(peer)),
         };
         Self {

@@ -13,14 +13,15 @@ const CUT_OFF: &str = "cut_off";
 pub(super) struct Report<'a> {
     /// The members that the node has dialled with success.
     pub(super) links: Vec<NodeId>,
-    /// The weight that the node's settings give it. The map says 0 instead while the node gives up its slots because it
-    /// is cut off or read-only.
+    /// The node's configured weight. It stays the same while the node gives up its slots because it is cut off or
+    /// read-only, whereas the node's weight in the cluster's map is then 0.
     pub(super) weight: u8,
     pub(super) is_read_only: bool,
     pub(super) is_cut_off: bool,
     /// The names of the rules that the node enforces.
     pub(super) enforced: Vec<&'a str>,
-    /// One word for each setting of the node's policy: a short hash of its name, followed by a short hash of its value.
+    /// One string for each rule and each limit of the node's `Policy`: a short hash of the setting's name, followed by
+    /// a short hash of its value.
     pub(super) limits: Vec<&'a str>,
 }
 

@@ -13,9 +13,12 @@ use std::collections::BTreeMap;
 const NO_BEAT: i64 = i64::MIN;
 /// The longest lease that a node can have.
 const LEASE_MS_MAX: i64 = 600_000;
-/// The highest timestamp ceiling that is accepted from a node's row. A higher one counts as damage: no clock shows such
-/// a time in microseconds, and later timestamps must have room to rise above it.
+/// The highest accepted value of `Row::ceiling`, the bound on a node's write timestamps. A higher one counts as damage:
+/// no clock shows such a time in microseconds, and the next owner of the node's slots needs room for timestamps above
+/// it.
 const CEILING_MAX: i64 = 1 << 60;
+/// Makes `read_map` read the whole map, for a caller that has no earlier copy.
+pub(super) const NO_KNOWN_MAP: Option<&StoredMap> = None;
 
 /// A row of `nodes`.
 #[derive(Clone, Default)]
@@ -58,11 +61,12 @@ struct StoredRow {
 }
 
 impl StoredRow {
-    /// Replaces the cells that are missing or absurd.
+    /// Converts this to a `Row`, with defaults for missing cells. A lease or a ceiling that is out of range counts as
+    /// missing.
     fn complete(self) -> (NodeId, Row) {
         let lease_ms = self.lease_ms.filter(|ms| (1..=LEASE_MS_MAX).contains(ms));
         let row = Row {
-            // Without this cell, the node can neither beat nor confirm a write, so it counts as fenced.
+            // Beats and confirmations of writes both require `fenced = false`, so a null there acts as a fence.
             fenced: self.fenced.unwrap_or(true),
             beat: self.beat.unwrap_or(NO_BEAT),
             lease_ms: lease_ms.unwrap_or_else(|| NodeOptions::default().lease_ms() as i64),
@@ -107,12 +111,16 @@ impl Rows {
 
 /// The current map. While its version is that of `known`, only the version is read.
 pub(super) async fn read_map(cql: &Cql, known: Option<&StoredMap>) -> Result<StoredMap> {
+    // The version never falls, so a lower one shows that the database has lost writes. `check_history` then fails.
     let seen = cql.history.seen().map_version;
     let is_behind = |version: Option<i64>| (version.unwrap_or(0) as u64) < seen;
     if let Some(known) = known {
         let (version, origin): (Option<i64>, Option<i8>) =
             cql.row(Query::MapVersion.with(())).await?.unwrap_or_default();
-        cql.check_history(is_behind(version) || origin == Some(Import::WentBack as i8))?;
+        // A node that has noticed lost writes leaves a mark in the column `origin`, which stops running nodes here.
+        // Callers without a known map skip this check, since the one that clears the mark must read the map too.
+        let is_marked = origin == Some(Import::WentBack as i8);
+        cql.check_history(is_behind(version) || is_marked)?;
         if version.is_some_and(|version| version as u64 <= known.version()) {
             return Ok(known.clone());
         }
@@ -127,8 +135,8 @@ pub(super) async fn read_map(cql: &Cql, known: Option<&StoredMap>) -> Result<Sto
             cql.history.note_map(version as u64);
             StoredMap::decode(version as u64, &bytes).ok_or(StoreError::Damaged)
         }
-        // No node has joined yet. If the keyspace was upgraded from schema 1 or 2, `old_beat` bounds the write
-        // timestamps used so far, and the first node has to continue above it.
+        // No node has joined yet. If the keyspace was upgraded from schema 1 or 2, the column `beat` of `meta` holds a
+        // bound on the write timestamps used under that schema, and the first node has to continue above it.
         (None, None) => Ok(StoredMap::initial(old_beat.unwrap_or(0))),
         _ => Err(StoreError::Damaged),
     }
@@ -140,7 +148,7 @@ pub(super) async fn read_map(cql: &Cql, known: Option<&StoredMap>) -> Result<Sto
 /// applied, so nothing takes effect twice.
 pub(super) async fn write_map(cql: &Cql, next: &StoredMap) -> Result<bool> {
     let version = next.version() as i64;
-    // The initial map has no stored version.
+    // The initial map has version 1 and is never stored, so the first write expects a null version.
     let previous = Some(version - 1).filter(|previous| *previous > 1);
     let set = Query::SetMap.with((version, next.encode(), previous));
     let is_written = cql.conditional(&[set]).await?;
@@ -150,8 +158,8 @@ pub(super) async fn write_map(cql: &Cql, next: &StoredMap) -> Result<bool> {
     Ok(is_written)
 }
 
-/// Reads the rows of these nodes. Call it after reading the map: a member's row is written before it joins, and deleted after
-/// it is removed.
+/// Reads the rows of these nodes. Call it after `read_map`, because a missing row counts as fenced. In the other order,
+/// the map could list a member whose row was created after the rows were read.
 pub(super) async fn read_rows(cql: &Cql, nodes: Vec<NodeId>) -> Result<Rows> {
     if nodes.is_empty() {
         return Ok(Rows::default());

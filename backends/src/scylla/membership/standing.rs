@@ -11,12 +11,12 @@ use super::rows::Rows;
 use drover_storage::cluster::{Member, NodeId, SLOTS};
 use std::collections::BTreeSet;
 
-/// Once the members and their weights have been unchanged for this long, slots with connections are moved to even out
-/// the shares, without an operator's request.
+/// Once the members and their weights have been unchanged for this long, slots with connections are moved without an
+/// operator's request, until every member owns its share of the slots. Idle slots move without this wait.
 const STEADY_MS: u64 = 30_000;
 
-/// What this node has concluded from the members' reports of their links and policies: whether it should own slots, and
-/// which others may be given some.
+/// Whether this node should own slots, and which others may be given some. Both follow from what the members report in
+/// their rows: which links they have, and whether they are read-only.
 #[derive(Default)]
 pub(super) struct Standing {
     reach: Reach,
@@ -45,8 +45,8 @@ impl ReportingMember<'_> {
     }
 
     fn wants_slots(&self, map: &StoredMap) -> bool {
-        // The map shows weight 0 for a member that is cut off or read-only, so the configured weight from its report is
-        // preferred.
+        // A member sets its weight in the map to 0 while it is cut off or read-only. Whether it may own slots again is
+        // judged from this answer, so the answer uses the configured weight, which the member reports in its row.
         let weight = match &self.report {
             Some(report) => report.weight,
             None => self.member.weight,
@@ -82,7 +82,9 @@ impl Standing {
             is_taker: it.wants_slots(next),
             slots: slots(it),
         }));
-        self.reach = Reach::of(&peers, SLOTS - next.slots_of(None).len());
+        let free_slots = next.slots_of(None).len();
+        let owned_slots = SLOTS - free_slots;
+        self.reach = Reach::of(&peers, owned_slots);
 
         // A read-only node gives up its slots only if a writable member can take them. If there is a core (a set of
         // members that all have links to each other), the writable member must be in it.
@@ -90,8 +92,8 @@ impl Standing {
         let has_writer = members.iter().any(|it| is_writer(it) && is_usable(it.member.id));
 
         // This node counts as outside the core only if there is a core and its own beats succeed: its lease is valid,
-        // and its row has not been silent. Without beats, the links listed in its row are out of date. The other
-        // members will fence it if that lasts.
+        // and its row has changed within half a lease. Without beats, the links listed in its row are out of date, and
+        // the other members will fence it unless the beats resume.
         let is_judged = self.reach.has_core && node.cql.has_lease() && !is_suspect(me);
         let is_outside = is_judged && !self.is_reached(me);
         self.outside_since_ms = is_outside.then(|| self.outside_since_ms.unwrap_or(now_ms));
@@ -105,6 +107,8 @@ impl Standing {
         }
         self.yields_to_writers = yields_to_writers;
 
+        // A writable node reports that it is still joining while a read-only member owns slots, because that member
+        // would refuse the writes of this node's clients.
         let awaits_slots = members.iter().any(|it| it.member.id == me && is_writer(it))
             && members.iter().any(|it| it.is_read_only() && slots(it) > 0);
         node.progress.send_modify(|it| {
@@ -126,10 +130,10 @@ impl Standing {
         }
     }
 
-    /// Decides whether this node is cut off, and logs a change.
+    /// Decides whether this node is cut off from the other members, and logs when that verdict changes.
     fn judge_cut_off(&mut self, node: &Node, me: NodeId, next: &StoredMap, rows: &Rows, now_ms: u64) {
-        // The node counts as cut off only after the longest lease of any member, so that even the member that beats
-        // least often has had time to report a new link.
+        // The node counts as cut off only once it has been outside the core for the longest lease of any member. By
+        // then even the member that renews its row least often has had time to report a new link to this node.
         let leases = next.ids().filter_map(|id| rows.unfenced(id));
         let lease_ms = leases.map(|row| row.lease_ms as u64).max().unwrap_or(0);
 

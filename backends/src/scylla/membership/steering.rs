@@ -32,14 +32,13 @@ const ON_REQUEST: Moves = Moves {
     slots: 64,
     every_ms: 250,
 };
-/// How fast slots with connections move when no operator has asked: the second node of a cluster gets half its share in
-/// 64 s.
+/// How fast slots with connections move without an operator's `drain` or `balance`: a quarter of all slots in 64 s.
 const UNASKED: Moves = Moves {
     slots: 4,
     every_ms: 1000,
 };
-/// A node that is cut off, or is read-only beside a writable one, gives up all slots at once, because the other nodes'
-/// clients get errors from those slots until they have moved.
+/// How fast slots move from a node that is cut off from the other members, or is read-only while another is writable.
+/// All move at once, because the other nodes' clients get errors from those slots until they have moved.
 const AT_ONCE: Moves = Moves {
     slots: SLOTS,
     every_ms: 0,
@@ -48,7 +47,7 @@ const AT_ONCE: Moves = Moves {
 /// meanwhile that it is not ready, so a load balancer that checks every second sees two failed checks before clients
 /// are refused.
 const DRAIN_NOTICE_MIN_MS: u64 = 3_000;
-/// A node that has lapsed for this long closes its clients.
+/// A node closes its client connections once it has been without a valid lease for this long.
 const LAPSE_MAX_MS: u64 = 60_000;
 
 /// How fast busy slots (those with connections) move: at most `slots` of them every `every_ms`. The clients of all
@@ -94,7 +93,7 @@ pub(super) struct Steering<'a> {
     next_busy_ms: u64,
     /// The time by which load balancers should have seen that this node is draining. The node keeps accepting clients
     /// until then, unless its process is exiting. `None` if the node is not draining.
-    noticed_ms: Option<u64>,
+    accept_clients_until_ms: Option<u64>,
 }
 
 impl<'a> Steering<'a> {
@@ -109,7 +108,7 @@ impl<'a> Steering<'a> {
             standing: Standing::default(),
             stopped: Vec::new(),
             next_busy_ms: 0,
-            noticed_ms: None,
+            accept_clients_until_ms: None,
         }
     }
 
@@ -135,7 +134,8 @@ impl<'a> Steering<'a> {
         }
     }
 
-    /// Reads the map and the rows, and makes at most one change. Returns whether the next round should follow at once.
+    /// Reads the map and each member's row, and then either fences silent members or writes the map at most once.
+    /// Returns whether the next round should follow at once.
     async fn round(&mut self) -> Result<bool, Stop> {
         let map = self.read().await?;
         if self.rows.unfenced(self.me).is_none() {
@@ -147,34 +147,42 @@ impl<'a> Steering<'a> {
         let read_ms = self.now_ms();
         self.detector.observe(&self.rows, streak, read_ms, interval_ms);
         self.follow(map).await?;
-        if self.fence(read_ms).await? {
+        let are_rows_outdated = self.fence(read_ms).await?;
+        if are_rows_outdated {
             return Ok(true);
         }
 
         let mut next = self.without_fenced();
-        if !self.map.has(self.me) && !self.join(&mut next).await? {
+        let must_wait_to_join = !self.map.has(self.me) && !self.join(&mut next).await?;
+        if must_wait_to_join {
             return Ok(false);
         }
+
+        // If no other member can take slots, a stopping node keeps its own, and `has_drained` decides when it is done.
         let is_stopping = self.node.request() >= Request::Drain;
         if is_stopping && next.takers().any(|id| id != self.me) {
             next.draining.insert(self.me);
         }
 
+        // This node's weight in `next` becomes 0 if it is cut off, or is read-only while another member is writable.
         let is_suspect = |id| self.detector.is_suspect(id, read_ms);
         self.standing
             .assess(self.node, self.me, &mut next, &self.rows, is_suspect);
         self.report_changes();
-        self.spread(&mut next);
+        self.assign_free_slots(&mut next);
 
-        // Slots are handed over only in a round that changes nothing else.
-        if next == self.map.successor() && !self.hand_over(&mut next).await? {
+        // `hand_over` chooses slots and receivers from the adopted map, so any other change has to be written first.
+        let is_unchanged = next == self.map.successor();
+        let has_nothing_to_write = is_unchanged && !self.hand_over(&mut next).await?;
+        if has_nothing_to_write {
             if is_stopping && self.has_drained() {
                 self.node.progress.send_modify(|it| it.has_drained = true);
             }
             return Ok(false);
         }
 
-        if self.write(&next).await? {
+        let is_written = self.write(&next).await?;
+        if is_written {
             self.follow(next).await?;
         }
         Ok(true)
@@ -186,8 +194,9 @@ impl<'a> Steering<'a> {
             return self.surplus() == 0;
         }
 
-        // No other member can take this node's slots, as happens to one node when all stop at once. That node must stop
-        // last, because the others hand it their slots together with the workspaces' unsaved traffic totals.
+        // This node is stopping but is not marked as draining, because no other member can take its slots. That happens
+        // to one node when all stop at once. It must then stop last, because the draining members hand it their slots
+        // together with the workspaces' unsaved traffic totals.
         let now_ms = self.now_ms();
         self.map.draining.iter().all(|id| {
             let row = self.rows.unfenced(*id);
@@ -195,7 +204,8 @@ impl<'a> Steering<'a> {
         })
     }
 
-    /// Reads the node rows, and returns the map that was read before them.
+    /// Reads the map, and then the rows of its members and of this node into `self.rows`. Returns the map without
+    /// adopting it.
     async fn read(&mut self) -> Result<StoredMap> {
         let node = self.node;
         let me = self.me;
@@ -222,6 +232,7 @@ impl<'a> Steering<'a> {
         // former owners.
         self.beats.rise_above(map.floor).await?;
         let old = std::mem::replace(&mut self.map, map);
+        // A slot that was stopped for a handover has completed it once the slot has a new generation.
         self.stopped
             .retain(|slot| self.map.tenure(*slot) == old.tenure(*slot));
         self.node.metrics.count_moves(&old, &self.map, self.me);
@@ -233,8 +244,10 @@ impl<'a> Steering<'a> {
         }
 
         let is_draining = self.map.draining.contains(&self.me);
-        let noticed_ms = self.now_ms() + DRAIN_NOTICE_MIN_MS.max(self.node.options.lease_ms() / 2);
-        self.noticed_ms = is_draining.then(|| self.noticed_ms.unwrap_or(noticed_ms));
+        // A node that begins to drain accepts clients until load balancers have had time to see that it is not ready.
+        let notice_end_ms = self.now_ms() + DRAIN_NOTICE_MIN_MS.max(self.node.options.lease_ms() / 2);
+        self.accept_clients_until_ms =
+            is_draining.then(|| self.accept_clients_until_ms.unwrap_or(notice_end_ms));
         self.node.progress.send_modify(|it| {
             it.has_joined = true;
             it.is_draining = is_draining;
@@ -242,8 +255,8 @@ impl<'a> Steering<'a> {
         Ok(())
     }
 
-    /// Asks for an early beat if the links or the cut-off flag in this node's row are out of date, so that the other
-    /// members learn of the change sooner.
+    /// Asks for an early renewal of this node's row if the row is out of date about the node's links, or about whether
+    /// it is cut off from the other members. They then learn of the change sooner.
     fn report_changes(&self) {
         let stored = self
             .rows
@@ -255,8 +268,9 @@ impl<'a> Steering<'a> {
         }
     }
 
-    /// Fences the members whose lease had run out at `read_ms`. A node that is about to join also fences the earlier
-    /// process that had its data folder, without waiting for its lease. Returns whether the rows must be read again.
+    /// Fences the members whose lease had run out at `read_ms`. If this node is about to join, it also fences the
+    /// earlier process that used the same data folder, without waiting for that process's lease. Returns whether the
+    /// rows must be read again.
     async fn fence(&self, read_ms: u64) -> Result<bool> {
         let is_joining = !self.map.has(self.me) && self.node.host.get().is_some();
         let mut has_tried = false;
@@ -289,8 +303,8 @@ impl<'a> Steering<'a> {
     }
 
     /// Assigns the free slots. It prefers members that the others reach, then members that are not about to be fenced,
-    /// and finally uses any member that takes slots.
-    fn spread(&self, next: &mut StoredMap) {
+    /// and finally uses any member that takes slots. It also ends a balance once every member has its share.
+    fn assign_free_slots(&self, next: &mut StoredMap) {
         let now_ms = self.now_ms();
         placement::spread(next, |id| self.standing.is_reached(id));
         placement::spread(next, |id| !self.detector.is_suspect(id, now_ms));
@@ -310,8 +324,8 @@ impl<'a> Steering<'a> {
             .filter(|(id, row)| next.has(**id) && !self.is_predecessor(row));
         let others: Vec<_> = others.collect();
 
-        // A conflicting member makes the join fail only if it has been seen to beat. A silent one may be fenced soon,
-        // so this node waits.
+        // A member whose address or settings conflict with this node's makes the join fail only if it has been seen to
+        // renew its row. A silent one may be fenced soon, so this node waits.
         let mut must_wait = false;
         for (id, row) in &others {
             match self.conflict(**id, row) {
@@ -328,12 +342,12 @@ impl<'a> Steering<'a> {
             return Ok(false);
         }
 
-        self.check_keyspace().await?;
-        // There are two reasons to wait. First, `Node::join` may not have been called yet to supply the `Host`, the
-        // interface to the shards. Second, `next` may have a member that `others` leaves out: the earlier process that
-        // used this node's data folder. That happens if `Node::join` was called during this round, and the next round
-        // then fences that process.
-        if node.host.get().is_none() || others.len() < next.ids().count() {
+        self.check_keyspace_unchanged().await?;
+        // The node cannot join until the program has supplied the `Host`, the interface to the shards, through
+        // `Node::join`. Only then does `fence` deal with the earlier process that used this node's data folder. If the
+        // `Host` arrived after `fence` ran in this round, that process is still a member, and the next round fences it.
+        let is_predecessor_a_member = others.len() < next.ids().count();
+        if node.host.get().is_none() || is_predecessor_a_member {
             return Ok(false);
         }
 
@@ -377,7 +391,7 @@ impl<'a> Steering<'a> {
 
     /// Refuses to join if, since this process opened the keyspace, the keyspace has got another home (the replicas that
     /// decide conditional writes), a schema version that this release does not know, or imported data.
-    async fn check_keyspace(&self) -> Result<(), Stop> {
+    async fn check_keyspace_unchanged(&self) -> Result<(), Stop> {
         let node = self.node;
         let cql = &node.cql;
         if let Some(refusal) = node.bounded(home::foreign_home(cql)).await? {
@@ -400,9 +414,9 @@ impl<'a> Steering<'a> {
 
     /// The members that this node may hand slots to: normally those that both it and the other members have links to.
     ///
-    /// A node that is cut off lacks links, so it does not require one of its own. A node that must get rid of its
-    /// slots, because it is read-only or draining, falls back to members that the others do not reach yet, such as one
-    /// that has just joined.
+    /// If this node is cut off, it needs no link of its own to a receiver. If it must get rid of its slots, because it
+    /// is read-only or draining, it falls back to members that the others do not reach yet, such as one that has just
+    /// joined.
     fn receivers(&self) -> Vec<NodeId> {
         let standing = &self.standing;
         let now_ms = self.now_ms();
@@ -449,8 +463,8 @@ impl<'a> Steering<'a> {
     async fn choose(&mut self, count: usize) -> Option<Vec<Slot>> {
         let busy = self.node.survey().await?.busy;
         let pace = self.pace();
-        // A slot with a call in progress moves only during a drain or a balance, or if this node is cut off or
-        // read-only.
+        // A slot in which clients have a voice or video call is spared unless the move is urgent. The other paces are
+        // those of a drain, a balance, or a node that is cut off or read-only. Without a pace, no busy slot moves.
         let spared = match pace {
             Some(UNASKED) => self.node.call_slots().await?,
             _ => SlotSet::default(),
@@ -466,8 +480,9 @@ impl<'a> Steering<'a> {
         Some(slots)
     }
 
-    /// Stops the slots that should move, waits for their last writes, and gives them away in `next`. Returns false if there
-    /// are none.
+    /// Stops serving the slots that should move, waits for the last writes to them, and gives the slots away in `next`.
+    /// Returns false if no slot should move. Fails with `NotCommitted`, so that a later round tries again, if the node
+    /// has no lease, or its shards have ended or do not answer in time.
     async fn hand_over(&mut self, next: &mut StoredMap) -> Result<bool> {
         let surplus = self.surplus();
         let patience = self.interval();
@@ -486,19 +501,24 @@ impl<'a> Steering<'a> {
             }
         }
 
+        // The view lists the stopped slots. The shards answer once they have stopped serving those and their writes to
+        // them have ended.
         let Ok(Ok(())) = timeout(patience, self.node.publish(self.view())).await else {
             return Err(StoreError::NotCommitted);
         };
 
         let receivers = self.receivers();
         placement::hand_over(next, self.me, &self.stopped, |id| receivers.contains(&id));
+        // The new owners' write timestamps must be higher than all that this node has used.
         next.floor = next.floor.max(self.node.cql.timestamps.last());
-        self.spread(next);
+        // The stopped slots all have owners by now, but the handover may have completed a balance, which this ends.
+        self.assign_free_slots(next);
         Ok(true)
     }
 
-    /// Writes the map, and then deletes the rows of the members that it removes. Those rows are no longer needed, since
-    /// the map's `floor` now covers the highest write timestamps that they record.
+    /// Writes the map, and then deletes the rows of the members that it removes. Returns false if another change of the
+    /// map was first. The rows are no longer needed, since the map's `floor` is now at least the highest write
+    /// timestamp that those members can have used.
     async fn write(&self, next: &StoredMap) -> Result<bool> {
         let is_written = self.node.bounded(rows::write_map(&self.node.cql, next)).await?;
         if !is_written {
@@ -506,8 +526,8 @@ impl<'a> Steering<'a> {
         }
 
         for id in self.map.ids().filter(|id| !next.has(*id) && *id != self.me) {
-            // The row is deleted in the background, so that the node can begin to serve its new slots first. A failure
-            // does no harm, because only the rows of members are read.
+            // The removed member's row is deleted in the background, so that this node can begin to serve its new slots
+            // first. A failure does no harm, because only the rows of members are read.
             let cql = self.node.cql.clone();
             tokio::spawn(async move { cql.conditional(&[Query::RemoveNode.with((id.0 as i64,))]).await });
         }
@@ -521,10 +541,10 @@ impl<'a> Steering<'a> {
         stopped.extend(self.stopped.iter().copied());
 
         // A draining node stops accepting clients once it has no slots left and load balancers have had time to see
-        // that it is draining (`noticed_ms`). If the program itself has asked the node to drain or leave, the process
-        // is exiting and has a deadline, so it does not wait for load balancers.
-        let is_noticed =
-            self.node.request() >= Request::Drain || self.noticed_ms.is_some_and(|at| at <= self.now_ms());
+        // that it is draining. If the program itself has asked the node to drain or leave, the process is exiting and
+        // has a deadline, so it does not wait for load balancers.
+        let is_noticed = self.node.request() >= Request::Drain
+            || self.accept_clients_until_ms.is_some_and(|at| at <= self.now_ms());
         let is_drained =
             is_noticed && self.map.draining.contains(&self.me) && self.map.slots_of(Some(self.me)).is_empty();
 
@@ -547,7 +567,8 @@ impl<'a> Steering<'a> {
         }
     }
 
-    /// Stops every slot and closes the clients. The receiver tells when their last write has ended.
+    /// Stops serving every slot and closes the client connections. The returned channel fires once the last database
+    /// write to those slots has ended. `None` if this node is not a member.
     pub(super) fn stop_all(&mut self) -> Option<oneshot::Receiver<()>> {
         self.stopped = self.map.slots_of(Some(self.me));
         let view = View {
@@ -557,8 +578,9 @@ impl<'a> Steering<'a> {
         self.map.has(self.me).then(|| self.node.publish(view))
     }
 
-    /// Fences this node's own row, removes the node from the map as another member would, and deletes the row. The
-    /// first two steps are retried until they succeed.
+    /// Leaves the cluster: marks this node's row in `nodes` as fenced, so that it cannot be renewed, removes the node
+    /// from the cluster's map as another member would, and deletes the row. The first two steps are retried until they
+    /// succeed.
     pub(super) async fn withdraw(&mut self) {
         while self.beats.resign().await.is_err() {
             sleep(RETRY_EVERY).await;
@@ -570,7 +592,7 @@ impl<'a> Steering<'a> {
                 Ok(map) => {
                     self.map = map;
                     let mut next = self.without_fenced();
-                    self.spread(&mut next);
+                    self.assign_free_slots(&mut next);
                     if self.write(&next).await == Ok(true) {
                         break;
                     }
@@ -604,7 +626,7 @@ impl<'a> Steering<'a> {
         let now_ms = self.now_ms();
         let waits = deadlines
             .chain([self.next_busy_ms])
-            .chain(self.noticed_ms)
+            .chain(self.accept_clients_until_ms)
             .filter_map(|at| at.checked_sub(now_ms));
         waits.map(Duration::from_millis).fold(interval, Duration::min)
     }

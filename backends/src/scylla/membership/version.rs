@@ -13,10 +13,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long a migration repeats its write, which competes with the members' changes of the map.
+/// How long `migrate` retries the write that raises the schema version, which competes with the members' changes of the
+/// map.
 const MIGRATION_PATIENCE: Duration = Duration::from_secs(30);
 
-/// Finds out whether another process has raised the version.
+/// Updates `cql.version` if another process has raised the keyspace's schema version.
 pub(super) async fn refresh_version(cql: &Cql) -> Result<()> {
     if !cql.is_known_to_have(cql.options.newest_version()) {
         cql.version.fetch_max(stored_version(cql).await?, Relaxed);
@@ -39,12 +40,16 @@ pub(crate) async fn migrate(cql: &Cql) -> Result<(), ConnectError> {
     loop {
         match raise_version(cql, newest).await {
             Ok(Some(obstacle)) => {
-                if !matches!(fence_outdated_members(cql, newest).await, Ok(true)) {
+                // An outdated member is an obstacle only while it runs. The check waits out the member's lease, so the
+                // next attempt needs no pause. If the check fails, the member is still the cause to report.
+                let have_all_stopped = matches!(fence_outdated_members(cql, newest).await, Ok(true));
+                if !have_all_stopped {
                     return Err(ConnectError::Unavailable(obstacle));
                 }
             }
             Ok(None) if cql.is_known_to_have(newest) => return Ok(()),
-            // After an unknown outcome, the next attempt reads whether the version has risen.
+            // The map has changed meanwhile, or a request has failed. After an unknown outcome, the next attempt reads
+            // whether the version has risen.
             _ if Instant::now() < deadline => sleep(RETRY_EVERY).await,
             _ => {
                 let cause = cql.cause().unwrap_or("the members keep changing the map".into());
@@ -56,10 +61,11 @@ pub(crate) async fn migrate(cql: &Cql) -> Result<(), ConnectError> {
     }
 }
 
-/// Fences the members that do not know `version` and have crashed. In a stopped cluster no node is left to do that, and
-/// they would block the migration. Returns `false` as soon as one of them turns out to be running.
+/// Watches each member whose release does not support schema `version` for its lease, and fences it if it stays silent.
+/// A stopped cluster has no node left to fence crashed members, which would block the migration. Returns `false` as
+/// soon as a watched member turns out to be running.
 async fn fence_outdated_members(cql: &Cql, version: i32) -> Result<bool> {
-    let map = rows::read_map(cql, None).await?;
+    let map = rows::read_map(cql, rows::NO_KNOWN_MAP).await?;
     let first_seen = rows::read_rows(cql, map.ids().collect()).await?;
     let since = Instant::now();
 
@@ -77,14 +83,15 @@ async fn fence_outdated_members(cql: &Cql, version: i32) -> Result<bool> {
             }
         }
 
-        // The write does not apply if the member has beaten after all.
+        // The fence does not apply if the member has renewed its row since the last read.
         let fence = Query::FenceNode.with((id.0 as i64, row.stored_beat()));
         cql.conditional(&[fence]).await?;
     }
     Ok(true)
 }
 
-/// Returns when the keyspace has at least this version. Fails as not committed while a member does not know it.
+/// Raises the keyspace's schema version to `version`, unless it is at least that already. Fails with `NotCommitted` if
+/// a member's release does not support that version, or if no attempt succeeds.
 pub(crate) async fn require_version(cql: &Cql, version: i32) -> Result<()> {
     for _ in 0..ATTEMPTS {
         if !cql.is_known_to_have(version) {
@@ -100,10 +107,12 @@ pub(crate) async fn require_version(cql: &Cql, version: i32) -> Result<()> {
     has_risen.then_some(()).ok_or(StoreError::NotCommitted)
 }
 
-/// Makes one attempt to raise the keyspace's schema version. The attempt fails if the cluster's map changes meanwhile.
-/// If a member does not know the new version, this returns a message that names that member.
+/// Makes one attempt to raise the keyspace's schema version. If a member does not know the new version, this returns a
+/// message that names that member. Otherwise it returns `None`, also if the attempt failed because the cluster's map
+/// changed meanwhile. The caller learns from `Cql::is_known_to_have` whether the version has risen.
 async fn raise_version(cql: &Cql, version: i32) -> Result<Option<String>> {
-    let map = rows::read_map(cql, None).await?;
+    // The map is read first. Every rise changes the map, so the write below fails if the schema version read is stale.
+    let map = rows::read_map(cql, rows::NO_KNOWN_MAP).await?;
     if stored_version(cql).await? < version {
         let rows = rows::read_rows(cql, map.ids().collect()).await?;
         let mut members = rows.0.iter().filter(|(_, row)| !row.fenced);

@@ -9,10 +9,11 @@ use std::fs;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How often the witness file, which records what this node has seen of the database, is brought up to date.
+/// How often the witness file is brought up to date. It records the highest map version and beat number that this node
+/// has seen, so that the next start can notice a database that was restored from a snapshot.
 const WITNESS_EVERY: Duration = Duration::from_secs(1);
-/// How long a stopping node tries to write its witness file, and how long it then tries to mark a keyspace that has
-/// gone back in time.
+/// How long a stopping node tries to write its witness file. A node that stops because the database has lost writes
+/// then tries for as long again to mark the keyspace, so that the other nodes stop too.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads the witness file, in which an earlier process with this data folder recorded the highest values that it had
@@ -21,7 +22,8 @@ pub(super) fn read_witness(cql: &Cql) -> Option<Seen> {
     Seen::decode(&fs::read_to_string(cql.options.witness.as_ref()?).ok()?)
 }
 
-/// Regularly saves the highest values that this process has seen in the database to the witness file. Never ends.
+/// Regularly saves the first sequence number, the map version and the beat number that this process has seen to the
+/// witness file. If the next start finds lower ones in the database, it has lost writes. Never ends.
 pub(super) async fn keep_witness(cql: &Cql) {
     let mut has_warned = false;
     while let Some(path) = &cql.options.witness {
@@ -36,8 +38,9 @@ pub(super) async fn keep_witness(cql: &Cql) {
     std::future::pending().await
 }
 
-/// Writes the witness file a last time when the node stops. If the database has gone back in time, this also marks the
-/// keyspace so that other nodes stop, and returns the error to report.
+/// Saves what this node has seen of the database to the witness file a last time, when the node stops. If the database
+/// has lost writes, as after the restore of a snapshot, this also marks the keyspace so that other nodes stop, and
+/// returns the error to report.
 pub(super) async fn close_history(cql: &Cql) -> Option<ConnectError> {
     if let Some(path) = &cql.options.witness {
         let _ = timeout(CLOSE_TIMEOUT, cql.history.write_witness(path)).await;
@@ -57,8 +60,9 @@ pub(super) async fn close_history(cql: &Cql) -> Option<ConnectError> {
     Some(ConnectError::Unusable(WENT_BACK.into()))
 }
 
-/// Marks the keyspace as having gone back in time, which stops all nodes. No mark is needed if `first_seq` has been
-/// raised since `seen`, or if an import will raise it.
+/// Marks the keyspace as having gone back in time, which stops all nodes so that they use no sequence number twice. No
+/// mark is needed if `first_seq`, at which new sequence numbers start, has been raised since `seen`, or if an import
+/// will raise it.
 async fn mark(cql: &Cql, seen: Seen) -> Result<()> {
     let (origin, first_cell) = origin::stored_origin(cql).await?;
     if origin.import == Import::None && origin.first_seq <= seen.first_seq {
