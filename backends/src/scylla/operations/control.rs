@@ -38,14 +38,14 @@ use tokio::sync::Mutex;
 
 /// The most rows in the first request of a scan.
 const FIRST_SCAN_ROWS: usize = 32;
-/// The most rows in a later request of a scan.
+/// The most rows in each request of a scan after the first.
 const SCAN_ROWS_MAX: usize = 2048;
 /// What one request of a scan aims to return at most.
 const SCAN_BYTES: usize = 1 << 20;
 
-/// The owner's cached copy of a partition's header, kept only once the last commit's directory changes have been
-/// applied. It is locked during each request. With `None`, the owner must first take the partition over with
-/// [`Control::stamp`].
+/// A partition's header, as cached by the node that owns the realm. A header is cached only after the last commit's
+/// directory changes have been applied, because the next commit overwrites its list of them. It is locked during each
+/// request. With `None`, the owner must first take the partition over with [`Control::stamp`].
 type CachedHeader = Mutex<Option<Header>>;
 
 /// What [`Control::stamp`] does with a partition that does not exist.
@@ -73,17 +73,17 @@ impl Control {
         }
     }
 
-    /// Forgets every header, because the tables are being emptied.
+    /// Forgets the cached headers of all control partitions, because the tables are being emptied.
     pub(crate) fn clear_cache(&self) {
         self.partitions.clear();
     }
 
     /// Takes a partition over for the owner `stamp`, and returns its new header. This replaces the partition's version,
-    /// so that no commit still on its way can apply, and then finishes the directory changes of the last commit that
-    /// did.
+    /// so that no commit still on its way can apply, and then finishes the directory changes of the last applied
+    /// commit.
     ///
-    /// A partition is created empty, and its first commit is sent only after the node has confirmed that it still owns
-    /// the realm. So a former owner cannot put a record into a partition that its successor has found missing.
+    /// With `IfMissing::Leave`, a missing partition has no version to replace, and needs none. A former owner can still
+    /// create it, but only empty: it would have to confirm that it owns the realm before its first commit.
     async fn stamp(&self, name: &RealmId, stamp: Stamp, if_missing: IfMissing) -> Result<Header> {
         for _ in 0..ATTEMPTS {
             let mut header = partition::first_header(&self.cql, name).await?;
@@ -104,8 +104,9 @@ impl Control {
         Err(StoreError::NotCommitted)
     }
 
-    /// Follows a successful write of `header`: confirms that this node still owns the realm, and applies the pending
-    /// values of the directory entries that the header lists. Returns the header with that list emptied.
+    /// Runs after `header` has been stored: confirms that this node still owns the realm, and gives the directory
+    /// entries in `header.prepared` the values that were prepared for the last commit. Returns the header with that
+    /// list emptied.
     async fn complete(&self, name: &RealmId, stamp: Stamp, mut header: Header) -> Result<Header> {
         let writer = Writer::new(name, stamp, &header);
         let (confirmed, resolved) = join(
@@ -137,33 +138,39 @@ impl Control {
     ) -> Result<Outcome> {
         let name = &partition.name();
         let stamp = self.ownership.writing(&partition.realm, Some(generation))?;
-        let version = self.cql.options.formats.needed(&name.0, &batch);
-        version::require_version(&self.cql, version as i32).await?;
+        let needed_format = self.cql.options.formats.needed(&name.0, &batch);
+        version::require_version(&self.cql, needed_format as i32).await?;
 
         let state = self.partitions.get(name.clone());
         let cached = &mut *state.lock().await;
         let mut old = self.owned(name, stamp, cached).await?;
 
-        // With a cluster `Host`, `Ownership::writing` has already checked the caller's generation against the slot's,
-        // so the stored one is kept. Without a host, the caller's generation is compared with the stored one below.
+        // The header's generation is used only without a cluster `Host`, to refuse a caller with an older one. With a
+        // host, `Ownership::writing` has already checked the caller against the slot, so the header's value is carried
+        // over and the comparisons below find it equal.
         let generation = if self.cql.has_host {
             old.generation
         } else {
             generation.0 as i64
         };
         let checks = try_join_all(batch.checks.iter().map(|check| self.holds(name, check))).await?;
+        // Every outcome holds only if this node still owns the realm. The early returns confirm that themselves, and
+        // `complete` does so for a batch that was sent.
         if (generation as u64) < old.generation as u64 || checks.contains(&false) {
             return self.ownership.confirm(stamp).await.and(Ok(Outcome::Refused));
         }
-        if generation == old.generation
-            && Box::pin(totals::note_totals(&self.cql, name, &old, &batch)).await?
-        {
+
+        // A batch that only replaces a workspace's totals is saved without a conditional write. That leaves the header
+        // as it is, so it cannot store a new generation.
+        let is_saved_as_note = generation == old.generation
+            && Box::pin(totals::note_totals(&self.cql, name, &old, &batch)).await?;
+        if is_saved_as_note {
             return self.ownership.confirm(stamp).await.and(Ok(Outcome::Applied));
         }
 
-        // Only a successful commit puts the header back into the cache. After a failure, the next request takes the
-        // partition over again and so replaces its version. The failed commit then cannot apply late, and no two
-        // attempts are conditional on the same version.
+        // Only a successful commit puts the partition's header back into the cache. After a failure, the next request
+        // finds no header and calls `stamp`, which gives the partition a new random version. The failed commit then
+        // cannot apply late, and no two attempts are conditional on the same version.
         *cached = None;
         if old.version.is_none() {
             old = Box::pin(self.stamp(name, stamp, IfMissing::Create)).await?;
@@ -190,40 +197,44 @@ impl Control {
             .iter()
             .map(|(key, value)| self.directory.prepare(writer, key, value));
         if let Some(failed) = join_all(prepared).await.into_iter().find(|it| *it != Ok(true)) {
+            // `Ok(false)` means that another partition owns the name, which refuses the commit. A request that has
+            // failed, here or in the release of the other names, gives `NotCommitted` instead.
             let released = self.directory.resolve(writer, &new.prepared).await;
             failed.and(released).or(Err(StoreError::NotCommitted))?;
             return self.ownership.confirm(stamp).await.and(Ok(Outcome::Refused));
         }
 
         let statements = commit_statements(name, &new, removals, writes);
-        let now = match self.cql.conditional(&statements).await {
+        let current_header = match self.cql.conditional(&statements).await {
             Ok(true) => self.complete(name, stamp, new.clone()).await,
+            // Another writer has replaced the version. `superseded` records that cause, and its error, `Unknown`, makes
+            // the engine drop the realm's outdated state.
             Ok(false) => Err(self.ownership.superseded()),
             Err(StoreError::NotCommitted) => Ok(old.clone()),
-            // The commit may or may not have applied, or may still be on its way. Replacing the version settles that,
-            // and the header then shows which commit was the last.
+            // The commit may or may not have applied, or may still be on its way. `stamp` replaces the partition's
+            // version, on which the commit is conditional, and returns a header that shows which commit was the last.
             Err(_) => Box::pin(self.stamp(name, stamp, IfMissing::Leave)).await,
         };
-        let now = now.or(Err(StoreError::Unknown))?;
+        let current_header = current_header.or(Err(StoreError::Unknown))?;
 
-        // The header records the version that the last commit was conditional on. No two attempts use the same version,
-        // so if it is `old.version`, this commit has applied.
-        if now.committed_on == old.version {
-            *cached = Some(now);
+        // `committed_on` is the version that the partition's last commit was conditional on. Only this attempt has used
+        // `old.version`, since it holds the partition's lock and every other attempt gets a new version.
+        if current_header.committed_on == old.version {
+            *cached = Some(current_header);
             let deletes_totals = batch
                 .writes
                 .iter()
                 .any(|write| write.value.is_none() && is_totals(name, &write.key));
             if deletes_totals {
-                // The copy of the totals in `names` refers to the previous commit, so it is ignored already. A failure
-                // to remove it does no harm.
+                // `note_totals` may have saved a value for the deleted record in the table `names`. Readers ignore such
+                // a note after any later commit, so a failure to remove it does no harm.
                 let _ = names::remove_note(&self.cql, Note::Totals, name).await;
             }
             return Ok(Outcome::Applied);
         }
 
-        // The commit did not apply, so release the names that it reserved. If this fails too, the reservations lose
-        // their effect when the partition's version is next replaced.
+        // The commit did not apply, so release the names that it reserved. A failure does no lasting harm: each
+        // reservation is tied to `old.version`, and is void once the next request has replaced that version.
         let _ = self.directory.resolve(writer, &new.prepared).await;
         Err(StoreError::NotCommitted)
     }
@@ -261,8 +272,8 @@ impl Control {
         partition::stored_value(&self.cql, name, key).await
     }
 
-    /// Carries out [`drover_storage::Store::get`]. If this node owns the realm, it first takes the partition over, so
-    /// that no earlier commit can apply after the read.
+    /// Carries out [`drover_storage::Store::get`]. If this node owns the realm, it first makes sure that no commit
+    /// still on its way, from a former owner or from a failed attempt of its own, can apply after the read.
     pub(crate) async fn get(&self, partition: &Partition, key: &[u8]) -> Result<Option<Bytes>> {
         let name = &partition.name();
         if let Some(stamp) = self.ownership.serving(Slot::of(&partition.realm)) {
@@ -272,8 +283,8 @@ impl Control {
         self.value(name, key).await
     }
 
-    /// Carries out [`drover_storage::Store::scan`]. If this node owns the realm, it first takes the partition over, so
-    /// that no earlier commit can apply after the read.
+    /// Carries out [`drover_storage::Store::scan`]. If this node owns the realm, it first makes sure that no commit
+    /// still on its way, from a former owner or from a failed attempt of its own, can apply after the read.
     pub(crate) async fn scan(&self, partition: &Partition, from: &[u8], bytes_max: usize) -> Result<Records> {
         let name = &partition.name();
         let Some(stamp) = self.ownership.serving(Slot::of(&partition.realm)) else {
@@ -286,8 +297,9 @@ impl Control {
         self.records(name, Some(&header), from, bytes_max).await
     }
 
-    /// Reads records from the key `from` on, until they amount to `bytes_max`. If tombstones make a query fail, the
-    /// owner, which passes its `header`, merges them. Other readers may not write, and retry with smaller key ranges.
+    /// Reads records from the key `from` on, until they amount to `bytes_max`. Only the node that owns the realm passes
+    /// the partition's `header`. If too many tombstones make a query fail, that node replaces them with a few range
+    /// tombstones. Other readers are not allowed to write, and retry with smaller key ranges.
     async fn records(
         &self,
         name: &RealmId,
@@ -297,6 +309,7 @@ impl Control {
     ) -> Result<Records> {
         let mut records = Records::new();
         let mut bytes = 0;
+        // The records' sizes are not known yet, but there is no need to ask for more rows than bytes.
         let mut limit = bytes_max.clamp(1, FIRST_SCAN_ROWS);
         let mut slice = Slice::new(stored_key(from));
         loop {
@@ -312,6 +325,7 @@ impl Control {
                 if is_swept || slice.shrink() {
                     continue;
                 }
+                // Even the smallest range fails. `NotCommitted` is also the error of a failed read.
                 return Err(StoreError::NotCommitted);
             };
 
@@ -319,6 +333,7 @@ impl Control {
             for (key, mut value) in rows {
                 let key = &key[1..]; // without the leading byte of a stored key
                 if is_totals(name, key) {
+                    // The table `names` may hold newer totals than the scanned record.
                     value = Box::pin(self.value(name, key)).await?.unwrap_or(value);
                 }
                 bytes += key.len() + value.len();
@@ -329,7 +344,8 @@ impl Control {
             }
 
             if let Some(next) = next {
-                // The slice may hold more. CQL limits only rows, so the next request is sized by the records so far.
+                // The key range may hold more records. CQL can limit a query in rows but not in bytes, so the next
+                // limit is estimated from the mean size of the records so far.
                 slice.from = next;
                 let mean = (bytes / records.len()).max(1);
                 limit = ((bytes_max - bytes).min(SCAN_BYTES) / mean + 1).min(SCAN_ROWS_MAX);

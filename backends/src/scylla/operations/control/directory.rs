@@ -28,9 +28,10 @@ use std::sync::Arc;
 
 /// A row of the table `directory`.
 ///
-/// When a name is freed, its row is not deleted, but has all its cells set to null. Cassandra counts null cells as
-/// tombstones and warns when a query meets many, and a table scan uses those warnings to size its token ranges. Deleted
-/// partitions would not be counted, so nothing would bound how many of them one query passes over.
+/// When a name is freed, its row, which is a whole partition, is not deleted but has all its cells set to null. That is
+/// because the scans in `listing` size their token ranges by Cassandra's warnings about tombstones. Null cells count
+/// towards those warnings and deleted partitions do not, so nothing would bound how many deleted partitions one query
+/// passes over.
 #[derive(Clone, Default, PartialEq, scylla::DeserializeRow)]
 struct Entry {
     owner: Option<String>,
@@ -47,7 +48,8 @@ struct Entry {
 }
 
 impl Entry {
-    /// Applies or drops the pending value, as the header of the owner's partition says.
+    /// Applies the pending value if the commit that it was prepared for has applied, and drops it otherwise. `header`
+    /// is that of the control partition that owns the name, and identifies its last commit.
     fn resolve(&mut self, key: &DirectoryKey, header: &Header) {
         let pending = self.pending.take();
         let value = self.pending_value.take();
@@ -62,7 +64,7 @@ impl Entry {
     }
 }
 
-/// The columns of `directory` that every schema has.
+/// The columns of `directory` that exist in every version of the keyspace's schema.
 #[derive(scylla::DeserializeRow)]
 struct Listed {
     kind: i8,
@@ -121,16 +123,18 @@ impl Directory {
         Ok(())
     }
 
-    /// Applies or drops an entry's pending value, applies the idempotent `change`, and stores the result. If another
-    /// partition owns the name, this changes nothing and returns that owner. If the write is refused or has an unknown
-    /// outcome, it starts over with another read.
+    /// Applies the idempotent `change` to an entry, and stores the result. A value that an earlier commit left pending
+    /// is first applied if that commit succeeded, and dropped if not. If another control partition owns the name, this
+    /// changes nothing and returns that partition's name, which has the type of a realm's id. If the write is refused
+    /// or has an unknown outcome, it starts over with another read.
     async fn update(
         &self,
         writer: Writer<'_>,
         key: &DirectoryKey,
         change: impl Fn(&mut Entry),
     ) -> Result<Option<RealmId>> {
-        let name = &*writer.name.0;
+        let own_partition = &*writer.name.0;
+        // The error for any failed request. It says that nothing was written, until a write has an unknown outcome.
         let mut failure = StoreError::NotCommitted;
         for _ in 0..ATTEMPTS {
             let old = self.entry(key).await.or(Err(failure))?;
@@ -146,28 +150,33 @@ impl Directory {
                         return Ok(Some(other));
                     }
                 }
+                // The entry was written under a later generation of the writer's slot, so this node has lost the slot.
+                // Another partition's entry may belong to another slot, whose generations say nothing about that.
                 _ if old.tenure > Some(writer.stamp.tenure) => return Err(self.ownership.superseded()),
                 _ => new.resolve(key, writer.header),
             }
 
             change(&mut new);
-            new.owner = new.is_taken().then(|| name.to_owned());
+            new.owner = new.is_taken().then(|| own_partition.to_owned());
             if new == old {
                 return Ok(None);
             }
 
             // The table `names` holds an index with a copy of the entry's value. Clear that copy before the entry
             // changes, so that readers of the index look the value up in `directory` meanwhile.
-            names::put_name(&self.cql, name, key, None)
+            names::put_name(&self.cql, own_partition, key, None)
                 .await
                 .or(Err(failure))?;
             let statement = self.replacement(key, &old, &new, writer.stamp)?;
             match self.cql.conditional(&[statement]).await {
                 Ok(true) => {
-                    // A failure is ignored: without this write the index is still right, only slower.
+                    // A failure is ignored. The index row in `names` then stays without a value, which only makes
+                    // readers look the name up in `directory`.
                     let _ = match (new.pending, &new.value) {
-                        (None, Some(value)) => names::put_name(&self.cql, name, key, Some(value)).await,
-                        (None, None) => names::remove_name(&self.cql, name, key).await,
+                        (None, Some(value)) => {
+                            names::put_name(&self.cql, own_partition, key, Some(value)).await
+                        }
+                        (None, None) => names::remove_name(&self.cql, own_partition, key).await,
                         (Some(_), _) => Ok(()),
                     };
                     return Ok(None);
@@ -212,7 +221,8 @@ impl Directory {
         Ok(others.into_iter().map(owner).collect())
     }
 
-    /// Reserves a name, and notes the value that the writer's next commit gives it. Returns false if somebody else owns the name.
+    /// Reserves a name, and stores `value` in its entry as pending. The value counts only if the writer's next commit
+    /// succeeds. Returns false if another partition owns the name.
     pub(crate) async fn prepare(
         &self,
         writer: Writer<'_>,
@@ -226,7 +236,8 @@ impl Directory {
         Ok(self.update(writer, key, prepare).await?.is_none())
     }
 
-    /// Applies the pending values that the writer's header records, and drops the others.
+    /// Settles the pending values of these entries. Those that were prepared for the partition's last successful
+    /// commit, which `writer.header` identifies, are applied. The others are dropped.
     pub(crate) async fn resolve(&self, writer: Writer<'_>, keys: &[DirectoryKey]) -> Result<()> {
         let resolved = join_all(keys.iter().map(|key| self.update(writer, key, |_| ()))).await;
         resolved.into_iter().try_for_each(|result| result.map(drop))
@@ -260,8 +271,8 @@ impl Directory {
 
         let mut owners = BTreeMap::<_, Vec<_>>::new();
         for rows in rows.chunks(UPGRADE_ROWS) {
-            let prepared = rows.iter().map(|row| self.index_old_entry(row));
-            for (owner, key, pending) in try_join_all(prepared).await?.into_iter().flatten() {
+            let indexing = rows.iter().map(|row| self.index_and_find_pending(row));
+            for (owner, key, pending) in try_join_all(indexing).await?.into_iter().flatten() {
                 owners
                     .entry(RealmId(owner.into()))
                     .or_default()
@@ -272,10 +283,10 @@ impl Directory {
         for (owner, entries) in owners {
             let (keys, versions): (Vec<_>, Vec<_>) = entries.into_iter().unzip();
             // Make up the header that a commit of the current schema would have left, so that `resolve` applies the
-            // committed values and drops the others. No slot has an owner during the upgrade, so the writer gets the
-            // stamp of old data, with tenure 0.
+            // committed values and drops the others. No slot has an owner during the upgrade, so the entries are
+            // written with a slot generation of 0, which is lower than that of any later owner.
             let header = Header {
-                committed_on: self.final_version(&owner, &versions).await?,
+                committed_on: self.settle_old_commits(&owner, &versions).await?,
                 prepared: keys,
                 ..Header::default()
             };
@@ -290,7 +301,10 @@ impl Directory {
 
     /// Adds a directory entry of schema 1 or 2 to the index in `names`. If an interrupted commit under that schema has
     /// left a pending value in the entry, this returns the entry's owner, key and pending version.
-    async fn index_old_entry<'a>(&self, row: &'a Listed) -> Result<Option<(&'a str, DirectoryKey, i64)>> {
+    async fn index_and_find_pending<'a>(
+        &self,
+        row: &'a Listed,
+    ) -> Result<Option<(&'a str, DirectoryKey, i64)>> {
         let key = directory_key(row.kind as u64, &row.name)?;
         let owner = row.owner.as_deref().unwrap_or_default();
         let value = if row.pending.is_none() {
@@ -311,7 +325,7 @@ impl Directory {
     /// Settles the interrupted commits of schema 1 or 2 on a partition. Each of them would give the partition one of
     /// `versions`. If the partition has one of those versions, that commit has applied, and this returns the version.
     /// Otherwise it replaces the partition's version, so that none of the commits can apply later, and returns `None`.
-    async fn final_version(&self, name: &RealmId, versions: &[i64]) -> Result<Option<i64>> {
+    async fn settle_old_commits(&self, name: &RealmId, versions: &[i64]) -> Result<Option<i64>> {
         for _ in 0..ATTEMPTS {
             let header = partition::first_header(&self.cql, name).await?;
             let found = header.version.filter(|version| versions.contains(version));
@@ -333,6 +347,8 @@ impl Directory {
             pending,
         } = row;
         let key = directory_key(kind as u64, &name)?;
+        // `Listed` lacks the pending value, so the whole entry has to be read. A keyspace that is not upgraded yet
+        // lacks columns that this needs, and its readers see only the stored value.
         if pending.is_some() && !self.cql.reads_old_schema() {
             let mut entry = self.entry(&key).await?;
             if entry.pending.is_some()
@@ -375,18 +391,21 @@ impl Directory {
     pub(crate) async fn names(&self, names: &Names) -> Result<Vec<DirectoryEntry>> {
         let kind = names.kind();
         let owner = match names {
+            // The index lists all realms in one partition, whose key has an empty owner.
             Names::Realms => "",
             Names::GroupsOf(realm) => &realm.0,
         };
-        let list = match names::list(kind, owner) {
-            Some(list) if !self.cql.reads_old_schema() => list,
+        let index_partition = match names::list(kind, owner) {
+            Some(key) if !self.cql.reads_old_schema() => key,
+            // This kind has no index, or the keyspace has none yet, so the whole directory is read.
             _ => {
                 let all = self.all(kind).await?;
                 return Ok(all.into_iter().filter(|entry| names.contains(entry)).collect());
             }
         };
 
-        let rows: Vec<(Vec<u8>, String, Option<Bytes>)> = self.cql.rows(Query::Names.with(list)).await?;
+        let rows: Vec<(Vec<u8>, String, Option<Bytes>)> =
+            self.cql.rows(Query::Names.with(index_partition)).await?;
         let mut entries = Vec::new();
         for (name, owner, value) in rows {
             let key = DirectoryKey { kind, name };

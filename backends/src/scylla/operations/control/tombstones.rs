@@ -54,22 +54,23 @@ async fn gaps(cql: &Cql, name: &RealmId, writes: &Writes<'_>) -> Result<Option<V
     let Some(run) = keys(cql, name, first, KEYS_END, limit).await? else {
         return Ok(None);
     };
-    let is_last_run = run.len() < limit;
+    let reaches_partition_end = run.len() < limit;
     let run = &run;
     let put = &put;
 
-    // Each gap reaches to the nearest stored key on either side. That key is taken from `run` if `run` reaches far
-    // enough, and otherwise needs a query of its own.
+    // The tombstone for a deleted key reaches to the nearest stored key on either side. That neighbour is taken from
+    // `run`, the consecutive keys just read, if `run` reaches far enough, and otherwise needs a query of its own.
+    // `before` and `after` are empty if there is no neighbour, and `None` if the query met too many tombstones.
     let around = deleted.iter().map(|&key| async move {
         let below = run.partition_point(|it| it < key);
         let above = run.partition_point(|it| it <= key);
-        let before = if below > 0 && (below < run.len() || is_last_run) {
+        let before = if below > 0 && (below < run.len() || reaches_partition_end) {
             Some(vec![run[below - 1].clone()])
         } else {
             let query = Query::KeyBefore.with((&*name.0, KEYS_START, key));
             cql.try_rows(query).await?.map(only_column)
         };
-        let after = if above < run.len() || is_last_run {
+        let after = if above < run.len() || reaches_partition_end {
             Some(Vec::from_iter(run.get(above).cloned()))
         } else {
             keys(cql, name, &successor(key), KEYS_END, 1).await?
@@ -124,6 +125,7 @@ pub(super) async fn sweep(cql: &Cql, name: &RealmId, header: &Header) -> Result<
     let mut gaps = Vec::new();
     loop {
         let Some(keys) = keys(cql, name, &slice.from, &slice.end(), dialect::BATCH_ROWS).await? else {
+            // The range has too many tombstones for one query, so try a narrower one.
             if !slice.shrink() {
                 return Err(StoreError::NotCommitted);
             }

@@ -25,8 +25,9 @@ pub(super) fn is_totals(name: &RealmId, key: &[u8]) -> bool {
             .is_some_and(|realm| realm.ends_with('/'))
 }
 
-/// If the batch only replaces a workspace's existing traffic totals, writes the new value to the table `names`, which
-/// needs no Paxos round, and returns true. Otherwise it writes nothing, and the caller must commit the batch as usual.
+/// If the batch only replaces a workspace's existing traffic totals, saves the new value with an unconditional write,
+/// which needs no Paxos round, and returns true. The value goes to the table `names`, whose writes are all
+/// unconditional. For any other batch this writes nothing, and the caller must commit the batch as usual.
 pub(super) async fn note_totals(
     cql: &Cql,
     name: &RealmId,
@@ -52,15 +53,16 @@ pub(super) async fn note_totals(
         .and(Ok(true))
 }
 
-/// Reads a workspace's traffic totals from the table `names`, if they were saved there since the partition's last
-/// commit. On `None` the caller must read the control record, and must do so after this call.
+/// Reads a workspace's traffic totals from the table `names`, if they were saved there since the last commit to the
+/// control partition `name`. On `None` the caller must read the control record. A record that was read before this call
+/// could be older than the commit that has made the saved value invalid.
 pub(super) async fn noted_totals(cql: &Cql, name: &RealmId) -> Result<Option<Bytes>> {
     let Some(note) = names::note(cql, Note::Totals, name).await? else {
         return Ok(None);
     };
 
-    // The value saved in `names` begins with the id of the commit that it followed. It is valid only if that is still
-    // the partition's last commit.
+    // The note begins with the id of the partition's last commit at the time when the note was saved. It is valid only
+    // if there has been no commit since.
     let commit = partition::header(cql, name)
         .await?
         .committed_on
