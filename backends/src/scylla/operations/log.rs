@@ -38,19 +38,21 @@ pub(crate) struct Log {
 #[derive(Clone, Copy)]
 struct WrittenPart {
     stamp: Stamp,
-    /// Whether the realm's new byte count can be derived from its checkpoint and the appended records, and so needs no
-    /// write of its own.
+    /// Whether the realm's new byte count follows from its stored count plus the appended records. Readers add those up
+    /// themselves, so the new count needs no write.
     is_counted: bool,
 }
 
 /// The results of writing one realm's [`Part`]s of a batch, before this node's ownership of the realm is confirmed.
 struct WrittenRealm<'a> {
-    /// For each part, the stamp that it was written under.
+    /// For each of the realm's `Part`s, the slot and generation that this node held when it wrote the part, or the
+    /// error of that write.
     stamps: Vec<Result<Stamp>>,
     unsaved: Option<UnsavedUsage<'a>>,
 }
 
-/// A realm's new usage, which needs a write of its own.
+/// A realm's new byte count that does not follow from the appended records, as after a deletion, and so must be written
+/// separately from them.
 #[derive(Clone, Copy)]
 struct UnsavedUsage<'a> {
     realm: &'a RealmId,
@@ -87,7 +89,9 @@ impl Log {
         let unsaved = written.iter().filter_map(|realm| realm.unsaved);
         let saves =
             join_all(unsaved.map(|usage| self.usage.set_usage(usage.realm, usage.stamp, usage.bytes)));
-        let unfenced = async {
+        // This yields the node's id if the node is still not fenced. Each part is then confirmed by checking that this
+        // id holds the slot and generation in the part's stamp.
+        let read_unfenced_id = async {
             let has_written = written.iter().flat_map(|realm| &realm.stamps).any(Result::is_ok);
             if has_written {
                 self.ownership.unfenced().await
@@ -95,7 +99,7 @@ impl Log {
                 None
             }
         };
-        let (unfenced, saves) = join(unfenced, saves).await;
+        let (unfenced_id, saves) = join(read_unfenced_id, saves).await;
 
         let mut outcomes = vec![Ok(()); parts.len()];
         let mut saves = saves.into_iter();
@@ -107,12 +111,13 @@ impl Log {
             for (&at, stamp) in positions.iter().zip(realm.stamps) {
                 let part = &parts[at];
                 outcomes[at] = stamp.and_then(|stamp| match saved {
-                    // A part that only sets the usage has the outcome of that write.
+                    // This part only sets the realm's byte count, so it fails with the error of saving that count.
                     Err(error) if part.appends.is_empty() && part.deletes.is_empty() => Err(error),
-                    // The part's records are written, but its usage may not be.
+                    // This part's records are written, but the separate write of the realm's byte count failed.
                     Err(_) if part.usage.is_some() => Err(StoreError::Unknown),
-                    _ => self.ownership.confirm_with(unfenced, stamp),
+                    _ => self.ownership.confirm_with(unfenced_id, stamp),
                 });
+                // After an unknown outcome, the cached byte count may differ from the database's.
                 if outcomes[at] == Err(StoreError::Unknown) {
                     self.usage.forget_usage(&part.realm).await;
                 }

@@ -12,16 +12,18 @@ use drover_storage::{Generation, RealmId, StoreError};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{OnceCell, Semaphore};
 
-/// The most reads of this node's own row that run at once. After a write, such a read confirms that the node has not
-/// been fenced. The read must begin after the write has ended, so with a limit of one, most writes would first have to
-/// wait for an earlier read to finish.
+/// The most reads of this node's row in the table `nodes` that run at once. After a write, such a read confirms that
+/// the node has not been fenced. A write cannot use a read that began before the write ended, so with a limit of one,
+/// most writes would first have to wait for an earlier read to finish.
 ///
-/// All waiting writes share the next read, so a workspace's writes cannot crowd out another's.
+/// All writes that wait for a read to begin share that read, so a workspace's writes cannot crowd out another's.
 const READS_MAX: usize = 4;
 
-/// Lets one read of the node row serve every write that ended before the read began.
+/// Lets one read of this node's row in `nodes` confirm, for every write that ended before the read began, that the node
+/// had not been fenced.
 struct Confirmations {
-    /// The cell for the result of the next read. All callers that arrive before that read begins share this cell.
+    /// The cell for the result of the next read of this node's row. All callers that arrive before that read begins
+    /// share this cell. A read in progress is of no use to them, since it may have begun before their writes ended.
     next: Mutex<Arc<OnceCell<Option<NodeId>>>>,
     reads: Semaphore,
 }
@@ -66,8 +68,8 @@ impl Ownership {
     }
 
     /// This node's stamp (the slot and its current generation), if the node serves the slot. A store without a cluster
-    /// `Host` treats all data as belonging to the first slot, because its callers name no realm when they read a
-    /// stream.
+    /// `Host` ignores `slot` and uses the first one for all data, because `Store`'s reads of a stream name no realm
+    /// from which to derive a slot.
     pub(crate) fn serving(&self, slot: Slot) -> Option<Stamp> {
         let slot = if self.cql.has_host { slot } else { Slot::FIRST };
         match self.cql.view()?.owner(slot) {
@@ -79,8 +81,9 @@ impl Ownership {
         }
     }
 
-    /// The stamp under which to write to this realm. Fails if this node does not serve the realm's slot. In a store
-    /// with a cluster `Host`, it also fails if `generation` is given and is not the slot's current one.
+    /// The stamp (the slot and its current generation) to store with a write to this realm. Fails if this node does not
+    /// serve the realm's slot. Unless the store is from `Scylla::open`, and so has no cluster `Host`, it also fails if
+    /// `generation` is given and is not the slot's current one.
     pub(crate) fn writing(&self, realm: &RealmId, generation: Option<Generation>) -> Result<Stamp> {
         let named = if self.cql.has_host { generation } else { None };
         if let Some(stamp) = self.serving(Slot::of(realm))
@@ -122,9 +125,9 @@ impl Ownership {
         self.confirmations.share(read).await
     }
 
-    /// Whether the row of node `me` is still not fenced, by one read at quorum. A node that takes over its slots fences
-    /// the row first and reads the data afterwards, and so finds every write that had succeeded before this returned
-    /// true.
+    /// Whether the row of node `me` is still not fenced, by one read at quorum. Another node that takes slots away from
+    /// `me` fences the row first and reads the data afterwards. So if the answer is true, that node finds every write
+    /// that had succeeded before the call.
     async fn is_unfenced(&self, me: NodeId) -> Result<bool> {
         let seen = self.cql.history.seen();
         let row = self.cql.row(Query::IsFenced.with((me.0 as i64,))).await?;
@@ -138,10 +141,10 @@ impl Ownership {
         Ok(is_unfenced)
     }
 
-    /// As [`Self::confirm`], with a result of [`Self::unfenced`] that the caller already has. The map must show the
-    /// node id in `unfenced` as the owner of the stamp's slot, with the stamp's generation. The id is compared because
-    /// a fenced process joins again under another one. The check also passes for a slot that this node has stopped
-    /// serving, since a slot is handed over only after its writes have ended.
+    /// As [`Self::confirm`], with a result of [`Self::unfenced`] that the caller already has. Fails if `unfenced` is
+    /// `None`. Otherwise the cluster's map must still give that node id the slot and the generation in `stamp`. The id
+    /// is compared because a fenced process joins again under another one. The check also passes for a slot that this
+    /// node has stopped serving, since a slot is handed over only after its writes have ended.
     pub(crate) fn confirm_with(&self, unfenced: Option<NodeId>, stamp: Stamp) -> Result<()> {
         let held = self.cql.view().map(|view| view.map.slots[stamp.slot.index()]);
         let is_held =

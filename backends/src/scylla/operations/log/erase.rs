@@ -35,6 +35,8 @@ pub(crate) async fn erase_periodically(streams: &Streams) {
 pub(crate) async fn erase(streams: &Streams) -> Result<()> {
     /// A stream's token, name and slot.
     type Row = (i64, Vec<u8>, Option<i64>);
+
+    // A process without a view of the cluster is read-only or has not joined yet, so it may remove nothing.
     streams.cql.view().ok_or(StoreError::NotCommitted)?;
 
     let mut window = Some(Window::wide(i64::MIN));
@@ -49,6 +51,7 @@ pub(crate) async fn erase(streams: &Streams) -> Result<()> {
     {
         for (_, name, slot) in rows {
             let stream = bucket::stream(&name).ok_or(StoreError::Damaged)?;
+            // Only the slot of the stored stamp is needed here. A null slot counts as the first one.
             if let Some(floor) = stream.kind.floor()
                 && let Some(stamp) = streams.ownership.serving(Stamp::stored(slot, None).slot)
             {
@@ -59,10 +62,14 @@ pub(crate) async fn erase(streams: &Streams) -> Result<()> {
     result
 }
 
-/// Removes a stream that this node owns, if it has no records. First it raises the head of `floor`, which remembers the
-/// highest number of all removed streams of the kind, so that no number is used again.
+/// Removes a stream if it has no records and belongs to the slot that this node serves under `stamp`. First it raises
+/// the head of `floor`, the stream that remembers the highest sequence number in any removed stream of the kind, so
+/// that no number is used again.
 async fn remove_if_empty(streams: &Streams, stream: Stream, floor: Stream, stamp: Stamp) -> Result<()> {
-    let first = index::entries(&streams.cql, &streams.observe(stream).await?.layout, 0, 1).await?;
+    // Looking for one record first spares streams that are in use the locks below. `drop_if_empty` checks again.
+    let from = 0;
+    let max = 1;
+    let first = index::entries(&streams.cql, &streams.observe(stream).await?.layout, from, max).await?;
     if !first.is_empty() {
         return Ok(());
     }
@@ -74,12 +81,15 @@ async fn remove_if_empty(streams: &Streams, stream: Stream, floor: Stream, stamp
 
     // Unlike `take_layout`, this does not put our own stamp on the stream. A store without a cluster `Host` (one from
     // `Scylla::open`) stamps all streams with the first slot, so the stream's realm may really belong to another slot.
+    // Our tenure could then be higher than the real owner's, and lock that owner out.
     //
-    // If a write through such a store has given the stream a later generation, the stream is kept, because its row is
-    // what refuses writes with earlier generations.
+    // A stored tenure above ours means that the slot has a new owner, of which this node has not heard yet.
     let is_ours =
         streams.ownership.serving(layout.stamp.slot) == Some(stamp) && layout.stamp.tenure <= stamp.tenure;
-    if !is_ours || layout.version.is_none() || layout.generation > Generation::FIRST {
+    let is_already_removed = layout.version.is_none();
+    // Only a store without a `Host` raises a stream's generation. It needs the row to refuse writes with earlier ones.
+    let refuses_old_writes = layout.generation > Generation::FIRST;
+    if !is_ours || is_already_removed || refuses_old_writes {
         return Ok(());
     }
 
@@ -100,7 +110,8 @@ async fn remove_if_empty(streams: &Streams, stream: Stream, floor: Stream, stamp
 
 /// Deletes a stream's rows in `streams`, unless they have changed since `layout` was saved.
 async fn remove(cql: &Cql, layout: &Layout) -> Result<()> {
-    // Cassandra takes no condition on the deletion of a partition, so another statement carries it.
+    // Cassandra allows no condition on the deletion of a partition, so the condition goes on an update in the same
+    // batch.
     let null = None::<i64>;
     let fence = Query::FenceStream.with((null, null, null, null, null, layout.name, layout.version));
     let remove = Query::RemoveStream.with((layout.name,));

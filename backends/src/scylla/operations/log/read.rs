@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// How many records are requested from a stream whose record size is not known yet.
 const FIRST_READ_RECORDS: usize = 8;
-/// What one request aims to return at most.
+/// A soft limit on the bytes that one database query returns. The query's row limit is estimated from it.
 const READ_BYTES: usize = 4 << 20;
 
 /// Carries out [`drover_storage::Store::read`].

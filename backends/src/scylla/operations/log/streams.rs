@@ -25,8 +25,8 @@ use tokio::sync::{Mutex, OwnedRwLockReadGuard, RwLock};
 /// What is cached of a stream.
 #[derive(Default)]
 pub(crate) struct CachedStream {
-    /// The layout as the stream's owner knows it, or `None` if it must be loaded. It is valid only while this node
-    /// still serves the slot under the generation in the layout's stamp. It is locked during a write.
+    /// The layout that this node keeps as the stream's owner, or `None` if it must be loaded. It is valid only until
+    /// this node stops serving the realm's slot, or the slot gets a new generation. It is locked during a write.
     pub(crate) layout: Mutex<Option<Layout>>,
     /// Keeps reads from seeing a half-finished deletion, which takes several requests. Reads hold this lock shared, and
     /// a deletion holds it exclusively. Appends do not wait for reads.
@@ -87,7 +87,7 @@ impl Streams {
         if layout.open.is_some() {
             self.seal(&mut layout).await?;
         }
-        // With `last: -1` the bucket looks empty, so it is dropped whatever records it holds.
+        // Pass each bucket off as empty (`last: -1`), so that `drop_if_empty` drops it with all its records.
         for bucket in layout.sealed.clone().iter() {
             self.drop_if_empty(&mut layout, Bucket { last: -1, ..*bucket })
                 .await?;
@@ -105,9 +105,9 @@ impl Streams {
         self.above_floor(stream, own).await
     }
 
-    /// The higher of a stream's `own` head and its kind's floor, which is the highest number of any removed stream of
-    /// the kind. The floor must be read after the head: it is raised before a stream is removed, so one of the two
-    /// reads sees the number.
+    /// The higher of a stream's `own` head and its kind's floor, which is the highest sequence number in any removed
+    /// stream of the kind. The caller must read `own` first. The floor is raised before a stream is removed, so a head
+    /// that a removal has hidden from that read is then found in the floor.
     async fn above_floor(&self, stream: Stream, own: Option<u64>) -> Result<Option<u64>> {
         match stream.kind.floor() {
             Some(floor) => Ok(own.max(layout::peek(&self.cql, bucket::name(floor)).await?.head)),
@@ -116,7 +116,7 @@ impl Streams {
     }
 
     /// Raises the head of `floor` to at least `head`. `floor` is the stream without records that remembers the highest
-    /// number of the removed streams of one kind.
+    /// sequence number in any removed stream of one kind.
     pub(super) async fn raise_floor(&self, floor: Stream, head: Option<u64>) -> Result<()> {
         for _ in 0..ATTEMPTS {
             let mut layout = layout::stored_layout(&self.cql, Query::Layout, bucket::name(floor)).await?;
@@ -144,21 +144,21 @@ impl Streams {
         self.view_of(stream, self.cache.get(stream), stamp).await
     }
 
-    /// Returns the stream's layout for its owner. It takes the stream over if necessary, so no delayed write can extend
-    /// the stream afterwards.
+    /// Returns the stream's layout for this node as its owner. If necessary, this first takes the stream over from its
+    /// previous owner, so that no delayed write of that owner can extend the stream afterwards.
     pub(crate) async fn owned_view(&self, stream: Stream, stamp: Stamp) -> Result<View> {
         self.view_of(stream, self.cache.get(stream), Some(stamp)).await
     }
 
-    /// Returns the stream's layout for a listing of many streams. This does not take the stream over. It also adds
-    /// nothing to the cache, so that a listing displaces no other entry.
+    /// Returns the stream's layout for a listing of many streams. Unlike `view`, this never takes the stream over from
+    /// its previous owner. It also adds nothing to the cache, so that a listing displaces no other entry.
     pub(crate) async fn observe(&self, stream: Stream) -> Result<View> {
         self.view_of(stream, self.cache.find(&stream).unwrap_or_default(), None)
             .await
     }
 
-    /// Returns the cached layout if this node owns the stream, and otherwise reads the stored one. With a stamp in
-    /// `takes`, this node first takes the stream over under that stamp.
+    /// Returns a view of the cached layout if this node owns the stream, and otherwise of the stored one. If `takes`
+    /// gives this node's stamp (its slot and that slot's generation), the node first takes the stream over.
     async fn view_of(&self, stream: Stream, state: Arc<CachedStream>, takes: Option<Stamp>) -> Result<View> {
         let _reading = state.deleting.clone().read_owned().await;
         let mut cached = state.layout.lock().await;
@@ -182,9 +182,10 @@ impl Streams {
         })
     }
 
-    /// Takes the owner's layout out of `cached`. If there is none for `stamp`, this loads the layout and takes the
-    /// stream over: it seals the open bucket and stores `stamp`. The caller puts the layout back only if its own change
-    /// succeeds, so that after a failure the layout is loaded again.
+    /// Takes the stream's layout (its head and the partitions that hold its records) out of `cached`. `stamp` is the
+    /// slot and generation under which this node owns the stream. If no layout was cached under it, this loads the
+    /// layout and takes the stream over: it seals the open bucket and stores `stamp`. The caller puts the layout back
+    /// only if its own change succeeds, so that after a failure the layout is loaded again.
     pub(crate) async fn take_layout(
         &self,
         stream: Stream,
@@ -203,6 +204,8 @@ impl Streams {
             ))
             .await?;
             let found = std::mem::replace(&mut layout.stamp, stamp);
+            // A higher tenure is that of a later owner. The stored slot is not compared, since a store without a
+            // cluster `Host` stamps every stream with the first slot.
             if found.tenure > stamp.tenure {
                 return Err(self.ownership.superseded());
             }
@@ -213,11 +216,13 @@ impl Streams {
             }
 
             match Box::pin(self.seal(&mut layout)).await {
-                // A delayed write changed the stream's rows after they were read, so read them again.
+                // From `seal`, `Unknown` means that the save's condition failed: a delayed write changed the stream's
+                // rows after they were read. So read them again.
                 Err(StoreError::Unknown) => {}
                 sealed => return sealed.and(Ok(layout)),
             }
         }
+        // No attempt was applied.
         Err(StoreError::NotCommitted)
     }
 
@@ -269,11 +274,15 @@ impl Streams {
     /// Drops a sealed bucket that has no records left, so that no read meets its tombstones.
     pub(crate) async fn drop_if_empty(&self, layout: &mut Layout, bucket: Bucket) -> Result<()> {
         let name = layout.name;
-        let first = Query::Index.with((name, bucket.id, 0, bucket.last, 1));
-        if bucket.last >= 0 && self.cql.row::<Row>(first).await?.is_some() {
+        let first_position = 0;
+        let limit = 1;
+        let first_record = Query::Index.with((name, bucket.id, first_position, bucket.last, limit));
+        let was_sealed_empty = bucket.last < 0;
+        if !was_sealed_empty && self.cql.row::<Row>(first_record).await?.is_some() {
             return Ok(());
         }
 
+        // Deleting an empty bucket changes no record, so even an unknown outcome counts as not committed.
         self.cql
             .write(&[Query::DeleteBucket.with((name, bucket.id))])
             .await
@@ -295,8 +304,11 @@ impl Streams {
             .await
     }
 
-    /// Commits the head, the stamp and these changes to the list of buckets. It writes no record, so a failed request
-    /// counts as not committed; [`StoreError::Unknown`] means that somebody else has changed the stream.
+    /// Commits the stream's head, its owner (`layout.stamp`) and these changes to the list of buckets. After an error,
+    /// the caller must discard `layout`, whose version has been replaced.
+    ///
+    /// A failed request may have been applied. It still counts as not committed, because it holds none of the records
+    /// that the caller is writing. [`StoreError::Unknown`] means that somebody else has changed the stream.
     pub(crate) async fn save_layout(
         &self,
         layout: &mut Layout,

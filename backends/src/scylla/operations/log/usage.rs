@@ -32,33 +32,36 @@ use tokio::sync::Mutex;
 const RECORDS_MAX: usize = 4096;
 /// The most streams that one checkpoint of a realm's byte count can list, each as a [`Mark`].
 const MARKS_MAX: usize = 256;
-/// The length of a stored mark: the stream's name and its next number.
+/// The length of a stored `Mark`: a stream's name, and the first sequence number that the checkpoint has not counted.
 const MARK_BYTES: usize = size_of::<Name>() + 8;
-/// After a realm has been idle this long, its checkpoint is rewritten with the exact byte count and no marked streams.
-/// Reading the realm's usage then takes one row, and no stream's index.
+/// After a realm has been idle this long, its checkpoint (its stored byte count) is brought up to date. Reading the
+/// realm's usage then takes one row, with no newer records to add from the indexes of its streams.
 const IDLE: Duration = Duration::from_secs(300);
 
-/// An entry in the checkpoint of a realm's byte count. It names a stream whose records from the number `next` on must
-/// be added to the checkpoint's bytes.
+/// An entry in the checkpoint of a realm's byte count. It names a stream whose records from the number `next` on are
+/// not counted in the checkpoint, so whoever reads the checkpoint must add their bytes.
 #[derive(Clone, Copy)]
 struct Mark {
     stream: Stream,
     next: u64,
-    /// The stream was written since the checkpoint was last renewed.
+    /// Whether the stream was appended to since the realm's stored byte count was last rewritten for reaching
+    /// `RECORDS_MAX`. The next such rewrite drops the marks of the other streams.
     is_used: bool,
 }
 
-/// What the owner knows of a realm's usage.
+/// A realm's byte count, as cached by the node that owns the realm's slot.
 struct Count {
     stamp: Stamp,
     bytes: u64,
-    /// The streams that this owner has listed in the checkpoint, the realm's stored byte count. The streams that an
-    /// earlier owner listed are not taken over, because a delayed write of that owner can still replace its list.
+    /// The streams that this node has listed beside the realm's stored byte count, so that readers add their new
+    /// records to it. The list starts empty under each owner. The stored list cannot be relied on, because a delayed
+    /// write of the previous owner can still replace it.
     marks: Vec<Mark>,
     /// Records that were appended since the checkpoint.
     records: usize,
-    /// When the count was last loaded or appended to, on `CLOCK_BOOTTIME`, for finding idle realms. `None` if the
-    /// stored checkpoint marks no streams, and so needs no rewrite when the realm is idle.
+    /// When the count was last loaded or appended to, on `CLOCK_BOOTTIME`. Once the realm is idle, its stored byte
+    /// count is brought up to date. `None` if that is not needed, because it lists no streams whose records must be
+    /// added.
     marked_ms: Option<u64>,
     /// Whether the table `usage` has a row for the realm.
     is_listed: bool,
@@ -98,7 +101,8 @@ impl Count {
     }
 }
 
-/// A checkpoint's bytes, and its marked streams with their next numbers.
+/// Decodes a checkpoint into the realm's byte count and the streams that may have grown since, each with the first
+/// sequence number that the count leaves out.
 fn decode(mut checkpoint: &[u8]) -> Option<(u64, Vec<(Stream, u64)>)> {
     let bytes = checkpoint.try_get_u64().ok()?;
     let marks = checkpoint.chunks(MARK_BYTES).map(|mark| {
@@ -110,7 +114,8 @@ fn decode(mut checkpoint: &[u8]) -> Option<(u64, Vec<(Stream, u64)>)> {
 
 /// A realm's usage, as the database has it.
 struct StoredUsage {
-    /// `None` if the realm has neither a checkpoint nor a row.
+    /// The bytes charged for the realm's records. `None` if the realm has neither a checkpoint of that count nor a row
+    /// in the table `usage`.
     bytes: Option<u64>,
     has_marks: bool,
 }
@@ -155,8 +160,8 @@ impl Usage {
     }
 
     /// Reads a realm's byte count: that of its checkpoint, plus the records appended since to the streams that the
-    /// checkpoint marks. An owner passes its stamp in `takes`, which takes those streams over, so that no delayed write
-    /// can add to them.
+    /// checkpoint lists. The realm's owner passes its slot and generation in `takes`. The read then also seals what a
+    /// previous owner wrote to those streams, so that no delayed write can add to them.
     async fn read_count(&self, realm: &RealmId, takes: Option<Stamp>) -> Result<StoredUsage> {
         let Some(checkpoint) = names::note(&self.cql, Note::Usage, realm).await? else {
             let row: Option<(i64,)> = self.cql.row(Query::Usage.with((&*realm.0,))).await?;
@@ -200,8 +205,8 @@ impl Usage {
         }
     }
 
-    /// Takes the owner's count out of `cached`, or loads it. The caller puts the count back only if its own change
-    /// succeeds, so that after a failure the count is loaded again.
+    /// Takes the realm's byte count out of `cached`, or loads it unless this node cached it under the same `stamp`. The
+    /// caller puts the count back only if its own change succeeds, so that after a failure the count is loaded again.
     async fn take_count(&self, realm: &RealmId, stamp: Stamp, cached: &mut Option<Count>) -> Result<Count> {
         if let Some(count) = cached.take().filter(|count| count.stamp == stamp) {
             return Ok(count);
@@ -220,9 +225,10 @@ impl Usage {
         })
     }
 
-    /// Writes a part without a separate write of the realm's byte count. That works if the part only appends, and its
-    /// `usage` is the current count plus the bytes of its records. Otherwise, or if the schema is too old or the
-    /// checkpoint is full, this returns `None` and has written nothing.
+    /// Writes a realm's part of a batch without a separate write of the realm's byte count. That works if the part only
+    /// appends, and its `usage` is the current count plus the bytes of its records. Otherwise this returns `None` and
+    /// has written nothing. It does the same if the schema has no checkpoints of byte counts yet, or if the realm's
+    /// checkpoint would have to list more than `MARKS_MAX` streams.
     pub(crate) async fn append_counted(&self, part: &Part, stamp: Stamp) -> Option<Result<()>> {
         let usage = part.usage?;
         let only_appends = part.deletes.is_empty() && !part.appends.is_empty();
@@ -268,14 +274,16 @@ impl Usage {
         let written = if count.records < RECORDS_MAX {
             write_part(&self.streams, part, stamp).await
         } else {
-            // The checkpoint is renewed concurrently with the write. The old and the new one both mark the part's
-            // streams, so the count is right with either, and a failed renewal is ignored.
+            // Renew the checkpoint, so that readers have few records to add to it. The old and the new one both list
+            // the part's streams, so readers add the part's records to either. The renewal can therefore run beside the
+            // write, and may fail. A stream whose mark is dropped here is listed again before its next append.
             count.marks.retain_mut(|mark| std::mem::take(&mut mark.is_used));
             let renewed = self.put_checkpoint(&part.realm, &mut count);
             let (written, _) = Box::pin(join(write_part(&self.streams, part, stamp), renewed)).await;
             written
         };
 
+        // After a failure, here or in `add_marks`, `cached` stays empty, so that the count is loaded again.
         if written.is_ok() {
             for run in runs() {
                 if let Some(mark) = count.mark(run[0].stream) {
@@ -283,6 +291,7 @@ impl Usage {
                 }
             }
             count.bytes = usage;
+            // Each append postpones the rewrite by `unmark_idle_realms`.
             count.marked_ms = Some(self.cql.time.boot_ms());
             count.records += part.appends.len();
             *cached = Some(count);
@@ -290,8 +299,9 @@ impl Usage {
         Some(written)
     }
 
-    /// Stores a checkpoint that also marks these streams, each at its next sequence number, so that records appended to
-    /// them count towards the realm's usage. Succeeds only if every later owner will find the marks.
+    /// Stores a checkpoint of the realm's byte count that also lists these streams, each at its next sequence number,
+    /// so that records appended to them count towards the realm's usage. Succeeds only if every node that owns the
+    /// realm later will find them listed.
     async fn add_marks(&self, realm: &RealmId, count: &mut Count, streams: Vec<Stream>) -> Result<()> {
         let stamp = count.stamp;
         let marks = streams.into_iter().map(|stream| async move {
@@ -362,8 +372,8 @@ impl Usage {
         }
     }
 
-    /// Rewrites the checkpoints of idle realms with their exact byte count and no marked streams, one realm at a time,
-    /// which makes them cheaper to read. Never ends.
+    /// Brings the stored byte counts of idle realms up to date, one realm at a time, and empties their lists of streams
+    /// that may have grown. Reading such a count then needs no stream's index. Never ends.
     ///
     /// This must run on the membership's thread. Otherwise a slot could be handed to another node between the check
     /// that this node owns it and the moment at which the write gets its timestamp.

@@ -19,7 +19,7 @@ const BUCKET_BYTES: usize = 32 << 20;
 
 const OUTDATED: &str = "refused a write from an outdated owner of a stream";
 
-/// What a part does to one stream.
+/// What a `Part` (one realm's share of a batch) does to one stream.
 #[derive(Default)]
 struct Change<'a> {
     appends: Vec<&'a Append>,
@@ -50,6 +50,11 @@ pub(super) async fn write_part(streams: &Streams, part: &Part, stamp: Stamp) -> 
 }
 
 /// Applies a change to one stream. After a failure, the stream's layout is not cached any more.
+///
+/// `NotCommitted` promises that nothing has changed. So a failure becomes `Unknown` once a batch is written, and also
+/// in a deletion or the raising of a floor, which may have taken effect whatever error they return.
+///
+/// Those two steps are boxed, which keeps the future of a plain append small.
 async fn change_stream(
     streams: &Streams,
     stream: Stream,
@@ -57,8 +62,8 @@ async fn change_stream(
     generation: Generation,
     change: &Change<'_>,
 ) -> Result<()> {
-    // A floor stream only remembers the highest number of the removed streams of a kind. It belongs to no slot, so it
-    // is raised without being taken over.
+    // A floor stream only remembers the highest sequence number in the removed streams of a kind. Callers raise it by a
+    // deletion, since a deleted number counts as used. It belongs to no slot, so it is raised without being taken over.
     if stream.kind == Kind::FLOOR && change.appends.is_empty() {
         let highest = change.deletes.iter().map(|range| *range.end()).max();
         return Box::pin(streams.raise_floor(stream, highest))
@@ -67,6 +72,7 @@ async fn change_stream(
     }
 
     let state = streams.cache.get(stream);
+    // A deletion takes several requests, so it locks readers out until it is complete.
     let _deleting = if change.deletes.is_empty() {
         None
     } else {
@@ -75,8 +81,9 @@ async fn change_stream(
     let mut cached = state.layout.lock().await;
     let mut layout = streams.take_layout(stream, stamp, &mut cached).await?;
 
-    // With a cluster `Host`, `Ownership::writing` has already checked the caller's generation against the slot's, so
-    // the stored one is kept. Without a host, the caller's generation is compared with the stored one below.
+    // In a cluster node (`has_host`), `Ownership::writing` has already checked that the caller's generation is the
+    // slot's current one, so the generation in the stream's row is left as it is. In any other store, the one in the
+    // row is what refuses an outdated caller below.
     let generation = if streams.cql.has_host {
         layout.generation
     } else {
@@ -90,8 +97,8 @@ async fn change_stream(
     if generation < layout.generation || !ascends {
         tracing::error!(ascends, "{OUTDATED}");
         streams.cql.last_failure.note(OUTDATED);
-        // In a cluster node (`has_host`), an outdated generation or sequence number means that the realm's state in
-        // memory is behind the database. `Unknown` makes the engine drop that state.
+        // In a cluster node, this means that the realm's state in memory is behind the database, and `Unknown` makes
+        // the engine drop that state. Any other store just reports that it wrote nothing.
         return Err(if streams.cql.has_host {
             StoreError::Unknown
         } else {
@@ -114,7 +121,7 @@ async fn change_stream(
             .or(Err(StoreError::Unknown))?;
     }
 
-    // Any node may raise the head of a floor stream, so a cached layout of one could be stale.
+    // A floor stream belongs to no slot, and any node may raise its highest number, so a cached layout could be stale.
     *cached = (stream.kind != Kind::FLOOR).then_some(layout);
     Ok(())
 }
@@ -132,12 +139,14 @@ async fn write_batch(
     let has_room = layout.open.is_some_and(|(bucket, fill)| {
         fill.records < records_max && fill.bytes < BUCKET_BYTES && is_near(bucket.first, records[0])
     });
+    // A newer generation means a new owner of the realm. It has to be stored before that owner's records, and opening a
+    // bucket does so, since it saves the layout.
     if !has_room || generation > layout.generation {
         layout.generation = generation;
         Box::pin(streams.rotate(layout, Some(records[0].seq))).await?;
-        // Opening the bucket may have created the stream. If a new owner has already found the stream missing, it has
-        // sealed nothing, and expects no records there. So this node confirms that it is still the owner before it
-        // writes any.
+        // Opening the bucket (the partition for the next records) may have created the stream. A new owner that has
+        // already found the stream missing expects no records in it, and has not closed the bucket against late writes.
+        // So this node confirms that it is still the owner before it writes any.
         Box::pin(streams.ownership.confirm(layout.stamp))
             .await
             .or(Err(StoreError::NotCommitted))?;
@@ -148,6 +157,7 @@ async fn write_batch(
     let candidates = &records[..near.min(records_max - fill.records)];
     let count = dialect::batch_len(candidates.iter().map(|record| record.bytes.len()));
 
+    // There is one statement for each record, and room for one that stores a pack (see below).
     let mut statements = Vec::with_capacity(count + 1);
     let confirmed = bucket.last;
     for record in &records[..count] {
@@ -166,6 +176,7 @@ async fn write_batch(
         } else {
             Query::Insert.with((name, bucket.id, bucket.last, id, size, budget, data))
         });
+        // A pack is a row that repeats the index entries of consecutive records. It is written with the last of them.
         statements.extend(layout.pack.add(layout.name, *bucket, record));
     }
     streams.cql.write(&statements).await?;
@@ -177,12 +188,13 @@ async fn write_batch(
     Ok(count)
 }
 
-/// Deletes the records in `ranges` with range tombstones. A read covers only one bucket, so it cannot meet so many of
-/// these tombstones that the database refuses it.
+/// Deletes the records in `ranges` with range tombstones. Cassandra aborts a read that meets too many tombstones. A
+/// read covers only one bucket, so `Options::bucket_records`, which limits a bucket's records, also bounds the
+/// tombstones that it meets.
 async fn delete(streams: &Streams, layout: &mut Layout, ranges: &[RangeInclusive<u64>]) -> Result<()> {
     let name = layout.name;
-    // The index entries collected for the next pack may include a deleted record. They are discarded, so that pack is
-    // never stored, and readers use the records' own rows.
+    // The index entries collected for the next pack (a row that repeats several of them) may include a deleted
+    // record's. Discarding them leaves that pack unwritten, and readers then use the records' own rows.
     layout.pack = OpenPack::default();
 
     for bucket in layout.clone().buckets() {
@@ -210,10 +222,12 @@ async fn delete(streams: &Streams, layout: &mut Layout, ranges: &[RangeInclusive
         }
     }
 
+    // A range may end beyond the last record. Deleted numbers count as used, so the head then rises to its end.
     let highest = ranges.iter().map(|range| *range.end()).max();
     if highest > layout.head {
         layout.head = highest;
-        streams.save_layout(layout, Vec::new()).await?;
+        let bucket_changes = Vec::new();
+        streams.save_layout(layout, bucket_changes).await?;
     }
     Ok(())
 }
