@@ -32,12 +32,12 @@ pub(crate) struct Bucket {
 }
 
 impl Bucket {
-    /// The number of the record at this position.
+    /// The sequence number of the record at this position, which is an offset from `first`.
     pub(crate) fn seq(&self, position: i32) -> u64 {
         self.first + position as u64
     }
 
-    /// The number at the bucket's last position, unless it is empty.
+    /// The sequence number of the bucket's last record, or `None` if the bucket is empty.
     pub(crate) fn head(&self) -> Option<u64> {
         (self.last >= 0).then(|| self.seq(self.last))
     }

@@ -15,16 +15,19 @@ use std::fmt;
 /// The set of replicas whose quorum decides the keyspace's conditional writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Home {
-    /// The replicas of one datacenter: `local_quorum`.
+    /// Conditional writes are decided by a quorum of this datacenter's replicas, as with the consistency setting
+    /// `local_quorum`.
     Datacenter(String),
-    /// The replicas of all datacenters: `quorum`. A majority of them need not overlap the majority of any one datacenter.
+    /// Conditional writes are decided by a quorum of all datacenters' replicas, as with the consistency setting
+    /// `quorum`. Such a quorum need not overlap the quorum of any one datacenter.
     Everywhere,
-    /// `drover node move-home` has begun and not finished. No process may write until it has.
+    /// `drover node move-home` has begun to change which replicas decide conditional writes. No process may write until
+    /// that command has finished.
     Moving,
 }
 
 impl Home {
-    /// The home that these options imply.
+    /// The replicas that decide conditional writes under the datacenter and the consistency in `options`.
     pub(crate) fn of(options: &Options) -> Self {
         match &options.datacenter {
             Some(name) if !options.global_quorum => Self::Datacenter(name.clone()),
@@ -40,8 +43,8 @@ impl Home {
         }
     }
 
-    /// Parses a stored home. An unknown value is read as `Moving`, which refuses every writer until the operator runs
-    /// `drover node move-home`.
+    /// Parses the stored choice of the replicas that decide conditional writes. An unknown value is read as `Moving`,
+    /// which refuses every writer until the operator runs `drover node move-home`.
     fn decode(bytes: &[u8]) -> Self {
         match bytes.strip_prefix(b"datacenter ") {
             Some(name) => Self::Datacenter(String::from_utf8_lossy(name).into()),
@@ -50,8 +53,9 @@ impl Home {
         }
     }
 
-    /// Whether every quorum of this home overlaps every quorum of `ours`. That holds if the two are equal. It also
-    /// holds between `local_quorum` and `quorum` if the database has only one datacenter.
+    /// Whether every quorum of the keyspace's deciding replicas, `self`, overlaps every quorum of those that this
+    /// process would use, `ours`. That holds if the two are equal. It also holds between `local_quorum` and `quorum` if
+    /// the database has only one datacenter.
     fn admits(&self, ours: &Self, datacenters: usize) -> bool {
         let is_either_global = *self == Self::Everywhere || *ours == Self::Everywhere;
         self == ours || (*self != Self::Moving && is_either_global && datacenters == 1)
@@ -69,8 +73,8 @@ impl fmt::Display for Home {
 }
 
 /// Checks that this process's datacenter and consistency settings match the keyspace's [`Home`]. Returns the error to
-/// report if they do not, and the process must then make no conditional write. If the keyspace has no home yet, a
-/// writer records its own.
+/// report if they do not, and the process must then make no conditional write. If the keyspace has no home yet and is
+/// open for writing, this first records the home that the settings imply.
 pub(crate) async fn foreign_home(cql: &Cql) -> Result<Option<ConnectError>> {
     let ours = Home::of(&cql.options);
     let mut home = read_home(cql, Query::Home).await?;

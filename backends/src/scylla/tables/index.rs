@@ -24,7 +24,9 @@ pub(crate) async fn entries(cql: &Cql, layout: &Layout, from: u64, max: usize) -
 
         let wanted = max - entries.len();
         let packs: Vec<(i32, Bytes)> = match pack_rows(bucket, span) {
+            // A single entry is cheaper to read from its record's row than with a whole pack.
             Some(Span { first, last }) if wanted > 1 => {
+                // One more pack is read because `from` may lie in the middle of the first.
                 let limit = limit(wanted.div_ceil(PACK_RECORDS as usize) + 1);
                 cql.rows(Query::Read.with((name, bucket.id, first, last, limit)))
                     .await?
@@ -39,6 +41,8 @@ pub(crate) async fn entries(cql: &Cql, layout: &Layout, from: u64, max: usize) -
             if pack.len() != PACK_BYTES {
                 return Err(StoreError::Damaged);
             }
+            // The rows of packs are numbered upwards from `i32::MIN`, so this is the position of the pack's first
+            // record.
             let start = (row - i32::MIN) * PACK_RECORDS;
             let before = Span {
                 first: next,
@@ -71,7 +75,7 @@ pub(crate) async fn entries(cql: &Cql, layout: &Layout, from: u64, max: usize) -
     Ok(entries)
 }
 
-/// Extends `entries`, up to `max`, from the rows of the records at these positions.
+/// Extends `entries`, up to `max`, from the rows of the records at the offsets `first..=last` in `bucket`.
 async fn extend_from_rows(
     cql: &Cql,
     name: Name,

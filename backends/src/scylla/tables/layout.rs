@@ -26,9 +26,9 @@ pub(crate) struct Layout {
     /// `None` if the stream does not exist.
     pub(crate) version: Option<i64>,
     pub(crate) stamp: Stamp,
-    /// The highest generation given with a write to this stream through a store without a cluster `Host` (one from
-    /// `Scylla::open`). Such a store refuses writes with an older generation. A store with a host checks `stamp`
-    /// instead.
+    /// The highest generation that a caller has passed with a write to this stream. Only a store from `Scylla::open`,
+    /// which has no cluster `Host`, records it, and refuses writes with an older generation. A store with a host checks
+    /// `stamp` instead.
     pub(crate) generation: Generation,
     pub(crate) head: Option<u64>,
     /// The buckets that take no more records, by ascending numbers.
@@ -63,8 +63,9 @@ impl Layout {
 /// Reads a stream's layout from the table `streams`. That table does not say where the open bucket ends, so the result
 /// shows the bucket as empty; [`tail`] finds its end.
 ///
-/// `query` is [`Query::Layout`] or [`Query::Buckets`]. The latter leaves out the generation and the stamp, which only
-/// writers need, and so works on every schema version.
+/// `query` is [`Query::Layout`] or [`Query::Buckets`]. The latter works on every schema version, because it leaves out
+/// the generation and the stamp (the last owner's slot and that slot's generation, its tenure). Only writers need
+/// those, to notice that a later owner has taken the stream over.
 pub(crate) async fn stored_layout(cql: &Cql, query: Query, name: Name) -> Result<Layout> {
     let rows: Vec<Row> = cql.rows(query.with((name,))).await?;
     let cells = |row: &Row| -> [Option<i64>; 8] {
@@ -80,11 +81,13 @@ pub(crate) async fn stored_layout(cql: &Cql, query: Query, name: Name) -> Result
         let (Some(id), Some(first)) = (id, first) else {
             continue;
         };
-        let bucket = |last| Bucket {
+        let bucket = |last_position| Bucket {
             id,
             first: first as u64,
-            last,
+            last: last_position,
         };
+        // The columns hold unsigned sequence numbers as `i64`, so the subtraction may wrap. A bucket's last position is
+        // an offset from `first`, and -1 means that the bucket is empty.
         match last {
             Some(last) => sealed.push(bucket(last.wrapping_sub(first) as i32)),
             None => open = Some((bucket(-1), Fill::default())),
@@ -122,10 +125,12 @@ pub(crate) async fn peek(cql: &Cql, name: Name) -> Result<Layout> {
     Ok(layout)
 }
 
-/// Finds the position of the last record in an open bucket, or -1 if there is none.
+/// Finds the position of the last record in an open bucket (the partition that a stream is appended to), or -1 if there
+/// is none.
 ///
 /// Each write stores in the column `confirmed` the position up to which earlier writes had succeeded. Rows beyond it
-/// may have reached too few replicas. They are read with all their columns, which makes the database repair them.
+/// may have reached too few replicas. All their columns are read on purpose, so that the database's read repair copies
+/// the whole rows.
 pub(crate) async fn tail(cql: &Cql, name: Name, bucket: i64) -> Result<i32> {
     let row: Option<(Bytes, i64, Option<i32>)> = cql.row(Query::Confirmed.with((name, bucket))).await?;
     let confirmed = row.and_then(|(_, _, confirmed)| confirmed).unwrap_or(-1);

@@ -85,6 +85,8 @@ pub(crate) async fn page<R: for<'a> DeserializeRow<'a, 'a>>(
         match cql.read(keys.with((from, to, LISTING_KEYS as i32))).await {
             Ok((found, _)) => break found,
             Err(failed) if failed.may_be_too_wide() && window.shrink() => {}
+            // The window cannot shrink further, so the tombstones are within partitions of `control`. Those can be read
+            // in ranges of record keys, each small enough to stay below the limit.
             Err(failed) if failed.hit_tombstone_limit() && keys == Query::Partitions => {
                 break partitions_by_slice(cql, from, to, token).await?;
             }
@@ -92,14 +94,16 @@ pub(crate) async fn page<R: for<'a> DeserializeRow<'a, 'a>>(
         }
     };
 
-    // After a full page, the same window may hold more.
+    // After a full page, the rest of the window's token range may hold more partitions.
     let has_more = if found.len() >= LISTING_KEYS
         && let Some(last) = found.last().map(token)
     {
         window.skip_to(last);
         last < i64::MAX
     } else {
-        window.advance(false)
+        // Here only a failed query keeps the window narrow. The database's warnings of tombstones are ignored.
+        let was_crowded = false;
+        window.advance(was_crowded)
     };
     *position = has_more.then_some(window);
     Ok(Some(found))

@@ -41,12 +41,12 @@ pub(crate) enum Note {
     Totals = 101,
 }
 
-/// The value of the clustering column `name` of every note.
+/// A placeholder for the clustering column `name` in the row of a `Note`, which its partition key alone identifies.
 const NOTE_NAME: &[u8] = b"note";
-/// The value of the clustering column `owner` of every note.
+/// A placeholder for the clustering column `owner` in the row of a `Note`, which its partition key alone identifies.
 const NOTE_OWNER: &str = "note";
 
-/// The value of a note, if there is one.
+/// Reads the single value of this kind that the table `names` holds about the realm `of`, if there is one.
 pub(crate) async fn note(cql: &Cql, kind: Note, of: &RealmId) -> Result<Option<Bytes>> {
     if cql.reads_old_schema() {
         return Ok(None);
@@ -66,7 +66,8 @@ pub(crate) async fn remove_note(cql: &Cql, kind: Note, of: &RealmId) -> Result<(
     cql.write(&[Query::RemoveName.with(row)]).await
 }
 
-/// Lists a directory entry with its value. Without a value, the row says that the entry is about to change.
+/// Writes a directory entry's row in the index `names`. Without a value, the row says that the entry is about to
+/// change.
 pub(crate) async fn put_name(cql: &Cql, owner: &str, key: &DirectoryKey, value: Option<&[u8]>) -> Result<()> {
     let Some((kind, list)) = list(key.kind, owner) else {
         return Ok(());

@@ -13,8 +13,9 @@ pub(crate) enum Import {
     Unfinished = 1,
     /// The import is complete, and no writer has opened the keyspace since.
     Finished = 2,
-    /// There is no import, but a node has seen the database lose writes, as after the restore of a snapshot. Nodes
-    /// refuse to start until `drover node raise-floors` has run. Earlier releases take this value for [`Self::None`].
+    /// A node has seen the database lose writes, as after the restore of a snapshot. This is no import, but is stored
+    /// in the same column. Nodes refuse to start until `drover node raise-floors` has run. Earlier releases take this
+    /// value for [`Self::None`], so it does not stop them.
     WentBack = 3,
 }
 
@@ -41,8 +42,9 @@ pub(crate) async fn stored_origin(cql: &Cql) -> Result<(Origin, Option<i64>)> {
     Ok((Origin { first_seq, import }, first))
 }
 
-/// Reads the origin for a process that opens the keyspace. The first writer to call this after a finished import raises
-/// `first_seq` above every number that the import's source can have used.
+/// Reads the keyspace's first sequence number and the state of its import, for a process that opens the keyspace. The
+/// first writer to call this after a finished import raises `first_seq` above every number that the import's source can
+/// have used.
 pub(crate) async fn load(cql: &Cql) -> Result<Origin> {
     loop {
         let (origin, first) = stored_origin(cql).await?;
@@ -57,8 +59,9 @@ pub(crate) async fn load(cql: &Cql) -> Result<Origin> {
     }
 }
 
-/// Stores the origin. The write is conditional on the version of the cluster's map that this node follows, so it cannot
-/// apply after another process has joined.
+/// Stores the keyspace's first sequence number and the state of its import. The write is conditional on the version of
+/// the cluster's map that this node follows, so it cannot change them after another process has joined and relies on
+/// them.
 pub(crate) async fn set_origin(cql: &Cql, first_seq: u64, import: Import) -> Result<()> {
     let version = cql.view().ok_or(StoreError::NotCommitted)?.map.version;
     let set = Query::SetOrigin.with((first_seq as i64, import as i8, version as i64));

@@ -16,13 +16,14 @@ pub(super) const PACK_RECORDS: i32 = 64;
 pub(super) const ENTRY_BYTES: usize = Hash::LEN + 8;
 pub(super) const PACK_BYTES: usize = PACK_RECORDS as usize * ENTRY_BYTES;
 
-/// The position, always negative, of the row whose pack covers the record at `position`.
+/// The position in the bucket of the row that holds the pack for the record at `position`. It is negative, because the
+/// bucket's rows from 0 on hold the records themselves.
 fn pack_row(position: i32) -> i32 {
     i32::MIN + position / PACK_RECORDS
 }
 
-/// The positions of the rows whose packs can cover these record positions, if there are any. A pack that would end
-/// beyond the bucket's last record is left out.
+/// Maps a span of a bucket's records to the span of the rows, at negative positions, that can hold their packs. A pack
+/// that would end beyond the bucket's last record is left out. Returns `None` if that leaves no pack.
 pub(crate) fn pack_rows(bucket: Bucket, Span { first, last }: Span) -> Option<Span> {
     let last_whole = pack_row(bucket.last + 1).checked_sub(1)?;
     (pack_row(first) <= last_whole).then(|| Span {
@@ -37,7 +38,7 @@ pub(crate) fn pack_rows(bucket: Bucket, Span { first, last }: Span) -> Option<Sp
 pub(crate) struct OpenPack {
     /// The id of the bucket that the entries belong to.
     bucket_id: i64,
-    /// The position of the row that will hold them.
+    /// The position in the bucket of the row that will hold the finished pack.
     row: i32,
     entries: Vec<u8>,
 }

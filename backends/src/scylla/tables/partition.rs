@@ -16,8 +16,9 @@ pub(crate) struct Header {
     /// The generation of the realm's slot under the partition's last owner; see
     /// [`Stamp::tenure`](super::stamp::Stamp::tenure).
     pub(crate) tenure: i64,
-    /// The highest generation given with a commit through a store without a cluster `Host` (one from `Scylla::open`).
-    /// Such a store refuses commits with an older generation. A store with a host checks `tenure` instead.
+    /// The highest generation of the realm's ownership that a caller has passed with a commit. Only a store from
+    /// `Scylla::open`, which has no cluster `Host`, goes by it, and refuses commits with an older generation. A store
+    /// with a host checks `tenure` instead.
     pub(crate) generation: i64,
     /// The version that the last commit was conditional on. It identifies that commit.
     pub(crate) committed_on: Option<i64>,
@@ -27,8 +28,9 @@ pub(crate) struct Header {
 }
 
 impl Header {
-    /// The statement that stores the new `version` and this header's `tenure`, on the condition that the partition
-    /// still has this header's version.
+    /// The statement that stores `version` and this header's `tenure` (the owner's generation), on the condition that
+    /// the partition still has this header's version. A new `version` fences off every delayed write that is
+    /// conditional on the old one. Passing the header's own version, which may be `None`, keeps it.
     pub(crate) fn fence<'a>(&self, name: &'a RealmId, version: Option<i64>) -> Bound<'a> {
         Query::Fence.with((version, self.tenure, &*name.0, self.version))
     }
@@ -93,14 +95,16 @@ pub(crate) async fn header(cql: &Cql, name: &RealmId) -> Result<Header> {
     try_header(cql, name).await?.ok_or(StoreError::NotCommitted)
 }
 
-/// As [`header`], for a partition that an earlier release may have filled with tombstones.
+/// As [`header`], for an owner's first read of a partition, which an earlier release may have filled with tombstones.
+/// If they make the read fail, this inserts a live row before them and reads again.
 pub(crate) async fn first_header(cql: &Cql, name: &RealmId) -> Result<Header> {
     if let Some(header) = try_header(cql, name).await? {
         return Ok(header);
     }
 
-    // Insert a row with the empty key. It sorts before every tombstone, so reading the header no longer meets them. No
-    // record has that key, so the write does no harm even if it arrives late.
+    // To read the header, Cassandra looks for the first live row, and gives up after too many tombstones. So insert a
+    // row with the empty key, which sorts before them all. No record has that key, so the write does no harm even if it
+    // arrives late.
     let front = Query::PutFront.with((&*name.0, Vec::<u8>::new()));
     cql.conditional(&[front])
         .await

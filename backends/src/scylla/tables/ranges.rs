@@ -16,12 +16,12 @@ pub(crate) struct Window {
     after: i64,
     /// The window is `2^bits` tokens wide.
     bits: u32,
-    /// How many windows must be read before the width may grow again.
+    /// Counts down the windows that must still be read, after the window has shrunk, before it may grow again.
     hold: u32,
 }
 
 impl Window {
-    /// A window over everything after a token.
+    /// The widest window: all of the database's token ring after the partition token `after`.
     pub(crate) fn wide(after: i64) -> Self {
         Self {
             after,
@@ -39,7 +39,7 @@ impl Window {
         }
     }
 
-    /// The token before the window, and the window's last token.
+    /// The window's exclusive start and inclusive end on the database's token ring.
     pub(crate) fn bounds(&self) -> (i64, i64) {
         let last = self.after.saturating_add_unsigned(u64::MAX >> (64 - self.bits));
         (self.after, last)
@@ -49,7 +49,7 @@ impl Window {
         self.bits <= NARROW_BITS
     }
 
-    /// Makes the window narrower. Returns false if it is narrow already.
+    /// Narrows the window's token range by one step. Returns false if it already has the minimum width.
     pub(crate) fn shrink(&mut self) -> bool {
         let was_wide = !self.is_narrow();
         if was_wide {
@@ -64,8 +64,9 @@ impl Window {
         self.after = token;
     }
 
-    /// Moves to the next token range, and returns false at the end of the ring. The window also widens, unless it has
-    /// shrunk recently or `was_crowded` says that the database warned of tombstones in the last range.
+    /// Moves to the next range of partition tokens, and returns false at the end of the database's token ring. The
+    /// window also widens, unless it has shrunk recently or `was_crowded` says that the database warned of too many
+    /// deleted rows in the last range.
     pub(crate) fn advance(&mut self, was_crowded: bool) -> bool {
         let (_, last) = self.bounds();
         self.after = last;
@@ -79,7 +80,7 @@ impl Window {
 
 /// Every stored control key is at least this, and less than [`KEYS_END`].
 pub(crate) const KEYS_START: &[u8] = &[0];
-/// Every stored control key is less than this.
+/// Every stored control key is less than this, because `stored_key` puts a zero byte before each.
 pub(crate) const KEYS_END: &[u8] = &[1];
 
 /// The range of keys that one query reads from a control partition: the keys from `from` on that share its first
@@ -90,7 +91,7 @@ pub(crate) struct Slice {
 }
 
 impl Slice {
-    /// A slice over the rest of the partition.
+    /// The range of all the partition's keys from `from` on, including `from`.
     pub(crate) fn new(from: Vec<u8>) -> Self {
         Self { from, depth: 1 }
     }
