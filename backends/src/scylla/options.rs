@@ -14,7 +14,8 @@ pub struct Options {
     /// Contact points, as `host` or `host:port`.
     pub hosts: Vec<String>,
     /// The name of the keyspace, made of letters, digits and underscores. The name is case-sensitive, with one
-    /// exception: its lower-case form is used if only that keyspace exists, or if only that one holds a store.
+    /// exception: the lower-case spelling is used if, of the two spellings, it alone exists as a keyspace or it alone
+    /// holds a store.
     pub keyspace: String,
     /// User and password.
     pub credentials: Option<(String, String)>,
@@ -36,11 +37,12 @@ pub struct Options {
     /// The most records in one bucket, which is a partition of the table `records`. A stream then continues in a new
     /// bucket.
     pub bucket_records: usize,
-    /// The table of record kinds that need a higher schema version of the keyspace. Only tests change it, to imitate a
-    /// later release that runs beside this one.
+    /// The table of record kinds that may be written only once the keyspace has reached a certain schema version. Only
+    /// tests change it, to imitate a later release that runs beside this one.
     #[doc(hidden)]
     pub formats: Formats,
-    /// Has no effect: the version does not rise with time. The field remains for programs that set it.
+    /// Has no effect: a keyspace's schema version is not raised after a delay. The field remains for programs that set
+    /// it.
     #[doc(hidden)]
     pub raise_after: Duration,
     /// The file in which a writer records the highest version and beat numbers that it has seen in the keyspace, so
@@ -104,10 +106,10 @@ impl Options {
 /// What a process opens the keyspace for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// To serve it, as a member of its cluster.
+    /// To read and write the keyspace, as a member of the cluster of relays that share it.
     Write,
-    /// To read it, or to run an operator's command on it.
+    /// To read the keyspace without joining the relays' cluster, or to run an operator's command, which may write.
     Read,
-    /// To add the tables and columns that are missing, and to raise its version.
+    /// To add the tables and columns that the keyspace lacks, and to raise its schema version.
     Migrate,
 }

@@ -45,7 +45,8 @@ impl Replication {
         Self(vec![(EVERY_DATACENTER.to_owned(), count)])
     }
 
-    /// This replication with each datacenter named. `ALTER KEYSPACE` ignores a bare number for datacenters that have replicas.
+    /// This replication with each datacenter named. `ALTER KEYSPACE` does not apply a `replication_factor`, which names
+    /// no datacenter, to datacenters that already have replicas.
     pub(crate) fn named(self, datacenters: &[&str]) -> Self {
         match &self.0[..] {
             [(name, count)] if name == EVERY_DATACENTER => Self(
@@ -58,8 +59,9 @@ impl Replication {
         }
     }
 
-    /// The replication that an existing keyspace, which has `self`, must be raised to. `None` if it suffices. It must
-    /// be at least `wanted`, and each datacenter that has replicas, and the `local` one, needs at least `min`.
+    /// The replication that an existing keyspace must be raised to, or `None` if its present one, `self`, suffices. The
+    /// keyspace needs at least `wanted`, and at least `min` replicas in the `local` datacenter and in each one that has
+    /// any.
     pub(crate) fn required_increase(
         &self,
         wanted: Option<&Self>,

@@ -14,7 +14,8 @@ use std::sync::Arc;
 
 /// Each table's name, columns and primary key.
 pub const TABLES: &[(&str, &str, &str)] = &statements::TABLES;
-/// The oldest schema version that the simulated keyspace may hold.
+/// The last schema version that changed the tables. The simulated keyspace always has the current tables, so this is
+/// the oldest version that it may hold.
 pub const VERSION: i32 = statements::VERSION;
 /// The schema version of a new keyspace.
 pub const NEWEST_VERSION: i32 = statements::PLAIN_COUNTS;
@@ -44,8 +45,8 @@ pub async fn open_node(options: Options, node: NodeOptions) -> Result<(Scylla, A
     Ok((Scylla::on_current_runtime(db), node))
 }
 
-/// Raises the keyspace's sequence numbers after a restore, as [`Scylla::internal_open_restored`] does, and then leaves
-/// the cluster again.
+/// Raises the keyspace's sequence numbers after a restore, as [`Scylla::internal_open_restored`] does. Opening the
+/// keyspace for that joins the relays' cluster, so this leaves the cluster before it returns.
 ///
 /// # Errors
 /// As [`Scylla::open`].

@@ -41,7 +41,8 @@ pub struct Scylla {
     thread: Option<FirstThread>,
 }
 
-/// The thread that opens the keyspace and runs the membership.
+/// The first of the store's threads. It starts the others, opens the keyspace, and runs the tasks that keep this node a
+/// member of the cluster.
 struct FirstThread {
     /// Dropping this sender ends the thread.
     stop: oneshot::Sender<()>,
@@ -78,9 +79,9 @@ impl Scylla {
         Self::start(options, Mode::Read, None)
     }
 
-    /// Creates the keyspace, tables and columns that are missing, and raises the keyspace to the newest version, also beside
-    /// running relays. Schemas 1 and 2 keep their version, and stay usable by their release, until the next writer opens them.
-    /// Blocks.
+    /// Creates the keyspace, tables and columns that are missing, and raises the keyspace to the newest schema version,
+    /// also beside running relays. The exception is a keyspace of version 1 or 2. It keeps its version, and stays
+    /// usable by the release that wrote it, until this release opens it for writing. Blocks.
     ///
     /// # Errors
     /// See [`ConnectError`]. [`ConnectError::Unavailable`] also names a member that does not know the newest version.
@@ -134,8 +135,8 @@ impl Scylla {
         self.refill(fill)
     }
 
-    /// As [`Self::replace`], but it can be repeated after a failure. What a failed `fill` wrote is removed again if the
-    /// database allows it.
+    /// As [`Self::replace`], but it can be repeated after a failure. If `fill` fails, this tries at once to remove what
+    /// `fill` wrote, and ignores a failure of that removal.
     ///
     /// # Errors
     /// As [`Self::replace`].
@@ -227,6 +228,7 @@ impl Scylla {
             .name(threads::NAME.into())
             .spawn(run)
             .map_err(system)?;
+        // The channel closes without a report only if the thread has panicked, and how far it got is then unknown.
         let (db, queue) = opened.recv().map_err(|_| StoreError::Unknown)??;
         Ok(Self {
             db,
@@ -264,9 +266,9 @@ impl Store for Scylla {
         let count = parts.len();
         let lanes = parts.iter().map(|part| Lane::Log(part.realm.clone())).collect();
 
-        // The batch's size does not count against the queue. A shard sends one batch at a time, which it has limited
-        // and divided between its workspaces. Refusing it would free no memory, and would fail the messages of all
-        // those workspaces for the sake of the largest.
+        // The batch's size does not count against the queue. A shard sends one batch at a time, limits the batch's
+        // size, and shares that size out among its workspaces. Refusing the batch would free no memory, and would fail
+        // the messages of all those workspaces because of the one that sent the most.
         let bytes = 0;
 
         let done: Done<_> =

@@ -50,7 +50,8 @@ impl Database {
         }
     }
 
-    /// Starts a writer's node, and learns where the keyspace's sequence numbers start.
+    /// Starts this process's cluster membership if the keyspace is open for writing, and learns where the keyspace's
+    /// sequence numbers start.
     async fn enter(&mut self, options: NodeOptions) -> Result<(), ConnectError> {
         let origin = if self.cql.is_writer {
             self.start_node(options).await?

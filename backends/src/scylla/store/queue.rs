@@ -18,9 +18,10 @@ const REQUESTS_MAX: u32 = 16_384;
 /// A control commit counts against `REQUESTS_MAX` as one request, plus one for every this many bytes of payload. That
 /// bounds waiting payloads at 256 MiB.
 const REQUEST_BYTES: usize = 16 << 10;
-/// Reads that run at once. The rest of the session's capacity stays free for writes.
+/// The most reads that run at once. The rest of the capacity of the database driver's session stays free for writes.
 ///
-/// Further reads wait for their turn. [`REQUESTS_MAX`] explains why one workspace can have only a few of them.
+/// Further reads wait for their turn. [`REQUESTS_MAX`] explains why one workspace can have only a few dozen reads in
+/// the queue, whether running or waiting.
 const READERS: usize = 32;
 /// How many `Store::take` requests run at once. They have their own limit, so that taking over another node's realms
 /// does not hold up other realms' reads.
@@ -57,7 +58,7 @@ pub(super) struct Queue {
     writes: Arc<Semaphore>,
     /// The permits of running reads, indexed by [`Pool`].
     pools: [Semaphore; 3],
-    /// A permit for each name that a lookup is reading.
+    /// Limits how many directory entries all lookups together read at once, since one lookup can ask for hundreds.
     pub(super) names: Semaphore,
     pub(super) last_failure: LastFailure,
     /// The newest unanswered write of each [`Lane`], which the lane's next write waits for. The channel closes once the
@@ -66,7 +67,7 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Runs requests on the current runtime and on `further` threads, in turn.
+    /// Creates a queue that spreads requests round robin over the current runtime and the threads in `further`.
     pub(super) fn new(further: Vec<Thread>) -> Self {
         let limit = || Arc::new(Semaphore::new(REQUESTS_MAX as usize));
         Self {
@@ -110,6 +111,7 @@ impl Queue {
         done: Done<T>,
         run: impl Future<Output = Result<T>> + Send + 'static,
     ) {
+        // The cost is capped at the queue's capacity, so that even a huge write is accepted when the queue is empty.
         let cost = (1 + bytes / REQUEST_BYTES).min(REQUESTS_MAX as usize) as u32;
         let Ok(permit) = self.writes.clone().try_acquire_many_owned(cost) else {
             self.refuse(done);
@@ -117,7 +119,7 @@ impl Queue {
         };
 
         // Register this write as the newest in each of its lanes. It will wait for the writes that were the newest
-        // there until now.
+        // there until now, but not for itself if it lists a lane twice.
         let (running, this) = watch::channel(());
         let earlier: Vec<_> = {
             let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
@@ -136,6 +138,8 @@ impl Queue {
         let done = Responder::new(done);
         self.next_runtime().spawn(async move {
             let _held = (permit, running);
+            // Nothing is sent on these channels. `changed` returns an error when the earlier write ends and drops its
+            // `running`.
             for mut write in earlier {
                 let _ = write.changed().await;
             }

@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// How long the single-writer lease of schemas 1 and 2 must stay unchanged before the upgrade takes it from its holder.
 const LEASE: Duration = Duration::from_secs(8);
-/// How long the holder of the single-writer lease of schemas 1 and 2 keeps writing after a renewal. Its write
-/// timestamps can therefore be this far ahead of the lease's `beat` column.
+/// How long a renewal of the single-writer lease of schemas 1 and 2 allows its holder to write. The old release stores
+/// the time of the renewal in the column `beat`, so its write timestamps can be this far ahead of that column.
 const VALID: Duration = Duration::from_secs(6);
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 const POLL_EVERY: Duration = Duration::from_millis(200);
@@ -30,18 +30,20 @@ const UPGRADING: i64 = 0x7570_6772;
 /// The single-writer lease of schemas 1 and 2, which this process holds during the upgrade.
 struct OldLease {
     holder: i64,
-    /// The value of the lease's `beat` column: the highest write timestamp that the upgrade may use. The upgrade's
-    /// timestamps are above the old relay's. The first map of the cluster takes this value as its floor, so all nodes
-    /// write with later timestamps.
+    /// The value that this process stores in the lease's `beat` column at each renewal. It doubles as the highest write
+    /// timestamp that the upgrade may use. The cluster's nodes later write with timestamps above it, so their writes
+    /// supersede the upgrade's, just as the upgrade's supersede the old relay's.
     beat: i64,
+    /// Whether a renewal also extends this process's permission to write.
     is_upgrading: bool,
 }
 
 /// Returns when the keyspace has the current schema, by this process's work or another's.
 pub(super) async fn run(cql: Arc<Cql>, directory: &Directory) -> Result<(), ConnectError> {
-    // The upgrade's own commits must not try to raise the version.
+    // Raise only the cached version for now, so that the upgrade's own commits do not try to raise the stored one.
     cql.version.fetch_max(VERSION, Relaxed);
     let Some(mut lease) = OldLease::take(&cql).await? else {
+        // Another process has upgraded the keyspace meanwhile.
         return cql.prepare_all().await;
     };
 
@@ -61,11 +63,15 @@ pub(super) async fn run(cql: Arc<Cql>, directory: &Directory) -> Result<(), Conn
         upgraded = work => upgraded,
     };
 
+    // `cql.lease` is this process's permission to write, which renewals of the old lease have granted so far. From here
+    // on only membership of the cluster may grant it, so end it and stop renewals from extending it.
     lease.is_upgrading = false;
     cql.lease.set_valid_until(0);
 
     if upgraded.is_ok() {
         tracing::info!("upgraded the keyspace to schema {VERSION}: earlier releases can no longer use it");
+        // A relay of the old release that is starting now may have read the old version. Keep the lease held for a
+        // while, so that it exits.
         tokio::spawn(async move { timeout(AFTERWARDS, lease.keep(&cql)).await });
     } else {
         let _ = timeout(RENEW_EVERY, lease.pass_to(&cql, None)).await;
@@ -86,19 +92,25 @@ impl OldLease {
                 return Ok(None);
             }
 
-            // A beat that has changed shows that the holder is running.
+            // The lease's holder changes `beat` with every renewal, so a change shows that the holder is running.
             let previous_beat = seen.replace(beat);
             if previous_beat.is_some_and(|previous| previous != beat) {
-                if holder.is_some_and(|holder| holder >> 32 != UPGRADING) {
+                // Another upgrade will end, so it is waited for. A relay of the old release keeps the lease for good.
+                let is_old_relay = holder.is_some_and(|holder| holder >> 32 != UPGRADING);
+                if is_old_relay {
                     return Err(ConnectError::InUse);
                 }
                 since = Instant::now();
             }
 
+            // No two running processes have the same identity, so a holder with ours is an earlier run that has ended.
             let is_predecessor = identity.is_some() && identity == cql.options.identity;
             if holder.is_none() || is_predecessor || since.elapsed() >= LEASE {
+                // An old relay's `beat` is the time of its last renewal, and it may have written for `VALID` after
+                // that. The upgrade's timestamps must be higher, or the database would prefer the old relay's writes.
                 let floor = beat.unwrap_or(0) + VALID.as_micros() as i64;
                 let lease = Self {
+                    // The upper half identifies an upgrade, and the random lower half this process.
                     holder: (UPGRADING << 32) | (cql.unique()? & 0xffff_ffff),
                     beat: cql.timestamps.next_ceiling(cql.time.wall_us().max(floor), LEASE),
                     is_upgrading: true,
@@ -124,7 +136,7 @@ impl OldLease {
         }
     }
 
-    /// Renews the lease. Returns if another process has taken it.
+    /// Keeps renewing the lease, and returns only when another process has taken it.
     async fn keep(&mut self, cql: &Cql) {
         loop {
             sleep(RENEW_EVERY).await;
@@ -137,13 +149,15 @@ impl OldLease {
         }
     }
 
-    /// Lets the upgrade write, after a write of the lease that was sent at `sent_ms` has succeeded.
+    /// Permits this process to write until `VALID` after `sent_ms`, which is when it sent the request that took or
+    /// renewed the lease. Call this only once that request has succeeded.
     fn allow_writes(&self, cql: &Cql, sent_ms: u64) {
         cql.timestamps.set_ceiling(self.beat);
         cql.lease.set_valid_until(sent_ms + VALID.as_millis() as u64);
     }
 
-    /// Stores a new beat with this holder; `None` releases the lease. Returns whether this process still held it.
+    /// Stores `holder` as the lease's holder, with a higher `beat` as a sign of life; `None` releases the lease.
+    /// Returns whether this process still held the lease.
     async fn pass_to(&mut self, cql: &Cql, holder: Option<i64>) -> Result<bool> {
         self.beat = cql
             .timestamps
