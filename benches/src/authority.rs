@@ -86,7 +86,10 @@ impl Authority {
         let code = grouped_code(u64::from_le_bytes(random()));
         let code_hash = code_hash(&code, &token).map_err(|error| Error::Unexpected(error.to_string()))?;
 
+        let epoch = 1;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        // An invite names its workspace by the id of a group in it. The relay does not use `caps` and `update_pub`, and
+        // cannot open a bundle's sealed bytes, so those are placeholders.
         let record = Record {
             token,
             workspace: group.0,
@@ -98,7 +101,7 @@ impl Authority {
             scopes: vec![group],
             caps: vec![b"chat.read".to_vec()],
             update_pub: random(),
-            bundles: vec![(group, 1, b"sealed".to_vec())],
+            bundles: vec![(group, epoch, b"sealed".to_vec())],
             sig: Signature([0; 64]),
         }
         .signed(&self.key)
@@ -131,8 +134,8 @@ pub(crate) fn exchange<T>(
 /// Adapts a [`Peer`] to the client library.
 pub(crate) struct Blocking<'a> {
     peer: &'a mut Peer,
-    /// The error that the connection failed with. [`exchange`] returns it in place of the client library's error, which
-    /// cannot carry its advice for the user.
+    /// The error that the connection failed with. It can hold advice for the user, which the client library's error
+    /// type cannot carry, so [`exchange`] returns it in place of the library's error.
     failure: Option<Error>,
 }
 

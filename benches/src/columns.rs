@@ -73,7 +73,7 @@ impl Column {
     }
 }
 
-/// The numbers of a file.
+/// The values of `N` numeric columns, parsed from the text file at `path`.
 #[derive(Debug)]
 pub(crate) struct Table<const N: usize> {
     path: PathBuf,
@@ -142,6 +142,9 @@ fn parse<const N: usize>(path: &Path, text: &str, columns: [Column; N]) -> Resul
     let separator_of = |line: &str| SEPARATORS.into_iter().find(|mark| line.trim().contains(*mark));
     let has_number = |line: &str| {
         let is_number = |field: &&str| field.replace(',', ".").parse().is_ok_and(f64::is_finite);
+        // A line that starts with a digit counts even if it is malformed, so that it is refused and not skipped as a
+        // title. Between separators, any field may be the number. Between spaces only the first may, since a title such
+        // as "Call of 3 May" can contain one.
         line.trim_start().starts_with(|c: char| c.is_ascii_digit())
             || separator_of(line).is_some_and(|mark| fields(line, Some(mark)).iter().any(is_number))
             || fields(line, None).first().is_some_and(is_number)
@@ -169,6 +172,7 @@ fn parse<const N: usize>(path: &Path, text: &str, columns: [Column; N]) -> Resul
         read.any(|field| field.contains(',') && !could_be_thousands(field, ','))
     });
 
+    // The header may be repeated further down, as in files that were joined.
     for (number, fields) in lines.filter(|(_, fields)| *fields != header) {
         if fields.len() > width || places.iter().any(|at| *at >= fields.len()) {
             let names = columns.map(|column| column.name).join(", ");

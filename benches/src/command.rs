@@ -18,7 +18,8 @@ pub struct BenchCommand {
 #[derive(Clone, Debug, Args)]
 struct Measurement {
     /// What to measure
-    // clap leaves the group of a struct with flattened fields empty, and would never find these options present.
+    // clap fills an `Option<Measurement>` only if an argument of the group "Measurement" is present. It leaves that
+    // group empty for a struct with flattened fields, so this argument joins the group explicitly.
     #[arg(value_enum, group = "Measurement")]
     scenario: Scenario,
 

@@ -56,12 +56,19 @@ const MAY_DIFFER: [&[&str]; 3] = [&["driver"], &["transport"], &["driver", "tran
 
 /// The largest number of changes that the page plots.
 const BARS_MAX: usize = 8;
+/// The decimals of a ratio in the page's chart.
+const BAR_DECIMALS: usize = 2;
+/// The decimals of a figure in the page's tables.
+const TABLE_DECIMALS: usize = 3;
+/// The tone of an improvement in the page's chart. The first of the results' colours is blue.
+const BETTER_TONE: Tone = Tone::Result(0);
 
 /// The result of comparing one figure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     /// The change counts as noise, because the gap between the two reports' runs is no larger than the spread within
-    /// one of them. Baselines always get this verdict.
+    /// one of them. The rows of raw baselines always get this verdict, since they measure the machine and not the
+    /// relay.
     Same,
     /// The figure is worse by more than the spread of the runs, but by no more than `--tolerance`.
     Within,
@@ -119,7 +126,7 @@ struct Comparison {
 struct Pair {
     label: String,
     /// The label, reduced to what distinguishes it from the other rows.
-    short: String,
+    short_label: String,
     /// Why one of the two rows is invalid, if one is.
     invalid: Option<String>,
     changes: Vec<Change>,
@@ -157,15 +164,16 @@ impl Comparison {
             pairs: Vec::new(),
             unmatched: Vec::new(),
         };
+        // A changed figure may then come from the different machine or build as well as from what is being compared.
         if before.machine != after.machine {
             this.notes
                 .push("The machines or builds differ: CPU and latencies tell of both.".into());
         }
 
         let pairs: Vec<_> = pairs(before, after).collect();
-        for (&(row, other), short) in pairs.iter().zip(labels::short(&before.rows)) {
+        for (&(row, other), short_label) in pairs.iter().zip(labels::short(&before.rows)) {
             match other {
-                Some(other) => this.pairs.push(Pair::new(row, other, short, tolerance)),
+                Some(other) => this.pairs.push(Pair::new(row, other, short_label, tolerance)),
                 None => this.unmatched.push(format!("{}: only before", row.label())),
             }
         }
@@ -206,7 +214,7 @@ impl Comparison {
             Some((pair, Change { figure, old, new, .. })) => format!(
                 "{} of {all} figures are worse, most of all {figure} of {}: from {old:.3} to {new:.3}.",
                 self.count(Verdict::Worse),
-                pair.short
+                pair.short_label
             ),
         };
 
@@ -216,6 +224,8 @@ impl Comparison {
         }
     }
 
+    /// The comparison as text: a table for each pair of rows, then the overall result. Long lines are wrapped to fit a
+    /// terminal.
     fn text(&self) -> String {
         let mut text = self.notes.join("\n") + "\n";
         for pair in &self.pairs {
@@ -253,16 +263,17 @@ impl Comparison {
             .changes()
             .filter(|(_, change)| change.ratio().is_some())
             .collect();
-        // Regressions come first and noise comes last. Within a rank, larger changes come first.
+        // Regressions come first and noise (`Same`) comes last. Between them are the other real changes: improvements,
+        // and figures that are worse but `Within` the tolerance. In each rank, larger changes come first.
         let rank = |change: &Change| (change.verdict != Verdict::Worse, change.verdict == Verdict::Same);
         largest.sort_by(|(_, a), (_, b)| rank(a).cmp(&rank(b)).then(b.size().total_cmp(&a.size())));
         let bars = largest.iter().take(BARS_MAX).filter_map(|(pair, change)| {
             let value = change.ratio()?;
             Some(Bar {
-                label: format!("{} of {}", change.figure, pair.short),
+                label: format!("{} of {}", change.figure, pair.short_label),
                 tone: match change.verdict {
                     Verdict::Worse => Tone::Bad,
-                    Verdict::Better => Tone::Result(0),
+                    Verdict::Better => BETTER_TONE,
                     Verdict::Same | Verdict::Within => Tone::Baseline,
                 },
                 value,
@@ -273,7 +284,7 @@ impl Comparison {
         page::frame(&self.answer(), |xml| {
             let title = "The largest changes, after / before";
             xml.words("h2", &[], title);
-            chart::bars(xml, title, 2, &Vec::from_iter(bars));
+            chart::bars(xml, title, BAR_DECIMALS, &Vec::from_iter(bars));
             let legend =
                 "Red is worse, blue is better, and grey is within the tolerance or the spread of the runs.";
             xml.words("p", &[("class", &"note")], legend);
@@ -289,7 +300,11 @@ impl Comparison {
                         verdict => format!("{}: {}", change.figure, verdict.text()),
                     },
                     warning: (change.verdict == Verdict::Worse).then(|| "Worse".to_owned()),
-                    cells: vec![number(change.old, 3), number(change.new, 3), change.ratio_text()],
+                    cells: vec![
+                        number(change.old, TABLE_DECIMALS),
+                        number(change.new, TABLE_DECIMALS),
+                        change.ratio_text(),
+                    ],
                 });
                 page::table(xml, &["before", "after", "ratio"], lines);
             }
@@ -303,7 +318,7 @@ impl Comparison {
 }
 
 impl Pair {
-    fn new(before: &RowDocument, after: &RowDocument, short: String, tolerance: f64) -> Self {
+    fn new(before: &RowDocument, after: &RowDocument, short_label: String, tolerance: f64) -> Self {
         let changes = JUDGED.into_iter().filter_map(|(figure, better)| {
             let old = before.median(figure)?;
             let new = after.median(figure)?;
@@ -331,7 +346,7 @@ impl Pair {
         Self {
             label,
             invalid: sides.find_map(|(side, row)| Some(format!("{side}: {}", row.invalid_reason.as_ref()?))),
-            short,
+            short_label,
             changes: changes.collect(),
         }
     }
@@ -380,8 +395,8 @@ fn pairs<'a>(
         .map(|row| (row, counterpart(row, before, after)))
 }
 
-/// The row of `after` to compare `row` with. A row whose settings differ qualifies only if the match is unambiguous in
-/// both reports.
+/// The row of `after` to compare `row` with. If none has the same name and settings, the settings in `MAY_DIFFER` are
+/// ignored, provided that exactly one row of each report then matches.
 fn counterpart<'a>(row: &RowDocument, before: &Document, after: &'a Document) -> Option<&'a RowDocument> {
     let is_same = |other: &&RowDocument| other.name == row.name && other.settings == row.settings;
     if let Some(same) = after.rows.iter().find(is_same) {

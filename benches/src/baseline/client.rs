@@ -15,8 +15,10 @@ use std::time::{Duration, Instant};
 const REQUEST_BYTES: usize = 50;
 /// How long answers may be outstanding after the last request.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
+/// The number of the socket that writes in a fan-out. All others are subscribers.
+const WRITER: usize = 0;
 
-/// The connections that load a baseline.
+/// The connections that put load on a baseline's server.
 pub(super) struct Client {
     work: Work,
     message_bytes: usize,
@@ -30,7 +32,7 @@ pub(super) struct Client {
     buffer: Vec<u8>,
     epoch: Instant,
     /// Whether finished operations are followed by new ones. It is cleared to drain the sockets after a run.
-    open: bool,
+    is_sending: bool,
     done: u64,
     latencies: Latencies,
 }
@@ -50,7 +52,7 @@ impl Client {
             in_flight: Vec::new(),
             buffer: vec![0; READ_BYTES],
             epoch: Instant::now(),
-            open: false,
+            is_sending: false,
             done: 0,
             latencies: latencies(),
         })
@@ -66,7 +68,7 @@ impl Client {
 
     /// Measures one run of this length.
     pub(super) fn measure(&mut self, server: &Process, length: Duration) -> Result<Run, Error> {
-        self.open = true;
+        self.is_sending = true;
         if let Some(pacer) = &mut self.pacer {
             pacer.restart();
         }
@@ -94,7 +96,7 @@ impl Client {
             run.extra.extend(lateness(&pacer.late));
         }
 
-        self.open = false;
+        self.is_sending = false;
         // Operations that finish after the measured time has ended still count towards the run's latencies.
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         while self.in_flight.iter().any(|under_way| under_way.count() > 0) {
@@ -111,7 +113,7 @@ impl Client {
     fn turn(&mut self) -> Result<(), Error> {
         let mut events = std::mem::replace(&mut self.events, Events::with_capacity(0));
         let polled = match &self.pacer {
-            Some(pacer) if self.open => pacer.poll(&mut self.poll, &mut events),
+            Some(pacer) if self.is_sending => pacer.poll(&mut self.poll, &mut events),
             _ => self.poll.poll(&mut events, Some(TICK)),
         };
         match polled {
@@ -129,8 +131,9 @@ impl Client {
         }
         self.events = events;
 
+        // The writer of a fan-out receives nothing, so no event makes it send.
         if matches!(self.work, Work::Fanout { .. }) {
-            self.send(0)?;
+            self.send(WRITER)?;
         }
         Ok(())
     }
@@ -159,7 +162,7 @@ impl Client {
 
     /// Sends as many messages on socket `number` as the limit on messages in flight, or the pacer, allows now.
     fn send(&mut self, number: usize) -> Result<(), Error> {
-        if !self.open {
+        if !self.is_sending {
             return Ok(());
         }
         let now_ns = self.epoch.elapsed().as_nanos() as u64;
@@ -174,7 +177,7 @@ impl Client {
                 self.in_flight[number].sent(STREAM_BATCH, now_ns);
                 REQUEST_BYTES
             }
-            Work::Fanout { .. } if number == 0 => self.fan_out(now_ns) * self.message_bytes,
+            Work::Fanout { .. } if number == WRITER => self.fan_out(now_ns) * self.message_bytes,
             Work::Stream | Work::Fanout { .. } => 0,
         };
 
@@ -183,7 +186,8 @@ impl Client {
         socket.flush()
     }
 
-    /// Marks the messages that the writer of a fan-out sends now as in flight, and returns their number.
+    /// Returns how many messages the writer of a fan-out should send now, and marks them as in flight for every
+    /// subscriber. The caller sends them.
     fn fan_out(&mut self, now_ns: u64) -> usize {
         let slowest = self.in_flight.iter().map(InFlight::count).max();
         let mut mark_sent = |count, since_ns| {

@@ -59,7 +59,9 @@ impl Forwarder {
             .stdout(Stdio::piped())
             .spawn()
             .doing("start the raw forwarder")?;
-        children::remember(child.id(), None);
+        // Register the child, so that it is killed if the bench is interrupted.
+        let data_folder = None;
+        children::remember(child.id(), data_folder);
 
         let mut line = String::new();
         if let Some(said) = child.stdout.take() {
@@ -155,6 +157,7 @@ pub(crate) fn serve(forwarding: &ForwarderArgs, listener: &TcpListener) -> Resul
                 // The participants of a call have consecutive numbers.
                 let call_start = number / forwarding.participants * forwarding.participants;
                 for to in (call_start..call_start + forwarding.participants).filter(|&to| to != number) {
+                    // A client's frame header differs from a server's, so `head` replaces the first `cut_bytes`.
                     for message in carry[..whole].chunks(forwarding.message_bytes) {
                         sockets[to].out.extend_from_slice(&forwarding.head);
                         sockets[to]
@@ -165,6 +168,7 @@ pub(crate) fn serve(forwarding: &ForwarderArgs, listener: &TcpListener) -> Resul
                 }
 
                 carry.drain(..whole);
+                // A short read has emptied the socket, so another system call would only return `WouldBlock`.
                 if count < READ_BYTES {
                     break;
                 }

@@ -28,6 +28,8 @@ use tokio::sync::RwLock;
 /// The length of the greeting with which a client joins a call: the two-byte hello of Drover's QUIC mapping, a one-byte
 /// frame length, and a 32-bit call number.
 const GREETING_BYTES: usize = 7;
+/// The length of the hello with which the greeting starts.
+const HELLO_BYTES: usize = 2;
 
 /// Opens a connection to a forwarder and joins a call.
 pub(crate) fn join(target: &Target, call: usize) -> Result<Peer, Error> {
@@ -83,7 +85,7 @@ pub(crate) fn config() -> Result<ServerConfig, Box<dyn std::error::Error + Send 
     Ok(config)
 }
 
-/// A client's connection to the forwarder that drives quinn-proto directly, without tokio.
+/// The forwarder's end of a client's connection, in the variant that drives quinn-proto directly, without tokio.
 struct Member {
     connection: Box<Connection>,
     greeting: Vec<u8>,
@@ -122,7 +124,14 @@ impl Member {
 }
 
 fn on_bare_loop(udp: &Udp, config: ServerConfig) -> io::Result<()> {
-    let mut endpoint = Endpoint::new(Arc::default(), Some(Arc::new(config)), true, None);
+    let allow_mtu_discovery = true;
+    let rng_seed = None;
+    let mut endpoint = Endpoint::new(
+        Arc::default(),
+        Some(Arc::new(config)),
+        allow_mtu_discovery,
+        rng_seed,
+    );
     // Indexed by connection handle. Closed connections are never released, so handles are not reused.
     let mut members: Vec<Member> = Vec::new();
     let mut calls: HashMap<Vec<u8>, Vec<usize>> = HashMap::new();
@@ -138,7 +147,10 @@ fn on_bare_loop(udp: &Udp, config: ServerConfig) -> io::Result<()> {
 
         let now = Instant::now();
         udp.receive(|from, _, packet| {
-            match endpoint.handle(now, from, None, None, packet, &mut Vec::new()) {
+            let local_ip = None;
+            let ecn = None;
+            // The endpoint's own responses, such as refusals and stateless resets, go to a buffer that is never sent.
+            match endpoint.handle(now, from, local_ip, ecn, packet, &mut Vec::new()) {
                 Some(DatagramEvent::NewConnection(incoming)) => {
                     if let Ok((handle, connection)) = endpoint.accept(incoming, now, &mut Vec::new(), None) {
                         members.push(Member {
@@ -163,10 +175,14 @@ fn on_bare_loop(udp: &Udp, config: ServerConfig) -> io::Result<()> {
                         call.push(number);
                     }
 
+                    let drop_oldest_if_full = true;
                     while let Some(datagram) = members[number].connection.datagrams().recv() {
                         for at in 0..members[number].others.len() {
                             let other = members[number].others[at];
-                            let _ = members[other].connection.datagrams().send(datagram.clone(), true);
+                            let _ = members[other]
+                                .connection
+                                .datagrams()
+                                .send(datagram.clone(), drop_oldest_if_full);
                             dirty.push(other);
                         }
                     }
@@ -193,6 +209,8 @@ fn on_bare_loop(udp: &Udp, config: ServerConfig) -> io::Result<()> {
                 connection, deadline, ..
             } = &mut members[number];
             while connection.poll().is_some() {}
+            // The endpoint must not learn that a connection has drained, or it would reuse the handle that indexes
+            // `members`.
             while let Some(event) = connection
                 .poll_endpoint_events()
                 .filter(|event| !event.is_drained())
@@ -235,7 +253,8 @@ async fn forward(incoming: quinn::Incoming, calls: Arc<Calls>) -> io::Result<()>
     let connection = incoming.await?;
     let (mut send, mut recv) = connection.accept_bi().await?;
     let mut greeting = [0; GREETING_BYTES];
-    for part in [0..2, 2..GREETING_BYTES] {
+    // The client waits for the echo of its hello before it sends the number of its call.
+    for part in [0..HELLO_BYTES, HELLO_BYTES..GREETING_BYTES] {
         recv.read_exact(&mut greeting[part.clone()])
             .await
             .map_err(io::Error::other)?;

@@ -8,6 +8,9 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::net::TcpStream;
 
+/// The byte that fills the server's own messages. The client only counts bytes, so the value does not matter.
+const FILLER: u8 = 0x5a;
+
 /// A baseline's server loop.
 pub(super) struct Server {
     work: Work,
@@ -77,7 +80,7 @@ impl Server {
                 for (socket, owed) in self.sockets.iter_mut().zip(&mut owed) {
                     let ack_bytes = std::mem::take(owed) * ACK_BYTES;
                     if ack_bytes > 0 {
-                        socket.out.resize(socket.out.len() + ack_bytes, 0x5a);
+                        socket.out.resize(socket.out.len() + ack_bytes, FILLER);
                         socket.flush()?;
                     }
                 }
@@ -105,7 +108,7 @@ impl Server {
                 let socket = &mut self.sockets[number];
                 socket
                     .out
-                    .resize(socket.out.len() + STREAM_BATCH * message_bytes, 0x5a);
+                    .resize(socket.out.len() + STREAM_BATCH * message_bytes, FILLER);
                 socket.flush()
             }
             Work::Durable => Ok(()),
