@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use std::io::{IsTerminal as _, Write as _};
 use std::time::Duration;
 
-/// Runs up to this length, which is the default of `--seconds`, do not print a line of progress for each second. On a
-/// terminal they keep overwriting a single line instead.
+/// A run that is longer than this, the default of `--seconds`, prints a line of progress for each second. Any other
+/// run keeps overwriting a single line, and only on a terminal.
 const SHORT: Duration = Duration::from_secs(5);
 /// Returns to the start of a terminal's line and clears it.
 const CLEAR_LINE: &str = "\r\x1b[K";

@@ -18,7 +18,7 @@ pub(crate) type Settings = BTreeMap<String, Setting>;
 pub(crate) enum Setting {
     /// A number.
     Number(f64),
-    /// A word.
+    /// Any text, such as the name of a transport.
     Word(String),
 }
 

@@ -133,6 +133,7 @@ impl Relay {
             .env("WEALD_RELAY_OPERATOR_TOKEN", &token)
             .env("WEALD_RELAY_TLS", if tls { "dev" } else { "off" })
             .stderr(log);
+        // `LAB` lifts the caps on calls, but earlier releases and the hosted profile refuse it.
         if takes_lab(command.get_program(), &args.env) {
             command.env(LAB, "on");
         }
@@ -318,7 +319,7 @@ pub(crate) fn temporary_folder(args: &Options) -> Result<TempDir, Error> {
     .doing("make a temporary directory")
 }
 
-/// The program and environment of `serve`, with other arguments.
+/// A command with the program and environment of `serve`, and with `arguments` in place of its arguments.
 fn with_arguments(serve: &Command, arguments: &[&str]) -> Command {
     let mut command = Command::new(serve.get_program());
     let environment = serve.get_envs().filter_map(|(name, value)| Some((name, value?)));
@@ -358,6 +359,8 @@ fn takes_lab(program: &std::ffi::OsStr, settings: &[String]) -> bool {
 
 /// If the transport is QUIC, adds the relay's QUIC settings to the report. It also tells the emulated link, if there is
 /// one, how to fetch the congestion state of the relay's connections.
+///
+/// `private` is the address of the relay's private listener. Without a usable answer, the report lacks the settings.
 pub(crate) fn note_quic_profiles(args: &Options, private: &str, bearer: Option<&str>) {
     if args.transport().quic().is_none() {
         return;

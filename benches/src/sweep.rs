@@ -67,6 +67,7 @@ pub(crate) fn prepare(args: &Options) -> Result<bool, Error> {
         variant
     };
     let variants: Vec<Options> = combinations(args)?.iter().map(variant).collect();
+    // All combinations set the same parameters, so either every variant has a link or none has.
     let is_linked = has_link(&variants[0]);
 
     // Gaining the privileges for the emulated link may restart the process. So it is done before any bandwidth trace is
@@ -87,15 +88,18 @@ pub(crate) fn prepare(args: &Options) -> Result<bool, Error> {
             controllers.push((tcp, variant));
         }
         if checked.insert(&variant.env) {
+            // In a sweep, a refused setting would otherwise show only when its variant has its turn.
             if args.is_spawned() && !args.vary.is_empty() {
                 check_settings(variant)?;
             }
+            // The client is built only to check the variant's QUIC settings.
             crate::options::quic_client::client(variant)?;
         }
     }
     privileges?;
 
     if is_linked {
+        // Setting up a link with each congestion controller shows before the first run whether the kernel allows it.
         for (_, variant) in &controllers {
             network::through(variant, || Ok(()))?;
         }
@@ -128,11 +132,13 @@ fn check_settings(variant: &Options) -> Result<(), Error> {
     for program in variant.against.iter().chain([&this]) {
         let mut command = Command::new(program);
         command.arg("--check-config").stdin(Stdio::null());
+        // TLS is on whatever the transport, because some settings, such as a QUIC listener, are refused without it.
         command
             .envs(crate::spawn::SETTINGS)
             .env("WEALD_RELAY_TLS", "dev")
             .env("DROVER_DATA_DIR", dir.path());
         for (name, value) in variant.env.iter().filter_map(|pair| pair.split_once('=')) {
+            // In a run, `{name}` becomes a random keyspace name. For the check, any valid name will do.
             command.env(name, value.replace("{name}", "bench"));
         }
 

@@ -73,7 +73,7 @@ impl Traffic {
     }
 }
 
-/// Times and sizes from a file.
+/// The send times and sizes of recorded media traffic, read from a file.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Recording {
     name: String,
@@ -130,6 +130,7 @@ impl Recording {
                 .to_string_lossy()
                 .into_owned(),
             entries,
+            // One mean interval separates the last entry from the first entry of the next repetition.
             period_s: last_s + last_s / intervals,
         })
     }

@@ -25,8 +25,8 @@ pub(crate) const DEVICES_MAX: usize = LIST_MAX - 2;
 #[derive(Debug)]
 pub(crate) struct Workspace {
     devices: Vec<SigningKey>,
-    /// The workspace's known groups, of which there is at least one. Every connection names the first in CONNECT, so
-    /// that the relay can find the workspace.
+    /// The workspace's known groups, of which there is at least one. Every CONNECT names `groups[0]`, so that the
+    /// relay can find the workspace.
     groups: Vec<GroupId>,
     /// Whether the devices may create new groups, which they do by naming them in CONNECT.
     creates_groups: bool,
@@ -41,7 +41,8 @@ impl Workspace {
             return Self::load(path);
         }
 
-        // An invite can be redeemed only once, so later runs reuse the devices that the first one admitted.
+        // An invite can be redeemed only once, so later runs reuse the devices that the first one admitted, however
+        // many they ask for. The founder's key and access set are not kept for them.
         if let Some(Members {
             devices,
             groups,
@@ -82,9 +83,12 @@ impl Workspace {
         let token = parse_token(invite)
             .ok_or_else(|| Error::Usage(format!("--invite {invite}: no 32 hex digits at its end")))?;
 
+        // This key becomes the new member's device or the founder's key, which is not one of `devices`.
         let key = new_key();
         let mut peer = Peer::open(target)?;
         let record = exchange(&mut peer, async |peer| invite_record(peer, token).await)?;
+        // Only a member invite has scopes. Any other token is tried as a bootstrap invite, and the relay refuses it if
+        // it is none.
         if let Some(record) = record.filter(|record| !record.scopes.is_empty()) {
             let device = Identity::from_seed(key.as_bytes());
             exchange(&mut peer, async |peer| {
@@ -164,7 +168,7 @@ impl Workspace {
         })
     }
 
-    /// Writes the seeds and groups for `--keys` of a later run. Only the owner can read the file.
+    /// Writes the devices' private keys and the groups for `--keys` of a later run. Only the owner can read the file.
     fn save(&self, path: &Path) -> Result<(), Error> {
         let mut options = fs::OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
@@ -233,7 +237,8 @@ impl Workspace {
         }
     }
 
-    /// Opens the connection with this number; it names (and so creates) this group.
+    /// Connects as the device for this connection number, and names `group` in CONNECT. The relay creates a group that
+    /// is named for the first time.
     pub(crate) fn connect(&self, target: &Target, connection: usize, group: GroupId) -> Result<Peer, Error> {
         Peer::authenticated(target, self.device(connection), &self.named(group))
     }

@@ -3,6 +3,9 @@
 //!
 //! The relay limits SUBs per connection. So every pass over the log has its own connection, which is opened before the
 //! timing starts, and a long pass continues on a further connection.
+//!
+//! Nothing marks the end of a backfill, the envelopes that answer one SUB. If it is shorter than expected, the reader
+//! stalls: it sends probes, which are requests without effect, until their answers show that no more is coming.
 
 use super::drain::{is_answer, probe};
 use super::fanout::push_seq;
@@ -53,9 +56,11 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
         (BACKFILL_BYTES / (BACKFILL_OVERHEAD_BYTES + frame_bytes(size_bytes))).clamp(1, BACKFILL_ENVELOPES);
     // The first pass over the log warms the relay up. It also finds out how many envelopes the relay really sends for
     // one SUB, which depends on how much queue space the relay reserves.
-    let warm = pass(args, bench, group, batch_max, true)?;
-    if warm.stalls > 1 {
-        batch_max = warm.stalled_at_max;
+    let starts_run = true;
+    let warm_up = pass(args, bench, group, batch_max, starts_run)?;
+    // A single short backfill is not yet taken for the relay's limit.
+    if warm_up.stalls > 1 {
+        batch_max = warm_up.longest_short_backfill;
     }
 
     let runs = super::repeat(args, |args| {
@@ -63,7 +68,8 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
         let mut left = Duration::from_secs_f64(args.seconds);
         while left > Duration::ZERO {
             let started = Instant::now();
-            passes.push(pass(args, bench, group, batch_max, passes.is_empty())?);
+            let starts_run = passes.is_empty();
+            passes.push(pass(args, bench, group, batch_max, starts_run)?);
             left = left.saturating_sub(started.elapsed());
         }
 
@@ -79,10 +85,10 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
             ("backfill_envelopes", batch_max as f64),
             ("stalls", stalls),
             ("duplicates", duplicates),
-            // Only the first pass may have to read the disk.
-            ("first_pass_per_s", warm.run.rate()),
+            // The warm-up is reported separately, because it is the only pass that might find the log uncached.
+            ("first_pass_per_s", warm_up.run.rate()),
         ];
-        let first_cpu_ms = warm.run.cpu_ms();
+        let first_cpu_ms = warm_up.run.cpu_ms();
         run.extra
             .extend(first_cpu_ms.map(|ms| ("first_pass_cpu_ms_per_1000", ms)));
         Ok(run)
@@ -98,18 +104,18 @@ struct Pass {
     /// How often the relay sent fewer envelopes for a SUB than expected. Each time, the reader had to wait to be sure
     /// that no more were coming.
     stalls: usize,
-    /// The number of envelopes in the longest answer to a SUB that was shorter than expected.
-    stalled_at_max: usize,
+    /// The number of envelopes in the longest of the backfills that caused a stall.
+    longest_short_backfill: usize,
     duplicates: u64,
 }
 
-/// Fetches the whole log once.
+/// Fetches the whole log once. If `starts_run` is set, the emulated link's traces and outages start over.
 fn pass(
     args: &Options,
     bench: &Bench,
     group: GroupId,
     batch_max: usize,
-    is_first: bool,
+    starts_run: bool,
 ) -> Result<Pass, Error> {
     let connect = || {
         let mut net = Net::new()?;
@@ -124,23 +130,24 @@ fn pass(
         head_seq: u64::MAX,
         received: 0,
         in_batch: 0,
-        due: true,
+        is_sub_due: true,
         subs: 0,
         duplicates: 0,
         is_probing: false,
-        silent_probes: 0,
+        probes_since_push: 0,
         in_flight: InFlight::default(),
         latencies: latencies(),
     };
 
     let mut stalls = 0;
-    let mut stalled_at_max = 0;
-    let window = Window::open_part(bench.server.as_ref(), is_first)?;
+    let mut longest_short_backfill = 0;
+    let window = Window::open_part(bench.server.as_ref(), starts_run)?;
+    // A nudge calls `Replay::settle`, which sends the SUB that is due.
     net.nudge(0, &mut load)?;
     let mut last_received = 0;
     let mut quiet_since = Instant::now();
     while load.last_seq < load.head_seq {
-        if load.due && load.subs == SUBS_MAX {
+        if load.is_sub_due && load.subs == SUBS_MAX {
             // This connection's budget of SUBs is used up, so the pass continues on a new one.
             net = connect()?;
             load.subs = 0;
@@ -155,21 +162,22 @@ fn pass(
         } else if quiet_since.elapsed() > PASS_TIMEOUT {
             return Err(Error::Unexpected(format!("no PUSH within {PASS_TIMEOUT:?}")));
         } else if quiet_since.elapsed() > STALL && load.in_batch > 0 && !load.is_probing {
-            if load.silent_probes < SILENT_PROBES {
+            // One probe is not enough, because on QUIC its answer can overtake the group's stream.
+            if load.probes_since_push < SILENT_PROBES {
                 load.is_probing = true;
                 net.send(0, &probe())?;
                 continue;
             }
 
             stalls += 1;
-            // If two backfills have ended early at the same length, that is the relay's limit. From now on, send the
-            // next SUB at that length without waiting.
-            if load.in_batch == stalled_at_max {
+            // If two backfills have ended early at the same length, that is the relay's limit. From now on, the
+            // next SUB follows as soon as that many envelopes have arrived, without probes.
+            if load.in_batch == longest_short_backfill {
                 load.batch_max = load.in_batch;
             }
-            stalled_at_max = stalled_at_max.max(load.in_batch);
+            longest_short_backfill = longest_short_backfill.max(load.in_batch);
             quiet_since = Instant::now();
-            load.due = true;
+            load.is_sub_due = true;
             net.nudge(0, &mut load)?;
         }
     }
@@ -185,7 +193,7 @@ fn pass(
     Ok(Pass {
         run,
         stalls,
-        stalled_at_max,
+        longest_short_backfill,
         duplicates: load.duplicates,
     })
 }
@@ -205,8 +213,8 @@ struct Replay {
     head_seq: u64,
     received: u64,
     in_batch: usize,
-    /// Whether the next SUB is to be sent.
-    due: bool,
+    /// Whether `settle` is to send the next SUB.
+    is_sub_due: bool,
     /// SUBs sent on this connection.
     subs: usize,
     /// Envelopes that arrived a second time.
@@ -214,7 +222,7 @@ struct Replay {
     /// Whether a probe is unanswered.
     is_probing: bool,
     /// The probes that were answered since the last PUSH.
-    silent_probes: usize,
+    probes_since_push: usize,
     in_flight: InFlight,
     /// Latencies from a SUB to the last envelope of its backfill.
     latencies: Latencies,
@@ -222,8 +230,10 @@ struct Replay {
 
 impl Load for Replay {
     fn message(&mut self, _: usize, message: &[u8]) -> Result<(), Error> {
+        // A frame is a CBOR array of two items (0x82), of which the first is its tag.
         if let [0x82, TAG_SUB_ACK, ..] = message {
             return match peer::decode(message)? {
+                // The log is not empty, so a head of 0 means that the relay has skipped PUSHes to a slow reader.
                 Frame::SubAck { head_seq: 0, .. } => {
                     Err(Error::Unexpected("the reader was downgraded".into()))
                 }
@@ -237,12 +247,12 @@ impl Load for Replay {
 
         if self.is_probing && is_answer(message) {
             self.is_probing = false;
-            self.silent_probes += 1;
+            self.probes_since_push += 1;
             return Ok(());
         }
 
         let seq = push_seq(message)?;
-        self.silent_probes = 0;
+        self.probes_since_push = 0;
         if seq <= self.last_seq {
             self.duplicates += 1;
             return Ok(());
@@ -252,23 +262,23 @@ impl Load for Replay {
         self.received += 1;
         self.in_batch += 1;
         if self.in_batch == self.batch_max || self.last_seq == self.head_seq {
-            self.due = true;
+            self.is_sub_due = true;
         }
         Ok(())
     }
 
     fn settle(&mut self, _: usize, now_ns: u64, out: &mut Vec<u8>) -> Result<(), Error> {
-        if !self.due {
+        if !self.is_sub_due {
             return Ok(());
         }
 
         // If this connection has already sent `SUBS_MAX` SUBs, the SUB stays due until `pass` has opened a new connection.
-        self.due = self.subs == SUBS_MAX;
+        self.is_sub_due = self.subs == SUBS_MAX;
         self.in_batch = 0;
         let under_way = self.in_flight.count();
         self.in_flight.finished(under_way, now_ns, &mut self.latencies);
 
-        if self.last_seq < self.head_seq && !self.due {
+        if self.last_seq < self.head_seq && !self.is_sub_due {
             self.subs += 1;
             let sub = Frame::Sub {
                 group: self.group,

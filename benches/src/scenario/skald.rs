@@ -20,6 +20,11 @@ use std::time::{Duration, Instant};
 const PAIRS: usize = 100;
 const SIZE_BYTES: usize = 1024;
 const IDLE_CONNECTIONS: usize = 10_000;
+/// Asks for a pairing window of the relay's default length.
+const RELAY_DEFAULT_TTL: u32 = 0;
+const NO_PUSH_TOKEN: &str = "";
+/// The relay only stores a phone's X25519 key and passes it to the agent, so any value will do.
+const DUMMY_X25519: [u8; 32] = [9; 32];
 
 /// Messages and presence between pairs of an agent and a phone.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
@@ -56,6 +61,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         });
         let mut load = Traffic {
             flows: flows.collect(),
+            // Nothing is sent until `measure` opens the window.
             window: 0,
             finished: 0,
             latencies: latencies(),
@@ -158,7 +164,7 @@ fn transitions(args: &Options, site: &Site) -> Result<Run, Error> {
     let window = Window::open(site.server.as_ref())?;
     while window.elapsed().as_secs_f64() < args.seconds {
         let began = Instant::now();
-        drop(site.login(pair, Role::Client(Device::ios("")))?);
+        drop(site.login(pair, Role::Client(Device::ios(NO_PUSH_TOKEN)))?);
         for _ in ["ONLINE", "OFFLINE"] {
             wait_for(&mut agent, |frame| matches!(frame, Frame::PresenceEvent(_)))?;
         }
@@ -180,10 +186,12 @@ struct Site {
 }
 
 impl Site {
+    /// Spawns a relay with Skald on and its limits out of reach, or finds the one at `--url`.
     fn enter(args: &Options) -> Result<Self, Error> {
         let mut args = args.clone();
         let limits = ["IP_NEW_CONN_PER_MIN", "CONN_MSG_PER_MIN", "IDLE_TIMEOUT_SECS"]
             .map(|name| format!("DROVER_SKALD_{name}=1000000000"));
+        // These go first, so that the user's `--env` overrides them.
         args.env
             .splice(..0, limits.into_iter().chain(["DROVER_SKALD=on".into()]));
 
@@ -200,6 +208,7 @@ impl Site {
         let path = if url.contains(PATH) { "" } else { PATH };
         let target = Target::parse(&format!("{url}{path}"))?;
 
+        // A spawned relay's certificate is self-signed, so only that of another relay is verified.
         let target = if relay.is_some() {
             target
         } else {
@@ -231,16 +240,17 @@ impl Site {
 
             let start = proto::PairingStart {
                 pairing_token: token.into(),
-                ttl: 0,
+                ttl: RELAY_DEFAULT_TTL,
             };
             agent.send(&Frame::PairingStart(start).to_vec())?;
             wait_for(&mut agent, |frame| matches!(frame, Frame::PairingReady(_)))?;
 
+            // The login itself pairs the phone, so its connection is not needed afterwards.
             self.login(
                 pair,
                 Role::Pairing {
-                    device: Device::ios(""),
-                    x25519: [9; 32],
+                    device: Device::ios(NO_PUSH_TOKEN),
+                    x25519: DUMMY_X25519,
                     token,
                 },
             )?;
@@ -257,7 +267,7 @@ impl Site {
 
     /// Logs both ends of each pair in. Connection `2n` is the agent of pair `n`, and `2n + 1` its phone.
     fn connect(&self, pairs: &[Pair]) -> Result<Vec<Peer>, Error> {
-        let roles = [Role::Agent, Role::Client(Device::ios(""))];
+        let roles = [Role::Agent, Role::Client(Device::ios(NO_PUSH_TOKEN))];
         open_all(2 * pairs.len(), |number| {
             self.login(&pairs[number / 2], roles[number % 2].clone())
         })

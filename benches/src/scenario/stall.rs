@@ -88,16 +88,19 @@ fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
             ct: &stamped::ciphertext(FRAME_BYTES, due_ns),
         };
         net.send(speaker, &encoded(&frame))?;
-        net.send(speaker, &stamped::send(group, ENVELOPE_BYTES, 0))?;
+        let unused_stamp_ns = 0;
+        net.send(speaker, &stamped::send(group, ENVELOPE_BYTES, unused_stamp_ns))?;
     }
     for number in 0..LISTENERS {
         net.stall(number, None, &mut load)?;
     }
 
     let expected = frames * LISTENERS as u64;
+    // The window closes before the drain, so that the wait is not measured. The operations and latencies are filled in
+    // afterwards, to include late frames.
     let mut run = window.close(0, latencies())?;
-    let is_relay = true;
-    drain(&mut net, &mut load, is_relay, |load| {
+    let answers_probes = true;
+    drain(&mut net, &mut load, answers_probes, |load| {
         expected.saturating_sub(load.latencies.len())
     })?;
 

@@ -50,7 +50,7 @@ pub(crate) struct Scenario {
     /// Whether the function `run` alternates between its measurements itself. If so, and if there is only one relay
     /// configuration, the runner calls it once for all `--runs` repetitions, so that the setup is not repeated.
     pub(crate) alternates: bool,
-    /// Whether `run` starts the binary of `--against` itself, for the rows that it applies to.
+    /// Whether the function `run` handles `--against` itself. Otherwise the runner calls it once for each build.
     pub(crate) compares_builds: bool,
 }
 
@@ -115,10 +115,12 @@ impl Scenario {
             "all" => ALL.into_iter().flat_map(|name| named(name).parts(args)).collect(),
             "recon" if args.is_spawned() => vec![self, named("recon-cold")],
             "drop" if args.is_spawned() => vec![self, named("compact")],
+            // Unless the user has chosen the transports, `idle` measures only ws, so TLS is added.
             "idle" if args.is_spawned() && args.transports.is_empty() => vec![self, named("idle-tls")],
             "cluster" => Vec::from_iter(super::cluster::selected(args).map(|run| Self { run, ..self })),
             "hosted" if !args.parts.is_empty() => {
                 let mut parts = Vec::new();
+                // With `--parts`, `hosted::run` takes other measurements, which start the `--against` relay themselves.
                 if args.parts.iter().any(|part| *part != Part::Scale) {
                     parts.push(Self {
                         compares_builds: true,
@@ -129,6 +131,7 @@ impl Scenario {
                     parts.push(Self {
                         run: hosted::scale::run,
                         demand: hosted::scale::demand,
+                        // The figures of this part include the cost of QUIC keep-alives.
                         default_transports: &[Transport::QuicDatagrams],
                         ..self
                     });
@@ -139,12 +142,14 @@ impl Scenario {
                 let beside = |part: Part, name, baselines: Measure| {
                     part.is_selected(args).then(|| Self {
                         baselines,
+                        // Only ws is measured by default, whatever the named scenario's own default is.
                         default_transports: &[],
                         ..named(name)
                     })
                 };
                 let mut parts = Vec::new();
                 parts.extend(beside(Part::Ingest, "ingest", peers::ingest));
+                // With `--rate`, `fanout` is paced too and would only repeat `fanout-paced`.
                 if args.rate.is_none() {
                     parts.extend(beside(Part::Fanout, "fanout", peers::fanout));
                 }

@@ -34,11 +34,12 @@ const SUBSCRIBERS: usize = 16;
 /// SENDs per second to each of the two groups.
 const RATE: f64 = 40.0;
 const SIZE_BYTES: usize = 256;
-/// The number of envelopes, of 1 KiB each, that the unmeasured group receives at once in `chat-beside-burst`.
+/// The number of envelopes in each burst of `chat-beside-burst`.
 const BURST: usize = 48;
+const BURST_ENVELOPE_BYTES: usize = 1024;
 const HALF_SECOND_NS: u64 = 500_000_000;
 
-/// What happens to the group that is not measured.
+/// How the subscribers' second group is disturbed, to see whether that delays the PUSHes of their first.
 #[derive(Clone, Copy)]
 enum Other {
     Stalls,
@@ -53,15 +54,17 @@ pub(crate) fn windows(args: &Options, calls: usize) -> usize {
     } else {
         args.transports.len()
     };
-    // Besides the calls, each transport is measured in `chat-beside-stall` and `chat-beside-burst`.
+    // Each transport has `calls` rows named `call`, one `chat-beside-stall` and one `chat-beside-burst`.
     transports * (calls + 2)
 }
 
 /// Measures every transport in alternation.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let mut args = args.clone();
+    // The one relay is set up as for QUIC, so that it has TLS and serves `wss` and QUIC on the same port.
     let mut transports = std::mem::replace(&mut args.transports, vec![Transport::QuicDatagrams]);
     if transports.is_empty() {
+        // `ws` needs a second listener without TLS, which the bench can add only to a relay that it spawns.
         transports.extend(
             TRANSPORTS
                 .iter()
@@ -74,6 +77,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 
     let plain = ports::public_address()?;
     if transports.contains(&Transport::Ws) {
+        // This goes first, so that the user's `--env` overrides it.
         args.env.insert(0, format!("DROVER_PLAIN_LISTEN={plain}"));
     }
 
@@ -119,6 +123,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         Ok::<_, Error>(())
     };
 
+    // If a measurement fails, the rows so far are kept. Each round has its own seed, which all transports share.
     let mut rows = super::keeping(&args, |rows| {
         for round in 0..args.runs {
             for transport in &transports {
@@ -163,14 +168,18 @@ fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other) -> Resu
     let start_ns = net.now_ns();
     let mut late = latencies();
     let mut send_ns = 0;
-    let mut halves = 1;
+    // The disturbance begins at each odd multiple of half a second, and a stall ends at the next even one.
+    let mut next_half_second = 1;
     let mut expected = 0;
     while send_ns < (args.seconds * 1e9) as u64 {
-        net.turn_until(start_ns + send_ns.min(halves * HALF_SECOND_NS), &mut load)?;
+        net.turn_until(
+            start_ns + send_ns.min(next_half_second * HALF_SECOND_NS),
+            &mut load,
+        )?;
 
-        if start_ns + halves * HALF_SECOND_NS <= net.now_ns() {
-            let disturbed = (halves % 2 == 1).then_some(groups[1]);
-            halves += 1;
+        if start_ns + next_half_second * HALF_SECOND_NS <= net.now_ns() {
+            let disturbed = (next_half_second % 2 == 1).then_some(groups[1]);
+            next_half_second += 1;
             match (other, disturbed) {
                 (Other::Stalls, _) => {
                     for number in 0..subscribers {
@@ -178,8 +187,12 @@ fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other) -> Resu
                     }
                 }
                 (Other::Bursts, Some(group)) => {
+                    let unused_stamp_ns = 0;
                     for _ in 0..BURST {
-                        net.send(writer, &stamped::send(group, 1024, 0))?;
+                        net.send(
+                            writer,
+                            &stamped::send(group, BURST_ENVELOPE_BYTES, unused_stamp_ns),
+                        )?;
                     }
                 }
                 (Other::Bursts, None) => (),
@@ -189,7 +202,8 @@ fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other) -> Resu
         if start_ns + send_ns <= net.now_ns() {
             let due_ns = start_ns + send_ns;
             record(&mut late, net.now_ns() - due_ns, 1);
-            send_ns += stamped::interval_ns(&mut rng, 2.0 * args.rate.unwrap_or(RATE));
+            let rate_of_both_groups = 2.0 * args.rate.unwrap_or(RATE);
+            send_ns += stamped::interval_ns(&mut rng, rate_of_both_groups);
             let group = groups[rng.usize(..2)];
             if group == load.measured {
                 expected += subscribers as u64;
@@ -201,6 +215,7 @@ fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other) -> Resu
         net.stall(number, None, &mut load)?;
     }
 
+    // The window closes before the wait for the last PUSHes, and the latencies are filled in after it.
     let mut run = window.close(expected, latencies())?;
     turn_until(&mut net, &mut load, DRAIN_TIMEOUT, "PUSH", |load| {
         load.latencies.len() >= expected

@@ -78,6 +78,7 @@ fn spawn(args: &Options) -> Result<Spawned, Error> {
     let push = free_address()?;
 
     let own = [
+        // Setting a path turns TrueSeal on. With `KEYPAIR_HEX` no file is needed there, so `folder` may be deleted.
         format!("KEYPAIR_PATH={}", folder.path().join("key").display()),
         format!("KEYPAIR_HEX={}", keypair.secret_hex()),
         format!("LISTEN_RECEIVE={receive}"),
@@ -175,14 +176,9 @@ async fn push(args: &Options) -> Result<Row, Error> {
                 .saturating_record(latency.as_nanos() as u64);
         };
         pushers.spawn_local(async move {
-            pusher(
-                &args,
-                &address,
-                Keypair::generate().public(),
-                usize::MAX,
-                acknowledged,
-            )
-            .await
+            let recipient = Keypair::generate().public();
+            let unlimited_pushes = usize::MAX;
+            pusher(&args, &address, recipient, unlimited_pushes, acknowledged).await
         });
     }
 
@@ -211,7 +207,8 @@ async fn deliver(args: &Options) -> Result<Row, Error> {
     let relay = spawn(args)?;
     let device = Keypair::generate();
     let blobs = args.envelopes.unwrap_or(INBOX_BLOBS);
-    pusher(args, &relay.address, device.public(), blobs, drop).await?;
+    let ignore_latency = |_: Duration| ();
+    pusher(args, &relay.address, device.public(), blobs, ignore_latency).await?;
 
     let window = Window::open(Some(&relay.process))?;
     let mut passes = latencies();
@@ -243,8 +240,8 @@ async fn idle(args: &Options) -> Result<Row, Error> {
 
     let mut sessions = Vec::new();
     let mut resident = Vec::new();
-    // The first batch of sessions absorbs the relay's one-time allocations and the memory that it has freed since it
-    // started. Only what the second batch adds is reported.
+    // The first batch of sessions causes the relay's one-time allocations, and reuses the memory that it has freed
+    // since it started. Only what the second batch adds is reported.
     for more in [count / 2, count] {
         for _ in 0..more {
             sessions.push(
@@ -257,6 +254,7 @@ async fn idle(args: &Options) -> Result<Row, Error> {
         resident.push(relay.process.resident_bytes()? as f64);
     }
 
+    // This window measures the relay's CPU use while the sessions idle. The row is about memory, so it is kept short.
     let window = Window::open(Some(&relay.process))?;
     sleep(Duration::from_secs_f64(args.seconds.min(1.0))).await;
     let extra = vec![(

@@ -31,12 +31,14 @@ const DEVICES: usize = 15_000;
 const WORKSPACES: usize = 25;
 /// The time between a workspace's messages: the relay's coalescing window, and a margin for late wakes.
 const ROUND: Duration = Duration::from_millis(2_500);
-/// The fewest messages per workspace in a run. The gateway gets nothing during the relay's first coalescing window, and
-/// this keeps that time a small part of the run.
+/// The fewest rounds in a run, in each of which every workspace gets one message. The gateway gets nothing for most of
+/// the first round, so that round must be a small part of the run.
 const ROUNDS_MIN: usize = 8;
 const GATEWAY_DELAY: Duration = Duration::from_millis(100);
 /// How long to wait for outstanding wakes after the last message of a run.
-const LAST_WAKES: Duration = Duration::from_secs(20);
+const LAST_WAKES_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL_MS: u64 = 10;
+const MESSAGE_BYTES: usize = 256;
 const REGISTRATION_MS: u64 = 86_400_000;
 
 /// A workspace whose devices are registered for wakes and offline, and the connection that writes to it.
@@ -70,7 +72,7 @@ impl Received {
     }
 
     /// Records that a wake has arrived for this workspace. Each message should cause one wake per device, so the latency
-    /// counts from the oldest message that still lacks some. Returns `None` if no wake was expected.
+    /// counts from the oldest message that has not yet had all its wakes. Returns `None` if no wake was expected.
     fn add_wake(&mut self, workspace: usize) -> Option<()> {
         let now = Instant::now();
         let wakes = self.wakes.get_mut(workspace)?;
@@ -145,7 +147,7 @@ async fn answer(mut stream: TcpStream, received: Arc<Mutex<Received>>) -> Option
     }
 }
 
-/// Measures the relay.
+/// Registers the devices with a spawned relay, and measures the rate and latency of their wakes.
 pub(super) fn run(args: &Options) -> Result<Row, Error> {
     if !args.is_spawned() {
         return Err(Error::Usage(
@@ -156,13 +158,17 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
     let devices_each = args.connections.unwrap_or(DEVICES).div_ceil(WORKSPACES).max(1);
     let gateway = Gateway::start(devices_each).doing("start the push gateway")?;
     let mut args = args.clone();
+    // These go first, so that the user's `--env` overrides them.
     args.env.insert(0, "WEALD_RELAY_PUSH=on".into());
     args.env
         .insert(0, format!("WEALD_RELAY_PUSH_URL={}", gateway.url));
 
     let devices = devices_each * WORKSPACES;
     tell!("registering {devices} devices");
+    // The relay's first workspace is not used, so one device is enough for it.
     let bench = Bench::enter(&args, 1)?;
+    // A relay queues only a few invite codes for hashing, so only `FOUNDERS` threads found workspaces. Registering has
+    // no such limit, and takes one thread per workspace.
     let mut workspaces = in_parallel(WORKSPACES, FOUNDERS, |number| found(&bench, number, devices_each))?;
     in_parallel(WORKSPACES, WORKSPACES, |number| {
         register(&bench, &workspaces[number], number, devices_each)
@@ -220,12 +226,15 @@ fn measure(
 
         let Tenant { writer, group } = &mut tenants[message % WORKSPACES];
         lock(received).messages[message % WORKSPACES].push(Instant::now());
-        writer.send(&stamped::send(*group, 256, 0))?;
+        let unused_stamp_ns = 0;
+        writer.send(&stamped::send(*group, MESSAGE_BYTES, unused_stamp_ns))?;
         writer.answer(|frame| matches!(frame, Frame::SendAck { .. }).then_some(()))?;
     }
 
     let expected = (messages * lock(received).devices_each) as u64;
-    wait::until(LAST_WAKES, 10, || lock(received).latencies.len() >= expected);
+    wait::until(LAST_WAKES_TIMEOUT, POLL_INTERVAL_MS, || {
+        lock(received).latencies.len() >= expected
+    });
 
     let received = lock(received);
     let wakes = received.latencies.len();

@@ -30,12 +30,13 @@ impl Writer {
         self.lane.prepare(count);
     }
 
-    /// SENDs without an answer.
+    /// The number of SENDs that have not been answered yet.
     pub(super) fn under_way(&self) -> usize {
         self.in_flight.count()
     }
 
-    /// Checks a SEND_ACK and returns its hash and encoded seq. Its latency is recorded by [`Writer::finish`].
+    /// Checks a SEND_ACK, and returns the acknowledged envelope's hash and its seq as CBOR. The SEND's latency is
+    /// recorded later, by [`Writer::finish`].
     pub(super) fn acknowledged<'a>(&mut self, message: &'a [u8]) -> Result<(&'a [u8; 32], &'a [u8]), Error> {
         let (hash, seq) = send_ack(message)?;
         if !self.lane.acknowledged(hash) {
