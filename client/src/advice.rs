@@ -26,6 +26,7 @@ pub fn for_code(code: Code) -> &'static str {
         Code::WriterNotInAccessSet => {
             "the device is no member or may not do this, so check its key or ask an administrator for an invite"
         }
+        // The relay finds the workspace through a group that it already knows.
         Code::GroupUnknown => {
             "name the group when connecting, beside one that the workspace has, and check that this is its relay"
         }
@@ -55,6 +56,7 @@ pub fn for_code(code: Code) -> &'static str {
         Code::ProtocolUnsupported => {
             "update the client, or ask the operator whether WEALD_RELAY_CALLS or WEALD_RELAY_LIVE is off"
         }
+        // The relay has selected a version below the lowest that this client accepts.
         Code::BelowClientFloor => "ask the operator to update the relay",
     }
 }

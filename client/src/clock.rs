@@ -16,7 +16,7 @@ pub struct ClockSkew {
 }
 
 impl ClockSkew {
-    /// The difference between the two readings, in milliseconds since the Unix epoch.
+    /// Computes `local_ms` minus `relay_ms`. Both are in milliseconds since the Unix epoch.
     pub fn between(local_ms: u64, relay_ms: u64) -> Self {
         let skew = i128::from(local_ms) - i128::from(relay_ms);
         Self {

@@ -48,7 +48,8 @@ impl Refusal {
     }
 
     /// Whether the refusal names the limit on groups per connection. Waiting does not help against that limit, so such
-    /// a request is not retried. A rate limit that the operator has set to the same number differs by its retry time.
+    /// a request is not retried. A rate limit may also happen to equal `CONNECT_GROUPS_MAX`, but its refusal has a
+    /// retry time, and this one has none.
     pub(crate) fn names_group_limit(&self) -> bool {
         self.limit() == Some(CONNECT_GROUPS_MAX as u64) && self.retry_after_s == 0
     }
@@ -195,7 +196,7 @@ impl Error {
             .unwrap_or_default()
     }
 
-    /// The error's text, with what the server said about it placed before the advice.
+    /// The error's text with `server_text` added. It goes before any advice to the user that ends the text.
     #[doc(hidden)]
     pub fn internal_explain(&self, server_text: Option<String>) -> String {
         let text = self.to_string();

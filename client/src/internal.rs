@@ -4,7 +4,7 @@ pub mod launch;
 
 pub use crate::net::proxy::{Proxy, UnusableProxy};
 
-/// What the user can do about an error, for the tools that have errors of their own.
+/// What the user can do about an error, for `drover bench`, which has its own error type but gives the same advice.
 pub mod advice {
     pub use crate::advice::{for_code, for_io, for_upgrade};
 }

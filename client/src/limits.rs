@@ -4,8 +4,8 @@ use std::time::Duration;
 
 /// The largest WebSocket message accepted or sent: a larger one ends the connection before it is buffered.
 pub const MESSAGE_BYTES_MAX: usize = 1_056_768;
-/// The most unsent bytes that the WebSocket layer may buffer. It holds a few whole messages, so that one large frame
-/// never stalls small ones.
+/// The most unsent bytes that the WebSocket layer may buffer. It holds a few whole messages, so that further messages
+/// still fit while one of the largest size is being written.
 pub const WRITE_BUFFER_BYTES_MAX: usize = 4 * MESSAGE_BYTES_MAX;
 /// Groups one CONNECT may name.
 pub const CONNECT_GROUPS_MAX: usize = 256;
@@ -82,5 +82,6 @@ pub const PONG_WITHIN: Duration = Duration::from_secs(20);
 pub const BACKOFF_FIRST: Duration = Duration::from_millis(250);
 /// Longest wait between two attempts, before jitter, unless the relay asks for more.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// Clock difference beyond which nothing that expires is issued.
+/// The largest difference between the local clock and the relay's at which the client still issues things that expire,
+/// such as invites and certificates.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);

@@ -19,6 +19,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// The most commands, and the most frames, that share one sync of the journal.
 const BATCH_MAX: usize = 64;
+/// The most batches of frames that may wait to be written before the hub counts as not reading and is disconnected. It
+/// leaves room for a full window of submits in one batch each, and for as many batches of other frames.
+const OUTGOING_BATCHES_MAX: usize = 2 * SUBMIT_WINDOW_MAX as usize;
 const EVENTS_MAX: usize = 1024;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection that lasted at least this long resets the back-off between connection attempts.
@@ -51,16 +54,16 @@ impl Attempt {
         let url = machine.trust().hub().map_or("", |(_, url)| url).to_owned();
         let options = options.clone();
         let (report, incoming) = mpsc::channel(BATCH_MAX);
-        let (outgoing, mut to_send) = mpsc::channel(2 * SUBMIT_WINDOW_MAX as usize);
+        let (outgoing, mut to_send) = mpsc::channel(OUTGOING_BATCHES_MAX);
         let (close, mut closing) = oneshot::channel();
 
         let task = tokio::spawn(async move {
             let dial = async {
                 sleep(delay).await;
-                let mut text = None;
-                Link::dial(&url, &options, &mut text)
+                let mut refusal_body = None;
+                Link::dial(&url, &options, &mut refusal_body)
                     .await
-                    .map_err(|error| error.internal_explain(text))
+                    .map_err(|error| error.internal_explain(refusal_body))
             };
             let link = tokio::select! {
                 link = dial => link,
@@ -69,6 +72,7 @@ impl Attempt {
             let mut link = match link {
                 Ok(link) => link,
                 Err(reason) => {
+                    // There is no connection to close, so the code does not matter.
                     _ = report.send(Incoming::Ended(close::NORMAL, reason)).await;
                     return;
                 }
@@ -77,6 +81,7 @@ impl Attempt {
             let serve = async {
                 let ended = pump(&mut link, &report, &mut to_send).await;
                 _ = report.send(ended).await;
+                // The driver chooses the close code, so only `closing` ends the `select!` below.
                 std::future::pending().await
             };
             let code = tokio::select! {
@@ -127,11 +132,11 @@ async fn pump(
 ) -> Incoming {
     _ = report.send(Incoming::Dialed).await;
     let read = async {
-        let mut text = None;
+        let mut close_reason = None;
         loop {
-            match link.reader.receive(&mut text).await {
+            match link.reader.receive(&mut close_reason).await {
                 Ok(frame) => _ = report.send(Incoming::Frame(frame)).await,
-                Err(error) => return ended(&error, text),
+                Err(error) => return ended(&error, close_reason),
             }
         }
     };
@@ -139,6 +144,7 @@ async fn pump(
         while let Some(frames) = to_send.recv().await
             && link.writer.send(frames).await.is_ok()
         {}
+        // Give `read` time to report the reason. `Lost` is the fallback if it has not failed by then.
         sleep(CLOSE_TIMEOUT).await;
         ended(&crate::Error::Lost, None)
     };
@@ -185,6 +191,7 @@ impl Driver {
             status: watch::Sender::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
         };
+        // There are no events yet, but this sets the initial status.
         driver.publish(Vec::new());
 
         let (commands, queue) = mpsc::channel(BATCH_MAX);
@@ -211,6 +218,7 @@ impl Driver {
             let mut stopping = false;
             tokio::select! {
                 count = queue.recv_many(&mut commands, BATCH_MAX) => stopping = count == 0,
+                // A closed channel is ignored, because the attempt's task reports its end as `Incoming::Ended`.
                 1.. = attempt.incoming.recv_many(&mut incoming, BATCH_MAX) => {}
                 () = sleep_until(started + Duration::from_millis(wake_ms.unwrap_or(0))), if wake_ms.is_some() => {}
             }
@@ -247,12 +255,14 @@ impl Driver {
             }
 
             if let Some(code) = output.close {
+                // The old attempt's task finishes closing in the background.
                 attempt.close(code);
                 let was_stable = connected_at.take().is_some_and(|at| at.elapsed() >= STABLE);
                 if was_stable {
                     backoff.reset();
                 }
-                let delay = backoff.next(None).min(options.reconnect_max);
+                let retry_after_s = None;
+                let delay = backoff.next(retry_after_s).min(options.reconnect_max);
                 attempt = Attempt::start(&self.machine, &options, delay);
             } else if self.machine.is_connected() {
                 connected_at.get_or_insert_with(Instant::now);
@@ -278,6 +288,7 @@ impl Driver {
 
         let mut completions = Vec::new();
         for command in commands {
+            // The only other command is `Stop`, which the caller has turned into `stopping`.
             if let Command::Run(run) = command {
                 completions.push(run(&mut self.machine));
             }
@@ -287,6 +298,7 @@ impl Driver {
         }
 
         let mut output = self.machine.poll();
+        // The application has asked for the stop, so it is not reported as a disconnection.
         output
             .events
             .retain(|event| !(stopping && matches!(event, Event::Disconnected(_))));

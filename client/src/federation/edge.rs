@@ -76,7 +76,8 @@ impl Edge {
         answered.await.map_err(|_| Error::Stopped)?
     }
 
-    /// Sets an agent's visibility. `None` removes the agent. Envelopes for an agent that is not federated are rejected.
+    /// Sets an agent's visibility. `None` removes the agent. Envelopes for an agent are rejected unless its visibility
+    /// is `Visibility::Federated`.
     ///
     /// # Errors
     /// As [`Machine::set_agent`].
@@ -100,6 +101,8 @@ impl Edge {
         body: &Value<'_>,
         causal_refs: Option<Vec<Uuid>>,
     ) -> Result<Uuid, Error> {
+        // The closure runs on the edge's task and must own its data, so the body is passed as text. Parsing it again
+        // fails if it is not strict JSON, for example if it is nested too deeply.
         let from = from.to_owned();
         let to = to.to_owned();
         let event_type = event_type.to_owned();
@@ -116,7 +119,8 @@ impl Edge {
                 body,
                 causal_refs: causal_refs.as_deref(),
             };
-            machine.send(draft, random::bytes())
+            let id_randomness = random::bytes();
+            machine.send(draft, id_randomness)
         });
         Ok(sent.await??)
     }
@@ -127,7 +131,7 @@ impl Edge {
             .await
     }
 
-    /// As [`Edge::inbox`], but first waits until there is such an entry. Safe to cancel.
+    /// As [`Edge::inbox`], but first waits until the inbox has an entry with a number above `after`. Safe to cancel.
     pub async fn receive(&self, after: u64, limit: usize) -> Result<Vec<Entry>, Error> {
         self.wait_for(|status| status.inbox > 0 && status.last_entry > after)
             .await?;

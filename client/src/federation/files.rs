@@ -13,8 +13,8 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 /// Reads a key file.
 ///
 /// # Errors
-/// [`Error::Config`] if it is invalid, or if anyone but its owner has access. A file of root may be
-/// readable by its group.
+/// [`Error::Config`] if it is invalid, or if anyone but its owner has access. As an exception, a file that root owns
+/// is allowed to be readable by its group.
 pub fn read_key(path: &Path) -> Result<Identity, Error> {
     read("key file", path, |file, text| {
         let metadata = file.metadata()?;

@@ -91,6 +91,8 @@ impl Journal {
 
     /// Removes a failed or torn transaction and reads the state.
     pub(super) fn recover(&mut self) -> io::Result<State> {
+        // This removes a failed append, even if its line is complete. Just after opening, `self.bytes` is the whole
+        // file, so a line that a crash has torn is found only by reading, and is cut off below.
         self.file.set_len(self.bytes)?;
         self.file.rewind()?;
 
@@ -118,6 +120,7 @@ impl Journal {
         self.bytes = bytes;
         self.file.set_len(bytes)?;
         self.file.sync_all()?;
+        // `open` may have just created the file, which survives a crash only once its directory is synced.
         self.directory.sync_all()?;
         Ok(state)
     }
@@ -153,6 +156,8 @@ impl Journal {
     /// Replaces the file with a snapshot of `state` once it has grown to `rewrite_at`. If the snapshot cannot be
     /// written, for example on a full disk, the old file stays in use.
     pub(super) fn compact(&mut self, state: &State) -> io::Result<()> {
+        // If the file was moved or replaced, the rename must not overwrite what is now at its path. The next `append`
+        // reports that error.
         if self.bytes < self.rewrite_at || self.check_in_place().is_err() {
             return Ok(());
         }
@@ -235,15 +240,28 @@ fn decode(value: &Value) -> Option<Change> {
         "removed" => Change::Agent(text(1)?.into(), None),
         "local" => Change::Agent(text(1)?.into(), Some(Visibility::Local)),
         "federated" => Change::Agent(text(1)?.into(), Some(Visibility::Federated)),
-        "pending" => Change::Pending(
-            number(1)?,
-            text(2)?.into(),
-            Uuid::parse(text(3)?)?,
-            text(4)?.into(),
-        ),
-        "answered" => Change::Answered(number(1)?, text(2)?.into()),
-        "seen" => Change::Seen(unhex(text(1)?.as_bytes())?, number(2)?),
-        "idempotent" => Change::Idempotent(unhex(text(1)?.as_bytes())?, number(2)?),
+        "pending" => {
+            let n = number(1)?;
+            let target = text(2)?.into();
+            let id = Uuid::parse(text(3)?)?;
+            let envelope = text(4)?.into();
+            Change::Pending(n, target, id, envelope)
+        }
+        "answered" => {
+            let n = number(1)?;
+            let target = text(2)?.into();
+            Change::Answered(n, target)
+        }
+        "seen" => {
+            let event_digest = unhex(text(1)?.as_bytes())?;
+            let at_ms = number(2)?;
+            Change::Seen(event_digest, at_ms)
+        }
+        "idempotent" => {
+            let key_digest = unhex(text(1)?.as_bytes())?;
+            let at_ms = number(2)?;
+            Change::Idempotent(key_digest, at_ms)
+        }
         "entry" => Change::Entry(Entry {
             n: number(1)?,
             agents: text(2)?.split(' ').map(Into::into).collect(),

@@ -52,7 +52,7 @@ pub(super) enum Writer {
     Quic(quinn::SendStream, quinn::Connection),
 }
 
-/// A connection to a hub that carries frames and has no protocol logic. After connecting, the caller performs the
+/// A connection to a hub. It only carries frames, and leaves the protocol to the caller, starting with the
 /// handshake, in which the hub sends the first frame.
 pub struct Link {
     pub(super) reader: Reader,
@@ -63,7 +63,7 @@ impl Link {
     /// Checks the form of a hub's URL.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if no options would let [`Link::connect`] use it.
+    /// [`Error::Invalid`] if [`Link::connect`] would refuse the URL whatever the options.
     pub fn check_url(url: &str) -> Result<(), Error> {
         Address::parse(url, true).map(drop)
     }

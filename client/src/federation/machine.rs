@@ -74,7 +74,8 @@ struct Connection {
     phase: Phase,
     limits: Limits,
     pipeline: Pipeline,
-    /// The monotonic time at which the connection is closed if the hub has not responded.
+    /// The monotonic time at which the connection is closed, unless the handshake completes first or, after the
+    /// handshake, any frame arrives.
     deadline_ms: u64,
     /// The monotonic time at which the next ping is due.
     ping_ms: u64,
@@ -285,6 +286,8 @@ impl Machine {
                 self.write(&Frame::error(Code::BadFrame));
                 self.close(close::PROTOCOL, &error.to_string());
             }
+            // An `error` frame does not end the connection. Its code is added to the reason of a later disconnection,
+            // so it is kept only if it is a short, plain name.
             (_, Ok(Frame::Error { code, .. })) => self.connection.error = is_name(&code).then(|| code.into()),
             (_, Ok(Frame::Bye { .. })) => self.close(close::NORMAL, "the hub is closing the connection"),
             (Phase::Open, Ok(frame)) => self.dispatch(frame),
@@ -348,7 +351,8 @@ impl Machine {
 
     /// Handles a frame that arrives after the handshake.
     fn dispatch(&mut self, frame: Frame) {
-        let event = |id: &str| Uuid::parse(id).unwrap_or_default();
+        // An invalid id becomes the nil UUID. No envelope of this edge has that id, so the answer is ignored.
+        let event_id = |id: &str| Uuid::parse(id).unwrap_or_default();
         match frame {
             Frame::Deliver { epoch, seq, envelope } => self.deliver(
                 Cursor {
@@ -363,7 +367,7 @@ impl Machine {
                 } else {
                     Outcome::Accepted
                 };
-                self.finish(event(&id), outcome);
+                self.finish(event_id(&id), outcome);
             }
             Frame::SubmitErr {
                 id,
@@ -373,10 +377,11 @@ impl Machine {
             } => {
                 self.connection
                     .pipeline
-                    .retry(event(&id), self.mono_ms, retry_after_ms);
+                    .retry(event_id(&id), self.mono_ms, retry_after_ms);
             }
             Frame::SubmitErr { id, code, .. } => {
-                self.finish(event(&id), Outcome::Refused(format!("{code:.64}")))
+                // The code is text of the hub's choosing, so its length is bounded before it reaches the application.
+                self.finish(event_id(&id), Outcome::Refused(format!("{code:.64}")))
             }
             Frame::Ping { n } => self.write(&Frame::Pong { n }),
             Frame::Pong { .. } => {}
@@ -420,7 +425,7 @@ impl Machine {
         }
 
         let seen = digest(&envelope.origin_edge, &envelope.event_id.0);
-        let since_ms = self.since_ms(self.options.seen_retention);
+        let since_ms = self.cutoff_ms(self.options.seen_retention);
         if self.state.seen.contains(&seen, since_ms) {
             return Ok(());
         }
@@ -434,6 +439,7 @@ impl Machine {
         match body_fits_type {
             Some(true) => self.add_to_inbox(&envelope)?,
             Some(false) => return Err(Code::BadBody),
+            // The hub's own events are notices to the edge, so they are reported instead of entering the inbox.
             None if envelope.origin_edge == self.hub_id() => {
                 self.output.events.push(Event::Hub(envelope.canonical()))
             }
@@ -443,21 +449,23 @@ impl Machine {
         Ok(())
     }
 
+    /// Adds an envelope to the inbox for its federated recipients, unless its idempotency key is a repeat.
+    /// A local agent counts as unknown, so that other edges cannot tell that it exists. A broadcast may reach nobody.
     fn add_to_inbox(&mut self, envelope: &Envelope) -> Result<(), Code> {
         let key = envelope
             .body()
             .string("idempotency_key")
             .map(|key| digest(&envelope.origin_edge, key.as_bytes()));
-        let since_ms = self.since_ms(self.options.idempotency_retention);
+        let since_ms = self.cutoff_ms(self.options.idempotency_retention);
         if key.is_some_and(|key| self.state.idempotent.contains(&key, since_ms)) {
             return Ok(());
         }
 
         let to = &*envelope.recipient_agent;
-        let reached =
-            self.state.agents.iter().filter(|(name, visibility)| {
-                **visibility == Visibility::Federated && (to == "*" || to == *name)
-            });
+        let is_broadcast = to == "*";
+        let reached = self.state.agents.iter().filter(|(name, visibility)| {
+            **visibility == Visibility::Federated && (is_broadcast || to == *name)
+        });
         let agents: Vec<_> = reached.map(|(name, _)| name.clone()).collect();
         if !agents.is_empty() {
             self.change(Change::Entry(Entry {
@@ -465,7 +473,7 @@ impl Machine {
                 agents,
                 envelope: envelope.canonical().into(),
             }));
-        } else if to != "*" {
+        } else if !is_broadcast {
             return Err(Code::UnknownRecipient);
         }
 
@@ -475,7 +483,8 @@ impl Machine {
         Ok(())
     }
 
-    fn since_ms(&self, retention: Duration) -> u64 {
+    /// The Unix time that lies `retention` in the past.
+    fn cutoff_ms(&self, retention: Duration) -> u64 {
         self.wall_ms.saturating_sub(millis(retention))
     }
 
@@ -506,8 +515,8 @@ impl Machine {
             };
             let frame = frame.to_string();
             if frame.len() as u64 > limits.max_frame_bytes {
-                // The hub would close the connection on this frame without answering it, at every attempt, so the edge
-                // refuses the envelope itself.
+                // The hub closes the connection on an oversized frame without answering it. That would repeat at every
+                // attempt, so the edge refuses the envelope itself.
                 self.finish(submit.id, Outcome::Refused(Code::TooLarge.to_string()));
             } else {
                 self.output.frames.push(frame);
@@ -518,10 +527,13 @@ impl Machine {
     /// Runs the timers, submits as many pending envelopes as the hub's window allows, and returns everything to be done
     /// since the last call.
     pub fn poll(&mut self) -> Output {
-        self.state.seen.expire(self.since_ms(self.options.seen_retention));
+        // Forget the event ids and idempotency keys whose repeats need no longer be recognised.
+        self.state
+            .seen
+            .expire(self.cutoff_ms(self.options.seen_retention));
         self.state
             .idempotent
-            .expire(self.since_ms(self.options.idempotency_retention));
+            .expire(self.cutoff_ms(self.options.idempotency_retention));
 
         match self.connection.phase {
             Phase::Offline => {}

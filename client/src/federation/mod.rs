@@ -52,7 +52,8 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Options {
-    /// Agents that are made federated before the first connection, so that envelopes waiting for them are not rejected.
+    /// Agents that get `Visibility::Federated` before the first connection. The hub may already hold envelopes for
+    /// them, which the edge would otherwise reject.
     pub agents: Vec<String>,
     /// How the hub's certificate is verified. `None` uses the system's roots.
     pub tls: Option<crate::Tls>,

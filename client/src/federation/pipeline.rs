@@ -82,7 +82,8 @@ impl Pipeline {
     }
 
     /// Removes a submit that the hub has accepted or finally refused. If the submits to its target edge are throttled,
-    /// their window grows by one. A window of 0 grows only once no submit to that edge is in flight any more.
+    /// their window grows by one. A window of 0 means that the lane is draining after a retryable refusal. It stays 0
+    /// until nothing is in flight, so that the lane restarts from its oldest envelope.
     pub(super) fn finish(&mut self, id: Uuid) -> Option<Submit> {
         let submit = self.remove(id)?;
         let drained = self.lane(&submit.target).next().is_none();

@@ -85,14 +85,17 @@ impl State {
                     self.pending.remove(&target);
                 }
             }
-            Change::Seen(digest, at_ms) => self.seen.insert(digest, at_ms),
-            Change::Idempotent(digest, at_ms) => self.idempotent.insert(digest, at_ms),
+            Change::Seen(event_id_digest, at_ms) => self.seen.insert(event_id_digest, at_ms),
+            Change::Idempotent(idempotency_key_digest, at_ms) => {
+                self.idempotent.insert(idempotency_key_digest, at_ms)
+            }
             Change::Entry(entry) => {
                 self.last_entry = entry.n;
                 self.inbox_bytes += entry.envelope.len() as u64;
                 self.inbox.push_back(entry);
             }
             Change::Done(up_to) => {
+                // A snapshot omits the removed entries, so there this change restores their numbering.
                 self.last_entry = self.last_entry.max(up_to);
                 while let Some(entry) = self.inbox.pop_front_if(|entry| entry.n <= up_to) {
                     self.inbox_bytes -= entry.envelope.len() as u64;

@@ -106,7 +106,7 @@ impl Dialer {
     pub async fn retry<T>(mut attempt: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
         let mut backoff = Backoff::default();
         let mut retries_left = 3_u32;
-        let may_pass = |error: &Error| {
+        let is_transient = |error: &Error| {
             !error.is_final()
                 && error
                     .refusal()
@@ -119,7 +119,7 @@ impl Dialer {
 
         loop {
             let error = match attempt().await {
-                Err(error) if may_pass(&error) => error,
+                Err(error) if is_transient(&error) => error,
                 result => return result,
             };
 
@@ -129,6 +129,7 @@ impl Dialer {
                 return Err(error);
             }
 
+            // The cap also overrides a longer `Retry-After`, so that a single wait cannot use up all of `RESTART`.
             let wait = backoff.next(error.retry_after_s()).min(RESTART / 2);
             tokio::time::sleep(wait).await;
         }

@@ -31,8 +31,8 @@ pub struct Proxy(Arc<Matcher>);
 pub struct UnusableProxy;
 
 impl Proxy {
-    /// Reads `HTTPS_PROXY` and `NO_PROXY` through `variable`, or else their names in lower case. `None` if no host has
-    /// a proxy.
+    /// Reads `HTTPS_PROXY` and `NO_PROXY` through `variable`, falling back to `https_proxy` and `no_proxy`. Returns
+    /// `None` if no proxy is set, or if `NO_PROXY` lists `*`.
     ///
     /// # Errors
     /// If the proxy's address is malformed, or of another kind, such as SOCKS.
@@ -52,6 +52,8 @@ impl Proxy {
         };
 
         let builder = || Matcher::builder().https(url.trim());
+        // `Matcher` reports no parse errors. To see what it made of the URL, one without exemptions is asked for the
+        // proxy of an arbitrary host.
         let proxy = builder().build().intercept(&Uri::from_static("https://any/"));
         let is_usable = proxy.is_some_and(|proxy| {
             // If the password contains an unescaped character such as `/`, a part of the credentials is parsed as the

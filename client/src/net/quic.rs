@@ -105,6 +105,7 @@ pub(crate) async fn open(endpoint: &Endpoint, requested: Features) -> Result<Dia
 
 /// Converts the end of a QUIC connection into the error that the same event causes over WebSocket.
 fn failure(error: ConnectionError) -> Error {
+    // A full relay refuses a WebSocket upgrade with this status and `Retry-After`.
     let full = Error::Unavailable {
         status: 503,
         retry_after_s: Some(5),
@@ -116,6 +117,7 @@ fn failure(error: ConnectionError) -> Error {
             Some(CloseCode::Draining) => Error::Closed { code: Some(1012) },
             Some(CloseCode::Protocol) => Error::Closed { code: Some(1002) },
             Some(CloseCode::Bye) => Error::Closed { code: Some(1000) },
+            // The relay ends the WebSocket of an evicted device without a close code.
             Some(CloseCode::Evicted) | None => Error::Closed { code: None },
         },
         ConnectionError::ConnectionClosed(close)
@@ -220,7 +222,7 @@ struct Socket {
 impl Socket {
     fn new(connection: quinn::Connection, send: SendStream, control: Reader, features: Features) -> Self {
         // `closed` is chained after the control stream below, so that the end of the connection is reported only after
-        // that stream's last frame.
+        // that stream's last frame. The timeout likewise starts only when that stream has ended.
         let closing = connection.clone();
         let closed = stream::once(async move {
             let reason = tokio::time::timeout(CLOSE_TIMEOUT, closing.closed()).await;
@@ -241,6 +243,7 @@ impl Socket {
         let writer = sink::unfold(
             (connection.clone(), send),
             move |(connection, mut send), message| async move {
+                // The sink never fails. If the connection has ended, the reading side reports that.
                 write(&connection, &mut send, features, message).await;
                 Ok((connection, send))
             },
@@ -262,9 +265,10 @@ impl Socket {
     }
 
     /// Whether the first frame of a group's stream should be dropped as a duplicate. If that frame is a SUB_ACK, it is
-    /// normally a copy of one that also comes on the control stream. The exception is a SUB_ACK whose `head_seq` is 0, on
-    /// a stream that may not be the group's first. It announces that the relay has skipped envelopes, so it is kept.
-    fn is_repeat(&mut self, frame: &[u8]) -> bool {
+    /// normally a copy of one that also comes on the control stream. The exception is a SUB_ACK whose `head_seq` is 0.
+    /// On any stream but the group's first, it announces that the relay has skipped envelopes. So it is dropped only if
+    /// the stream is known to be the first.
+    fn is_copy_of_sub_ack(&mut self, frame: &[u8]) -> bool {
         let Ok(Frame::SubAck { group, head_seq }) = Frame::decode(frame) else {
             return false;
         };
@@ -319,10 +323,12 @@ impl Stream for Socket {
                     let reader = Reader::new(stream, self.last_read.clone());
                     self.events.push(stream::once(reader.begin()).boxed());
                 }
+                // The stream was reset before its group was known, so no later stream is known to be a group's first.
                 Some(Ok(Event::Begun(None, _))) => self.missed_stream = true,
                 Some(Ok(Event::Begun(Some(frame), reader))) => {
                     self.events.push(reader.frames().boxed());
-                    if !self.is_repeat(&frame) {
+                    // A group's stream may begin with a copy of the SUB_ACK that also comes on the control stream.
+                    if !self.is_copy_of_sub_ack(&frame) {
                         return Poll::Ready(Some(Ok(Message::Binary(frame))));
                     }
                 }

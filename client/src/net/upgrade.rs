@@ -50,7 +50,8 @@ pub(crate) async fn open(
         Err(error) => error,
     };
 
-    // The failed handshake has dropped the stream, which gives it back, so the rest of the response can be read.
+    // The failed handshake has dropped the `LentStream`, whose `Drop` sends the inner stream to `returned`. So the rest
+    // of the response can still be read.
     match (&error, returned.await) {
         (tungstenite::Error::Http(response), Ok(stream)) => *server_text = text(response, stream).await,
         // A TLS listener answers a plain request with nothing, or with bytes that are not HTTP.

@@ -171,7 +171,7 @@ impl Client {
         Ok(self.socket.send(Outgoing::Binary(frame.into())).await?)
     }
 
-    /// Reads one WebSocket message. An event is queued and a reply is returned.
+    /// Reads one WebSocket message. Returns it if it is a reply, and queues it if it is an event.
     async fn read(&mut self) -> Result<Option<Frame>, Error> {
         for _ in 0..SILENT_INTERVALS_MAX {
             match tokio::time::timeout(PING_INTERVAL, self.socket.receive()).await {
@@ -288,8 +288,9 @@ impl Agent {
         }
     }
 
-    /// Replaces the list of authorized devices and returns its new length. Devices left out are revoked, and pending
-    /// ones are rejected unless this is the connection's first list.
+    /// Replaces the list of authorized devices and returns its new length. An authorized device that is left out is
+    /// revoked, and a pending one is rejected. The connection's first list rejects no pending device, because an agent
+    /// sends it at every login, before the user has decided.
     ///
     /// # Errors
     /// As [`Client::presence`].

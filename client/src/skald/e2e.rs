@@ -12,7 +12,7 @@ use std::io::Read;
 use std::sync::Arc;
 
 /// Bodies that are longer than this are compressed.
-const PLAIN_BYTES_MAX: usize = 1024;
+const UNCOMPRESSED_BYTES_MAX: usize = 1024;
 /// Decompression stops here, so that a small message cannot exhaust memory.
 const INFLATED_BYTES_MAX: usize = 8 << 20;
 // The first four bytes of a nonce give the message's direction.
@@ -176,19 +176,21 @@ pub struct Channel {
 }
 
 impl Channel {
-    /// Encrypts the next message to the peer.
+    /// Encrypts the next message to the peer. The relay delivers a `live` message at once or not at all, and queues any
+    /// other while the peer is offline.
     pub fn seal(&mut self, payload: &Payload, live: bool) -> Message {
         let (version, body) = match payload {
             Payload::Json(body) => (VERSION_JSON, body),
             Payload::PipeSignal(body) => (VERSION_PIPE_SIGNAL, body),
         };
-        let mut ciphertext = if body.len() > PLAIN_BYTES_MAX {
+        let mut ciphertext = if body.len() > UNCOMPRESSED_BYTES_MAX {
             [&[version, COMPRESSION_ZLIB][..], &compress(body)].concat()
         } else {
             [&[version, COMPRESSION_NONE][..], body].concat()
         };
 
         self.counters.sent += 1;
+        // The nonce is the tag of the direction, followed by the counter.
         let mut nonce = [0; 12];
         nonce[..4].copy_from_slice(&self.outbound);
         nonce[4..].copy_from_slice(&self.counters.sent.to_be_bytes());

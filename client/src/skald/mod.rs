@@ -52,7 +52,8 @@ pub enum Error {
     Connection(#[from] crate::Error),
 }
 
-/// Returns `relay` with `path` in place of its Skald or default path. Any path prefix and any query are kept.
+/// Returns `relay` with `path` appended to its URL's path, from which a final `/relay`, `/` or Skald path is removed
+/// first. Any query is kept.
 ///
 /// # Errors
 /// If `path` is not valid in a URL.

@@ -29,8 +29,8 @@ impl Link {
     /// release of Drover that supports only that one.
     pub(super) async fn connect(relay: &RelayAddress, port: Port, role: Role<'_>) -> Result<Self, Error> {
         match Self::connect_as(Variant::Tsp, relay, port, role).await {
-            // Such an older release refuses the `TSP` prefix with a reply that lists version 1 as supported, although
-            // that is the version that was asked for.
+            // A release of Drover that has only `TSEAL` refuses the `TSP` prefix with a reply that lists version 1 as
+            // supported, although that is the version that was asked for.
             Err(Error::Unsupported { min: 1, max: 1 }) => {
                 Self::connect_as(Variant::Tseal, relay, port, role).await
             }
@@ -56,10 +56,13 @@ impl Link {
     ) -> Result<Self, Error> {
         let mut input = BytesMut::new();
         let mut output = Vec::new();
+        // This fails only if the key in the address is a low-order point, which no relay can have.
         let mut handshake = Handshake::new(role, variant, &mut output).map_err(|_| Error::WrongRelay)?;
 
         let (host, port) = relay.socket(port);
         let mut stream = crate::net::dial::tcp(host, port).await?;
+        // The prefix names the variant, and the relay accepts it with a fixed reply, which may be empty. `read_until`
+        // fails on a refusal or on bytes that cannot begin a reply.
         stream.write_all(variant.prefix()).await?;
         let reply = variant.prefix_reply();
         read_until(&mut stream, &mut input, |input| {
@@ -151,6 +154,7 @@ async fn read_until(
         } else if let Some(size) = complete(input) {
             return Ok(input.split_to(size));
         } else if input.first().is_some_and(|first| *first != 0) || input.len() > RECORD_BYTES_MAX {
+            // A handshake message is shorter than 256 bytes, so the high byte of its length prefix is zero.
             return Err(Error::Protocol);
         } else if ended {
             return Err(closed());

@@ -37,7 +37,8 @@ pub use receiver::{Blob, ReceiveSession, Verdict, receive};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The connection failed, timed out or was closed. A push port also closes when the address has the wrong key.
+    /// The connection failed, timed out or was closed. The relay also closes a push connection if the `RelayAddress`
+    /// holds a public key other than the relay's.
     #[error("the connection to the relay failed: {0}; check the address, its two ports and its key")]
     Io(#[from] std::io::Error),
     /// The relay speaks other transport versions. This reply is not authenticated.

@@ -113,6 +113,9 @@ impl Outbox {
 
     /// Pushes entries over one session until every queue is empty or backing off. Each recipient has only one push in
     /// flight, because a second push could be stored while the first is refused, which would reorder them.
+    ///
+    /// `failures` is the caller's count of consecutive failed sessions. Any result for a push resets it, even a local
+    /// refusal, since the session did open.
     async fn push_due(
         &mut self,
         relay: &RelayAddress,

@@ -33,7 +33,8 @@ pub enum Verdict {
     /// The blob is handled, a duplicate, or unusable. The relay deletes it.
     Done,
     /// The blob was encrypted with a newer version of the end-to-end protocol than the handler supports. It is not
-    /// acknowledged, so the relay keeps it. Only the latest 100 such blobs are kept.
+    /// acknowledged, so the relay keeps it. Once a session has more than 100 such blobs, the client acknowledges
+    /// the oldest, which the relay then deletes.
     NewerVersion,
 }
 
@@ -73,6 +74,7 @@ impl ReceiveSession {
                             envelope: frame.slice_ref(envelope),
                         });
                     }
+                    // An Ack or an Error answers a push or a malformed frame, and this session sends neither.
                     Some(Response::Heartbeat | Response::Ack | Response::Error(_)) => {}
                     None => return Err(Error::Protocol),
                 }

@@ -93,8 +93,8 @@ impl Workspace {
 
     /// Builds the access set with which a user who has lost their devices regains access. The recovery key `spent`
     /// signs it. The device `replacement` becomes an authorizer, `successor` replaces `spent` as a recovery key, and
-    /// nothing else changes. `pending` lists the entries that `replacement` may later remove, namely its owner's lost
-    /// devices that are not authorizers.
+    /// nothing else changes. `pending` lists the lost devices, which `replacement` may then remove in a set of its own.
+    /// It must not list an authorizer, because `replacement` cannot remove one until its probation has ended.
     ///
     /// # Errors
     /// [`Error::Invalid`] when the rotation breaks a rule of docs/protocol/access.md.
@@ -106,6 +106,8 @@ impl Workspace {
         pending: impl IntoIterator<Item = EntryHash>,
     ) -> Result<AccessSet, Error> {
         let key = spent.public();
+        // The relay judges a set that an authorizer has signed by the rules for authorizers, so a key with both roles
+        // cannot act as a recovery key.
         if !self.head.recovery.contains(&key) || self.head.authorizers.contains(&key) {
             return Err(Error::Invalid("signer is no recovery key"));
         }
@@ -200,9 +202,10 @@ pub(crate) async fn publish(
     };
 
     // The relay uses the same error code when another set came first and when this set breaks a rule. In the second
-    // case its newest set is still `prior`. The digest of its newest set comes from the refusal, or else from a query.
-    let named = refusal.state();
-    if named.is_some() && named == prior {
+    // case its newest set is still `prior`. Unless the refusal shows that, a query fetches the newest set's digest and
+    // its version, which a refusal never carries.
+    let newest_digest = refusal.state();
+    if newest_digest.is_some() && newest_digest == prior {
         return Err(Error::Refused(refusal));
     }
     match access_state(exchange).await?.head {
@@ -286,7 +289,8 @@ impl SetDraft {
         self.remove_entry(&entry)
     }
 
-    /// Removes the entry with this hash, and leaves the lists of authorizers and recovery keys unchanged.
+    /// Removes the entry with this hash. For an authorizer or a recovery key, use `remove` instead: this method leaves
+    /// the key in its list, and a listed key without an entry makes the set invalid.
     pub fn remove_entry(&mut self, entry: &EntryHash) -> &mut Self {
         self.next.entries.retain(|e| e != entry);
         self

@@ -30,14 +30,14 @@ impl Bare {
         Self(Session::new(store, groups, Arc::new(Notify::new())))
     }
 
-    /// Reports that the handshake selected this version. Returns the groups named in CONNECT.
+    /// Tells the session that the handshake selected this version. Returns the groups named in CONNECT.
     pub fn connected(&mut self, version: u16) -> Vec<GroupId> {
         let groups = self.0.connect_groups();
         self.0.connected(version);
         groups
     }
 
-    /// Reports that the connection has ended.
+    /// Tells the session that the connection has ended.
     pub fn disconnected(&mut self) {
         self.0.disconnected();
     }
