@@ -63,10 +63,10 @@ pub enum Malformed {
     /// Outside the deterministic subset of CBOR, or of a wrong type or width.
     #[error(transparent)]
     Cbor(#[from] cbor::Error),
-    /// A required key is missing.
+    /// A CBOR map lacks a required key.
     #[error("key {0} is missing")]
     Missing(u64),
-    /// An unknown key.
+    /// A CBOR map has an unknown key.
     #[error("key {0} is unknown")]
     Unknown(u64),
     /// A header's version or encryption mode that this build does not know.
@@ -80,7 +80,8 @@ pub enum Malformed {
     TooLong,
 }
 
-/// Why a well-formed payload failed verification. Keep it and show it as rejected; never drop it.
+/// Why a well-formed payload failed verification. The application must keep the payload and show it as rejected, since
+/// dropping it would hide the failure from the user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejected {
     /// The signed header differs from the envelope's: the envelope was relabelled or moved.
@@ -269,7 +270,7 @@ impl Payload {
     /// issuer are members of the group.
     ///
     /// # Errors
-    /// [`Rejected`]: keep it and show it as rejected.
+    /// [`Rejected`] if a check fails. The caller must then keep the payload and show it as rejected.
     pub fn verify(&self, envelope: &SealedEnvelope) -> Result<(), Rejected> {
         if self.header != Header::of(envelope) {
             return Err(Rejected::Header);

@@ -4,8 +4,9 @@
 //!
 //! Time is divided into rounds of [`ATTEST_PERIOD_MS`]. A device attests on connect and once per round while connected,
 //! so if it writes in two consecutive rounds without an attestation in either, its attestations are being withheld. The
-//! expected attesters are the device leaves of our own ratchet tree; the relay cannot reduce that set. Agents never
-//! attest: the issuing device attests for them.
+//! expected attesters are the device leaves of our own ratchet tree; the relay cannot reduce that set. An *agent* is
+//! an author that writes under a certificate from a device, its *issuer*. Agents never attest: the issuer does it for
+//! them.
 //!
 //! | In a finished round | Warning |
 //! | --- | --- |
@@ -48,8 +49,8 @@ pub enum Warning {
         /// The author whose history differs.
         author: PublicKey,
     },
-    /// Envelopes arrive from a device or from agents that it issued, but the device's attestations do not. The message
-    /// to the user should name the device.
+    /// Envelopes arrive from a device or from agents whose certificates it issued, but the device's attestations do
+    /// not. The message to the user should name the device.
     Silent {
         /// The device.
         device: PublicKey,
@@ -59,7 +60,7 @@ pub enum Warning {
     UnproxiedAgent {
         /// The agent.
         agent: PublicKey,
-        /// The device that issued the agent.
+        /// The device that issued the agent's certificate.
         issuer: PublicKey,
     },
     /// Envelopes arrive, but no attestations from any member. The message to the user should name the relay.
@@ -77,7 +78,8 @@ pub enum Warning {
 pub struct Agreement {
     /// The number of devices in the group's MLS ratchet tree, including ours.
     pub expected: usize,
-    /// The number of devices that attested in this round or the one before and agree. We agree with ourselves.
+    /// The number of devices that attested in this round or the one before and are not in `disagreeing`. Our own device
+    /// is always counted.
     pub agreeing: usize,
     /// The devices that did not attest. That is no warning by itself.
     pub unheard: BTreeSet<PublicKey>,
@@ -113,7 +115,7 @@ struct Pending {
     claim: Claim,
     /// The number of the round (attestation period) in which an attestation first showed this difference.
     since: u64,
-    /// The number of the latest round in which an attestation still showed this difference.
+    /// The number of the latest round in which the attester still differed from our view of the author.
     said: u64,
 }
 
@@ -123,7 +125,7 @@ struct Round {
     /// Devices that wrote, themselves or by an agent.
     wrote: BTreeSet<PublicKey>,
     attested: BTreeSet<PublicKey>,
-    /// Agents that wrote, with their issuers.
+    /// The agents whose payloads arrived in this round, each paired with the device that issued its certificate.
     agents: BTreeSet<(PublicKey, PublicKey)>,
     /// The agents that this round's attestations should list, each paired with the device that issued its certificate.
     /// An agent is added when that device attests, if we have seen the agent write before.
@@ -140,16 +142,18 @@ pub struct Monitor {
     /// Number of the current round.
     number: u64,
     started_ms: u64,
+    /// What has arrived in the current round.
     now: Round,
+    /// What arrived in the round before the current one.
     before: Round,
-    /// Every agent that ever wrote, with its issuer.
+    /// Every agent from which a payload has ever arrived, paired with the device that issued its certificate.
     agents: BTreeSet<(PublicKey, PublicKey)>,
     /// The unresolved differences between other devices' attestations and our own view, by attester and author.
     pending: BTreeMap<(PublicKey, PublicKey), Pending>,
     /// When a peer last attested, or when monitoring started.
     heard_ms: u64,
-    /// When we first had a sign that attestations are being withheld. The sign is an envelope that arrives more than one
-    /// attestation period after `heard_ms`, because its sender is online and should have attested by then.
+    /// When we first had a sign that attestations are being withheld. The sign is an envelope that arrives when no peer
+    /// has attested for more than one attestation period, although its sender is online and should have.
     unattested_ms: Option<u64>,
 }
 
@@ -192,9 +196,10 @@ impl Monitor {
         }
     }
 
-    /// Records a payload by its author and, for an agent, the issuing device.
+    /// Records that a payload written by `author` has arrived. If the author is an agent, `issuer` is the device that
+    /// issued its certificate.
     pub fn wrote(&mut self, author: PublicKey, issuer: Option<PublicKey>, now_ms: u64) {
-        // An agent's envelopes are sent through its device, so they prove that the device is online.
+        // An agent's envelopes are sent through the device that issued its certificate, so that device is online.
         let device = issuer.unwrap_or(author);
         if device == self.me {
             return;
@@ -207,7 +212,7 @@ impl Monitor {
         }
 
         // A connected device attests at least once per period. So this envelope suggests a withheld attestation only if
-        // more than a period has passed since the last one arrived.
+        // more than a period has passed since the last attestation from any peer.
         if now_ms.saturating_sub(self.heard_ms) > ATTEST_PERIOD_MS {
             self.unattested_ms.get_or_insert(now_ms);
         }
@@ -271,13 +276,17 @@ impl Monitor {
             }
         }
 
+        // These agents wrote in this round, and were already known when their issuer attested in it.
         for pair in self.now.agents.intersection(&self.now.owed) {
-            if !self.now.covered.contains(pair) {
+            let is_listed_by_issuer = self.now.covered.contains(pair);
+            if !is_listed_by_issuer {
                 let (agent, issuer) = *pair;
                 warnings.push(Warning::UnproxiedAgent { agent, issuer });
             }
         }
 
+        // `unattested_ms` is when a write first showed a peer to be online during the silence. That peer gets a whole
+        // period in which to attest.
         let silent = now_ms.saturating_sub(self.heard_ms) >= SILENCE_MS_MAX;
         let owed_for = self.unattested_ms.map_or(0, |since| now_ms.saturating_sub(since));
         if silent && owed_for >= ATTEST_PERIOD_MS {
@@ -295,8 +304,8 @@ impl Monitor {
         self.number += 1;
         self.started_ms += rounds * ATTEST_PERIOD_MS;
         let finished = std::mem::take(&mut self.now);
-        // If several periods have passed at once, for example while a laptop slept, nothing could arrive in the last of
-        // them. The previous round then counts as empty.
+        // If several rounds have passed at once, for example while a laptop slept, `finished` is not the round directly
+        // before the new one. It is forgotten, so that its writes and the next ones do not count as consecutive.
         self.before = if rounds == 1 { finished } else { Round::default() };
         Some(Report { warnings, agreement })
     }
@@ -307,10 +316,10 @@ impl Monitor {
     }
 
     /// Compares our view of `author` with the latest payload that `attester` has seen from that author (`ctr` and
-    /// `hash`). A difference is added to `pending` or updated there. If there is none, any earlier entry is removed.
+    /// `hash`). A difference is added to `pending` or updated there. If the two agree, the entry is removed.
     fn compare(&mut self, attester: PublicKey, author: PublicKey, ctr: u64, hash: Hash, view: &GroupChains) {
         let key = (attester, author);
-        let Some(claim) = claim(&author, ctr, hash, view) else {
+        let Some(claim) = difference(&author, ctr, hash, view) else {
             self.pending.remove(&key);
             return;
         };
@@ -319,23 +328,26 @@ impl Monitor {
             return;
         };
 
+        // A repeated difference keeps the round in which it began. Only the round of its latest attestation advances.
         let repeated = Pending {
             said: self.number,
             ..old
         };
         let pending = match (old.claim, claim) {
-            // Later differences in an author's chain are only consequences of the first one. So the first is kept until
-            // it is resolved, together with the round in which it began.
+            // Once the attester's view of a chain and ours diverge, later links differ as a consequence. So the first
+            // difference is kept until it is resolved.
             (Claim::Differs { .. }, Claim::Differs { .. }) if !resolved(old.claim, view, &author) => repeated,
+            // The attester still lacks payloads that we had when it fell behind. If it has reached them, it only trails
+            // a busy author, and the difference counts as new.
             (Claim::Behind { ours }, Claim::Behind { .. }) if ctr < ours => repeated,
             (Claim::Unreadable { ctr: first }, Claim::Unreadable { .. }) if ctr <= first => repeated,
-            // The attested counter has grown, so the author is writing now. We should be able to read those payloads,
-            // so their absence now counts as a difference.
+            // The attested counter has grown, so the author has written since we joined. Those new payloads should have
+            // reached us, so their absence counts as a difference.
             (Claim::Unreadable { .. }, Claim::Unreadable { .. }) => {
                 Pending::new(Claim::Differs { ctr, hash }, self.number)
             }
-            // We have already found that the author is writing, and still see none of its payloads, so the difference
-            // stands.
+            // Earlier attestations showed that the author has written since we joined (the arm above). None of those
+            // payloads has arrived yet, so the earlier `Differs` stands.
             (Claim::Differs { .. }, Claim::Unreadable { .. }) => repeated,
             _ => Pending::new(claim, self.number),
         };
@@ -352,20 +364,22 @@ impl Pending {
         }
     }
 
-    /// Whether the difference has lasted long enough to raise a warning. `number` is the number of the current round.
-    fn overdue(&self, number: u64) -> bool {
+    /// Whether the attester's view has differed from ours for enough rounds (attestation periods) to raise a warning.
+    /// `current_round` is the number of the round that is ending.
+    fn overdue(&self, current_round: u64) -> bool {
         match self.claim {
-            Claim::Differs { .. } => number - self.since >= DISAGREEMENT_ROUNDS_MAX,
-            // A device that is behind may just have gone offline, so only the rounds up to its latest attestation
-            // count.
+            Claim::Differs { .. } => current_round - self.since >= DISAGREEMENT_ROUNDS_MAX,
+            // A device that is behind may just have gone offline, so the difference is measured only up to the round
+            // of its latest attestation (`said`), and not up to the current one.
             Claim::Behind { .. } => self.said - self.since >= DISAGREEMENT_ROUNDS_MAX,
             Claim::Unreadable { .. } => false,
         }
     }
 }
 
-/// How an attested head differs from our view; `None` if it agrees or cannot be compared.
-fn claim(author: &PublicKey, ctr: u64, hash: Hash, view: &GroupChains) -> Option<Claim> {
+/// How the latest payload of `author` that an attester has seen (`ctr` and `hash`) differs from what we have seen.
+/// Returns `None` if the two agree, or if `ctr` is below the part of the chain that we can check.
+fn difference(author: &PublicKey, ctr: u64, hash: Hash, view: &GroupChains) -> Option<Claim> {
     let chain = view.chain(author);
     let base = match chain {
         Some(chain) => chain.base(),
@@ -386,8 +400,8 @@ fn claim(author: &PublicKey, ctr: u64, hash: Hash, view: &GroupChains) -> Option
     }
 }
 
-/// Whether a difference from an attestation has gone away. That is so if we now have the attested payload, or if its
-/// counter is below the lowest one that we can check.
+/// Whether our view of `author` no longer contradicts an attestation. That is so if we now have the attested payload,
+/// or if that payload precedes the part of the chain that we keep, so that it cannot be checked.
 fn resolved(claim: Claim, view: &GroupChains, author: &PublicKey) -> bool {
     match claim {
         Claim::Differs { ctr, hash } => view

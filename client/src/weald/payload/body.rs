@@ -53,14 +53,15 @@ pub struct AuthorHead {
     pub ctr: u64,
     /// Content address of the envelope with that counter.
     pub hash: Hash,
-    /// Set if the author is an agent whose certificate the attesting device has issued. Agents do not attest, so that
-    /// device does it for them. [`AuthorHead::subject`] says how to find the agent's key.
+    /// Set if the chain belongs to an agent whose certificate the attesting device has issued. This crate puts the
+    /// agent's key here, but the format also allows the device's, so use [`AuthorHead::subject`] to get the agent's.
     pub proxied_for: Option<PublicKey>,
 }
 
 impl AuthorHead {
-    /// The author whose chain this head describes. When `attester` speaks for an agent, the payload format does not say
-    /// which of `author` and `proxied_for` holds the agent's key, so this returns the one that is not the attester's.
+    /// The author whose chain this head describes, which is normally `author`. `attester` is the device that published
+    /// the head. For an agent that this device has certified, the payload format does not say which of `author` and
+    /// `proxied_for` holds the agent's key, so this returns the one that is not the attester's.
     pub fn subject(&self, attester: &PublicKey) -> PublicKey {
         match self.proxied_for {
             Some(agent) if agent != *attester => agent,
@@ -140,7 +141,7 @@ impl AuthorHead {
 /// ([`Kind::CHAIN_RESET`]). The resulting gap does not count as tampering.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChainReset {
-    /// The counter of the last of its own payloads that the author can still prove.
+    /// The counter of the author's last payload whose envelope hash it still knows.
     pub last_ctr: u64,
     /// The content address of the envelope with the counter `last_ctr`.
     pub last_hash: Hash,
@@ -314,7 +315,7 @@ pub struct RosterEntry {
     pub handle: String,
     /// Display name.
     pub display_name: String,
-    /// Machine id.
+    /// An id that the device gives for the machine that it runs on. The format allows any text.
     pub machine: String,
     /// Email.
     pub email: Option<String>,

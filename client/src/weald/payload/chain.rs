@@ -1,11 +1,14 @@
 //! The author chain: each author numbers its payloads in each group from 0 without gaps, and each payload names its
 //! predecessor by hash. A payload's counter and hashes form a *link* of the chain. They are signed and encrypted, so a
-//! relay cannot hide that it withheld an envelope.
+//! relay cannot hide that it withheld an envelope. An author that has lost track of its chain declares a *reset*
+//! ([`ChainReset`]), which names the last link that it knows and the counter at which it resumes.
 //!
 //! | Link | Verdict |
 //! | --- | --- |
 //! | has the next counter, and names the link before it | [`Verdict::Linked`] |
 //! | seen before, byte for byte | [`Verdict::Known`] |
+//! | the first to arrive at a member that joined without the history | [`Verdict::Anchored`] |
+//! | precedes that first link, or a checkpoint | [`Verdict::Below`] |
 //! | follows a gap or reuses a counter, as a `chain.reset` declared beforehand | [`Verdict::UnverifiedGap`] |
 //! | follows any other gap | [`Evidence::Gap`] |
 //! | reuses a counter for other content, without such a reset | [`Evidence::Fork`] |
@@ -53,7 +56,7 @@ impl Link {
 /// An inconsistency in a chain that an honest author and an honest relay cannot cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Evidence {
-    /// Links are missing, and no reset has declared the gap.
+    /// Links are missing, and the author has not announced in a `ChainReset` that it skips their counters.
     Gap {
         /// The counters of the missing links.
         missing: RangeInclusive<u64>,
@@ -67,12 +70,12 @@ pub enum Evidence {
         /// The content address of the envelope seen second.
         second: Hash,
     },
-    /// The link with this counter names the wrong predecessor.
+    /// The `prev_self` hash of a payload is not that of the same author's previous envelope.
     PrevSelf {
         /// The link's counter.
         ctr: u64,
     },
-    /// A reset that contradicts the chain, or itself.
+    /// The author's `ChainReset` names a last link other than the one seen, or does not resume above that link.
     Reset {
         /// The reset's `last_ctr`: the counter of the last link that the author says it still knows.
         last_ctr: u64,
@@ -88,8 +91,8 @@ pub enum Verdict {
     Known,
     /// The first link of a chain whose beginning this member could not read ([`AuthorChain::joined_later`]).
     Anchored,
-    /// The link's counter is below [`AuthorChain::base`], so it cannot be checked. The links there were replaced by a
-    /// checkpoint, or precede the first one that this member could read.
+    /// The link's counter is below [`AuthorChain::base`], so it cannot be checked. The payloads below that
+    /// counter were replaced by a checkpoint, or precede the first one that this member could read.
     Below,
     /// The link follows a reset that its author declared. Show it as a reset at that date, and not as tampering.
     UnverifiedGap(ChainReset),
@@ -117,7 +120,8 @@ impl Verdict {
 struct SeenLink {
     prev_self: Hash,
     hash: Hash,
-    /// Whether the link follows a declared gap or begins the chain, so that it need not name the link directly before it.
+    /// Whether the link begins the known chain, or resumes it after the author's `ChainReset`. Its `prev_self` then
+    /// need not be the hash of the link directly before it.
     resumed: bool,
 }
 
@@ -137,10 +141,10 @@ pub struct AuthorChain {
     base: Option<u64>,
     /// The links seen, by counter.
     links: BTreeMap<u64, SeenLink>,
-    /// The resets declared, by the counter at which they resume.
+    /// The author's declarations that it lost track of its chain, keyed by the counter at which it resumes.
     resets: BTreeMap<u64, DeclaredReset>,
-    /// The hashes of the links that were discarded when a reset reused their counters. If one arrives again, it counts
-    /// as known and not as a fork.
+    /// The hashes of the links that were discarded because the author, after a `ChainReset`, resumed at a counter that
+    /// it had already used. If one arrives again, it counts as known and not as a fork.
     abandoned: HashSet<Hash>,
 }
 
@@ -233,7 +237,7 @@ impl AuthorChain {
         Ok(())
     }
 
-    /// The highest link seen: what a member attests to.
+    /// The counter and hash of the highest link seen. This device reports them to the group in its attestations.
     pub fn head(&self) -> Option<(u64, Hash)> {
         self.links.last_key_value().map(|(ctr, seen)| (*ctr, seen.hash))
     }
@@ -248,7 +252,7 @@ impl AuthorChain {
         self.base
     }
 
-    /// The counters that are missing below the head and that no reset declared.
+    /// The counters that are missing below the head, except those that the author skipped with a `ChainReset`.
     pub fn gaps(&self) -> impl Iterator<Item = RangeInclusive<u64>> + '_ {
         let mut next = self.base.unwrap_or(0);
         self.links.iter().filter_map(move |(ctr, seen)| {
@@ -272,10 +276,12 @@ impl AuthorChain {
         }
 
         let Some(base) = self.base else {
+            // This member joined without the history, so the first link has no predecessor to be checked against.
             self.base = Some(ctr);
-            self.insert(link, true);
+            self.insert_resumed(link);
             return Verdict::Anchored;
         };
+        // The chain below `base` was pruned or was never readable, so there is nothing to check such a link against.
         if ctr < base {
             return Verdict::Below;
         }
@@ -296,20 +302,22 @@ impl AuthorChain {
             // The declared reset replaces the chain from this counter on.
             let replaced = self.links.split_off(&ctr);
             self.abandoned.extend(replaced.values().map(|seen| seen.hash));
-            self.insert(link, true);
+            self.insert_resumed(link);
             return Verdict::UnverifiedGap(reset);
         }
 
         if let Some(fault) = self.check_predecessor(&link, base) {
-            self.insert(link, excuse.is_some());
+            let resumed = excuse.is_some();
+            self.insert(link, resumed);
             return match excuse {
                 Some(reset) => Verdict::UnverifiedGap(reset),
                 None => Verdict::Evidence(fault),
             };
         }
-        self.insert(link, false);
+        let resumed = false;
+        self.insert(link, resumed);
 
-        // If the link has filled a gap, the link after it has to name it.
+        // If this link has filled a gap, its successor is already here and must have this link's hash as `prev_self`.
         let after = ctr.checked_add(1).and_then(|after| self.links.get(&after));
         match after {
             Some(after) if !after.resumed && after.prev_self != hash => {
@@ -343,9 +351,9 @@ impl AuthorChain {
 
     /// Finds the declared reset, if any, that allows this link to follow a gap or to reuse a counter.
     ///
-    /// The link must name the reset's `last_hash` as its predecessor. In addition, one of two conditions must hold.
-    /// Either it is the first link with the counter `resumes_at` since the reset was declared. Or its own payload
-    /// carries the reset (`own`), and its counter is above `last_ctr` and below `resumes_at`.
+    /// The link must name the reset's `last_hash` as its predecessor. A reset then excuses the first link that arrives
+    /// with the counter `resumes_at`. It also excuses the link of the payload that carries the reset (`own`), if that
+    /// link's counter is among the skipped ones, above `last_ctr` and below `resumes_at`.
     fn excuse(&self, link: &Link, own: Option<&ChainReset>) -> Option<ChainReset> {
         let own = own.filter(|reset| {
             (reset.last_ctr + 1..=reset.resumes_at).contains(&link.ctr) && link.prev_self == reset.last_hash
@@ -358,6 +366,12 @@ impl AuthorChain {
             }
             _ => None,
         }
+    }
+
+    /// Records a link that starts or restarts the chain, and so need not continue the link before it.
+    fn insert_resumed(&mut self, link: Link) {
+        let resumed = true;
+        self.insert(link, resumed);
     }
 
     fn insert(&mut self, link: Link, resumed: bool) {
@@ -403,7 +417,8 @@ impl GroupChains {
     /// this device's own payloads too, once sent.
     ///
     /// # Errors
-    /// [`Malformed`] for a reset whose body does not decode. Its link is still recorded.
+    /// [`Malformed`] for a `chain.reset` payload whose body does not decode. The payload is still recorded in its
+    /// author's chain.
     pub fn observe(&mut self, payload: &Payload, hash: Hash) -> Result<Verdict, Malformed> {
         let link = Link::of(payload, hash);
         let chain = self.chain_mut(payload.author);
@@ -529,7 +544,7 @@ impl OwnChain {
         }
     }
 
-    /// Where the next payload goes. It stays the same until [`OwnChain::sealed`] is called.
+    /// The counter and predecessor hash for the next payload. They stay the same until [`OwnChain::sealed`] is called.
     pub const fn next(&self) -> Place {
         self.next
     }
