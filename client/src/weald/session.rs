@@ -48,6 +48,10 @@ use outbox::{Content, Outbox};
 /// a barrier that shows when the relay has processed all earlier frames.
 const BARRIER_VERSION: u16 = 4;
 
+/// A caller's request stays queued while this many frames of any kind are in flight. It exceeds `REQUESTS_MAX`, the
+/// limit of the queue, because writes, LIVE frames and SUBs count too. The exact factor does not matter.
+const IN_FLIGHT_MAX: usize = 4 * REQUESTS_MAX;
+
 /// Why the connection must be closed.
 #[derive(Debug)]
 pub(crate) enum Leave {
@@ -88,7 +92,7 @@ pub(crate) struct Session {
     requests: VecDeque<Request>,
     /// The payloads of RECON frames that are ready to be sent. They go before all other requests.
     rounds: VecDeque<(GroupId, Vec<u8>)>,
-    /// The LIVE frames that are not sent yet.
+    /// The LIVE frames that are not sent yet. The ledger calls a frame that is answered only when refused a *beat*.
     beats: VecDeque<Bytes>,
     /// Whether to send a fence: a WAKE query whose answer shows which earlier frame an ambiguous ERROR has refused.
     fence_wanted: bool,
@@ -96,7 +100,7 @@ pub(crate) struct Session {
     pub(crate) group_streams: bool,
     /// The groups that are named in every CONNECT.
     base: Vec<GroupId>,
-    /// Groups that the relay did not know, to be named in the next CONNECT.
+    /// Groups that the relay has refused as unknown. The next CONNECT lists them, which creates them.
     fresh: Vec<GroupId>,
     /// Groups named in the current connection's CONNECT.
     named: HashSet<GroupId>,
@@ -214,7 +218,7 @@ impl Session {
     // -- connections
 
     /// Returns the groups that the next CONNECT is to list, and records them in `named`. These are the configured
-    /// groups, and those that the relay did not know.
+    /// groups, and those that the relay has refused as unknown, since listing a group creates it.
     pub(crate) fn connect_groups(&mut self) -> Vec<GroupId> {
         let fresh: Vec<_> = self
             .fresh
@@ -304,9 +308,12 @@ impl Session {
         let barriers = self.version? >= BARRIER_VERSION;
 
         // On a group's own stream, a RECON's answer is not ordered with ERROR frames. So each RECON goes between two
-        // WAKE queries (fences), and an ERROR between their answers must refer to it.
-        let needs_fence = self.group_streams && self.ledger.needs_fence(!self.rounds.is_empty());
-        if needs_fence || (self.rounds.is_empty() && std::mem::take(&mut self.fence_wanted)) {
+        // WAKE queries (fences). An ERROR between their answers can then only be the refusal of that RECON.
+        let recon_is_next = !self.rounds.is_empty();
+        let needs_fence = self.group_streams && self.ledger.needs_fence(recon_is_next);
+        // `fence_wanted` is set after an ERROR that may refuse either a LIVE frame or a later request. Any later answer
+        // settles that, so this fence can wait until the RECON frames are sent.
+        if needs_fence || (!recon_is_next && std::mem::take(&mut self.fence_wanted)) {
             self.ledger.push(Due::Fence);
             return Some(encode(&Frame::Wake(Wake::Query)));
         }
@@ -335,15 +342,16 @@ impl Session {
                     return Some(encode(&Frame::Wake(Wake::Query)));
                 }
                 Some(Want::Recon { payload }) => {
-                    // The payload is sent by way of `self.rounds` above, so that a fence precedes it if one is needed.
+                    // The payload is sent by way of `self.rounds` above, so that on a connection with group streams a
+                    // WAKE query separates it from the frames in flight.
                     self.rounds.push_back((id, payload));
                     return self.poll_transmit(now);
                 }
                 None => {}
             }
 
-            // Envelopes that the relay lacks are added to the outbox only while it holds less than a full window of
-            // writes. The rest wait in the group.
+            // Envelopes that the relay lacks move from the group's reconciliation to the outbox only while the outbox
+            // holds less than a full window of writes.
             while self.outbox.has_window() {
                 let Some(envelope) = group.next_offer(&*self.store) else {
                     break;
@@ -354,16 +362,16 @@ impl Session {
             }
         }
 
-        if self.ledger.len() < 4 * REQUESTS_MAX
+        if self.ledger.len() < IN_FLIGHT_MAX
             && let Some(Request { frame, tag, done }) = self.requests.pop_front()
         {
             self.ledger.push(Due::Request { tag, done });
             return Some(frame);
         }
 
-        if let Some(beat) = self.beats.pop_front() {
+        if let Some(live_frame) = self.beats.pop_front() {
             self.ledger.push(Due::Beat);
-            return Some(beat);
+            return Some(live_frame);
         }
 
         let (id, frame) = self.outbox.next(now)?;

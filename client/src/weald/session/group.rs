@@ -7,6 +7,10 @@
 //! If the store already held envelopes of the group, a reconciliation always follows. The highest cursor held does not
 //! prove that all earlier envelopes are held, because cursors have gaps, a client's own writes are never pushed back to
 //! it, and deployed relays may reorder envelopes. The reconciliation costs one round when nothing is missing.
+//!
+//! If a reconciliation reaches its limit of rounds, the client falls back to *paging*: it reads the log with one SUB
+//! after another. The *reader* is the application's end of a subscription, and the *floor* is the lowest cursor that it
+//! has asked for.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -84,7 +88,7 @@ pub(super) struct Group {
     pub(super) id: GroupId,
     /// The queue to the subscription's reader; `None` if the group has no reader.
     pub(super) queue: Option<Arc<EventQueue>>,
-    /// The lowest cursor of interest. Envelopes below it are never asked for.
+    /// The lowest cursor that the subscriber wants. Envelopes below it are never asked for.
     floor: u64,
     /// The highest cursor (the relay's sequence number) among the group's envelopes that the client holds.
     cursor: u64,
@@ -137,7 +141,7 @@ impl Group {
         }
     }
 
-    /// Attaches a reader and asks for a SUB. `floor` is the lowest cursor of interest.
+    /// Attaches a reader and asks for a SUB. `floor` is the lowest cursor that the reader wants, inclusive.
     pub(super) fn subscribe(&mut self, queue: Arc<EventQueue>, floor: u64) {
         self.queue = Some(queue);
         self.floor = floor;
@@ -162,7 +166,12 @@ impl Group {
             && !self.recon_in_flight
             && !self.barrier_wanted
             && matches!(self.recon, Recon::Idle)
-            && matches!(self.sub, Sub::Off | Sub::On)
+            && !self.is_subscribing()
+    }
+
+    /// Whether a SUB is waiting to be sent, is in flight, or is being replayed.
+    fn is_subscribing(&self) -> bool {
+        !matches!(self.sub, Sub::On | Sub::Off)
     }
 
     /// Whether the reader's queue, if there is one, has room for a whole replay or reconciliation round.
@@ -190,30 +199,32 @@ impl Group {
             return Some(Want::Barrier);
         }
 
+        // A temporary refusal or a gap in the handshake numbers delays the next request until `hold_until`.
         self.hold_until = self.hold_until.filter(|until| *until > now);
         if self.hold_until.is_some() || !self.is_roomy() {
             return None;
         }
 
-        if self.lagging && matches!(self.sub, Sub::On | Sub::Off) {
-            // The reader has room again, so fetch what was skipped. A new SUB makes the relay replay the handshake
-            // messages, and the reconciliation that follows fetches the envelopes.
+        if self.lagging && !self.is_subscribing() {
+            // Events were dropped while the subscriber's queue was full, and it has room again. A new SUB makes the
+            // relay replay the handshake messages, and the reconciliation that follows fetches the envelopes.
             self.lagging = false;
             self.sub = Sub::Wanted;
         }
         if self.sub == Sub::Wanted {
-            // A SUB's range includes `from`. The last envelope held is deliberately asked for again, because that makes
-            // SUB_ACK report the group's true highest cursor.
+            // A SUB's range includes `from`. The last envelope held is deliberately asked for again: SUB_ACK reports
+            // the larger of `from` and the group's highest cursor, so a higher `from` could hide the latter.
             let from = self.paging.unwrap_or(self.cursor).max(self.floor);
             self.sub = Sub::Asked { from };
             self.barrier_wanted = barriers;
             return Some(Want::Sub { from });
         }
 
+        // The answer to an earlier RECON has to arrive first, or it would be taken for the answer to the new one.
         if matches!(self.recon, Recon::Wanted)
             && !self.recon_in_flight
             && self.paging.is_none()
-            && matches!(self.sub, Sub::On | Sub::Off)
+            && !self.is_subscribing()
         {
             let mut reconciler = Reconciler::new(self.floor);
             let payload = reconciler.open(&store.items(self.id));
@@ -244,7 +255,7 @@ impl Group {
         self.hold_until
     }
 
-    // -- the reader
+    // -- backpressure from the subscriber
 
     /// The time until which the client should stop reading the socket, so that a reader whose queue is full can catch
     /// up.
@@ -308,20 +319,24 @@ impl Group {
     }
 
     /// Ends the replay that followed a SUB, and decides whether a reconciliation or another SUB has to follow. `unsure`
-    /// is set if the client cannot tell that the whole replay has arrived: the relay answers no WAKE queries, or the
-    /// replay comes on a separate QUIC stream.
+    /// is set if the client cannot tell that the whole replay has arrived. The end is normally marked by the answer to
+    /// a WAKE query sent behind the SUB, but an old relay has no WAKE, and a group's own QUIC stream is not ordered
+    /// with that answer.
     pub(super) fn replayed(&mut self, unsure: bool) {
         let Sub::Replaying { from, head, top } = self.sub else {
             return;
         };
         self.sub = Sub::On;
 
+        // `head` is the highest cursor according to SUB_ACK, and `top` the highest that the replay brought. SUB_ACK
+        // never reports less than `from`, so only a `head` above `from` proves that such an envelope exists.
         let is_behind = head > top && head > from;
-        // Envelopes may be missing if the replay may be incomplete (`unsure`), or if it began above the lowest cursor
-        // of interest. In the second case the client resumed from the last envelope in its store, and having that
+        // Envelopes may be missing if the replay may be incomplete (`unsure`), or if it began above `self.floor`.
+        // In the second case the client resumed from the last envelope in its store, and having that
         // envelope does not prove that it has all earlier ones.
         let may_have_gaps = unsure || from > self.floor;
 
+        // Paging reads every envelope from the floor on, so `may_have_gaps` does not apply to it.
         if let Some(page) = self.paging {
             if is_behind {
                 // The next SUB continues after the last envelope that came. If none came, the relay had no room to send
@@ -347,6 +362,7 @@ impl Group {
     pub(super) fn push(&mut self, envelope: SealedEnvelope, store: &dyn Store) -> Result<(), Error> {
         let seq = envelope.seq();
         let hash = envelope.hash();
+        // `top` measures how far the replay has come towards the log's `head`, so it counts skipped envelopes too.
         if let Sub::Replaying { head, top, .. } = &mut self.sub
             && seq <= *head
         {
@@ -354,7 +370,9 @@ impl Group {
         }
 
         let is_reconciling = self.paging.is_some() || matches!(self.recon, Recon::Round(_));
-        let is_wanted = self.queue.is_some() || is_reconciling;
+        let has_reader = self.queue.is_some();
+        let is_wanted = has_reader || is_reconciling;
+        // An envelope that is skipped while the reader lags is fetched by a later reconciliation.
         if self.lagging || !is_wanted {
             return Ok(());
         }
@@ -380,7 +398,7 @@ impl Group {
         Ok(())
     }
 
-    /// Records the cursor that the relay gave an envelope that this client sent. The relay never pushes an envelope
+    /// Records the sequence number from the SEND_ACK of this client's own envelope. The relay never pushes an envelope
     /// back to its sender, so `push` would not see it.
     pub(super) fn acknowledged(&mut self, seq: u64) {
         self.cursor = self.cursor.max(seq);
@@ -395,6 +413,8 @@ impl Group {
         store: &dyn Store,
         now: Instant,
     ) -> Result<(), Error> {
+        // A message that is skipped here, because the group has no reader or the reader lags, is replayed after the
+        // next SUB.
         let Some(queue) = &self.queue else { return Ok(()) };
         if self.lagging || seq < self.next_handshake {
             return Ok(());
@@ -488,6 +508,7 @@ impl Group {
                     sent: HashSet::new(),
                     rest,
                 };
+                // The session takes the envelopes from `next_offer`. If there are none, the next step follows at once.
                 return self.offers_settled(store);
             }
             Next::Round(payload) => {
@@ -496,9 +517,9 @@ impl Group {
                 return Some(payload);
             }
             Next::Done => self.finish(reconciler.summary()),
-            // After too many rounds, the client normally reads the whole log with repeated SUBs. That relies on the
-            // answer to a WAKE query to mark the end of each replay, which does not work if the group has its own QUIC
-            // stream. So in that case a new reconciliation starts instead, provided that this one received envelopes.
+            // After too many rounds, the client normally pages through the log from the floor on. The answer to a WAKE
+            // query marks the end of each page, but it can overtake a replay on the group's own QUIC stream. There a
+            // new reconciliation is preferred as long as each one brings envelopes, and paging is the last resort.
             Next::GiveUp if self.has_stream && reconciler.received > 0 => self.recon = Recon::Wanted,
             Next::GiveUp => {
                 self.recon = Recon::Idle;
@@ -537,7 +558,7 @@ impl Group {
                 self.recon_in_flight = false;
                 self.recon = Recon::Wanted;
             }
-            // This arm also handles an ERROR in the middle of a replay. Sending SUB again repeats the replay.
+            // The SUB was refused, or an ERROR interrupted its replay. Either way, a new SUB starts a new replay.
             Operation::Sub if self.sub != Sub::Off => {
                 self.sub = Sub::Wanted;
                 self.barrier_wanted = false;

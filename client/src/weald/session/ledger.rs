@@ -13,8 +13,8 @@ use tokio::sync::oneshot;
 use crate::error::{Error, Refusal};
 use crate::weald::connection::{Incoming, may_answer_live};
 
-/// The most consecutive LIVE or CALL frames that the ledger records. If the relay refuses more of them than that, the
-/// further errors are attributed to later requests.
+/// The most consecutive LIVE or CALL frames that the ledger records. Accepted ones are never answered, so they
+/// would otherwise pile up. The price is that refusals beyond this number are wrongly attributed to later requests.
 const BEATS_MAX: usize = 64;
 
 /// One request in flight.
@@ -29,7 +29,8 @@ pub(super) enum Due {
     /// The WAKE query that is sent after a SUB for this group. The relay answers in order, so this query's answer marks
     /// the end of the stored envelopes that the SUB replays.
     Barrier(GroupId),
-    /// A WAKE query whose answer only shows which earlier request an ERROR has refused.
+    /// A WAKE query that serves only as a marker. The relay answers in order, so a request that is still unanswered
+    /// when this query is answered must be the one that an ERROR refused.
     Fence,
     /// Any other request, with its answer's tag and the reply channel.
     Request {
@@ -43,7 +44,7 @@ pub(super) enum Due {
 /// The result of matching a successful answer to the requests in flight.
 #[derive(Debug)]
 pub(super) enum Settled {
-    /// The answered request, and the earlier ones that turned out to have been refused.
+    /// The answered request, and the earlier unanswered ones. Answers come in order, so those must have been refused.
     Hit(Due, Vec<(Due, Refusal)>),
     /// The answer matches no pending request.
     Unsolicited,
@@ -54,8 +55,9 @@ pub(super) enum Settled {
 pub(super) enum Refused {
     /// The refusal belongs to this request.
     Request(Due),
-    /// The refusal is attributed to a LIVE or CALL frame. `fence` is set if it may belong to a later request instead.
-    /// The session must then send a WAKE query, whose answer shows whether that request is still unanswered.
+    /// The refusal is attributed to a LIVE or CALL frame. `fence` is set if the refusal may belong to a later request
+    /// instead. The session must then send a WAKE query: if its answer comes before that request's, the request was
+    /// refused.
     Beat { fence: bool },
     /// No request was pending, so the error concerns the connection.
     Nobody,
@@ -102,8 +104,9 @@ impl Ledger {
             return Settled::Unsolicited;
         };
 
-        // Answers come in order, so each unanswered request before this one must have been refused, by one of the
-        // ambiguous errors in `suspicions`. If there are too few of those, the answer cannot belong to this request.
+        // Answers come in order, so each unanswered request before this one must have been refused, by an ERROR that
+        // was attributed to a LIVE or CALL frame and kept in `suspicions`. If there are too few of those, the answer
+        // cannot belong to this request.
         let skipped = self
             .due
             .iter()
@@ -123,8 +126,8 @@ impl Ledger {
             }
         }
 
-        // Any errors left in `suspicions` arrived before this answer, so they cannot belong to a request that is still
-        // in flight.
+        // The relay answers in order, and the requests still in flight were sent after this one. So the remaining
+        // errors, which arrived before this answer, did belong to LIVE or CALL frames.
         self.suspicions.clear();
         match self.due.pop_front() {
             Some(due) => Settled::Hit(due, refused),
@@ -132,9 +135,11 @@ impl Ledger {
         }
     }
 
-    /// Whether a fence has to be sent now. A fence is a WAKE query whose answer shows which request an ERROR has
-    /// refused. One must directly follow every RECON. One must also precede a RECON if other frames are in flight.
-    /// `before_recon` says that the next frame would be a RECON.
+    /// Whether a fence (a WAKE query that serves as a marker) has to be sent now, on a connection with group streams.
+    /// There a RECON's answer comes out of order, so only its place between two fences ties an ERROR to the RECON.
+    ///
+    /// A fence must directly follow every RECON, and precede one if other frames are in flight. `before_recon` says
+    /// that the next frame would be a RECON.
     pub(super) fn needs_fence(&self, before_recon: bool) -> bool {
         match self.due.back() {
             Some(Due::Recon(_)) => true,

@@ -27,12 +27,11 @@ pub(super) enum Content {
 /// Who receives the result of a write.
 #[derive(Debug)]
 pub(crate) enum Done {
-    /// A caller of `send`.
+    /// The result goes to a caller of `send`.
     Ack(oneshot::Sender<Result<SendAck, Error>>),
-    /// A caller of `publish_handshake`.
+    /// The result goes to a caller of `publish_handshake`.
     Number(oneshot::Sender<Result<u64, Error>>),
-    /// No caller waits. The group's reconciliation sent the envelope because the relay lacked it, and is told the
-    /// result.
+    /// The result goes to the group's reconciliation, which sent the envelope because the relay lacked it.
     Offer,
 }
 

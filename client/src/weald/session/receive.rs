@@ -40,6 +40,7 @@ impl Session {
             }
             Frame::SubAck { group, head_seq } => self.on_sub_ack(group, head_seq, now)?,
             Frame::Recon { group, payload } => self.on_recon(group, payload, now)?,
+            // The session sends WAKE queries of its own as markers, so this answer may have no caller waiting for it.
             Frame::Wake(Wake::Capability { .. }) => self.on_wake_capability(incoming, now)?,
             Frame::Live { group, epoch, ct } => {
                 if let Some(group) = self.groups.get_mut(&group) {
@@ -65,9 +66,11 @@ impl Session {
                     });
                 }
             }
-            // Calls are driven on a connection of their own ([`crate::Call`]).
+            // CALL frames reach every subscriber, but audio is for those who have joined the call, which `Call` does on
+            // a connection of its own.
             Frame::Media { .. } => {}
             Frame::Error { .. } => {
+                // `refusal` returns `Some` for every ERROR frame.
                 if let Some(refusal) = refusal(incoming) {
                     self.on_error(refusal, now)?;
                 }
@@ -105,7 +108,7 @@ impl Session {
     fn on_recon(&mut self, id: GroupId, payload: &[u8], now: Instant) -> Result<(), Leave> {
         // Answers are matched to the requests in flight by their order. If each group has its own QUIC stream, this
         // answer may arrive out of that order, so it is not matched here. `pass_recon` removes the RECON from the
-        // requests in flight instead, when the WAKE query that was sent after it is answered.
+        // requests in flight instead, when the WAKE query that follows each RECON as a marker is answered.
         if !self.group_streams {
             self.settle(|due| matches!(due, Due::Recon(asked) if *asked == id), now)?
                 .ok_or(Error::Protocol("RECON not asked for"))?;
@@ -139,8 +142,8 @@ impl Session {
             Some(Due::Request { done, .. }) => {
                 let _ = done.send(Ok(incoming.clone()));
             }
-            // An answer that matches no query is not an error. If the replay after a SUB fails, the client takes the
-            // relay's ERROR for the answer to the WAKE query that followed the SUB. The real answer still comes later.
+            // An answer that matches no query is not an error. If a replay fails, the ledger attributes the ERROR to
+            // the WAKE query that marks the replay's end, and removes that query. The relay still answers it later.
             _ => {}
         }
         Ok(())
@@ -166,7 +169,8 @@ impl Session {
         self.apply_settled(settled, now)
     }
 
-    /// Handles the requests that an answer has shown to be refused, and returns the request that it answers.
+    /// Returns the answered request. Answers come in order, so any earlier request that is still unanswered is handled
+    /// as refused.
     fn apply_settled(&mut self, settled: Settled, now: Instant) -> Result<Option<Due>, Leave> {
         match settled {
             Settled::Hit(due, refused) => {
@@ -186,9 +190,11 @@ impl Session {
         let Some(Due::Write(id)) = due else {
             return Err(Error::Protocol("SEND_ACK without a SEND").into());
         };
+        // `settle_write` has just found this write in the outbox, so it is there.
         let Some(write) = self.outbox.take(id) else {
             return Ok(());
         };
+        // Any accepted write resets the outbox's backoff.
         self.outbox.accepted();
 
         // The relay never pushes an envelope to its writer, so it is stored now.
@@ -201,7 +207,8 @@ impl Session {
             group.acknowledged(seq);
         }
 
-        self.offer_settled(&write, true);
+        let accepted = true;
+        self.report_to_reconciliation(&write, accepted);
         write.settle(Ok(seq));
         Ok(())
     }
@@ -226,9 +233,9 @@ impl Session {
         Ok(())
     }
 
-    /// If a reconciliation sent `write`, tells it that the relay has accepted or finally refused the envelope, and
-    /// queues its next round if there is one.
-    fn offer_settled(&mut self, write: &Write, accepted: bool) {
+    /// Tells the reconciliation that sent `write`, if one did, whether the relay has accepted or finally refused the
+    /// envelope. Queues the reconciliation's next round if there is one.
+    fn report_to_reconciliation(&mut self, write: &Write, accepted: bool) {
         if let Some(hash) = write.offered()
             && let Some(group) = self.groups.get_mut(&write.group)
             && let Some(payload) = group.offer_settled(hash, accepted, &*self.store)
@@ -242,20 +249,25 @@ impl Session {
     /// Handles an ERROR frame.
     fn on_error(&mut self, refusal: Refusal, now: Instant) -> Result<(), Leave> {
         if refusal.code == Code::Failover {
-            // The error concerns the connection, not a request. A close follows, and everything is resent.
+            // The error concerns the connection, not a request. A close follows, and everything is resent. The
+            // interval is kept even if it is 0, because it replaces the usual backoff.
             self.retry_after_s = Some(refusal.retry_after_s);
             return Ok(());
         }
 
         match self.ledger.refuse(&refusal) {
             Refused::Request(due) => self.refuse(due, refusal, now),
+            // The ERROR is attributed to a LIVE frame, so LIVE frames pause for at least a second.
             Refused::Beat { fence } => {
                 let until = match refusal.code {
+                    // The relay has LIVE disabled, so the pause does not end.
                     Code::ProtocolUnsupported => None,
                     _ => Some(now + Duration::from_secs(u64::from(refusal.retry_after_s).max(1))),
                 };
                 self.live_pause = Some(LivePause { until, refusal });
 
+                // The ERROR may refuse a later request instead, and only a WAKE query can settle that. Before
+                // `BARRIER_VERSION` there is no WAKE, so the client has to reconnect.
                 if fence {
                     if self.version.is_none_or(|version| version < BARRIER_VERSION) {
                         return Err(Error::Protocol("refusal of an unknown frame").into());
@@ -265,7 +277,8 @@ impl Session {
                 Ok(())
             }
             // No request is in flight, so the ERROR reports that a deadline of the connection has passed. The relay
-            // closes the connection next, and its retry interval is kept for the reconnect.
+            // closes the connection next, and its retry interval is kept for the reconnect. An interval of 0 means that
+            // it named none.
             Refused::Nobody => {
                 self.retry_after_s = Some(refusal.retry_after_s).filter(|seconds| *seconds > 0);
                 Ok(())
@@ -279,8 +292,8 @@ impl Session {
             Due::Write(id) => self.refuse_write(id, refusal, now),
             Due::Sub(id) => self.refuse_group(id, refusal, Operation::Sub, now),
             Due::Recon(id) => self.refuse_group(id, refusal, Operation::Recon, now),
-            // The WAKE query itself is never refused. An ERROR before its answer means that the relay's store failed
-            // during the replay, so it counts against the SUB.
+            // The WAKE query that marks the end of a SUB's replay is never refused itself. An ERROR before its answer
+            // means that the relay's store failed during the replay, so it counts against the SUB.
             Due::Barrier(id) => self.refuse_group(id, refusal, Operation::Sub, now),
             Due::Request { done, .. } => {
                 let _ = done.send(Err(Error::Refused(refusal)));
@@ -296,13 +309,14 @@ impl Session {
         };
         match reaction(&refusal) {
             Reaction::Again => self.outbox.again(id, Some(&refusal), now),
-            Reaction::NameGroup if self.name_in_next_connect(group) => {
+            Reaction::NameGroup if self.try_add_to_next_connect(group) => {
                 self.outbox.again(id, None, now);
                 return Err(Leave::NameGroups);
             }
             Reaction::NameGroup | Reaction::Fail => {
                 if let Some(write) = self.outbox.take(id) {
-                    self.offer_settled(&write, false);
+                    let accepted = false;
+                    self.report_to_reconciliation(&write, accepted);
                     write.settle(Err(Error::Refused(refusal)));
                 }
             }
@@ -317,8 +331,10 @@ impl Session {
         operation: Operation,
         now: Instant,
     ) -> Result<(), Leave> {
+        // `NameGroup` means that the relay does not know the group, which listing it in a new CONNECT creates. If that
+        // has been tried, or too many groups are waiting for it, the refusal is final.
         let verdict = match reaction(&refusal) {
-            Reaction::NameGroup if self.name_in_next_connect(id) => Reaction::NameGroup,
+            Reaction::NameGroup if self.try_add_to_next_connect(id) => Reaction::NameGroup,
             Reaction::NameGroup => Reaction::Fail,
             verdict => verdict,
         };
@@ -329,6 +345,7 @@ impl Session {
         match verdict {
             Reaction::Again => group.wait(Some(&refusal), operation, now),
             Reaction::NameGroup => {
+                // The error makes the driver reconnect. That removes the cause, so no retry interval is passed on.
                 group.wait(None, operation, now);
                 return Err(Leave::NameGroups);
             }
@@ -341,9 +358,9 @@ impl Session {
         Ok(())
     }
 
-    /// Adds a group to the next CONNECT. Returns `false` if the current one already named it, or if too many are waiting
-    /// to be named.
-    fn name_in_next_connect(&mut self, group: GroupId) -> bool {
+    /// Adds a group to the next CONNECT. Returns `false`, and adds nothing, if this connection's CONNECT already listed
+    /// the group or if too many groups are waiting to be listed.
+    fn try_add_to_next_connect(&mut self, group: GroupId) -> bool {
         if self.named.contains(&group) || self.fresh.len() >= CONNECT_GROUPS_MAX / 2 {
             return false;
         }
