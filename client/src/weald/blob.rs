@@ -35,7 +35,13 @@ const NOT_THE_STORE: Error =
     Error::Protocol("the object's URL was answered by a proxy or a portal, not by the store");
 /// A download that has the wrong hash is retried if it is no larger than this, because it may be a web page that a
 /// proxy sent in place of the object.
-const PAGE_BYTES_MAX: u64 = 1 << 20;
+const WEB_PAGE_BYTES_MAX: u64 = 1 << 20;
+/// The most retries after a failure that is probably permanent.
+const DOUBTFUL_RETRIES_MAX: u32 = 3;
+/// The `workspace` field of a BLOB request, which the relay ignores.
+const IGNORED_WORKSPACE: &[u8] = b"";
+/// The entity tag of an uploaded part, which the relay ignores.
+const IGNORED_ETAG: &[u8] = b"";
 
 /// A workspace's media usage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +79,7 @@ pub async fn quota(exchange: &mut impl Exchange, group: GroupId) -> Result<Quota
 /// [`Error::Refused`]; connection failures.
 pub async fn list(exchange: &mut impl Exchange, group: GroupId) -> Result<Vec<(Hash, u64)>, Error> {
     let request = Request::List {
-        workspace: b"",
+        workspace: IGNORED_WORKSPACE,
         group,
     };
     let answer = ask(exchange, &request).await?;
@@ -110,8 +116,8 @@ impl Transfer {
         }
     }
 
-    /// The start of the response body, if the latest request of this transfer or a clone was refused. It may come from a
-    /// proxy, so treat it as untrusted.
+    /// The start of the response body, if the latest HTTP request was refused. Clones of a `Transfer` share this text.
+    /// It may come from a proxy, so treat it as untrusted.
     pub fn server_text(&self) -> Option<String> {
         self.server_text
             .lock()
@@ -126,8 +132,8 @@ impl Transfer {
         self
     }
 
-    /// Sets how many consecutive failures without progress are retried. Some failures are retried at most 3 times: HTTP
-    /// 400, 411 and 413, and a refused connection or a TLS failure before any byte has been transferred.
+    /// Sets how many consecutive failures without progress are retried. The number is capped at 3 for HTTP 400, 411 and
+    /// 413. Until the first byte has been transferred, that cap also applies to refused connections and TLS failures.
     #[must_use]
     pub fn retries(mut self, retries: u32) -> Self {
         self.retries = retries;
@@ -171,6 +177,7 @@ impl Transfer {
         file: &Path,
     ) -> Result<Option<u64>, Error> {
         let name = file.file_name().ok_or(Error::Invalid("not a file name"))?;
+        // A partial file is resumed only by a download of the same object to the same destination.
         let id = Hash::of(&[&hash.0, name.as_encoded_bytes()]);
         let partial = file.with_file_name(format!(".{id:?}.partial"));
 
@@ -187,7 +194,8 @@ impl Transfer {
 
                     tokio::fs::remove_file(&partial).await.map_err(file_error)?;
                     let error = Error::Protocol("the object does not match its hash");
-                    if bytes > PAGE_BYTES_MAX {
+                    // A small body may be a web page that a proxy sent in place of the object, so a retry can help.
+                    if bytes > WEB_PAGE_BYTES_MAX {
                         return Err(error);
                     }
                     error
@@ -263,16 +271,19 @@ impl<'a> Attempts<'a> {
         let is_transient = match error {
             // A retry rarely helps with these statuses. They are still retried three times, because they may have come
             // from a proxy and not from the object store.
-            Error::Http(400 | 411 | 413) => self.failures <= 3,
+            Error::Http(400 | 411 | 413) => self.failures <= DOUBTFUL_RETRIES_MAX,
             // Any other status may be temporary: the URL may have expired, another request may have changed the
             // upload's offset, or a proxy may have answered.
             Error::Http(_) => true,
-            Error::Tls(_) => reached > 0 || self.failures <= 3,
+            // Once bytes have been transferred, TLS is known to work, so the failure may come from a captive portal.
+            // Before that, the certificate or the trusted roots are more likely to be wrong.
+            Error::Tls(_) => reached > 0 || self.failures <= DOUBTFUL_RETRIES_MAX,
             // If the connection is refused before any byte was transferred, the address is more likely to be wrong than
             // the server to be restarting.
             Error::Io(ref cause) if reached == 0 && cause.kind() == std::io::ErrorKind::ConnectionRefused => {
-                self.failures <= 3
+                self.failures <= DOUBTFUL_RETRIES_MAX
             }
+            // Every quota error counts as transient, but full storage stays full until objects are deleted.
             _ => error.is_transient() && error.code() != Some(Code::StorageExhausted),
         };
 
@@ -293,7 +304,7 @@ impl<'a> Attempts<'a> {
         multipart: &mut MultipartUpload,
     ) -> Result<(), Error> {
         let put = Request::Put {
-            workspace: b"",
+            workspace: IGNORED_WORKSPACE,
             group: self.transfer.group,
             hash,
             ciphertext_bytes: total,
@@ -341,12 +352,13 @@ impl<'a> Attempts<'a> {
                 return Err(UNEXPECTED);
             };
 
+            // It does not matter here who answered, because the relay checks the parts when it completes the upload.
             self.put(url, file, start..start + part_bytes, total).await?;
             multipart.parts_done = part_number;
         }
 
         let parts = (1..=multipart.parts_done)
-            .map(|number| (number, &b""[..]))
+            .map(|number| (number, IGNORED_ETAG))
             .collect();
         match response(&ask(exchange, &Request::MultipartComplete { session, parts }).await?)? {
             Response::Completed => Ok(()),
@@ -354,8 +366,8 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Uploads `range` of the file, skipping the bytes that the server already has. Returns `true` if the answer
-    /// certainly came from the object store, and `false` if a proxy may have sent it.
+    /// Uploads `range` of the file, skipping the bytes that the server already has. Returns whether the upload is
+    /// confirmed. A success without an `ETag` header is not, because a proxy may have sent it and stored nothing.
     async fn put(&self, url: &str, file: &Path, range: Range<u64>, total: u64) -> Result<bool, Error> {
         let target = http::Target::new(url, self.transfer)?;
         let length = range.end - range.start;
@@ -378,7 +390,7 @@ impl<'a> Attempts<'a> {
         url: &mut Option<DownloadUrl>,
     ) -> Result<bool, Error> {
         let get = Request::Get {
-            workspace: b"",
+            workspace: IGNORED_WORKSPACE,
             group: self.transfer.group,
             hash,
         };
@@ -391,6 +403,7 @@ impl<'a> Attempts<'a> {
                     url: new,
                     expires_in_s,
                 } => {
+                    // The cap keeps the addition to `SystemTime` from overflowing.
                     let lifetime = Duration::from_secs(expires_in_s.min(u32::MAX.into()));
                     url.insert(DownloadUrl {
                         text: new.to_owned(),
@@ -406,15 +419,16 @@ impl<'a> Attempts<'a> {
         let target = http::Target::new(&current.text, self.transfer)?;
         let mut reply = target.get(done).await?;
         match reply.status() {
-            200 if reply.is_foreign(done) => return Err(target.refusal(reply).await),
-            // The server sends the whole object, whatever range was asked for.
+            200 if reply.cannot_be_object(done) => return Err(target.refusal(reply).await),
+            // Status 200 means that the body is the whole object, even if a range was asked for.
             200 => done = 0,
             206 => {}
             // The object has no bytes beyond those in the partial file, so the download is complete. The caller checks
             // the file's hash.
             416 if done > 0 => return Ok(true),
             status => {
-                let is_page = reply.is_page();
+                let is_web_page = reply.is_page();
+                // This also stores the start of the body, which `server_text` returns below.
                 let error = target.refusal(reply).await;
 
                 // Object stores report an expired URL with 400, 401 or 403. The URL is dropped, also after a 404, so
@@ -424,7 +438,8 @@ impl<'a> Attempts<'a> {
                     .server_text()
                     .is_some_and(|text| text.contains("<Error"));
                 let may_have_expired = matches!(status, 401 | 403 | 404) || (status == 400 && is_s3_error);
-                if may_have_expired && !is_page {
+                // A web page comes from a proxy and not from the store, so it says nothing about the URL.
+                if may_have_expired && !is_web_page {
                     *url = None;
                 }
                 return Err(error);
@@ -442,6 +457,7 @@ impl<'a> Attempts<'a> {
         let progress = self.progress(done.saturating_add(reply.length()));
         while let Some(chunk) = reply.chunk().await? {
             file.write_all(&chunk).await.map_err(file_error)?;
+            // Tokio writes in the background. A retry resumes at the file's length, so no write may be pending.
             file.flush().await.map_err(file_error)?;
             done += chunk.len() as u64;
             progress(done);

@@ -24,7 +24,7 @@ pub const BYE: u8 = 4;
 pub enum CallEvent {
     /// Audio from another participant.
     Media {
-        /// The sender's stream that the frame belongs to.
+        /// The id of the audio stream that the frame belongs to, as chosen by the sender.
         stream: [u8; 4],
         /// The sender's counter.
         seq: u64,

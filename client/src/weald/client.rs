@@ -31,8 +31,8 @@ pub enum Cursor {
     /// Begins after the last envelope in the client's store. Earlier envelopes that the store lacks are fetched too.
     #[default]
     Stored,
-    /// Begins at this sequence number of the group's log. Earlier envelopes are never fetched from the relay or offered
-    /// to it.
+    /// Begins at this sequence number of the group's log. Earlier envelopes are left out of reconciliation too, so
+    /// they are neither fetched from the relay nor sent to a relay that lacks them.
     At(u64),
 }
 
@@ -126,7 +126,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Stops the client if the relay accepts plaintext envelopes.
+    /// Stops the client if the relay announces at login that it would accept plaintext envelopes.
     #[must_use]
     pub fn require_encryption(mut self) -> Self {
         self.hello.require_encryption = true;
@@ -223,7 +223,7 @@ impl Client {
         }
     }
 
-    /// Waits until the status differs from the one last seen by this call on this handle, and returns it.
+    /// Waits until the status has changed since this method last returned on this handle, and returns the new status.
     pub async fn status_changed(&mut self) -> Status {
         // An error means that the client's task has ended. Its last status can still be read, and is returned.
         let _ = self.status.changed().await;

@@ -236,7 +236,8 @@ impl Connection {
         .await?;
 
         let answer = self.answer().await?;
-        // A frame with an invalid version does not decode, so the version is read first.
+        // A frame with an invalid version does not decode, so the version is read first. A version above the one
+        // offered has no error of its own, and is reported like one that is too old.
         if let Some(selected) = selected_version(&answer.0)
             && !(hello.version_min.into()..=hello.version_max.into()).contains(&selected)
         {
@@ -517,7 +518,8 @@ impl Connection {
     /// # Errors
     /// [`Error::Refused`], [`Error::Store`], connection failures. [`Error::Protocol`] after 64 rounds without an end.
     pub async fn reconcile(&mut self, group: GroupId, store: &dyn Store) -> Result<Reconciled, Error> {
-        let mut reconciler = Reconciler::new(0);
+        let lowest_seq = 0;
+        let mut reconciler = Reconciler::new(lowest_seq);
         let mut payload = reconciler.open(&store.items(group));
         loop {
             self.send(&Frame::Recon {
@@ -629,7 +631,8 @@ fn selected_version(message: &[u8]) -> Option<u64> {
     reader.uint().ok()
 }
 
-/// Whether this error code can refer to LIVE or CALL, which are answered only when refused (docs/protocol/session.md).
+/// Whether an ERROR with this code may be the refusal of an earlier LIVE or CALL frame, and not of the awaited request.
+/// Those frames are answered only when they are refused (docs/protocol/session.md).
 pub(crate) fn may_answer_live(code: Code) -> bool {
     matches!(
         code,

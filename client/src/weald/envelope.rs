@@ -117,7 +117,7 @@ impl SealedEnvelope {
     }
 
     /// The sequence number (cursor) that the relay gave the envelope in its group's log; 0 while unknown. It does not
-    /// say in which order events were written, and gaps between the numbers are normal.
+    /// say in which order the authors created their envelopes, and gaps between the numbers are normal.
     pub fn seq(&self) -> u64 {
         self.seq
     }

@@ -112,7 +112,7 @@ impl EventQueue {
         if inner.is_full() && !event.is_status() {
             return false;
         }
-        // Skipping a repeated status event loses nothing and keeps the queue bounded.
+        // Skipping a direct repeat loses nothing, and saves the extra room that status events have in a full queue.
         if event.is_status() && inner.events.back() == Some(&event) {
             return true;
         }

@@ -113,7 +113,8 @@ impl Founding {
     }
 }
 
-/// A new connection that [`Genesis::found`] can use: a [`Connection`], or the caller's own.
+/// A connection that has not authenticated yet, as [`Genesis::found`] needs it. [`Connection`] implements this, and so
+/// can a caller's own connection type.
 pub trait Authenticate: Exchange {
     /// Sends CONNECT with these groups, answers the challenge as `device`, and waits for AUTH_ACK.
     ///
@@ -185,6 +186,7 @@ impl Genesis {
             .fill(&mut nonce.0);
         Reservation::reserve_as(connection, self.token, &self.code, founder, nonce).await?;
 
+        // CONNECT lists the root group first, and only once.
         let mut groups = vec![self.root];
         groups.extend(self.groups.iter().filter(|group| **group != self.root));
         connection.authenticate_as(founder, groups).await?;
@@ -199,8 +201,10 @@ impl Genesis {
         draft.quorum(self.quorum.clone());
         let workspace = Workspace::new(state.salt, draft.sign(founder)?);
 
+        // If the answer is lost, a retry of `Founding::found` compares this workspace's set with the relay's.
         *self.unconfirmed() = Some(workspace.clone());
-        access::publish(connection, workspace.head(), None).await?;
+        let prior_set = None;
+        access::publish(connection, workspace.head(), prior_set).await?;
         self.unconfirmed().take();
         Ok(workspace)
     }

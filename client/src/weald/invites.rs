@@ -98,6 +98,7 @@ pub async fn create_invite(
     issuer: &Identity,
     draft: &InviteDraft,
 ) -> Result<IssuedInvite, Error> {
+    // The offset from the relay's clock is known only while a session is established.
     exchange.clock().ok_or(Error::Lost)?.permits_issuing()?;
 
     let token = Token(random::bytes());
@@ -246,6 +247,7 @@ impl InviteDraft {
             return Err(Error::Invalid("bundle of 0 or more than 262 144 bytes"));
         }
 
+        // An invite identifies its workspace by the id of the root group. `signed` fills in `issuer` and `sig`.
         let record = Record {
             token,
             workspace: self.root.0,

@@ -216,8 +216,8 @@ impl Reservation {
         }
     }
 
-    /// Extends the reservation, once, until the invite expires, for a joiner that has to wait for a person. Relays that
-    /// do not support this step refuse it.
+    /// Keeps the reserved seat until the invite expires, for a joiner that cannot finish within the usual ten minutes.
+    /// Returns the new expiry in milliseconds since the Unix epoch. Relays that do not support this step refuse it.
     ///
     /// # Errors
     /// [`Error::Refused`]; connection failures.

@@ -17,8 +17,9 @@ const KEYS: u8 = 22;
 /// Atomically adds key packages to this device's shelf for 90 days, and returns how many it now holds. The limit is 100.
 /// Needs protocol version 2.
 ///
-/// A publish whose answer was lost may have been stored, and sending it again stores it twice: ask
-/// [`crate::SessionInfo::key_packages_remaining`] of the next session first.
+/// A publish whose answer was lost may have been stored, and sending it again stores it twice. So first check
+/// whether the number of stored packages has grown: see [`crate::SessionInfo::key_packages_remaining`] of the next
+/// session.
 ///
 /// # Errors
 /// [`Error::Invalid`] for a package over 131 072 bytes, or packages that together don't fit into one frame;

@@ -24,7 +24,8 @@ pub struct Reconciled {
 /// What the client does next.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Send these envelopes, wait for the acknowledgements, store the new cursors, then call [`Reconciler::offered`].
+    /// Send these envelopes, which the relay lacks, and store each with the sequence number from its acknowledgement.
+    /// Then call [`Reconciler::offered`].
     Offer(Vec<Hash>),
     /// Send RECON with this payload.
     Round(Vec<u8>),
@@ -40,16 +41,16 @@ pub struct Reconciler {
     /// Envelopes with a sequence number below this are left out of the reconciliation.
     floor: u64,
     rounds: u32,
-    /// The number of envelopes received that were not held before. The caller counts them.
+    /// The number of envelopes received that were not held before. The caller must increment it.
     pub received: u64,
-    /// The number of envelopes sent because the relay lacked them. The caller counts them.
+    /// The number of envelopes sent because the relay lacked them. The caller must increment it.
     pub sent: u64,
     /// The envelopes that have been offered to the relay. None is offered twice in one reconciliation, whether or not
     /// the relay acknowledged it.
     offered: HashSet<Hash>,
     /// The relay's last answer and our reply to it.
     previous: Option<(Vec<Range>, Vec<Range>)>,
-    /// The relay's latest answer, kept until the envelopes that it lacks have been offered.
+    /// The relay's latest answer, kept while the caller sends the envelopes that the relay lacks.
     pending: Vec<Range>,
 }
 
@@ -100,8 +101,9 @@ impl Reconciler {
         }
     }
 
-    /// Continues once every envelope of [`Next::Offer`] has been acknowledged, refused, or found missing from the
-    /// store. `items` must have the sequence numbers that the acknowledgements gave.
+    /// Returns the step after [`Next::Offer`]. Call it only when each of its envelopes has been acknowledged, refused,
+    /// or found missing from the client's store. `items` lists all of the group's envelopes in that store, with the
+    /// sequence numbers that the acknowledgements gave.
     pub fn offered(&mut self, items: &[Item]) -> Next {
         let step = recon::client_step(self.above_floor(items), &self.pending);
         self.conclude(step)
@@ -115,9 +117,9 @@ impl Reconciler {
         };
 
         // Some deployed relays do not reconcile old envelopes, and give the same answer about them in every round. So
-        // the reconciliation also ends if three conditions hold. First, the answer has no range with a fingerprint,
-        // which would mean that envelopes are still missing in that range. Second, the client wants no envelope from
-        // the relay. Third, both the relay's answer and our reply are the same as in the previous round.
+        // the reconciliation also ends if three conditions hold. First, the answer has no fingerprint, since a
+        // fingerprint marks a range that is still being compared. Second, the client wants no envelope from the
+        // relay. Third, both the relay's answer and our reply are the same as in the previous round.
         let settled = answer
             .iter()
             .all(|range| !matches!(range.mode, Mode::Fingerprint(_)));

@@ -52,7 +52,7 @@ pub async fn publish_manifest(exchange: &mut impl Exchange, manifest: &Manifest)
 ///
 /// # Errors
 /// [`Error::Refused`] with `denied/writer_not_in_access_set` when too few authorizers signed it, or a sole authorizer's
-/// policy takes effect too soon; connection failures.
+/// policy takes effect less than 7 days from now; connection failures.
 pub async fn publish_policy(exchange: &mut impl Exchange, policy: &Policy) -> Result<(), Error> {
     let digest = policy.digest();
     acknowledged(exchange, &Request::Policy(policy.clone()), digest).await

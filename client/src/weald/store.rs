@@ -120,7 +120,7 @@ impl Store for MemoryStore {
         if let Some(old) = held.envelopes.insert(hash, envelope) {
             held.items.remove(&recon::item(old.seq(), &hash));
         }
-        // An envelope without a cursor is kept, but not reconciled.
+        // Sequence number 0 means that the relay has assigned none yet. Such an envelope is kept, but not reconciled.
         if seq > 0 {
             held.items.insert(recon::item(seq, &hash));
         }

@@ -24,8 +24,8 @@ impl Uplink {
         self.began.elapsed().as_millis() as u64
     }
 
-    /// Returns whether the frame answers one of the pings, and records the answer if so. Answers come in order, so a
-    /// WAKE query that the caller sent after the pings still gets its own answer.
+    /// Returns whether the frame answers one of the pings, and records the answer if so. The pings are WAKE queries.
+    /// Answers come in order, so a WAKE query that the caller sent after the pings still gets its own answer.
     pub(crate) fn take_answer(&mut self, frame: &Frame<'_>) -> bool {
         let is_answer =
             self.unconfirmed.awaits_answer() && matches!(frame, Frame::Wake(Wake::Capability { .. }));

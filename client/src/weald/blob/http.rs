@@ -103,8 +103,9 @@ impl Target {
             }
         });
 
-        let moved = Arc::new(Notify::new());
-        let notify = moved.clone();
+        // Each chunk of the body restarts the stall timeout in `send`.
+        let advanced = Arc::new(Notify::new());
+        let notify = advanced.clone();
         let frames = chunks.map_ok(move |chunk| {
             offset += chunk.len() as u64;
             progress(offset);
@@ -117,7 +118,7 @@ impl Target {
             request = request.header("content-range", format!("bytes {skip}-{}/{length}", length - 1));
         }
 
-        let reply = self.send(request, StreamBody::new(frames), &moved).await?;
+        let reply = self.send(request, StreamBody::new(frames), &advanced).await?;
         match reply.status() {
             // An object store answers a successful upload without a body, so a success that has one came from something
             // else, such as a proxy.
@@ -163,12 +164,13 @@ impl Target {
         }
     }
 
-    /// Sends a request on a new connection and waits for the response. The caller notifies `moved` whenever the upload
-    /// advances, and the wait times out after `STALL` without a notification.
-    async fn send<B>(&self, request: Builder, body: B, moved: &Notify) -> Result<Reply, Error>
+    /// Sends a request on a new connection and waits for the response. The caller notifies `advanced` whenever the
+    /// upload advances, and the wait times out after `STALL` without a notification.
+    async fn send<B>(&self, request: Builder, body: B, advanced: &Notify) -> Result<Reply, Error>
     where
         B: Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static,
     {
+        // `Transfer::server_text` describes only the latest request, so the body of an earlier refusal is discarded.
         self.server_text
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -185,10 +187,11 @@ impl Target {
             .map_err(|error| self.unreachable(error))?;
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
         let (mut sender, driver) = handshake.await.map_err(io::Error::other)?;
+        // A `JoinSet` aborts its task when it is dropped, which closes the connection.
         let mut connection = JoinSet::new();
         connection.spawn(driver);
 
-        let stalled = async { while timeout(STALL, moved.notified()).await.is_ok() {} };
+        let stalled = async { while timeout(STALL, advanced.notified()).await.is_ok() {} };
         let response = tokio::select! {
             response = sender.send_request(request) => response.map_err(io::Error::other)?,
             () = stalled => return Err(Error::Timeout),
@@ -220,7 +223,7 @@ impl Reply {
     /// Whether this 200 response to a download has a body that cannot be the requested object. Two things must hold.
     /// The response has no `ETag` header. And its body is a web page, or is shorter than the `from` bytes that have
     /// already been downloaded.
-    pub(super) fn is_foreign(&self, from: u64) -> bool {
+    pub(super) fn cannot_be_object(&self, from: u64) -> bool {
         let is_too_short = self
             .response
             .size_hint()

@@ -28,14 +28,17 @@ use crate::weald::store::Store;
 
 /// A connection that lasts this long resets the backoff.
 const PROVEN_AFTER: Duration = Duration::from_secs(10);
+/// How long closing waits for BYE to be written, so that a stalled connection cannot block it. The exact value does not
+/// matter.
+const BYE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Tells the caller of `Client::close` that the task has ended. `None` if the client was dropped instead.
-type Closer = Option<oneshot::Sender<()>>;
+type CloseReply = Option<oneshot::Sender<()>>;
 
 /// Why the task left a connection, or gave up.
 enum Exit {
     /// The owner closed the client, or dropped it.
-    Closed(Closer),
+    Closed(CloseReply),
     /// Connect again at once.
     Again,
     Error(Error),
@@ -77,10 +80,12 @@ impl Driver {
     }
 
     pub(super) async fn run(mut self) {
-        let (why, closer) = loop {
+        let (why, close_reply) = loop {
             self.status.send_replace(Status::Connecting);
             let wait = match self.connect_and_serve().await {
-                Exit::Closed(closer) => break (None, closer),
+                Exit::Closed(close_reply) => break (None, close_reply),
+                // Either the wait that the relay asked for is already over, or CONNECT has to list another group,
+                // which is not tried again for a group that the last CONNECT listed.
                 Exit::Again => continue,
                 Exit::Error(error) if !error.is_final() => {
                     let wait = self.wait_after(&error);
@@ -90,8 +95,8 @@ impl Driver {
                 Exit::Error(error) => break (Some(error), None),
             };
 
-            if let Err(closer) = self.idle(tokio::time::sleep(wait)).await {
-                break (None, closer);
+            if let Err(close_reply) = self.unless_closed(tokio::time::sleep(wait)).await {
+                break (None, close_reply);
             }
         };
 
@@ -99,8 +104,8 @@ impl Driver {
         self.session.stop(&Error::Stopped(why.map(Arc::new)));
         // Queued commands are dropped with their reply channels, which callers see as `Error::Stopped`.
         self.commands.close();
-        if let Some(closer) = closer {
-            let _ = closer.send(());
+        if let Some(close_reply) = close_reply {
+            let _ = close_reply.send(());
         }
     }
 
@@ -130,10 +135,10 @@ impl Driver {
             connection.authenticate(&identity, &hello).await?;
             Ok(connection)
         };
-        let connection = match self.idle(attempt).await {
+        let connection = match self.unless_closed(attempt).await {
             Ok(Ok(connection)) => connection,
             Ok(Err(error)) => return Exit::Error(error),
-            Err(closer) => return Exit::Closed(closer),
+            Err(close_reply) => return Exit::Closed(close_reply),
         };
 
         let Some(info) = connection.info().cloned() else {
@@ -151,21 +156,22 @@ impl Driver {
 
         let retry_after_s = self.session.disconnected();
         match (retry_after_s, exit) {
-            // The relay said how long to wait before it closed the connection, so that wait replaces the usual backoff.
+            // Before closing the connection, the relay sent a retry interval, which replaces the usual backoff.
             (Some(seconds), Exit::Error(error)) if error.is_transient() => {
                 self.status.send_replace(Status::Waiting(error));
                 let wait = self.backoff.next(Some(seconds));
-                match self.idle(tokio::time::sleep(wait)).await {
+                match self.unless_closed(tokio::time::sleep(wait)).await {
                     Ok(()) => Exit::Again,
-                    Err(closer) => Exit::Closed(closer),
+                    Err(close_reply) => Exit::Closed(close_reply),
                 }
             }
             (_, exit) => exit,
         }
     }
 
-    /// Awaits `until` while processing commands. Returns `Err` if the client is closed meanwhile.
-    async fn idle<T>(&mut self, until: impl Future<Output = T>) -> Result<T, Closer> {
+    /// Awaits `until` while processing commands. If the client is closed meanwhile, returns `Err` with the channel on
+    /// which to confirm the close.
+    async fn unless_closed<T>(&mut self, until: impl Future<Output = T>) -> Result<T, CloseReply> {
         tokio::pin!(until);
         loop {
             tokio::select! {
@@ -175,8 +181,9 @@ impl Driver {
         }
     }
 
-    /// Processes one command. Returns `Err` if it ends the client.
-    fn command(&mut self, command: Option<Command>) -> Result<(), Closer> {
+    /// Processes one command. `None` means that every `Client` handle has been dropped. If the client has to end,
+    /// returns `Err` with the channel on which to confirm the close, if a caller waits for that.
+    fn command(&mut self, command: Option<Command>) -> Result<(), CloseReply> {
         match command {
             Some(Command::Send {
                 envelope,
@@ -203,6 +210,7 @@ impl Driver {
                 let _ = done.send(self.session.live(group, epoch, &ct, Instant::now()));
             }
             Some(Command::Subscribe { group, floor, done }) => {
+                // `floor` is the lowest sequence number that the subscriber wants.
                 let _ = done.send(self.session.subscribe(group, floor));
             }
             Some(Command::Reconcile { group, done }) => self.session.reconcile(group, done),
@@ -236,12 +244,14 @@ impl Driver {
             }
 
             watchdog.heard(last_read.at());
-            match watchdog.judge(now, self.session.awaits_answer(), outgoing.is_none()) {
+            let can_ping = outgoing.is_none();
+            match watchdog.should_ping(now, self.session.awaits_answer(), can_ping) {
                 Ok(true) => outgoing = Some(Message::Ping(Bytes::new())),
                 Ok(false) => {}
                 Err(error) => return Exit::Error(error),
             }
 
+            // Reading pauses briefly while a subscriber's queue is full, so that the subscriber can catch up.
             let pause = self.session.pause_until(now);
             let deadlines = [
                 self.session.deadline(),
@@ -267,20 +277,22 @@ impl Driver {
                         Ok(None) => {}
                         Ok(Some(bytes)) => match self.session.receive(&Incoming(bytes), now) {
                             Ok(()) => {}
+                            // The relay does not know a group in use. Listing it in a new CONNECT creates it.
                             Err(Leave::NameGroups) => return Exit::Again,
                             Err(Leave::Error(error)) => return Exit::Error(error),
                         },
                         Err(error) => return Exit::Error(error),
                     }
                 }
-                command = self.commands.recv() => if let Err(closer) = self.command(command) {
+                command = self.commands.recv() => if let Err(close_reply) = self.command(command) {
                     let bye = async {
                         sink.send(Message::Binary(encode(&Frame::Bye { reason: b"" }))).await?;
                         sink.close().await
                     };
-                    let _ = tokio::time::timeout(Duration::from_secs(2), bye).await;
-                    return Exit::Closed(closer);
+                    let _ = tokio::time::timeout(BYE_TIMEOUT, bye).await;
+                    return Exit::Closed(close_reply);
                 },
+                // A subscriber has made room in its queue, so reading or fetching may resume.
                 () = self.drained.notified() => {}
                 () = tokio::time::sleep_until(wake.into()) => {}
             }
@@ -314,7 +326,7 @@ struct Watchdog {
     /// When the ping was sent, if nothing has arrived since.
     pinged: Option<Instant>,
     /// When the client began to wait for answers; `None` while no request is unanswered.
-    due: Option<Instant>,
+    waiting_since: Option<Instant>,
     /// The estimated upload time of the largest message sent since the client began to wait for answers. It extends the
     /// timeouts for answers and for the pong, since a ping also queues behind that message.
     upload: Duration,
@@ -325,7 +337,7 @@ impl Watchdog {
         Self {
             heard: now,
             pinged: None,
-            due: None,
+            waiting_since: None,
             upload: Duration::ZERO,
         }
     }
@@ -342,13 +354,13 @@ impl Watchdog {
         self.upload = self.upload.max(upload_time(bytes));
     }
 
-    /// Returns whether to ping now, or [`Error::Timeout`] if the connection is dead. `idle` means that nothing is being
-    /// sent.
-    fn judge(&mut self, now: Instant, answer_due: bool, idle: bool) -> Result<bool, Error> {
+    /// Returns whether to ping now, or [`Error::Timeout`] if the connection is dead. `can_ping` means that no other
+    /// message is being sent.
+    fn should_ping(&mut self, now: Instant, answer_due: bool, can_ping: bool) -> Result<bool, Error> {
         if answer_due {
-            self.due.get_or_insert(now);
+            self.waiting_since.get_or_insert(now);
         } else {
-            self.due = None;
+            self.waiting_since = None;
             self.upload = Duration::ZERO;
         }
 
@@ -363,18 +375,18 @@ impl Watchdog {
             return Err(Error::Timeout);
         }
 
-        if idle {
+        if can_ping {
             self.pinged = Some(now);
         }
-        Ok(idle)
+        Ok(can_ping)
     }
 
     fn answer_deadline(&self) -> Option<Instant> {
-        self.due
-            .map(|due| due.max(self.heard) + ANSWER_TIMEOUT + self.upload)
+        self.waiting_since
+            .map(|since| since.max(self.heard) + ANSWER_TIMEOUT + self.upload)
     }
 
-    /// When [`Watchdog::judge`] next has to ping or to give up.
+    /// When [`Watchdog::should_ping`] next has to ping or to give up.
     fn deadline(&self, answer_due: bool) -> Instant {
         let silence = match self.pinged {
             Some(pinged) => pinged + PONG_WITHIN + self.upload,
@@ -395,17 +407,25 @@ mod tests {
     fn silence_is_pinged_and_then_given_up() {
         let start = Instant::now();
         let mut watchdog = Watchdog::new(start);
-        assert_eq!(watchdog.judge(start, false, true).ok(), Some(false));
-        assert_eq!(watchdog.judge(start + PING_AFTER, false, true).ok(), Some(true));
-        assert_eq!(watchdog.judge(start + PING_AFTER, false, true).ok(), Some(false));
+        assert_eq!(watchdog.should_ping(start, false, true).ok(), Some(false));
+        assert_eq!(
+            watchdog.should_ping(start + PING_AFTER, false, true).ok(),
+            Some(true)
+        );
+        assert_eq!(
+            watchdog.should_ping(start + PING_AFTER, false, true).ok(),
+            Some(false)
+        );
         assert!(
             watchdog
-                .judge(start + PING_AFTER + PONG_WITHIN, false, true)
+                .should_ping(start + PING_AFTER + PONG_WITHIN, false, true)
                 .is_err()
         );
         watchdog.heard(start + PING_AFTER + PONG_WITHIN);
         assert_eq!(
-            watchdog.judge(start + PING_AFTER + PONG_WITHIN, false, true).ok(),
+            watchdog
+                .should_ping(start + PING_AFTER + PONG_WITHIN, false, true)
+                .ok(),
             Some(false)
         );
     }
@@ -417,20 +437,25 @@ mod tests {
             start + Duration::from_secs(seconds)
         });
         watchdog.sends(1 << 20);
-        assert!((0..=160).all(|second| watchdog.judge(after(second), true, true).is_ok()));
-        assert!(watchdog.judge(after(162), true, true).is_err());
+        assert!((0..=160).all(|second| watchdog.should_ping(after(second), true, true).is_ok()));
+        assert!(watchdog.should_ping(after(162), true, true).is_err());
         watchdog.heard(after(162));
         assert!(
-            watchdog.judge(after(162), false, true).is_ok() && watchdog.judge(after(163), true, true).is_ok()
+            watchdog.should_ping(after(162), false, true).is_ok()
+                && watchdog.should_ping(after(163), true, true).is_ok()
         );
-        assert!(watchdog.judge(after(163) + ANSWER_TIMEOUT, true, true).is_err());
+        assert!(
+            watchdog
+                .should_ping(after(163) + ANSWER_TIMEOUT, true, true)
+                .is_err()
+        );
     }
 
     #[test]
     fn a_due_answer_has_its_own_deadline() {
         let start = Instant::now();
         let mut watchdog = Watchdog::new(start);
-        assert_eq!(watchdog.judge(start, true, true).ok(), Some(false));
-        assert!(watchdog.judge(start + ANSWER_TIMEOUT, true, true).is_err());
+        assert_eq!(watchdog.should_ping(start, true, true).ok(), Some(false));
+        assert!(watchdog.should_ping(start + ANSWER_TIMEOUT, true, true).is_err());
     }
 }

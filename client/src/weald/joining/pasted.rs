@@ -25,7 +25,7 @@ fn without_colours(text: &str) -> String {
 }
 
 /// Undoes line wrapping, and removes blanks, invisible characters and surrounding punctuation.
-fn unwrap(text: &str) -> String {
+fn strip_formatting(text: &str) -> String {
     let is_invisible = |c: &char| {
         c.is_whitespace()
             || matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
@@ -64,10 +64,10 @@ fn redirected(text: &str) -> Option<String> {
 
 /// Parses a link, with or without its scheme, or a bare token.
 pub fn link(text: &str) -> Option<InviteLink> {
-    let text = unwrap(text).replace("%20", "");
+    let text = strip_formatting(text).replace("%20", "");
     let text = redirected(&text).unwrap_or(text);
-    // The label "invite link", which a relay prints before the link, may have been pasted too. `unwrap` has removed the
-    // space from it.
+    // The label "invite link", which a relay prints before the link, may have been pasted too. Its space has been
+    // removed above.
     let text = text.rsplit("invitelink").next()?;
     // Take the link out of Markdown's `[label](link)` and Slack's `<link|label>`.
     let text = text.rsplit("](").next()?.split('|').next()?;
@@ -79,6 +79,7 @@ pub fn link(text: &str) -> Option<InviteLink> {
         .or(text.rsplit_once("/JOIN/"))
         .unwrap_or(("", text));
 
+    // The scheme may be followed by one slash or by several.
     let host = match before.split_once(":/") {
         Some((scheme, host)) if ["https", "http", "weald"].contains(&&*scheme.to_ascii_lowercase()) => {
             host.trim_start_matches('/')
@@ -113,7 +114,7 @@ pub fn code(text: &str) -> Option<String> {
         )
     };
 
-    let text = unwrap(text);
+    let text = strip_formatting(text);
     let without_label = text.rsplit("invitecode").next()?;
     let symbols = canonical_code(&without_label.replace(is_dash, ""))?;
 
@@ -121,8 +122,8 @@ pub fn code(text: &str) -> Option<String> {
     Some(groups.join("-"))
 }
 
-/// Every link that is followed by a code in a relay's output. The output may be UTF-8, UTF-16 or both, and may have its
-/// newest line first.
+/// Every link that is followed by a code in a relay's output. The output may be in UTF-8, in UTF-16, or have parts in
+/// each. If it yields no invite as it stands, it may have its newest line first, so it is read from the bottom up.
 pub fn in_log(bytes: &[u8]) -> Vec<(InviteLink, String)> {
     // A container runtime's JSON log escapes the line ends.
     let text = drover_wire::text_file::decode(bytes)
