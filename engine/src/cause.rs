@@ -26,14 +26,14 @@ macro_rules! causes {
     };
 }
 
-/// The table of the troubleshooting page that lists a cause.
+/// A category of causes. Each has its own table on the troubleshooting page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Topic {
-    /// From the socket to the end of the WebSocket upgrade or another handshake.
+    /// Failures between accepting a connection and the end of its WebSocket upgrade or other handshake.
     Transport,
-    /// From the first frame to the login.
+    /// Failures between the first frame and the end of the login.
     Login,
-    /// What ends an open connection, and frames that cannot be read.
+    /// Unreadable frames, and failures that end an open connection.
     Connection,
     /// Making and redeeming invites.
     Invite,
@@ -47,11 +47,11 @@ pub enum Topic {
     Wake,
     /// Media objects.
     Upload,
-    /// What only Skald has.
+    /// Failures that occur only in Skald.
     Skald,
-    /// What only TrueSeal has.
+    /// Failures that occur only in TrueSeal.
     TrueSeal,
-    /// What only the federation hub has.
+    /// Failures that occur only in the federation hub.
     Federation,
     /// What happens on a healthy relay, and is no failure.
     Ordinary,
