@@ -14,8 +14,12 @@ use drover_engine::core::outbox::Outbound;
 use drover_engine::core::wake::Wake;
 use drover_wire::weald::frame::Frame;
 
+/// The workspace number that the model is given for a realm which is none of the simulated workspaces.
+const NO_WORKSPACE: usize = usize::MAX;
+
 impl Environment<'_> {
-    /// The engine queues messages in the durable lane. Returns whether they fit.
+    /// Takes `run`, a batch of messages from the engine, and queues it in the outbox of the connection `line`. It goes
+    /// in the durable lane, which never drops a message. Returns whether it fits.
     pub(super) fn send(&mut self, line: Line, run: Outbound) -> bool {
         let Some(saboteur) = &mut self.state.saboteur else {
             return self.queue(line, run);
@@ -49,7 +53,8 @@ impl Environment<'_> {
         }
     }
 
-    /// Puts messages into a connection's outbox, and reports each to the model. Returns whether they fit.
+    /// Puts the messages of `run` into the outbox of the connection `line`, and reports each to the model as a frame
+    /// that leaves the relay. Returns whether they fit.
     fn queue(&mut self, line: Line, run: Outbound) -> bool {
         let bytes = run.bytes.clone();
         if !self.host.net.push(line, run) {
@@ -84,10 +89,12 @@ impl Environment<'_> {
                 tag::WRAP | tag::DROP | tag::KEYS | tag::WAKE => self.service_answers(line, message),
                 tag::CALL => self.model.calls.reaches(line, message),
                 tag::MEDIA => {
-                    // Only a saboteur puts MEDIA in the durable lane.
+                    // Only a saboteur queues MEDIA here instead of in the media lane, and then `bytes` is this one
+                    // message. It is added to the model of the media lane, whose checks must detect the fault.
                     let mono_ms = self.host.now().mono_ms;
                     self.model.calls.reaches(line, message);
-                    self.model.calls.queues(line, mono_ms, &bytes, None);
+                    let shed_by_real_lane = None;
+                    self.model.calls.queues(line, mono_ms, &bytes, shed_by_real_lane);
                 }
                 _ => {}
             }
@@ -140,14 +147,20 @@ impl Environment<'_> {
             None => wakes,
         };
 
-        let times = (self.host.now_us(), self.host.now());
+        // The model orders events by the simulated time, and checks the relay's timing by the relay's own clocks.
+        let simulated_us = self.host.now_us();
+        let relay_clocks = self.host.now();
+        let times = (simulated_us, relay_clocks);
+
+        // Waking a connected device is a violation only if the model knows of every connection that has ended. The
+        // model of calls tracks the connections, and finds that out by comparing their number with the relay's count.
         self.count_sessions();
-        let is_sure = self.model.calls.is_sure();
+        let knows_every_close = self.model.calls.is_sure();
 
         for wake in wakes {
             let handle = wake.handle.0;
             let category = wake.category;
-            let workspace = codes::workspace_of(&wake.realm).unwrap_or(usize::MAX);
+            let workspace = codes::workspace_of(&wake.realm).unwrap_or(NO_WORKSPACE);
             self.host.coverage.add("wakes", 1);
             self.host
                 .note(&format!("wake ({category:?}) in workspace"), workspace, &[]);
@@ -155,7 +168,7 @@ impl Environment<'_> {
             match self
                 .model
                 .wakes
-                .woken(shard, workspace, &handle, category, times, is_sure)
+                .woken(shard, workspace, &handle, category, times, knows_every_close)
             {
                 Ok(device) => {
                     let client = self.state.who.iter().position(|who| *who == (workspace, device));

@@ -14,6 +14,12 @@ use drover_client::Identity;
 use drover_wire::id::{GroupId, Hash};
 use ed25519_dalek::SigningKey;
 
+/// A log line with this many leading bytes of a group id fails the run. Debug logs may show six.
+const GROUP_LEAK_BYTES: usize = 7;
+/// A log line with this many leading bytes of an invite token or a device's key fails the run. That is as much as the
+/// `Debug` output of an id shows.
+const SECRET_LEAK_BYTES: usize = 6;
+
 /// Creates the clients of all workspaces and registers their devices and groups in `out`. A client's number is its
 /// index in the result.
 pub(super) fn draw(out: &mut Environment) -> Vec<Client> {
@@ -43,16 +49,19 @@ impl Population<'_, '_> {
     fn draw(&mut self) {
         let plan = self.out.host.plan.clone();
         for group in &self.groups {
-            self.out.hide(&group.0, 7);
+            self.out.hide(&group.0, GROUP_LEAK_BYTES);
             self.out.state.groups.insert(*group, self.workspace);
         }
         for number in 0..codes::TOKENS {
-            self.out.hide(&codes::token(self.workspace, number).0, 6);
+            self.out
+                .hide(&codes::token(self.workspace, number).0, SECRET_LEAK_BYTES);
         }
 
+        // The numbers only have to differ from each other. Members count from 1, and joiners from 50.
         let founder = self.identity(0);
         let recovery = self.identity(100);
         let replacement = self.identity(101);
+        // This key becomes the recovery key once the first has been used. No client holds it.
         let successor = self.identity(102);
         let members: Vec<Identity> = (0..plan.members).map(|n| self.identity(1 + n as u8)).collect();
         let keys = members.iter().map(Identity::public).collect();
@@ -84,8 +93,8 @@ impl Population<'_, '_> {
             self.add(&format!("joiner {n}"), identity, kinds, plan.actions);
         }
 
-        let spent = recovery::Recovery::new(replacement.public(), successor.public());
-        self.add("recovery", recovery, vec![Box::new(spent)], plan.actions);
+        let recover_once = recovery::Recovery::new(replacement.public(), successor.public());
+        self.add("recovery", recovery, vec![Box::new(recover_once)], plan.actions);
 
         let mut kinds = self.ordinary();
         kinds.push(Box::<admin::Admin>::default());
@@ -133,7 +142,7 @@ impl Population<'_, '_> {
     fn add(&mut self, name: &str, identity: Identity, kinds: Vec<Box<dyn Kind>>, actions: u32) {
         let number = self.clients.len();
         self.out.state.who.push((self.workspace, identity.public()));
-        self.out.hide(&identity.public().0, 6);
+        self.out.hide(&identity.public().0, SECRET_LEAK_BYTES);
         self.out.state.keys.push(SigningKey::from_bytes(&identity.seed()));
 
         let name = format!("{name} of {}", self.workspace);

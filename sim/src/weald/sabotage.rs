@@ -57,8 +57,8 @@ pub trait Saboteur {
         true
     }
 
-    /// Returns the messages to queue in place of these, each with its connection. The engine learns only whether those
-    /// for `line` fit.
+    /// Returns the messages to queue in place of `run`, each batch with its connection. The engine learns only whether
+    /// those for `line` fit into that connection's outbox.
     fn sends(&mut self, line: Line, run: Outbound, _rng: &mut Rng) -> Vec<(Line, Outbound)> {
         vec![(line, run)]
     }
@@ -88,7 +88,7 @@ pub trait Saboteur {
 pub enum MediaRoute {
     /// In the media lane.
     Lane,
-    /// In the durable lane, as these bytes.
+    /// The MEDIA message is queued as this batch in the outbox's durable lane, behind the messages that wait there.
     Behind(Outbound),
 }
 
@@ -131,13 +131,13 @@ pub const ALL: &[(&str, NewSaboteur)] = &[
     }),
     // An engine that forwards no media to one participant.
     ("deaf-ear", || Box::<dropped_media::DroppedMedia>::default()),
-    // An engine that keeps a call open after its last participant's bye.
+    // An engine that keeps a call open after the only remaining participant has left it.
     ("lingering-call", || {
         Box::<lingering_call::LingeringCall>::default()
     }),
     // An engine that keeps closed connections in their calls.
     ("seat-kept", || Box::<hidden_close::HiddenClose>::default()),
-    // An engine that queues audio in the durable lane.
+    // An engine that queues audio behind the outbox's other messages, in the lane that never drops anything.
     ("audio-in-line", || {
         Box::<media_in_durable_lane::MediaInDurableLane>::default()
     }),

@@ -48,7 +48,8 @@ impl Weald {
     /// Moves to the next stage if this one is over.
     ///
     /// # Errors
-    /// Says what the run waits for, until the last stage is over.
+    /// Until the last stage is over, every call returns an error that says what the run still waits for. That is the
+    /// normal result for a run in progress, and the harness fails the run with it only when it gives up waiting.
     pub(super) fn advance(&mut self, host: &mut Host) -> Result<(), Violation> {
         let stage = self.stage;
         let busy = self.clients.iter().filter(|client| !self.is_idle(client, host));
@@ -121,6 +122,8 @@ impl Weald {
                     }
                 }
 
+                // `whole` says that a reconciliation of the group has completed. Clearing it keeps the next stage going
+                // until every group has been reconciled once more.
                 for client in clients {
                     client.needs_reconciliation = true;
                     for held in client.session.held.values_mut() {
@@ -130,11 +133,14 @@ impl Weald {
                 Stage::Reconciling
             }
             Stage::Reconciling => {
+                // Each client may now leave its calls.
                 for client in clients {
                     client.part();
                 }
                 Stage::LeavingCalls
             }
+            // Clients send media to every call id, so that the model can check whom the relay has in each call. No
+            // stage follows `ProbingCalls`: `advance` ends the run instead of calling this function.
             Stage::LeavingCalls | Stage::ProbingCalls => {
                 for client in clients {
                     client.probe_calls();

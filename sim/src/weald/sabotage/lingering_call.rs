@@ -14,12 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct LingeringCall {
     /// For each call, the connections that have asked to join it and have not left.
     joined: BTreeMap<CallId, BTreeSet<Line>>,
-    /// The last ANSWER that the engine was given in place of a bye, and the original bye. When the engine forwards that
-    /// ANSWER, the bye is sent instead.
+    /// The latest swap that `rewrites` made: the forged ANSWER, and the client's BYE or DECLINE that it replaced.
+    /// `sends` swaps them back when the engine forwards the ANSWER, so that clients see the original.
     bye: Option<(Bytes, Bytes)>,
 }
 
 impl Saboteur for LingeringCall {
+    /// Tracks who is in each call, and hides the departure of a call's only remaining participant from the engine.
     fn rewrites(&mut self, line: Line, message: Bytes) -> Bytes {
         let Ok(Frame::Call {
             call_id,
@@ -33,7 +34,8 @@ impl Saboteur for LingeringCall {
         };
 
         let lines = self.joined.entry(call_id).or_default();
-        if kind <= call_kind::ANSWER {
+        let is_offer_or_answer = kind <= call_kind::ANSWER;
+        if is_offer_or_answer {
             lines.insert(line);
         }
         let has_left = matches!(kind, call_kind::DECLINE | call_kind::BYE) && lines.remove(&line);
@@ -41,7 +43,8 @@ impl Saboteur for LingeringCall {
             return message;
         }
 
-        // Give the engine an answer instead, which leaves the call's membership unchanged.
+        // The engine gets a CALL of kind ANSWER in place of `message`, and so keeps the sender in the call. `sends`
+        // restores `message` in what the engine forwards.
         let mut answer = Vec::new();
         Frame::Call {
             call_id,

@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 
 #[derive(Default)]
 pub(super) struct LostNotice {
-    /// Connections with an unanswered SUB. Their next SUB_ACK is kept, since head 0 may just mean an empty group.
+    /// Connections with an unanswered SUB. Their next SUB_ACK is let through even with head 0, since it may be the
+    /// answer for an empty group and not a downgrade notice.
     asked: BTreeSet<Line>,
 }
 
