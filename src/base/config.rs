@@ -134,7 +134,7 @@ pub(crate) fn is_setting(name: &[u8]) -> bool {
 }
 
 /// What `--check-config` prints for this environment and this relay.toml, without opening the files that they name. A
-/// secret that is in such a file counts as unset.
+/// secret that is given as `NAME_FILE` therefore counts as unset.
 ///
 /// # Errors
 /// The one-line error message.
@@ -214,18 +214,19 @@ impl Config {
         Self::resolve_with(environment, file, SecretFiles::Read)
     }
 
-    /// Parses every setting from the environment, `file` and the defaults, and then checks the rules over several settings.
-    /// `files` says whether the files of secrets are opened.
+    /// Parses every setting from the environment, `file` and the defaults, and then checks that the settings agree
+    /// with each other. `secret_files` says whether the files that `NAME_FILE` settings name are opened.
     fn resolve_with(
         environment: &Environment,
         mut file: file::FileSettings,
-        files: SecretFiles,
+        secret_files: SecretFiles,
     ) -> Result<Self, ConfigError> {
         let stated = environment::read(environment)?;
         let mut config = Self {
             values: Values::new(),
             profiles: BTreeMap::new(),
             environment: environment.clone(),
+            // The callers that take a `--config` argument fill this in.
             file: None,
             warnings: Vec::new(),
             image_digest: stated.image_digest,
@@ -243,9 +244,10 @@ impl Config {
         }
 
         for section in SECTIONS {
-            config.resolve_section(section, &stated.values, &file.values, files, &mut warnings)?;
+            config.resolve_section(section, &stated.values, &file.values, secret_files, &mut warnings)?;
         }
-        if files != SecretFiles::Skip {
+        // The S3 credentials are not settings, so no section has read their files.
+        if secret_files != SecretFiles::Skip {
             config.read_bucket_secrets()?;
         }
 
@@ -263,11 +265,12 @@ impl Config {
 
         // The checks below are skipped if a command that only moves data could not read a secret's file. They concern a
         // serving relay, and would treat the unread secret as one that the operator has not set.
-        if files == SecretFiles::ForData && !config.unread_secrets.is_empty() {
+        if secret_files == SecretFiles::ForData && !config.unread_secrets.is_empty() {
             return Ok(config);
         }
         for section in SECTIONS {
             (section.check)(&config)?;
+            // Misspelt aliases are refused only while their feature is on, since aliases are not read otherwise.
             if config.serves(section) {
                 environment::check_aliases(environment, section)?;
             }

@@ -12,8 +12,8 @@ use std::path::Path;
 const BACKUP_PREFIX: &str = "BACKUP_";
 
 impl Key {
-    /// Whether commands that only move data, such as `import`, need this secret. Without it they would reach other data
-    /// or store it differently, so they must fail if its file cannot be read.
+    /// Whether commands that only move data, such as `import`, need this secret, and so must fail if its file cannot
+    /// be read. These secrets decide which store the commands open, how they log in, and how data is stored.
     pub(super) fn is_needed_for_data(self) -> bool {
         [Key::DatabaseUrl, Key::ScyllaPassword, Key::BootstrapHandoffPubkey].contains(&self)
     }

@@ -30,6 +30,7 @@ pub(crate) struct EnvironmentSettings {
 pub(crate) fn read(environment: &Environment) -> Result<EnvironmentSettings, ConfigError> {
     let mut stated = EnvironmentSettings::default();
     for (name, value) in environment {
+        // An environment file that starts with a byte order mark can leave it in the name of its first variable.
         let name = name.to_string_lossy().replace('\u{feff}', "");
         let ours = PREFIXES.iter().any(|p| name.starts_with(p)) && !name.starts_with(TEST_PREFIX);
         if !ours || is_service_link(&name, &value.to_string_lossy()) {
@@ -61,6 +62,7 @@ pub(crate) fn read(environment: &Environment) -> Result<EnvironmentSettings, Con
         } else {
             RawValue::Value(value.to_owned())
         };
+        // Only `NAME` together with `NAME_FILE` is a conflict. If the environment repeats a name, its last value wins.
         if let Some(other) = stated.values.insert(key.name, written)
             && matches!(other, RawValue::File(_)) != is_file
         {

@@ -15,6 +15,9 @@ use std::path::Path;
 /// The file looked for in the working directory when none is named.
 pub(crate) const DEFAULT: &str = "relay.toml";
 
+/// The table name by which `not_a_setting` refers to the file's top level.
+const TOP_LEVEL: &str = "";
+
 /// The settings found in a file, with their values still unparsed.
 #[derive(Debug, Default)]
 pub(crate) struct FileSettings {
@@ -101,13 +104,14 @@ impl FileSettings {
 
     /// Reads a setting, or the path of a secret's file, that is written under its full name.
     fn read_full_name(&mut self, name: &str, value: &toml::Value) -> Result<(), String> {
+        // A secret's `file_name` is its `NAME_FILE` variant.
         if let Some(key) = keys().find(|key| key.file_name().as_deref() == Some(name)) {
             return self.insert_path(key, value);
         }
 
-        let is_near = |table: &&str| distance(&name.to_ascii_lowercase(), table).is_some();
+        let is_typo_of = |table: &&str| distance(&name.to_ascii_lowercase(), table).is_some();
         if value.is_table()
-            && let Some(table) = SECTIONS.iter().map(|section| section.table).find(is_near)
+            && let Some(table) = SECTIONS.iter().map(|section| section.table).find(is_typo_of)
         {
             return Err(format!(
                 "has a table [{}]; did you mean [{table}]?",
@@ -115,6 +119,7 @@ impl FileSettings {
             ));
         }
 
+        // Besides its full name, a setting may be written under an alias that has one of Drover's own prefixes.
         if let Some(key) = keys().find(|key| key.own_names().any(|own| own == name)) {
             return self.insert(key, value);
         }
@@ -129,7 +134,7 @@ impl FileSettings {
                 .iter()
                 .any(|section| find(section, section.keys, joined).is_some())
         });
-        Err(not_a_setting("", joined.as_deref().unwrap_or(name)))
+        Err(not_a_setting(TOP_LEVEL, joined.as_deref().unwrap_or(name)))
     }
 
     /// Reads the settings and the profiles in the table `name`, which several sections may share.
@@ -249,7 +254,7 @@ fn as_text(key: Key, value: &toml::Value) -> Result<String, String> {
     }
 }
 
-/// Builds the error message for the unknown `name` in `table`, which is empty for the file's top level. If a setting is
+/// Builds the error message for the unknown `name` in `table`, which may be `TOP_LEVEL`. If a setting is
 /// similar, the message gives both its short name within its table and its full name.
 fn not_a_setting(table: &str, name: &str) -> String {
     let shown = name.escape_debug();
@@ -283,12 +288,13 @@ fn not_a_setting(table: &str, name: &str) -> String {
         );
     }
 
-    // The name matches at most one setting in another table. If it matches one, the error suggests that setting.
-    // Otherwise it suggests the setting whose full name is most similar.
+    // A name that belongs to several tables has been handled above. If it belongs to exactly one, the error suggests
+    // that table's setting. Otherwise it suggests the setting whose full name is most similar.
     let full = match (elsewhere, table) {
         (Some(key), _) => Some(key.name.to_owned()),
         (None, _) if PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => nearest(name),
-        (None, "" | "relay") => nearest(&name.to_ascii_uppercase()),
+        // Unlike those of other tables, the full names of the settings in `[relay]` do not include the table's name.
+        (None, TOP_LEVEL | "relay") => nearest(&name.to_ascii_uppercase()),
         (None, _) => nearest(&format!("{table}_{name}").to_ascii_uppercase()),
     };
     let Some(full) = full else {
@@ -296,6 +302,7 @@ fn not_a_setting(table: &str, name: &str) -> String {
     };
 
     let spellings = SECTIONS.iter().find_map(|section| {
+        // `full` may also be the `NAME_FILE` variant of a secret.
         let is_meant = |key: &Key| key.name == full || key.file_name().as_ref() == Some(&full);
         let short = section.shorten(&full);
         let table = section.table;

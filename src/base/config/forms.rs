@@ -50,7 +50,11 @@ fn every_size_takes_a_unit() {
         let config = from_toml(&format!("WEALD_RELAY_MAX_LOG_GB = '{written}'")).unwrap();
         assert_eq!(config.bytes(Key::MaxLogGb), Some(bytes));
     }
+
+    // 1 GB is 953.67 MiB, which is rounded up.
     assert_eq!(parse(Key::OutboundMib, "1GB"), Ok(Value::Number(954)));
+
+    // The values are below the minimum, above the maximum, and in an unknown unit. All get the same message.
     for (key, wrong) in [
         (Key::MaxLogGb, "0GB"),
         (Key::IndexBytes, "2TiB"),

@@ -16,7 +16,8 @@ pub(super) fn distance(mut typed: &str, mut known: &str) -> Option<usize> {
         return Some(1);
     }
 
-    // Equal words at the start and at the end are left out, so that they do not raise the number of typos allowed.
+    // Longer names are allowed more typos. Equal words at the start and at the end are left out, so that they do not
+    // count towards that length.
     while let (Some((ours, typed_rest)), Some((theirs, known_rest))) =
         (typed.split_once('_'), known.split_once('_'))
         && ours == theirs
@@ -51,6 +52,7 @@ pub(super) fn nearest(name: &str) -> Option<String> {
     let spellings = [Some(name.trim()), as_file.as_deref()];
 
     // Candidates are ranked by their distance without the prefix. The distance of the whole name only breaks ties.
+    // `IMAGE_DIGEST` is a valid variable too, although it is not a setting.
     let names = keys()
         .map(|key| key.name)
         .chain([IMAGE_DIGEST])

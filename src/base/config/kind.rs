@@ -13,16 +13,16 @@ use std::time::Duration;
 /// The largest number a setting can hold.
 pub(crate) const U64: u64 = u64::MAX;
 
-/// The last words of the error message about an invalid number. `typed::with_unit` replaces them for a size setting,
-/// since a size may have a unit.
+/// The ending of the error message about an invalid number. A size may have a unit, so for a size setting
+/// `typed::with_unit` searches the message for this text and replaces it.
 pub(super) const PLAIN: &str = "without sign or unit";
 
 /// Which values turn a limit off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Off {
-    /// No value turns the limit off.
+    /// The limit cannot be turned off.
     Never,
-    /// `unlimited`, in any case.
+    /// The word `unlimited`, in upper or lower case, turns the limit off.
     Unlimited,
     /// `unlimited`, or the number 0.
     UnlimitedOrZero,
@@ -50,7 +50,8 @@ pub(crate) enum Kind {
         #[cfg_attr(not(test), allow(dead_code))] &'static str,
         fn(&str) -> Result<(), String>,
     ),
-    /// As [`Kind::Checked`], for items separated by commas. In relay.toml it may be an array.
+    /// As [`Kind::Checked`], for items separated by commas. The function gets the whole list as one text. In relay.toml
+    /// the list may be an array.
     List(
         #[cfg_attr(not(test), allow(dead_code))] &'static str,
         fn(&str) -> Result<(), String>,
@@ -197,6 +198,7 @@ impl Kind {
             return Err("is blank: unset it instead".to_owned());
         }
 
+        let is_port_only = || text.rfind(':') == Some(0);
         match self {
             Self::Text | Self::Path => Ok(Value::Text(text.to_owned())),
             Self::Checked(_, check) | Self::List(_, check) => {
@@ -213,8 +215,9 @@ impl Kind {
                     Err("must be a positive duration with a unit, such as 500ms, 30s, 1h30m or 7d".to_owned())
                 }
             },
-            Self::Bind if text.rfind(':') == Some(0) => Self::HostPort.parse(&format!("0.0.0.0{text}")),
-            Self::BindAll if text.rfind(':') == Some(0) => {
+            Self::Bind if is_port_only() => Self::HostPort.parse(&format!("0.0.0.0{text}")),
+            Self::BindAll if is_port_only() => {
+                // `0.0.0.0` only lets the port be parsed. The empty host stands for every IPv4 and IPv6 address.
                 let port = parse_host_port(&format!("0.0.0.0{text}"))?.port;
                 Ok(Value::HostPort(HostPort {
                     host: String::new(),
@@ -242,6 +245,7 @@ impl Kind {
             Self::Database => parse_database(text).map(Value::Database),
             Self::Storage => parse_storage(text).map(Value::Storage),
             Self::HttpUrl => parse_http_url(text).map(Value::Text),
+            // The only setting of this kind is the handoff key, to which a new workspace's first invite is encrypted.
             Self::Key32 => handoff_key(text).map(Value::Key),
         }
     }
@@ -264,17 +268,19 @@ fn parse_number(text: &str, min: u64, max: u64, off: Off) -> Result<Value, Strin
         return Ok(Value::Number(value));
     }
 
-    let range = if max == U64 {
+    let has_no_maximum = max == U64;
+    let range = if has_no_maximum {
         format!("of at least {min}")
     } else {
         format!("from {min} to {max}")
     };
-    let words = match off {
+    let or_unlimited = match off {
         Off::Never => "",
         Off::Unlimited => ", or unlimited",
         Off::UnlimitedOrZero => ", or unlimited (as 0 is)",
     };
-    Err(format!("must be a whole number {range}{words}, {PLAIN}"))
+    // `PLAIN` rules out a sign and a unit. It is a constant so that it can be replaced for a size setting.
+    Err(format!("must be a whole number {range}{or_unlimited}, {PLAIN}"))
 }
 
 /// Parses a duration such as `1h30m`, in the syntax of Go's `time.ParseDuration` with `d` for days added. Returns

@@ -110,6 +110,8 @@ fn render() -> String {
          - Skald's larger frames are for new connections. Setting or removing `DROVER_TRUESEAL_MAX_STORE_BYTES` needs a restart. So do the\n  \
          hub's sizes and windows, which edges are told when they connect."
     );
+
+    // The settings of `[relay]` are listed by topic instead of by section, so each must be in exactly one topic.
     let (common, others): (Vec<_>, Vec<_>) = SECTIONS.iter().partition(|section| section.table == "relay");
     for key in common.iter().flat_map(|section| section.keys) {
         let topics = TOPICS.iter().filter(|(_, keys)| keys.contains(key));

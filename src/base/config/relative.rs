@@ -24,7 +24,7 @@ impl Config {
         let data = self.data_dir();
 
         // The data folder's parent is searched only if the folder has the default name, since the parent is then
-        // probably the relay's working directory. A key beside any other folder may belong to another relay.
+        // probably the relay's working directory. A key file beside any other folder may be another relay's.
         let default = Path::new(Key::DataDir.default.unwrap_or_default());
         let has_default_name = data.file_name() == default.file_name();
         let home = if has_default_name { data.parent() } else { None };
@@ -37,11 +37,12 @@ impl Config {
         Some(found.components().collect())
     }
 
-    /// Guards against creating a second key or data folder in the wrong working directory. Call it before creating the
-    /// setting's path.
+    /// Guards against creating a second key file or data folder in the wrong working directory. Call it before creating
+    /// the path that the setting `key` names.
     ///
     /// # Errors
-    /// The path is missing here, but exists relative to the settings file or the data folder. The error names both paths.
+    /// The path is missing in the working directory, but exists relative to the settings file or the data folder. The
+    /// error names both paths.
     pub(crate) fn refuse_duplicate(&self, key: Key) -> Result<(), ConfigError> {
         let Some(found) = self.found_elsewhere(key) else {
             return Ok(());

@@ -35,6 +35,7 @@ pub(crate) fn report(config: &Config) -> String {
 
     for section in SECTIONS {
         for key in listed(section) {
+            // An alias with one of Drover's own prefixes gets a line too. The aliases of other servers do not.
             for name in key.own_names() {
                 line(name, config, key);
             }
@@ -60,6 +61,7 @@ fn shown(config: &Config, key: Key) -> String {
         "PUSH_URL" | "PUSH_REGISTER_URL" if !config.on(Key::Push) => "unset, push off".to_owned(),
         "PUSH_URL" => without_secrets(config.text(key).unwrap_or("unset")),
         "PUSH_REGISTER_URL" => without_secrets(config.push_register_url().as_deref().unwrap_or("unset")),
+        // This setting is declared as a secret, so the general case would hide even the harmless `process`.
         "LIVE_FANOUT" if config.text(key) == Some("process") => "process".to_owned(),
         "STORAGE_URL" => plain(&config.storage().to_string()),
         "DROVER_SHARDS" => config.shards().to_string(),

@@ -10,13 +10,13 @@ use super::table::{Key, Kind, SECTIONS};
 use super::{Config, ConfigError, HostPort};
 use std::fs::File;
 
-/// The default of `WEALD_RELAY_PUSH_QUEUE` in earlier releases. This value is accepted while push is off, although any
-/// other is refused then.
+/// The default of `WEALD_RELAY_PUSH_QUEUE` in earlier releases. While push is off, the setting must be unset or have
+/// this value, so that a configuration which spells out the old default stays valid.
 const FORMER_PUSH_QUEUE: u64 = 1024;
 /// The longest push registration URL, in bytes.
 const REGISTER_URL_BYTES_MAX: usize = 512;
 
-/// Checks every rule over several settings.
+/// Checks all rules that involve more than one setting.
 pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
     listeners(config)?;
     tls(config)?;
@@ -87,14 +87,14 @@ fn listeners(config: &Config) -> Result<(), ConfigError> {
         );
     }
 
-    // TrueSeal and the federation hub can run without Weald. Weald's default addresses are not bound then, so they are
-    // not checked against the other listeners here.
+    // TrueSeal and the federation hub can run without Weald, and the settings do not say whether they will. So if
+    // either is on, Weald's default addresses are not checked against the other listeners here.
     let may_be_alone = config.on(Key::TrueSeal) || config.on(Key::Federation);
     other_listeners(config, may_be_alone)
 }
 
-/// Refuses two TCP listeners whose addresses overlap. `may_be_alone` says that the process may serve another protocol
-/// without Weald. Weald's public and private listeners may then never be bound, so they are checked only if the
+/// Refuses two TCP listeners whose addresses overlap. `may_be_alone` says that the process might serve only TrueSeal
+/// or the federation hub, and not bind Weald's public and private listeners. Those two are then checked only if the
 /// operator has configured their addresses.
 pub(crate) fn other_listeners(config: &Config, may_be_alone: bool) -> Result<(), ConfigError> {
     let is_bound = |key: &Key| match *key {
@@ -106,6 +106,7 @@ pub(crate) fn other_listeners(config: &Config, may_be_alone: bool) -> Result<(),
         key if [Key::QuicListen, Key::NodeListen, Key::FederationEdgeListen].contains(&key) => false,
         key => {
             // If Skald's address equals `WEALD_RELAY_LISTEN`, Skald shares that listener and binds nothing itself.
+            // Unlike `is_stated` above, `is_set` also counts a default address.
             matches!(key.kind, Kind::HostPort | Kind::Bind | Kind::BindAll)
                 && config.is_set(key)
                 && (key != Key::SkaldListen || config.address(key) != config.address(Key::Listen))
@@ -118,6 +119,7 @@ pub(crate) fn other_listeners(config: &Config, may_be_alone: bool) -> Result<(),
         .filter(is_bound)
         .collect();
 
+    // The environment variable `PORT` can give Skald its port. It is not a setting, so `keys` does not cover it.
     if let Some(skald) = skald_address_from_port(config)
         && skald != *config.address(Key::Listen)
         && let Some(other) = keys.iter().find(|key| config.address(**key).overlaps(&skald))
@@ -223,9 +225,11 @@ fn push(config: &Config) -> Result<(), ConfigError> {
             return refuse(key, off);
         }
     }
+    // This setting has a default and so is always set. Only another value is refused.
     if !config.is_default_value(Key::PushCoalesceMs) {
         return refuse(Key::PushCoalesceMs, off);
     }
+    // This setting is unset by default now, but a configuration may still spell out the default of earlier releases.
     if config
         .limit(Key::PushQueue)
         .is_some_and(|bound| bound != FORMER_PUSH_QUEUE)
@@ -255,6 +259,7 @@ fn hosted(config: &Config) -> Result<(), ConfigError> {
             "be enforce",
             "access enforcement is not customer-configurable",
         ),
+        // The default is `none` in every profile, so the operator has to state this setting.
         (
             Key::MinEnc,
             config.word(Key::MinEnc) != "mls",
@@ -283,6 +288,7 @@ fn hosted(config: &Config) -> Result<(), ConfigError> {
         }
     }
 
+    // Other profiles allow plain http to the loopback address, which the message calls "this machine".
     let https_only = true;
     let urls = [
         (Key::PushUrl, config.text(Key::PushUrl).map(str::to_owned)),

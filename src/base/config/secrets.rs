@@ -10,7 +10,7 @@ use std::io::{self, Read as _};
 /// The suffix that turns a secret's name into the name of the variable that holds the path of its file.
 pub(super) const SUFFIX: &str = "_FILE";
 /// The environment variables that hold the credentials of an S3 bucket. They are not settings of Drover, but they too
-/// can be read from a file with the suffix `_FILE`.
+/// can be read from a file, whose path is then given in the variable `NAME_FILE`.
 pub(super) const BUCKET_SECRETS: [&str; 3] =
     ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 /// The size limit of a secret's file. It is far above any secret, and keeps a wrong file out of memory.

@@ -21,7 +21,8 @@ pub(super) type RawValues = BTreeMap<&'static str, RawValue>;
 pub(super) enum SecretFiles {
     /// Every file is read, and one that cannot be read is an error.
     Read,
-    /// As `Read`, but a secret that only serving needs stays unset if its file cannot be read.
+    /// For commands that only move data, such as `import`. As `Read`, but a secret that they do not need stays unset if
+    /// its file cannot be read.
     ForData,
     /// No file is opened.
     Skip,
@@ -52,10 +53,12 @@ impl Place {
             RawValue::File(_) if files == SecretFiles::Skip => Ok(None),
             RawValue::File(path) => {
                 let text = secrets::read(key.name, key.is_list(), path, self.source);
+                // A command that only moves data, such as `import`, can do without most secrets.
                 if text.is_err() && files == SecretFiles::ForData && !key.is_needed_for_data() {
                     return Ok(None);
                 }
 
+                // A file holds the bare secret, so `typed::parse` must not strip quotes or a comment from it.
                 let value = key.kind.parse(&text?).map_err(|what| {
                     ConfigError(format!(
                         "{}{} names a file whose content {what}",
@@ -124,6 +127,7 @@ impl Config {
                 warnings.extend(conflicts(key, &places, &value));
                 self.values.insert(key.name, (value, source));
             } else {
+                // The value is in a secret's file, which `files` says to skip or allows to be unreadable.
                 self.unread_secrets.push(key);
             }
         }

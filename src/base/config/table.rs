@@ -51,12 +51,14 @@ pub(crate) struct Section {
     /// The setting that turns the feature on, or `None` if the feature is always on. While the feature is off, the
     /// aliases of its settings are not read.
     pub(crate) switch: Option<Key>,
-    /// Whether the presence of the section's table in relay.toml turns the feature on, unless its switch is stated.
+    /// Whether the presence of the section's table in relay.toml turns the feature on. An explicit value of the on/off
+    /// setting `switch`, in the file or in the environment, takes precedence.
     pub(crate) on_with_table: bool,
     /// If the operator configures this setting, under its full name or an alias, that turns the feature on. An explicit
     /// value of the on/off setting `switch` takes precedence.
     pub(crate) implied_by: Option<Key>,
-    /// While the feature is on, a variable with this prefix that is not an alias is refused.
+    /// The prefix of the variables of the protocol's original server, such as `TRUESEAL_RELAY_`. While this section's
+    /// feature is on, a variable with this prefix is refused unless it is an alias of one of the section's settings.
     pub(crate) alias_prefix: Option<&'static str>,
     /// Settings that can be given only in the environment. In relay.toml they are ignored, with a warning.
     pub(crate) not_in_file: &'static [Key],

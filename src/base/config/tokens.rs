@@ -5,10 +5,12 @@
 
 use super::{Config, Key};
 
-/// The fewest characters that an item of a comma-separated list needs to be accepted as a token by itself.
+/// The fewest characters that an item of a comma-separated list needs to be accepted as a token. A shorter item is
+/// valid only as part of the setting's whole text, which is always a token too.
 const LISTED_CHARS_MIN: usize = 16;
 
-/// The parts between the commas; none if there is no comma.
+/// Splits a token setting's `text` at its commas. A text without a comma has no parts, since the whole text counts as a
+/// token anyway.
 fn parts(text: &str) -> impl Iterator<Item = &str> {
     let parts = text.contains(',').then(|| text.split(','));
     parts.into_iter().flatten().map(str::trim)
@@ -25,9 +27,9 @@ impl Config {
             return Vec::new();
         };
 
-        // The whole text is always a valid token, and so is each comma-separated part that is long enough. The order
-        // matters, because commands send the first token. If all parts are long enough, the text is taken for a list
-        // and the parts go first. Otherwise the whole text goes first.
+        // The text may be one token that contains commas, so it is always valid as a whole. So is each part that is
+        // long enough. CLI commands authenticate to the relay with the first token. If all parts are long enough, the
+        // text is probably a list and the parts go first. Otherwise the whole text goes first.
         let mut tokens = Vec::from_iter(parts(text).filter(is_long));
         let is_list = tokens.len() == parts(text).count();
         if is_list {
@@ -38,7 +40,8 @@ impl Config {
         tokens
     }
 
-    /// A warning for each token setting that has a comma and a part too short to be a token by itself.
+    /// A warning for each token setting that looks like a comma-separated list, but has an item which is too short and
+    /// so is not accepted as a token.
     pub(super) fn token_warnings(&self) -> impl Iterator<Item = String> {
         let has_short_part = |key: &Key| !self.text(*key).into_iter().flat_map(parts).all(|it| is_long(&it));
         [Key::OperatorToken, Key::ReadToken].into_iter().filter(has_short_part).map(|key| {

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
 
-/// Parses a setting's value after removing quotes, blanks and comments. If the text as it was written names a path that
-/// already holds data, that literal path is used instead, with a warning.
+/// Parses a setting's value after removing quotes, blanks and comments. Earlier releases did not remove them, and may
+/// have stored data under a path that includes them. In that case the path is used as it was written, with a warning.
 pub(super) fn parse(
     key: Key,
     text: &str,
@@ -31,14 +31,15 @@ pub(super) fn parse(
 }
 
 /// Parses a value from which quotes and comments have been removed. The value of a size setting may have a unit, as in
-/// `10GiB`. If the setting counts gigabytes, such a size is kept exactly. Otherwise it is rounded up to a whole number
-/// of the setting's unit.
+/// `10GiB`. It is rounded up to the unit in the setting's name, such as `MIB`. Gigabytes are too coarse for that, so a
+/// size that is not a whole number of them is returned as `Value::Bytes`.
 pub(super) fn with_unit(key: Key, text: String) -> Result<Value, String> {
     let Some(unit) = key.unit_bytes() else {
         return key.kind.parse(&in_seconds(key, text));
     };
 
-    // Only text that ends in a unit is parsed as a size in bytes. A plain number is in the setting's own unit.
+    // Only text with a suffix such as `GiB` is converted to bytes. A plain number counts the unit in the setting's
+    // name, or bytes if the name has none.
     let has_unit = text.ends_with(char::is_alphabetic);
     let stated_bytes = if has_unit { size::parse(&text) } else { None };
     let value = match stated_bytes {
@@ -179,7 +180,9 @@ pub(super) fn clean(kind: Kind, text: &str, source: Source) -> Result<String, St
 
     if may_hold_path(kind) {
         let path = text.strip_prefix("file://").unwrap_or(text);
-        let is_local = matches!(kind, Kind::Path) || path != text;
+        // A database or storage URL names a local path only with the scheme `file`.
+        let is_file_url = path != text;
+        let is_local = matches!(kind, Kind::Path) || is_file_url;
         if is_local && is_unexpanded(path) {
             return Err(
                 "holds ~, a $VARIABLE, a `command` or a %specifier, which is not expanded: write the full path".to_owned(),

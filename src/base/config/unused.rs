@@ -26,7 +26,7 @@ fn feature(title: &'static str, prefix: &str, is_off: bool, remedy: &str) -> Fea
 
 /// The optional features of `drover serve`. A feature comes before its sub-features, such as QUIC before QUIC tracing,
 /// so that one warning covers the settings of both.
-fn served(config: &Config) -> Vec<Feature> {
+fn features_of_serve(config: &Config) -> Vec<Feature> {
     let sections = SECTIONS.iter().filter_map(|section| {
         let switch = section.switch?;
         Some(Feature {
@@ -42,6 +42,7 @@ fn served(config: &Config) -> Vec<Feature> {
         })
     });
 
+    // This must agree with `why_off`, by which the relay decides whether to start its QUIC listeners.
     let lacks_quic = match config.word(Key::Quic) {
         "auto" => config.word(Key::Tls) == "off" || config.word(Key::Profile) == "hosted",
         word => word == "off",
@@ -64,17 +65,14 @@ fn served(config: &Config) -> Vec<Feature> {
 /// The optional features to check for settings that have no effect. The database and the cluster are always included.
 /// The other features are included only with `serves_weald`, that is, in `drover serve`.
 fn optional_features(config: &Config, serves_weald: bool) -> Vec<Feature> {
-    let database = "WEALD_RELAY_DATABASE_URL=scylla://HOST/KEYSPACE";
-    let mut features = vec![feature(
-        "The database",
-        "DROVER_SCYLLA_",
-        config.is_embedded(),
-        database,
-    )];
+    let is_off = config.is_embedded();
+    let remedy = "WEALD_RELAY_DATABASE_URL=scylla://HOST/KEYSPACE";
+    let mut features = vec![feature("The database", "DROVER_SCYLLA_", is_off, remedy)];
 
     let is_alone = !config.is_set(Key::NodeSecret);
     let mut cluster = feature("The cluster", "DROVER_NODE_", is_alone, "DROVER_NODE_SECRET");
-    // A single relay on a database also holds a lease, so `DROVER_NODE_LEASE` is unused only with the embedded store.
+    // `settings` are reported as ignored while the cluster is off. A single relay on a database also holds a lease, so
+    // `DROVER_NODE_LEASE` stays among them only with the embedded store.
     cluster
         .settings
         .retain(|key| *key != Key::NodeLease || config.is_embedded());
@@ -88,7 +86,7 @@ fn optional_features(config: &Config, serves_weald: bool) -> Vec<Feature> {
             is_folder,
             "WEALD_RELAY_STORAGE_URL=s3://BUCKET",
         ));
-        features.extend(served(config));
+        features.extend(features_of_serve(config));
     }
     features
 }
@@ -114,7 +112,10 @@ pub(super) fn warnings(config: &Config, serves_weald: bool) -> Vec<String> {
     for feature in features.into_iter().filter(|feature| feature.is_off) {
         let uncovered = feature.settings.iter().filter(|key| !covered.contains(*key));
         let mut names: Vec<_> = uncovered.filter_map(stated_as).map(str::to_owned).collect();
-        if feature.settings.contains(&Key::QuicListen) {
+
+        // QUIC's profile tables are ignored too, but they are not among its `settings`.
+        let is_quic = feature.settings.contains(&Key::QuicListen);
+        if is_quic {
             names.extend(
                 config
                     .profiles("quic")

@@ -48,6 +48,7 @@ pub(crate) fn cluster(config: &Config) -> Result<Option<Options>, ConfigError> {
     options.tls = tls(config)?.map(Arc::new);
     options.global_quorum = config.word(Key::ScyllaConsistency) == "quorum";
     options.datacenter = config.text(Key::ScyllaDatacenter).map(str::to_owned);
+    // Parsing cannot fail here, since the setting's kind has validated the text with the same parser.
     options.replication = config
         .text(Key::ScyllaReplication)
         .and_then(|text| text.parse().ok());
@@ -96,6 +97,9 @@ fn tls(config: &Config) -> Result<Option<rustls::ClientConfig>, ConfigError> {
     for key in [Key::ScyllaCaFile, Key::ScyllaCertFile, Key::ScyllaKeyFile] {
         crate::base::config::readable(config, key)?;
     }
+
+    // `text_file::pem` removes indentation and byte order marks. A file that cannot be read after all yields empty
+    // text, which is refused below.
     let pem = |path: &str| text_file::pem(&fs::read(path).unwrap_or_default()).into_bytes();
     let certificates = |key, path: &str| {
         let found = CertificateDer::pem_slice_iter(&pem(path)).collect::<Result<Vec<_>, _>>();

@@ -18,8 +18,8 @@ pub(crate) const SECTION: Section = Section {
 
 /// The length of the shortest node secret, which is enough for 128 bits in hexadecimal.
 const SECRET_CHARS_MIN: usize = 32;
-/// The allowed values of `DROVER_NODE_LEASE`, the time for which a node may be silent before others take over. A
-/// shorter lease would expire during an ordinary pause of the database.
+/// The allowed values of `DROVER_NODE_LEASE`, the time for which a node may be silent before others take over. A lease
+/// below this range would expire during an ordinary pause of the database. A long one delays the takeover.
 const LEASES: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(60);
 
 const SECRETS: Kind = Kind::List("secrets of at least 32 characters", |text| {
@@ -95,7 +95,7 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     }
 }
 
-/// The UDP addresses on which Weald's QUIC listeners and the federation hub's QUIC listener may be bound.
+/// The UDP addresses that Weald's and the federation hub's QUIC listeners would bind if they were started.
 fn quic_addresses(config: &Config) -> Vec<HostPort> {
     let mut addresses = Vec::new();
     if config.word(Key::Tls) != "off" && config.word(Key::Quic) != "off" {

@@ -95,8 +95,8 @@ pub(crate) fn is_in_folder(config: &Config, host: &str) -> bool {
     folder.is_some_and(|folder| Certificates::is_in_folder(folder.as_ref(), host))
 }
 
-/// The workspace's name, if it serves as the workspace's own host name. It must be a DNS name other than the relay's,
-/// and either `DROVER_WORKSPACE_HOSTNAMES` is on or `DROVER_TLS_CERT_DIR` has a certificate for it.
+/// Returns the workspace's name if it also serves as its host name. It does so if it is a DNS name other than the
+/// relay's, and either `DROVER_WORKSPACE_HOSTNAMES` is on or `DROVER_TLS_CERT_DIR` has a certificate for it.
 pub(crate) fn workspace_host<'a>(config: &Config, realm: &'a RealmId) -> Option<&'a str> {
     dns_name(config, realm).filter(|name| config.on(Key::WorkspaceHostnames) || is_in_folder(config, name))
 }
