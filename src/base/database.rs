@@ -67,6 +67,9 @@ pub(crate) fn open_embedded(config: &Config) -> Result<Result<Embedded, OpenErro
             Key::DatabaseUrl.name(),
         )));
     }
+
+    // Without a database URL the store lies in the data folder. If that is a relative path and this is the wrong
+    // working directory, opening it would create a second store.
     if !config.is_stated(Key::DatabaseUrl) {
         config.refuse_duplicate(Key::DataDir)?;
     }
@@ -169,8 +172,9 @@ pub(crate) fn open_node(
     Ok((complete(store)?, node))
 }
 
-/// Sets `options.identity`, by which a restarted process recognises the lease that it held on the keyspace before, and
-/// then calls `open`.
+/// Completes `options` with what is specific to this process, and then calls `open`. That includes `identity`, by which
+/// a restarted process recognises the lease that it held on the keyspace before. The inner error lets callers handle a
+/// keyspace that is in use, whether the file lock or `open` finds that out.
 ///
 /// A file lock in the data directory identifies the process. If another process holds it, the keyspace is in use. A
 /// process that acquires the same lock on the same running kernel knows that the previous holder is dead, and so
@@ -183,6 +187,7 @@ fn with_identity<T>(
     make_private(Key::DataDir, &config.data_dir())?;
     let path = lock_path(config, &options.keyspace);
     options.internal_set_shards(config.shards());
+    // The witness file records how far the database had advanced, so that a restore from a snapshot is noticed.
     options.internal_set_witness(path.with_extension("seen"));
 
     let file = File::create(&path)
@@ -201,6 +206,7 @@ fn with_identity<T>(
             ]);
             options.identity = hash.0.first_chunk().copied().map(i64::from_le_bytes);
         }
+        // The process goes without an identity, so after a crash it has to wait for its old lease to expire.
         _ => {}
     }
 

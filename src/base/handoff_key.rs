@@ -18,7 +18,7 @@ const SALT: &[u8] = b"weald-bootstrap-handoff-v1";
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct HandoffKey([u8; 32]);
 
-/// Hides the key, although it is public.
+/// Omits the key's bytes, as `--check-config` does. The key is public, so no secrecy depends on this.
 impl fmt::Debug for HandoffKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("HandoffKey")
@@ -42,7 +42,7 @@ impl HandoffKey {
         self.0
     }
 
-    /// SHA-256 of the key.
+    /// The SHA-256 hash of the public key's 32 raw bytes.
     pub(crate) fn id(&self) -> [u8; 32] {
         digest(&SHA256, &self.0).as_ref().try_into().unwrap_or_default()
     }
@@ -63,7 +63,8 @@ impl HandoffKey {
     }
 }
 
-/// Derives the shared key from our private key and their public key. `recipient` is the recipient's public key.
+/// Derives the shared key from our private key and their public key. The key is also bound to `recipient`, the
+/// operator's public key, which is `theirs` when sealing and our own when opening.
 fn sealing_key(
     ours: &PrivateKey,
     theirs: &[u8; 32],
@@ -94,9 +95,9 @@ pub(crate) mod tests {
         Some(key.open_in_place(nonce, Aad::empty(), sealed).ok()?.to_vec())
     }
 
-    /// The key pair of vector 1: the private key, and the public key as an operator configures it.
+    /// The key pair of the first case in `VECTORS`: the private key, and the public key as an operator configures it.
     pub(crate) const PAIR: ([u8; 32], &str) = ([0x11; 32], "e06Qm75//kTEZaIgA31gjuNYl9Me+XLwf3SJLLD3PxM=");
-    /// The id of that public key.
+    /// The id of the public key in `PAIR`, in URL-safe base64.
     pub(crate) const ID: &str = "0Zvz8IJ4LIe3g_5xNGmK7_bmbZ-Gr698-em4v0C6s_8";
 
     pub(crate) fn key(base64: &str) -> HandoffKey {

@@ -16,7 +16,8 @@ use std::os::fd::AsRawFd as _;
 const OPEN_FILES_MIN: u64 = 128;
 
 /// The sum of the connection limits of the served protocols, leaving out unlimited ones; `None` if all are unlimited.
-/// If the process serves only one protocol, without Weald, `alone` is the setting that turns that protocol on.
+/// For a process that serves one protocol without Weald, `alone` is that protocol's on/off setting, and only that
+/// protocol is counted.
 pub(crate) fn connections(config: &Config, alone: Option<Key>) -> Option<u64> {
     let serves = |switch| alone.map_or(config.on(switch), |only| only == switch);
     // TrueSeal's limit applies to each of its two ports.
@@ -89,15 +90,16 @@ pub(crate) fn raise() -> Option<u64> {
         let before = limit.current;
         limit.current = limit.maximum;
         if setrlimit(Resource::Nofile, limit).is_err() {
-            // Some systems report a hard limit that they don't grant, so the old soft limit still applies.
+            // Raising the limit failed, so the old one still applies. Some systems do not grant their hard limit.
             limit.current = before;
         }
     }
     limit.current
 }
 
-/// Whether another socket can be opened without using the file descriptors that are reserved for the store. The kernel
-/// always gives out the lowest free number, so duplicating a descriptor shows how many are in use.
+/// Whether another socket can be opened without using the file descriptors that are reserved for the store. Those are
+/// the highest numbers. The kernel always gives out the lowest free number, so duplicating a descriptor shows which
+/// number the socket would get.
 pub(crate) fn has_spare_descriptors() -> bool {
     let Some(limit) = getrlimit(Resource::Nofile).current else {
         return true;

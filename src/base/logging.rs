@@ -107,7 +107,7 @@ pub(crate) fn prompt(text: &str) {
         return;
     }
 
-    // Standard error may be blocked. Writing through a queue limits the wait.
+    // Standard error may be blocked. The queue's own thread does the write, and this one waits at most `FLUSH` for it.
     let queue = Queue::start(io::stderr(), |_| ());
     queue.push(line.as_bytes());
     let _ = queue.flush(FLUSH);
@@ -209,7 +209,8 @@ where
     }
 }
 
-/// Creates a writer for each log line that redacts anything resembling a secret, and then passes the line to `output`.
+/// Creates a writer for each log line. The writer redacts anything resembling a secret, and then passes the line to
+/// `output`.
 struct Scrubbed<F> {
     output: F,
     is_journal: bool,

@@ -44,8 +44,8 @@ impl<'a> Output<'a> {
         self
     }
 
-    /// Writes and flushes the text. [`end`](Self::end) reports a failure, so only a caller that prints something
-    /// unrepeatable, such as an invite, needs to check the result.
+    /// Writes and flushes the text. A write error is remembered and reported later by [`end`](Self::end), so only a
+    /// caller that prints something unrepeatable, such as an invite, needs to check the result.
     pub(crate) fn print(&mut self, text: &str) -> io::Result<()> {
         self.write_all(text.as_bytes())?;
         self.flush()

@@ -171,6 +171,7 @@ impl PushClient {
         Self::with_ping(options, PING, PING_TIMEOUT)
     }
 
+    /// As `new`, with the given interval and timeout of HTTP/2 pings. TCP keep-alive always uses `PING`.
     fn with_ping(options: Options, ping: Duration, ping_timeout: Duration) -> anyhow::Result<Self> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -213,6 +214,8 @@ impl PushClient {
         }
 
         let pooled = builder.build(connector.clone());
+        // A retry gets a connection of its own, since other pooled ones may be stale too. With `http2_only` it goes
+        // through the pool again, because APNs treats many connections as an attack.
         let unpooled = if options.http2_only {
             None
         } else {
@@ -269,8 +272,9 @@ impl PushClient {
         let mut connection = capture_connection(&mut request);
         let mut response = pin!(maybe_done(client.request(request.map(Full::new))));
 
-        // Poll the request once. If it then already has a connection, that connection was idle in the pool, although it
-        // may never have carried a request.
+        // Poll the request once. If it then already has a connection, that connection was idle in the pool, and the
+        // server may have closed it meanwhile. The list `answered` would miss one that has never carried a request,
+        // because the request for which it was opened got another connection first.
         _ = response.as_mut().now_or_never();
         let was_idle = connection.connection_metadata().is_some();
 
@@ -283,7 +287,8 @@ impl PushClient {
             }
         };
 
-        // The deadline for the response's head starts once there is a connection.
+        // The deadline for the response's head starts once there is a connection. `CONNECT` covers only TCP, so
+        // connecting gets `deadline` on top for the rest, such as the TLS handshake.
         let expired = async {
             let connected = async { drop(connection.wait_for_connection_metadata().await) };
             if timeout(CONNECT + deadline, connected).await.is_err() {
@@ -305,10 +310,12 @@ impl PushClient {
             retire();
         }
         let (mut head, body) = response?.into_parts();
+        // If a later request fails on this connection, `classify` recognises it as reused by its local address.
         if let Some(local) = local_address(&head.extensions) {
             self.remember_answered(local);
         }
 
+        // The status is still of use without the body. Callers that need the body check for `BodyLost`.
         let body = match timeout(deadline, Limited::new(body, self.body_bytes_max).collect()).await {
             Ok(Ok(body)) => body.to_bytes(),
             _ => {
@@ -333,7 +340,8 @@ impl PushClient {
         answered.push_back(local);
     }
 
-    /// Decides whether a failed request had no connection, was not processed, or may have been processed.
+    /// Decides whether a failed request had no connection, was not processed, or may have been processed. `was_idle`
+    /// says that its connection was already waiting in the pool when the request began.
     fn classify(&self, error: &legacy::Error, was_idle: bool) -> Error {
         let Some(connected) = error.connect_info() else {
             let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last();
@@ -343,7 +351,8 @@ impl PushClient {
         let mut extras = Extensions::new();
         connected.get_extras(&mut extras);
         // If a reused connection ends without an answer, the server is assumed to have closed it as idle while the
-        // request was on its way. The request then counts as not processed, and may be retried.
+        // request was on its way. The request then counts as not processed, and may be retried. `answered` also
+        // covers a connection that another request returned to the pool after this one began.
         let is_reused =
             was_idle || local_address(&extras).is_some_and(|local| self.answered().contains(&local));
 

@@ -36,7 +36,8 @@ pub(crate) fn may_change_owner() -> bool {
 }
 
 /// Whether a process survives the system calls `calls`, which a forked child tries out. Returns `false` if the test
-/// cannot be made. The child passes -1 as the first argument, and each call must then fail without any effect.
+/// cannot be made. The child passes -1 as the first argument, so `calls` may hold only calls that then fail without any
+/// effect.
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code)]
 fn survives(calls: &[libc::c_long]) -> bool {

@@ -21,7 +21,7 @@ pub(crate) struct Place<Time> {
 #[derive(Debug)]
 struct Line<Time, Job> {
     jobs: BTreeMap<Place<Time>, Job>,
-    /// When a job was last taken from this line, or else when the line was created.
+    /// When a job of this tenant was last taken. If none has been, it is when this entry was created.
     served: Time,
     /// A unique number that breaks ties between lines in `by_turn` and `by_length`. The line gets a new, higher one
     /// whenever a job is taken from it, which puts it behind the other lines.

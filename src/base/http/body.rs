@@ -95,7 +95,8 @@ impl Body {
         }
     }
 
-    /// A JSON response: `object`, with `ignored_fields` if there are any.
+    /// Returns `object` as a JSON response. If fields of the request were ignored, their names are added under the key
+    /// `ignored_fields`.
     pub(crate) fn reply(self, mut object: Value) -> Json<Value> {
         if !self.ignored.is_empty() {
             object["ignored_fields"] = self.ignored.into();

@@ -66,8 +66,11 @@ pub(crate) async fn serve(
     .await;
 }
 
-/// As [`serve`], with the given limits on request bodies and connections. A request whose body was refused reaches
-/// `router`, marked with [`RefusedBody`], only if `is_audited`.
+/// As [`serve`], with the given limits on request bodies and connections. `headers` is the time allowed for a request's
+/// head, and again for its body.
+///
+/// `is_audited` says that `router` writes requests to the audit log, refused ones included. Only then does a request
+/// whose body was refused reach it, marked with [`RefusedBody`].
 pub(crate) async fn serve_with_limits(
     sockets: Vec<TcpListener>,
     router: Router,
@@ -159,13 +162,14 @@ async fn buffer_body(
         Err(status) => status,
     };
 
-    // A refused request that may change something still reaches the router, so that it is audited.
+    // A refused request that may change something still reaches the router, so that it is audited. The audit layer
+    // sees `RefusedBody` and does not run the handler.
     if is_audited && !matches!(head.method, Method::GET | Method::HEAD) {
         head.extensions.insert(RefusedBody(refused));
         next.run(Request::from_parts(head, Body::empty())).await;
     }
 
-    // The connection is closed, or the rest of the body would be parsed as the next request.
+    // Close the connection, because the unread rest of the body would otherwise be parsed as the next request.
     (refused, [(header::CONNECTION, "close")]).into_response()
 }
 

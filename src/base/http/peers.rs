@@ -77,8 +77,10 @@ where
     }))
 }
 
-/// The middleware of [`at_owner`]: sends the request to its realm's owner, or runs `next` if it is to be answered here.
+/// The middleware of [`at_owner`]: sends the request to its realm's owner over the link, even if the owner is this
+/// node. Runs `next` instead if there is no link, or if the request concerns no particular realm.
 async fn to_owner(realm_of: RealmOf, request: Request, next: Next) -> Response {
+    // A forwarded request lacks the extension. On a single relay the extension is there, but holds `None`.
     let Some(Some(link)) = request.extensions().get::<Option<Link>>().cloned() else {
         return next.run(request).await;
     };

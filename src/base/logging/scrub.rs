@@ -32,15 +32,15 @@ const NAMES: [&[u8]; 15] = [
     b"push_handle",
 ];
 
-/// The shortest run of key characters that counts as a key.
+/// The shortest run of base64 or hex characters that is taken for a secret key and redacted.
 const RUN_BYTES_MIN: usize = 20;
 
-/// The most times that `scrub` goes over a line again. No line needs so many passes, since each pass leaves fewer
-/// secrets for the next to find.
+/// The most times that `scrub` goes over a line again. A redaction can expose a further match, so `scrub` repeats until
+/// nothing changes. This limit only bounds the work for one line, and its exact value does not matter.
 const PASSES_MAX: usize = 16;
 
-/// Returns the line with every match redacted. Texts in `safe` are kept where they appear between delimiters. Scrubbing
-/// the result again changes nothing.
+/// Returns the line with everything redacted that looks like a secret. A text in `safe` is kept where it stands by
+/// itself, such as between quotes or blanks. Scrubbing the result again changes nothing.
 pub(super) fn scrub(line: &[u8], safe: &[String]) -> Vec<u8> {
     let mut line = pass(line, safe);
     // A redaction can remove the delimiter that ended a value; the next pass then sees a longer value.
@@ -197,8 +197,8 @@ fn named_value(line: &[u8], at: usize) -> Option<Hit> {
 
     let value = skip_blanks(line, sign + 1);
     if let (Some(quote), start) = skip_quote(line, value) {
-        let depth = start - value - 1;
-        return Hit::of(start..start + quoted_length(&line[start..], quote, depth));
+        let backslashes_before_quote = start - value - 1;
+        return Hit::of(start..start + quoted_length(&line[start..], quote, backslashes_before_quote));
     }
 
     let ends = |b: &u8| ends_word(*b) || matches!(b, b',' | b';' | b'&' | b'}' | b')');
@@ -206,6 +206,9 @@ fn named_value(line: &[u8], at: usize) -> Option<Hit> {
         .iter()
         .position(ends)
         .map_or(line.len(), |len| value + len);
+
+    // An unescaped double quote after the name marks a JSON key. Its value has no quotes here, so the marker needs its
+    // own to keep the line valid JSON.
     Hit::of(value..end).map(|hit| Hit {
         quote: quoted_name && line[at + name.len()] == b'"',
         ..hit

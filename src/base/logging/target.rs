@@ -46,7 +46,8 @@ pub(super) fn rename(line: &[u8]) -> Option<String> {
     const JSON_KEY: &str = r#""target":""#;
     let line = str::from_utf8(line).ok()?;
 
-    // The target follows the fields in JSON, and precedes them in text.
+    // A field may contain text that looks like the target. The real target comes after the fields in a JSON line, and
+    // before them in a text line, so the search starts from that end.
     let start = if line.starts_with('{') {
         line.rfind(JSON_KEY)? + JSON_KEY.len()
     } else {
