@@ -161,6 +161,7 @@ fn run(args: &[OsString], environment: &Environment, out: &mut dyn Write) -> Res
 /// Parses the arguments and runs the command that they name.
 fn command(args: &[OsString], environment: &Environment, out: &mut Output<'_>) -> Result<(), Failure> {
     let mut print = |text: &str| {
+        // `out` remembers a write error, and `run` reports it.
         let _ = out.print(text);
         Ok(())
     };
@@ -192,8 +193,9 @@ fn command(args: &[OsString], environment: &Environment, out: &mut Output<'_>) -
         );
     }
 
-    // If one of these is the first argument, it is handled without clap and the remaining arguments are ignored. The
-    // exception is `--config`, which `--check-config` still reads.
+    // If one of these is the first argument, it is handled here so that the remaining arguments are ignored, where clap
+    // might refuse them. Only `--config` is still read, by `--check-config`. In later positions, these flags are
+    // parsed by clap below.
     match args.get(1).and_then(|first| first.to_str()) {
         Some("--version" | "-V" | "version") => return print(VERSION),
         Some("--help" | "-h") => return print(&Cli::command().render_help().to_string()),
@@ -201,12 +203,14 @@ fn command(args: &[OsString], environment: &Environment, out: &mut Output<'_>) -
         _ => {}
     }
 
+    // `drover trueseal` also accepts the original server's long flags with one dash, for which clap needs two.
     let matches = with_checked_paths(Cli::command()).try_get_matches_from(trueseal::with_two_dashes(args));
     let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) if error.kind() == ErrorKind::DisplayHelp => {
             return print(&tools::help(args).unwrap_or_else(|| error.to_string()));
         }
+        // Only the usage errors of `backup` and `restore` are reworded, into the form that scripts expect.
         Err(error) => return Err(archive::name_command(args, usage(&error))),
     };
 

@@ -56,6 +56,7 @@ pub(super) fn run(
         let _ = rustix::process::setpriority_process(None, 10);
     }
 
+    // `watch` tracks whether a running relay has clients. While it has, writes to the scratch file are slowed down.
     let watch = Watch::new(config);
     let source = &Source::open(config, files, watch.is_busy())?;
     let wanted: Result<BTreeSet<_>, _> = replaced.iter().map(|name| workspace::realm(name)).collect();
@@ -74,31 +75,40 @@ pub(super) fn run(
         Opened::Store(store) => Some(store),
         Opened::InUse(_) => None,
     };
-    let name = sorter.identity().to_hex()[..16].to_owned();
-    let begun = config.data_dir().join(format!("import-{name}.begun"));
+
+    // A run is this import together with its repetitions. Its name is derived from the source, so a repeated command
+    // finds the same marker file, and the same realm in which the store records the run's progress.
+    let run_name = sorter.identity().to_hex()[..16].to_owned();
+    let begun = config.data_dir().join(format!("import-{run_name}.begun"));
     let mut sender = Sender {
         config,
         watch: &watch,
-        stopped: store
+        local_receiver: store
             .as_deref()
             .map(|store| Receiver::stopped(store, &config.data_dir())),
         sorter: &sorter,
         replace: !wanted.is_empty(),
-        run: runs::realm(&name),
+        run: runs::realm(&run_name),
         is_repeated: begun.exists(),
         steps: Vec::new(),
         problems: Vec::new(),
     };
 
-    let LeftOut { skipped, taken } = check_tenants(&mut sender)?;
-    let taken_realms = taken.iter().map(|(realm, _)| realm);
-    let left_out: HashSet<_> = skipped.iter().chain(taken_realms).collect();
+    let LeftOut {
+        already_added,
+        conflicting,
+    } = check_tenants(&mut sender)?;
+    let conflicting_realms = conflicting.iter().map(|(realm, _)| realm);
+    let left_out: HashSet<_> = already_added.iter().chain(conflicting_realms).collect();
     let tenants = || sorter.tenants().filter(|items| !left_out.contains(&items.realm));
     let counts = Counts::of(tenants());
     counts.warn_of_unserved(config);
 
     if only_checks {
-        report(&taken, &format!("{TAKEN}. The others can be added ({counts})"))?;
+        report(
+            &conflicting,
+            &format!("{TAKEN}. The others can be added ({counts})"),
+        )?;
         let _ = out.print(&format!(
             "{}{from} is intact, and can be added ({counts})\n",
             source.report()
@@ -116,17 +126,20 @@ pub(super) fn run(
 
     fs::write(&begun, "").map_err(scratch_failure)?;
     let objects = write(&mut sender, source, tenants(), &prefixes, record_bytes)?;
-    report(&taken, &format!("{TAKEN}. All other tenants were added"))?;
+
+    // Any conflicting tenant fails the command here. The marker file and the record of progress then stay, so that a
+    // repeated command still recognises the tenants that were added.
+    report(&conflicting, &format!("{TAKEN}. All other tenants were added"))?;
     let _ = fs::remove_file(begun);
     sender.finish();
 
-    let text = source.report() + &describe_outcome(&sender, &skipped);
+    let text = source.report() + &describe_outcome(&sender, &already_added);
     let _ = out.print(&format!("{text}added {counts}, {objects} blob(s) from {from}\n"));
     Ok(())
 }
 
-/// Verifies the source, and sorts its items by tenant. Returns the total length of each workspace's objects, by their
-/// [prefix](owner).
+/// Verifies the source, and sorts its items by tenant. Returns the total length of each workspace's objects, keyed by
+/// the prefix that the names of those objects share.
 fn verify_and_sort(source: &Source, sorter: &mut Sorter<'_>) -> Result<HashMap<String, u64>, Failure> {
     let mut object_bytes = HashMap::<String, u64>::new();
     // An error in writing the scratch file is kept until the end, because `verify` would report it as a fault of the
@@ -170,8 +183,8 @@ fn check_selection(sorter: &Sorter<'_>, wanted: &BTreeSet<RealmId>, from: &Locat
     Ok(())
 }
 
-/// Handles a missing store. With `only_checks` that is a failure. A real import only warns that it will create a new
-/// store.
+/// Handles a missing store. With `only_checks` that is a failure, because a check must not create a store. A real
+/// import only warns that it will create one.
 fn check_store_exists(config: &Config, only_checks: bool) -> Result<(), Failure> {
     refuse_a_stray_default_store(config)?;
     if database::is_missing(config) {
@@ -183,33 +196,38 @@ fn check_store_exists(config: &Config, only_checks: bool) -> Result<(), Failure>
     Ok(())
 }
 
-/// The tenants that a repeated import does not add.
+/// The tenants that are left out when an interrupted `import --add` is repeated, because the relay has them already.
 struct LeftOut {
-    /// The tenants that the interrupted import has added.
-    skipped: HashSet<RealmId>,
-    /// The tenants that clients or an operator have created on the relay since the interruption.
-    taken: Vec<(RealmId, Problem)>,
+    /// The tenants that an earlier, interrupted import of the same source has added.
+    already_added: HashSet<RealmId>,
+    /// The source's tenants whose names clients or an operator have put to use on the relay since an earlier import of
+    /// the same source was interrupted.
+    conflicting: Vec<(RealmId, Problem)>,
 }
 
-/// Checks every tenant against the relay, and fails if one is refused.
+/// Asks the relay whether each tenant can be added, and fails if one cannot. When an interrupted import is repeated,
+/// tenants that exist already are returned instead of causing a failure.
 fn check_tenants(sender: &mut Sender<'_>) -> Result<LeftOut, Failure> {
-    let mut skipped = HashSet::new();
-    let mut taken = Vec::new();
+    let mut already_added = HashSet::new();
+    let mut conflicting = Vec::new();
     let mut refused = Vec::new();
     for (realm, problem) in sender.check()? {
         match problem {
             Problem::Added => {
-                skipped.insert(realm);
+                already_added.insert(realm);
             }
-            // The tenant was created on the relay after the interruption. It is reported at the end, so that it does
-            // not prevent the remaining tenants from being added.
-            Problem::Exists if sender.is_repeated => taken.push((realm, problem)),
+            // Someone else has created this tenant since the earlier attempt at this import. It is reported at the end,
+            // so that it does not prevent the remaining tenants from being added.
+            Problem::Exists if sender.is_repeated => conflicting.push((realm, problem)),
             _ => refused.push((realm, problem)),
         }
     }
 
     report(&refused, "Nothing was added")?;
-    Ok(LeftOut { skipped, taken })
+    Ok(LeftOut {
+        already_added,
+        conflicting,
+    })
 }
 
 /// Why an import has stopped after it began to write.

@@ -26,17 +26,18 @@ use std::os::unix::fs::OpenOptionsExt as _;
 /// added.
 const REQUEST_STEPS: usize = 128;
 
-/// Queues the steps that check and add tenants, and collects their problems.
+/// Checks and adds tenants (workspaces, namespaces and inboxes) by sending the relay small commands, called steps.
+/// Collects the problem of each tenant for which a step fails.
 pub(super) struct Sender<'a> {
     pub(super) config: &'a Config,
     pub(super) watch: &'a Watch<'a>,
-    /// Runs the steps in this process, if no relay is running.
-    pub(super) stopped: Option<Receiver<'a>>,
+    /// Set if no relay is running. It then applies the import's steps to the store in this process.
+    pub(super) local_receiver: Option<Receiver<'a>>,
     pub(super) sorter: &'a Sorter<'a>,
     /// Whether the workspaces replace those of the same names.
     pub(super) replace: bool,
-    /// The realm id under which the store records this import's progress through the TrueSeal inboxes. Such a record is
-    /// called a [run](runs).
+    /// The realm of this [run](runs), which is the import together with its repetitions. That realm holds no tenant,
+    /// only the record of which TrueSeal inboxes have been added.
     pub(super) run: RealmId,
     /// Whether an earlier command has begun the same import.
     pub(super) is_repeated: bool,
@@ -73,16 +74,18 @@ impl Sender<'_> {
         Ok(std::mem::take(&mut self.problems))
     }
 
-    /// Adds tenants until there is a problem.
+    /// Adds `tenants` to the relay, and stops once one of them fails. That is recorded in `self.problems` for the
+    /// caller to report, and the result is still `Ok`.
     pub(super) fn add(
         &mut self,
         tenants: impl Iterator<Item = Items>,
         total_bytes: u64,
     ) -> Result<(), Failure> {
         // If the source has TrueSeal inboxes, two things precede the tenants. The record of this import's progress is
-        // started, afresh unless the import is being resumed. Then the inboxes' floor, above which new blob ids are
-        // assigned, is raised to the source's highest id so that no id is used twice.
+        // begun. Then the inboxes' floor, above which new blob ids are assigned, is raised to the source's highest id
+        // so that no id is used twice.
         if let Some((realm, data)) = self.sorter.floor() {
+            // `End` deletes any record that an earlier import of this source has left. Only a repetition builds on it.
             if !self.is_repeated {
                 self.note(Note::End)?;
             }
@@ -100,6 +103,8 @@ impl Sender<'_> {
             progress.show(done, Some(total_bytes));
         };
 
+        // The id ties a tenant's steps together, and names the file in which the relay collects its data. A random
+        // start keeps it apart from the ids of other imports.
         let mut id =
             getrandom::u64().map_err(|error| Failure::unavailable(format!("no randomness: {error}")))?;
         for items in tenants {
@@ -124,7 +129,8 @@ impl Sender<'_> {
         }
     }
 
-    /// Transfers a tenant's data to the relay, and queues the final step that adds the tenant.
+    /// Transfers a tenant's data to the relay, and queues the final step that adds the tenant. Returns `Ok` early once
+    /// `self.problems` has an entry, which the caller of `add` reports.
     fn tenant(&mut self, items: &Items, id: u64, show: &mut dyn FnMut(u32)) -> Result<(), Failure> {
         // The relay parses and syncs a step's data in one go, which makes its clients wait. So the data is sent in
         // pieces of at most this size.
@@ -136,13 +142,14 @@ impl Sender<'_> {
         };
 
         let mut data = self.sorter.preamble();
+        // An inbox's own data cannot show that it came from this import, so an extra item names the import.
         if let Some(Tenant::Inbox(_)) = Tenant::of(&items.realm) {
             data.extend(frames::of([runs::item(&self.run)]));
         }
 
         // An empty `Receive` step makes the node that owns the tenant create the file in which it collects the tenant's
         // data. If that file shows up in this machine's data folder, the data is appended to it directly instead of
-        // being sent in requests.
+        // being sent in requests. The step is sent at once, because the file must exist before it can be opened.
         let path = part_file(&self.config.data_dir(), id);
         let mut file = None;
         if items.bytes() > PART_BYTES as u64 {
@@ -153,9 +160,9 @@ impl Sender<'_> {
                 .append(true)
                 .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
                 .open(&path);
-            file = opened
-                .ok()
-                .map(|file| self.watch.file(file, path.with_file_name("")));
+            // The watch slows writes to the file down while the relay has clients.
+            let folder = || path.with_file_name("");
+            file = opened.ok().map(|file| self.watch.file(file, folder()));
         }
 
         let mut offset = 0;
@@ -175,7 +182,7 @@ impl Sender<'_> {
                 offset += PART_BYTES as u64;
                 // With a running relay, pause for as long as the sending took. That leaves the disk to the relay's own
                 // commits for half of the time.
-                let pace = if self.stopped.is_some() {
+                let pace = if self.local_receiver.is_some() {
                     Pace::FULL_SPEED
                 } else {
                     Pace::pausing(1)
@@ -218,37 +225,42 @@ impl Sender<'_> {
                 _ => None,
             });
 
+        // `handle_answer` queues a `Wait` for each step that is still running, so this repeats until all have ended.
         while !self.steps.is_empty() {
             let mut steps = std::mem::take(&mut self.steps);
             // Append a step that stores a progress note, which names the last TrueSeal inbox that was added. It goes in
             // the same request as the step that adds the inbox, so that the note is stored even if this command is
-            // interrupted.
+            // interrupted. The relay stores it only if all other steps of the request succeed. After a problem there is
+            // no note, since it would claim that all earlier inboxes were added. Other kinds of tenant need none,
+            // because a repeated import recognises them by their data.
             if self.problems.is_empty()
                 && let Some(inbox) = last_inbox
             {
                 steps.push(Step::new(&self.run, Action::Add, Note::Added(inbox).encode()));
             }
 
-            let ended = match &self.stopped {
+            let ended = match &self.local_receiver {
                 Some(receiver) => receiver.run_all(&steps),
                 None => self.watch.request(&steps)?,
             };
             for (step, ended) in steps.into_iter().zip(ended) {
-                self.take(step, ended);
+                self.handle_answer(step, ended);
             }
         }
         Ok(())
     }
 
-    /// Handles the answer to a step: notes its problem or, if it has not ended yet, queues a step that waits for it.
-    fn take(&mut self, step: Step, ended: Ended) {
+    /// Handles the relay's answer to `step`, and records any problem. `ended` is `None` if the relay is still running
+    /// the step, in which case a `Wait` step is queued to ask again.
+    fn handle_answer(&mut self, step: Step, ended: Ended) {
         let problem = match ended {
             Some(Ok(())) => return,
-            // This step only records the import's progress, so its refusal is ignored. The relay refuses it if the step
-            // before it has not succeeded, and a relay of an earlier release always refuses it.
+            // This step only records the import's progress, so its refusal is ignored. The relay refuses it if an
+            // earlier step has not succeeded, and that step's own answer is handled separately. A relay of an earlier
+            // release always refuses it.
             Some(Err(Problem::Refused(_))) if step.is_note() => return,
-            // This import repeats an interrupted one, which was still adding this tenant when the tenants were checked.
-            // It has finished since. The tenant is there, so this counts as success.
+            // The relay finishes the steps that it has received even if their command is interrupted. Such a step has
+            // added this tenant since the present command checked it, which counts as success.
             Some(Err(Problem::Added)) if self.is_repeated && step.action != Action::Check => return,
             Some(Err(Problem::Added)) if !self.is_repeated => Problem::Exists,
             Some(Err(problem)) => problem,
