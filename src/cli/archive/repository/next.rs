@@ -63,8 +63,8 @@ impl Repository<'_> {
                 Verdict::Unusable(problem) => problem,
             };
 
-            // An increment that seems to need another key may merely be damaged. So a chain counts as encrypted with
-            // another key only if its first archive does.
+            // An increment that seems to need another key may merely be damaged, which an older archive of its chain
+            // would show. So the search gives up only if the chain's first archive cannot be decrypted either.
             if problem.cause == Cause::LacksKey && self.chain(number.chain)[0] == number {
                 if takes_over {
                     return Ok(None);
@@ -87,8 +87,9 @@ impl Repository<'_> {
         policy: &Policy,
         takes_over: bool,
     ) -> Result<(Next, Previous), Failure> {
-        // Start from the safest choice: a new chain, with all earlier chains protected from deletion. The checks below
-        // may then allow deleting this store's own chains, and adding an increment to the newest.
+        // Start from the safest choice: a new chain, with all earlier chains protected from deletion because they are
+        // below `first_chain`. The checks below may then allow deleting this store's own chains, and adding an
+        // increment to the newest.
         let last = self.archives.keys().next_back().copied();
         let new_chain = last.map_or(1, |last| last.chain + 1);
         let mut next = Next {
@@ -108,7 +109,8 @@ impl Repository<'_> {
             Ok((next, Previous::none()))
         };
 
-        // Check that the existing archives are backups of this store or workspace.
+        // Check that the newest readable archive is a backup of this store or workspace. It stands for all chains from
+        // its label's `first_chain` on.
         let Some((readable, previous)) = self.newest_readable(takes_over)? else {
             return leave_others(next, "no archive can be read, so it is unknown whose they are");
         };
@@ -129,7 +131,10 @@ impl Repository<'_> {
         let admission = copies::admit(subject, &label, self.place, takes_over)?;
         next.predecessors = admission.predecessors;
         match admission.relation {
+            // This store displaces the newest archive's writer. It is either a rival, which `admit` lets through only
+            // with `takes_over`, or the original that returns after its copy has written here.
             Relation::Rival | Relation::Predecessor => return leave_others(next, "taking over"),
+            // This store is a copy that was made after the newest archive.
             Relation::Successor => next.is_first_of_copy = true,
             Relation::Same => {}
         }
@@ -155,8 +160,8 @@ impl Repository<'_> {
         }
     }
 
-    /// Whether an increment may follow `last`, the newest archive. `readable` is the newest archive that could be read,
-    /// and `previous` is what was read from it.
+    /// Classifies the chain that ends in `last`, the newest archive. `readable` is the newest archive that could be
+    /// read, and `previous` is what was read from it. The chain is unfit if `readable` is not `last`.
     fn newest_chain_state(
         &self,
         last: Number,
@@ -198,7 +203,8 @@ impl Repository<'_> {
             .map_err(|error| ExportFailure::new(&to, &error))
     }
 
-    /// Notes that the archive was written. Fails if another export has meanwhile deleted what it follows.
+    /// Notes that the archive `next` was written. Fails if another export has meanwhile deleted an earlier archive of
+    /// its chain.
     pub(in crate::cli::archive) fn add(&mut self, next: &Next, bytes: u64) -> Result<(), Failure> {
         let now = self.list()?;
         let followed = self.chain(next.number.chain);

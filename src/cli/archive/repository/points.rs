@@ -22,7 +22,7 @@ enum LastGood {
     /// The requested point itself is intact.
     Requested,
     Earlier(Number),
-    /// No point can be restored.
+    /// Neither the requested restore point nor an earlier one is intact.
     Nothing,
     /// The bucket has failed during the search.
     Unknown,
@@ -70,6 +70,8 @@ impl Repository<'_> {
                 number,
             });
         }
+        // `is_linked` only breaks ties in time. A point that is not linked can still be chosen, and `files` then
+        // reports its damage.
         points.sort_unstable();
 
         match points.iter().rfind(|point| point.time_ms <= at_ms) {
@@ -112,6 +114,7 @@ impl Repository<'_> {
                     Verdict::Usable(label) if label.missing_objects > 0 => {
                         format!("  lacks {} object(s)", label.missing_objects)
                     }
+                    // Predecessors are the stores that a restored copy has recently replaced as the writer.
                     Verdict::Usable(label) if !label.predecessors.is_empty() => {
                         "  by a restored relay".into()
                     }
