@@ -16,9 +16,12 @@ pub(super) fn to_repository(
 ) -> Result<(), Failure> {
     let (next, previous) = repository.next(export.subject, &args.policy, args.take_over)?;
     export.to = repository.location(next.number);
+    // The chains from `first_chain` on are known to be this store's, so the new archive is compared with them.
     export.earlier = repository.archives_from(next.first_chain);
     export.label.first_chain = next.first_chain;
+    // Predecessors are stores that a restored copy has replaced as the repository's writer.
     export.label.predecessors = next.predecessors.clone();
+    // An increment builds on the `previous` archive, and its label records that archive's file name.
     export.label.previous = previous.label.as_ref().and_then(|it| it.name.clone());
     export.previous = previous;
 
@@ -35,9 +38,10 @@ pub(super) fn to_repository(
     };
     let pruned = repository.prune(&next, keep, &findings.absent, out);
 
-    // An increment cannot be restored if its chain is damaged, so it is then not recorded as a backup. After any other
-    // error of pruning, it still is.
+    // Pruning may find that the new archive's own chain is damaged. The archive then cannot be restored, so it is not
+    // recorded as a backup. Other errors of pruning do not affect the archive.
     if !matches!(pruned, Err(PruneError::DamagedChain(_))) {
+        // The new archive takes the place of older backups, so claimed objects that it lacks fail the export.
         let supersedes_others = true;
         export.conclude(&findings.absent, supersedes_others)?;
     }
@@ -64,6 +68,7 @@ fn write_making_room(
         };
 
         let disk_is_full = matches!(failure, ExportFailure::DiskFull(_));
+        // An old chain may hold the last copy of an object that the object store has lost, and must then be kept.
         match repository.make_room(next, keep, disk_is_full, || export.find_absent(), out) {
             Ok(Deleted::OldChains) => {}
             Ok(Deleted::Nothing) if disk_is_full => return Err(disk_stays_full(failure.into())),
