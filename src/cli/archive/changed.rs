@@ -14,8 +14,8 @@ use std::io;
 /// The largest number of objects that the warning names.
 const NAMED_MAX: usize = 100;
 
-/// The objects of a new archive that may be damaged. An object's name usually ends in the hash of its content, and for
-/// these objects it does not.
+/// The objects of a new archive that may be damaged, because their content does not match the hash in their name. An
+/// intact object can differ from that hash too, so a mismatch alone proves nothing.
 #[derive(Default)]
 pub(super) struct Suspects {
     /// The digest of each object's content, keyed by a hash of its name. Both are cut to 128 bits, so that a million
@@ -32,7 +32,7 @@ fn name_key(name: &str) -> u128 {
 }
 
 impl Suspects {
-    /// Notes an object that was written to the new archive with this digest.
+    /// Adds an object of the new archive to the suspects, unless the `digest` of its content matches its name.
     pub(super) fn note(&mut self, name: &ObjectName, digest: blake3::Hash) {
         let is_intact = name.split().is_some_and(|(_, _, hash)| digest == hash);
         if !is_intact {
@@ -40,7 +40,7 @@ impl Suspects {
         }
     }
 
-    /// Compares each noted object with its most recent copy in `earlier`, which lists archives newest first. The search
+    /// Compares each suspect with its most recent copy in `earlier`, which lists archives newest first. The search
     /// ends at the first full archive. Prints a warning that lists the objects which differ, and returns whether any
     /// does.
     pub(super) fn warn_of_changes(mut self, access: &Access<'_>, earlier: &[Location]) -> bool {
@@ -80,8 +80,8 @@ impl Suspects {
         true
     }
 
-    /// Removes the noted objects that `manifest` lists, and returns the names of those that it lists with a different
-    /// digest.
+    /// Removes from the suspects all objects that `manifest` lists, and returns the names of those that it lists with a
+    /// different digest.
     fn take_changed(&mut self, manifest: &mut Manifest) -> io::Result<Vec<String>> {
         let mut changed = Vec::new();
         for entry in manifest.entries.read()? {

@@ -18,38 +18,39 @@ use crate::server::identity::Instance;
 use drover_storage::first_seq_of_copy;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// A restored copy of a relay may take over the original's series of backups. For this long afterwards, the original
-/// can take the series back by exporting again. That is long enough for a daily backup that fails once. An original
-/// that exports later is treated as outdated.
+/// For this long after a restored copy has begun to export to its original's backups, the original can become their
+/// writer again by exporting. That is long enough for a daily backup that fails once. Later, the original's exports are
+/// refused.
 const RETURN_WITHIN_MS: u64 = 50 * 3600 * 1000;
 
-/// How the exporting store is related to the one that wrote the newest archive.
+/// What the exporting store is to the *last writer*, the store that wrote the newest existing archive.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Relation {
-    /// Nothing indicates that the archive was written by another store than the exporting one.
+    /// As far as is known, the exporting store is itself the last writer.
     Same,
-    /// The exporting store is a copy, and the archive's writer has not backed up since the copy was made.
+    /// The exporting store is a copy, and the last writer has not backed up since the copy was made.
     Successor,
-    /// The archive's writer is a recent copy of the exporting store.
+    /// The exporting store is the original, and the last writer is a copy that succeeded it within `RETURN_WITHIN_MS`.
     Predecessor,
-    /// Both stores are in use, and the backups belong to the archive's writer.
+    /// The exporting store and the last writer are both in use, and the backups belong to the last writer.
     Rival,
 }
 
-/// The result of [`admit`] if the export is allowed to continue the existing backups.
+/// The result of [`admit`] if the export may write to the place that holds the existing backups.
 pub(super) struct Admission {
     /// How the exporting store is related to the store that wrote the newest archive. It is [`Relation::Rival`] only if
     /// `--take-over` was given.
     pub(super) relation: Relation,
-    /// The stores that recently wrote these backups, before a restored copy took them over. Each may still take them
-    /// back by exporting again. The list is recorded in the new archive's label.
+    /// The stores that a restored copy has recently replaced as the writer of these backups. Each may become the writer
+    /// again by exporting. The list is recorded in the new archive's label.
     pub(super) predecessors: Vec<Predecessor>,
 }
 
 /// Decides whether the exported store may continue the backups in `place`. `newest` is the label of the newest archive
-/// there. The export is refused if another store with the same identity is backing up to `place`, unless `takes_over`
-/// is set. Prints a warning if a restored copy takes the backups over from its original, or the original takes them
-/// back.
+/// there.
+///
+/// A rival of the store that wrote that archive is refused, unless `takes_over` is set. Its successor or predecessor is
+/// admitted with a warning, whether or not `takes_over` is set.
 pub(super) fn admit(
     subject: &Subject,
     newest: &Label,
@@ -69,7 +70,8 @@ pub(super) fn admit(
                 until_ms: now_ms + RETURN_WITHIN_MS,
             });
             if subject.history.includes(newest) {
-                // The relay was restored or repaired in its own data folder, so there is no second relay.
+                // The relay seems to have been restored or repaired in its own data folder, so no second relay is
+                // assumed. The predecessor stays recorded, and can return if it is running after all.
                 relation = Relation::Same;
             } else {
                 complain(format_args!(
@@ -96,7 +98,7 @@ pub(super) fn admit(
         }
     }
 
-    // With `--take-over` the operator has decided which relay is in use, so no earlier store may reclaim the backups.
+    // With `--take-over` the operator has decided which relay is in use, so no predecessor may become the writer again.
     if takes_over {
         predecessors.clear();
     }
@@ -107,16 +109,18 @@ pub(super) fn admit(
 }
 
 fn relation(subject: &Subject, newest: &Label, now_ms: u64) -> Relation {
+    // The instance is unknown if the store has no identity yet, or if a relay of an earlier release has reported it.
+    // Nothing then tells the store from a copy.
     let Some(own) = subject.identity.as_ref().and_then(|it| it.instance.as_ref()) else {
         return Relation::Same;
     };
 
     let is_same = match &newest.instance {
-        // Either this very store wrote the archive, or a store that is neither its original nor its copy did. The
-        // second case is a workspace that has moved here from an unrelated store, and it may continue its backups.
+        // An original and its copies share `store`, so if that differs, an unrelated store wrote the archive. The
+        // exported workspace has then moved here from that store, and may continue its backups.
         Some(theirs) => theirs == own || theirs.store != own.store,
         // The archive is from an earlier release, which does not record its writer. It counts as this store's if this
-        // store was never restored, or if the archive was made with this data folder.
+        // store was never restored, or if the backup history in its data folder includes the archive.
         None => own.restored_ms == 0 || subject.history.includes(newest),
     };
     if is_same {
@@ -130,7 +134,7 @@ fn relation(subject: &Subject, newest: &Label, now_ms: u64) -> Relation {
         };
         is_own && now_ms < predecessor.until_ms
     });
-    // A store without a running relay does not take its backups back from a copy. After a move to a new machine, a
+    // A predecessor becomes the writer again only if its relay is running. After a move to a new machine, a
     // scheduled job on the old machine may go on exporting the retired store.
     if is_predecessor && !subject.is_stopped {
         return Relation::Predecessor;
@@ -147,8 +151,9 @@ fn relation(subject: &Subject, newest: &Label, now_ms: u64) -> Relation {
 fn was_made_after(own: &Instance, archive: &Label) -> bool {
     let time_ms = archive.time_ms.unwrap_or(0);
     match &archive.instance {
-        // Both stores have the same restore time, so one is a snapshot or a repaired copy of the other. Such a copy
-        // derives its first sequence number from the time of its creation, so that number is compared instead.
+        // `own` and the archive's writer have the same restore time, so one is a snapshot or a repaired copy of the
+        // other. Such a copy derives its first sequence number from the time of its creation, so `own` is compared with
+        // a copy made at the time of the export.
         Some(theirs) if theirs.restored_ms == own.restored_ms => {
             own.first_seq > first_seq_of_copy(1, UNIX_EPOCH + Duration::from_millis(time_ms))
         }

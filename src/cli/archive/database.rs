@@ -75,14 +75,14 @@ pub(super) enum Records<'a> {
 /// imported meanwhile. An *incarnation* is a fingerprint that only creating, importing or deleting the workspace
 /// changes.
 pub(super) enum Watch {
-    /// Nothing has to be checked: no relay was running, or its release cannot delete or replace workspaces while it
-    /// runs.
+    /// No workspace can be deleted or imported during the export: no relay is running, or the relay is of an earlier
+    /// release that cannot do either while it runs.
     Nothing,
     /// The records came from a snapshot, but the objects are read while the relay runs. So if the export includes
     /// objects, it checks that no workspace was deleted meanwhile.
     Objects(Incarnations),
-    /// The records too were read while a relay could change them. So every workspace is checked for both a deletion and
-    /// an import.
+    /// The records were read while a relay could change them. A deletion or an import could leave a workspace's records
+    /// incomplete in the archive, so every exported workspace is checked for both.
     Everything(Incarnations),
 }
 
@@ -95,7 +95,7 @@ pub(super) fn name(realm: &RealmId) -> &str {
     workspace_name(&realm.0).unwrap_or(&realm.0)
 }
 
-/// The store that an export reads, for as long as it runs.
+/// An export's access to the store, which is either direct or through the relay that has locked it.
 pub(super) struct Origin<'a> {
     config: &'a Config,
     reading: Reading,
@@ -106,9 +106,9 @@ impl<'a> Origin<'a> {
         read(config).map(|reading| Self { config, reading })
     }
 
-    /// If the store is a database and a node can be reached, has all nodes write the workspaces' latest usage counters
-    /// to it, so that the archive includes them. A relay that holds the embedded store does that by itself when it is
-    /// exported.
+    /// Asks all nodes to write the workspaces' latest usage counters to the database, so that the archive includes
+    /// them. Does nothing if no node can be reached. An embedded store needs no such request, because its relay saves
+    /// the counters before it supplies the records.
     pub(super) fn save_totals(&self) {
         if !matches!(self.reading, Reading::Live(_)) {
             return;
@@ -143,21 +143,23 @@ impl<'a> Origin<'a> {
         matches!(self.reading, Reading::Locked)
     }
 
-    /// Calls `read` with the store or, if a relay has locked the store, asks that relay for `field`. Returns `None` if the
-    /// relay is of an earlier release that does not know the field.
+    /// Calls `read_directly` with the store or, if a relay has locked the store, asks that relay for the JSON field
+    /// named by `field`. For a paged answer, `after` is the last name of the previous page. Returns `None` if the relay
+    /// is of an earlier release that does not know the field.
     fn ask<T: DeserializeOwned>(
         &self,
         field: &str,
         workspace: Option<&RealmId>,
         after: Option<&str>,
-        read: impl FnOnce(&dyn Store) -> Result<Option<T>, StoreError>,
+        read_directly: impl FnOnce(&dyn Store) -> Result<Option<T>, StoreError>,
     ) -> Result<Option<T>, Failure> {
         if let Reading::Frozen(store) | Reading::Live(store) = &self.reading {
-            return read(&**store).map_err(|error| unreadable(&**store, error));
+            return read_directly(&**store).map_err(|error| unreadable(&**store, error));
         }
 
-        // A relay of an earlier release may not know `field`, and would then start an export. The added field
-        // `incarnations` turns the request into a query, which such a relay answers without exporting.
+        // A relay of an earlier release starts an export unless the request has a query that it knows. It does know
+        // `incarnations`, so that query is always included. `detailed` asks for whole claims, instead of only their
+        // names and lengths.
         let mut body = json!({ "workspace": workspace.map(name), "after": after, "incarnations": true, "detailed": true });
         body[field] = true.into();
         let answer = request_with_retries(
@@ -169,10 +171,10 @@ impl<'a> Origin<'a> {
         );
         let answer = match answer {
             Ok(answer) => answer,
-            // The relay may have stopped since the export began.
-            Err(failure) => match self::read(self.config) {
+            // The relay may have stopped since the export began, in which case its store can now be opened.
+            Err(failure) => match read(self.config) {
                 Ok(Reading::Frozen(store)) => {
-                    return read(&*store).map_err(|error| unreadable(&*store, error));
+                    return read_directly(&*store).map_err(|error| unreadable(&*store, error));
                 }
                 _ => return Err(failure),
             },
@@ -182,6 +184,7 @@ impl<'a> Origin<'a> {
             |mut all: Value| serde_json::from_value(all.get_mut(field).map(Value::take).unwrap_or_default());
         match (answer.status, serde_json::from_str(&answer.body).and_then(value)) {
             (200, Ok(value)) => Ok(value),
+            // The relay is of a release that lacks this route altogether.
             (404, _) => Ok(None),
             _ => Err(unexpected(&answer)),
         }
@@ -226,7 +229,7 @@ impl<'a> Origin<'a> {
 
     /// Returns the realm ids of the workspaces that were deleted while the export read them, and tells the operator of
     /// each. Fails if a workspace was imported meanwhile, or if this is the export of a single workspace and that was
-    /// deleted.
+    /// deleted. `has_objects` tells whether the archive includes media objects.
     pub(super) fn deleted_since(
         &self,
         watch: &Watch,
@@ -234,11 +237,13 @@ impl<'a> Origin<'a> {
         has_objects: bool,
     ) -> Result<Vec<String>, Failure> {
         let before = match watch {
+            // The records came from a snapshot, so only the archive's objects can be incomplete.
             Watch::Objects(before) if has_objects && !before.is_empty() => before,
             Watch::Everything(before) => before,
             _ => return Ok(Vec::new()),
         };
         let Some(now) = self.incarnations(workspace)? else {
+            // The relay is of an earlier release, which deletes no workspace while it runs.
             return Ok(Vec::new());
         };
         let changed = match watch {
@@ -248,7 +253,9 @@ impl<'a> Origin<'a> {
 
         for name in &changed {
             let realm = RealmId((*name).into());
-            let is_deleted = |alone| before.was_deleted(name, &alone);
+            // A workspace that is being imported can be absent from `now`, just like a deleted one. Only reading it by
+            // name tells the two apart.
+            let is_deleted = |read_by_name| before.was_deleted(name, &read_by_name);
             if workspace.is_some() || !self.incarnations(Some(&realm))?.is_some_and(is_deleted) {
                 return Err(Failure::unavailable(format!(
                     "{} was deleted or imported during the export, and could be incomplete in it. Export again",
@@ -263,10 +270,11 @@ impl<'a> Origin<'a> {
         Ok(changed.into_iter().map(Into::into).collect())
     }
 
-    /// Calls `reader` with the store's records, and also returns what `deleted_since` has to check afterwards.
+    /// Calls `reader` with the store's records, and also returns the workspaces that `deleted_since` has to check for a
+    /// deletion or an import afterwards.
     ///
-    /// If a running relay has locked the store, that relay supplies the records: those that have changed since
-    /// `previous`, the encoded summary of what is already archived, or a whole snapshot if `previous` is `None`.
+    /// If a running relay has locked the store, that relay supplies the records. `previous` is the encoded summary of
+    /// what is already archived, and the relay leaves that out. With `None`, the relay writes a whole snapshot.
     pub(super) fn read_consistently<T, E: From<Failure>>(
         &self,
         workspace: Option<&RealmId>,
@@ -294,12 +302,14 @@ impl<'a> Origin<'a> {
                 let _ = data_dir.lock();
                 let folder = std::path::absolute(config.data_dir().join(EXPORT_FOLDER)).map_err(failed)?;
                 let _ = fs::remove_dir_all(&folder);
-                crate::server::preflight::check_owner(&folder, rustix::fs::Access::WRITE_OK, 2)?;
+                // The folder is still there if it holds another user's files. This check then names that user.
+                let depth = 2;
+                crate::server::preflight::check_owner(&folder, rustix::fs::Access::WRITE_OK, depth)?;
 
                 let read = match previous {
                     Some(previous) => {
                         let watch = self.watch_everything(workspace)?;
-                        let records = read_part(config, workspace, previous, &folder).map_err(E::from);
+                        let records = read_changes(config, workspace, previous, &folder).map_err(E::from);
                         records.and_then(reader).map(|read| (read, watch))
                     }
                     None => read_snapshot(config, &folder, reader),
@@ -311,6 +321,7 @@ impl<'a> Origin<'a> {
         }
     }
 
+    /// Notes the incarnations of the exported workspaces, before their records are read from a store that may change.
     fn watch_everything(&self, workspace: Option<&RealmId>) -> Result<Watch, Failure> {
         let incarnations = self.incarnations(workspace)?;
         Ok(incarnations.map_or(Watch::Nothing, Watch::Everything))
@@ -333,14 +344,16 @@ fn failed(error: io::Error) -> Failure {
     Failure::unavailable(format!("no scratch space for the export: {error}")).writing(&error)
 }
 
-/// Has the running relay write into `folder` what has changed since the encoded `state`.
-fn read_part<'a>(
+/// Asks the running relay for the records that have changed since `state`, the encoded summary of what is already
+/// archived. The relay always writes them to `EXPORT_FOLDER` in its data folder, so `folder` must be that path.
+fn read_changes<'a>(
     config: &Config,
     workspace: Option<&RealmId>,
     state: &[u8],
     folder: &Path,
 ) -> Result<Records<'a>, Failure> {
     let previous = config.data_dir().join(PREVIOUS_FILE);
+    // A killed export may have left this file, and it may belong to another user.
     let _ = fs::remove_file(&previous);
     check_room(&config.data_dir(), state.len()).map_err(failed)?;
     fs::write(&previous, state).map_err(failed)?;
@@ -353,10 +366,11 @@ fn read_part<'a>(
 
     let answer = answer?;
     match (answer.status, serde_json::from_str::<Value>(&answer.body)) {
-        (201, Ok(read)) => Ok(Records::Read {
+        (201, Ok(report)) => Ok(Records::Read {
             chunks: Frames::File(File::open(folder.join(CHUNKS_FILE)).map_err(failed)?),
             state: fs::read(folder.join(STATE_FILE)).map_err(failed)?,
-            lacks_objects: read["lacks_objects"] == true,
+            // The relay has looked for claimed objects in the object store. If they are gone, the export may fail.
+            lacks_objects: report["lacks_objects"] == true,
         }),
         (404, _) if answer.body.trim() == NO_SUCH => Ok(Records::NoSuchWorkspace),
         _ => Err(unexpected(&answer)),

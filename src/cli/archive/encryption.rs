@@ -29,7 +29,7 @@ pub(super) struct LacksKey;
 #[derive(Default)]
 pub(super) struct BackupKey {
     identities: Vec<Box<dyn Identity + Send + Sync>>,
-    /// The recipient of the first identity, to which new archives are encrypted.
+    /// The public key (in age's terms, the recipient) of the first identity, to which new archives are encrypted.
     recipient: Option<Box<dyn Recipient + Send>>,
 }
 

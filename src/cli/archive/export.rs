@@ -75,9 +75,10 @@ struct Export<'a> {
     origin: &'a Origin<'a>,
     subject: &'a Subject,
     allows_missing: bool,
+    /// The archive that the new one is an increment of, or `Previous::none()` for a full archive.
     previous: Previous,
-    /// The known earlier archives of the same store or workspace, newest first. They are consulted about missing and
-    /// changed objects.
+    /// The known earlier archives of the same store or workspace, newest first. Their manifests show whether an absent
+    /// object was once stored, and whether an object's bytes have changed.
     earlier: Vec<Location>,
     to: Location,
     /// The new archive's label, as far as it is known beforehand.
@@ -158,15 +159,18 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
     }
 
     let origin = &Origin::open(config)?;
+    // Running nodes may hold newer usage counters than the database does.
     origin.save_totals();
     let subject = &Subject {
         identity: origin.identity(workspace.as_ref())?,
         workspace,
         database_only: args.database_only,
+        // Only the embedded store of a stopped relay is frozen.
         is_stopped: origin.is_frozen(),
         history: History::read(&config.data_dir()),
     };
 
+    // This describes a full archive with no older backups. `to_repository` and `to_file` fill in those that they find.
     let export = Export {
         access,
         origin,
@@ -190,6 +194,8 @@ fn to_file(mut export: Export<'_>, args: &Args, out: &mut Output<'_>) -> Result<
 
     if let Some(since) = &args.since {
         (export.previous, export.earlier) = Previous::since(access, subject, since, &to, args.take_over)?;
+        // The label records only a file name, which later exports look up in the same folder. A restore does not need
+        // it, because `import` is given all files of the chain.
         let name_beside = since.name().filter(|name| to.sibling(name).is_same(since));
         export.label.previous = name_beside.map(Into::into);
         if let Some(label) = &export.previous.label {
@@ -200,6 +206,8 @@ fn to_file(mut export: Export<'_>, args: &Args, out: &mut Output<'_>) -> Result<
     let follows = export.previous.label.as_ref();
     if let Some(replaced) = target::replaced_archive(access, subject, &to, follows, args.take_over)? {
         let admission = copies::admit(subject, &replaced, &to, args.take_over)?;
+        // An increment has taken both of these from its chain. For a full archive, the one that it replaces is the only
+        // known older backup.
         if args.since.is_none() {
             export.label.predecessors = admission.predecessors;
             export.earlier.push(to);
@@ -207,6 +215,8 @@ fn to_file(mut export: Export<'_>, args: &Args, out: &mut Output<'_>) -> Result<
     }
 
     let written = export.deliver(IfExists::Replace, out)?;
+    // An archive supersedes older backups if it extends their chain, or if it was meant to replace one and was saved as
+    // `NAME.incomplete` instead. Missing objects then fail the export.
     let supersedes_others = args.since.is_some() || written.is_set_aside;
     export.conclude(&written.findings.absent, supersedes_others)
 }
@@ -239,6 +249,7 @@ impl Export<'_> {
     /// fails if it `supersedes` other archives, since those may hold the last copies.
     fn conclude(&self, absent: &Absent, supersedes: bool) -> Result<(), Failure> {
         let config = self.access.config;
+        // A doubtful object may never have been uploaded, so its absence does not count against the backup.
         absent.warn_of_doubtful(config);
         if !absent.missing.is_empty() {
             let named = absent.describe_missing(config);
@@ -287,8 +298,9 @@ impl Export<'_> {
         }
 
         let staged = Staged::new(&self.to)?;
-        let relay = self.origin.is_locked().then_some(self.access.config);
-        let findings = self.write(&mut ReserveKeepingWriter::new(&staged.file, relay))?;
+        // A running relay's embedded store refuses writes on a nearly full disk, so the archive must leave it room.
+        let running_relay_config = self.origin.is_locked().then_some(self.access.config);
+        let findings = self.write(&mut ReserveKeepingWriter::new(&staged.file, running_relay_config))?;
 
         // The archive that would be replaced may hold the last copies of the missing objects.
         let lacks_objects = !findings.absent.missing.is_empty();
@@ -296,11 +308,13 @@ impl Export<'_> {
             if_exists == IfExists::Replace && lacks_objects && !self.allows_missing && self.exists()?;
         let mut to = self.to.clone();
         if is_set_aside {
+            // If the destination is a symbolic link, the new name is derived from the file that it points to.
             to = to.resolved();
             to = to.sibling(&format!("{}.incomplete", to.name().unwrap_or_default()));
         }
 
         let bytes = staged.publish(self.access, &to, if_exists)?;
+        // The archive is in place, so a failure to print does not fail the export.
         let _ = out.print(&format!("wrote {to} ({bytes} bytes)\n"));
         Ok(Written {
             bytes,
@@ -434,10 +448,12 @@ impl Export<'_> {
         let time_ms = workspace::now_ms();
         let mut archive = Writer::new(BufWriter::with_capacity(256 << 10, destination));
 
+        // Given a state, a running relay reads only the wanted records instead of writing a snapshot of all. So the
+        // full archive of one workspace passes a state too, the empty one of `Previous::none()`.
         let is_partial = self.previous.label.is_some() || workspace.is_some();
         let since = is_partial.then_some(&self.previous.encoded[..]);
         let ((objects, state), watch) = self.origin.read_consistently(workspace, since, |records| {
-            // The object store is opened only once the store is found, because that creates the default blob folder.
+            // Opening the object store creates the default blob folder, so it waits until the records were found.
             let objects = if self.subject.database_only {
                 None
             } else {
@@ -453,7 +469,8 @@ impl Export<'_> {
             self.add_objects(objects, &mut inventory, &mut suspects, &mut archive)?;
         }
 
-        let deleted = self.origin.deleted_since(&watch, workspace, objects.is_some())?;
+        let has_objects = objects.is_some();
+        let deleted_workspaces = self.origin.deleted_since(&watch, workspace, has_objects)?;
         let findings = Findings {
             absent: match &objects {
                 Some(objects) => self.find_absent_in(objects, &inventory)?,
@@ -479,7 +496,7 @@ impl Export<'_> {
                 ..self.label(time_ms, &findings.absent)
             },
             workspace: workspace.map(|realm| name(realm).into()),
-            deleted,
+            deleted: deleted_workspaces,
             keys_left_out: collected.files_left_out,
             state: [state, inventory.state].concat(),
             versions: inventory.versions,
@@ -518,8 +535,8 @@ impl Export<'_> {
         state.ok_or_else(|| Failure::usage("there is no workspace of that name").into())
     }
 
-    /// Adds the objects that are new or were stored again, and notes all in `inventory`. Leaves out unfinished uploads, and
-    /// objects that the collector deletes meanwhile.
+    /// Adds the objects that are new or were stored again since the previous archive. Notes them in `inventory`, and
+    /// the unchanged objects too. Leaves out unfinished uploads, and objects that the collector deletes meanwhile.
     fn add_objects(
         &self,
         objects: &BlobStore,
@@ -534,7 +551,9 @@ impl Export<'_> {
         let wanted = objects
             .list(prefix.as_deref().unwrap_or(""))?
             .filter(|listed| match listed {
+                // Only a finished object has a name that splits into realm, scope and hash.
                 Ok(object) if object.name.split().is_none() => false,
+                // The chain already has this object as it is stored now.
                 Ok(object) if previous.holds(object) => {
                     inventory.borrow_mut().note(previous, object);
                     false
@@ -547,8 +566,9 @@ impl Export<'_> {
             inventory.borrow_mut().note(previous, &object);
 
             // Note the object for a comparison with its copy in an earlier archive, to detect damage. An object that is
-            // new since the previous archive has no such copy. Only an increment knows which objects are new.
-            let is_new = previous.label.is_some() && !previous.lists(name, object.bytes);
+            // new since the previous archive has no such copy. A full archive cannot tell, so it notes every object.
+            let is_increment = previous.label.is_some();
+            let is_new = is_increment && !previous.lists(name, object.bytes);
             if !is_new && !self.earlier.is_empty() {
                 suspects.note(&object.name, digest);
             }

@@ -32,24 +32,27 @@ impl From<FetchError> for Failure {
 
 /// The archive as a file that can be read twice. A stream is saved in a [`scratch`] file.
 pub(super) fn fetch(config: &Config, from: &Location) -> Result<File, FetchError> {
-    /// The length that is assumed for a pipe when the scratch file's folder is chosen, since the real length is
-    /// unknown.
+    /// The room that `scratch` is asked for if a pipe's length is unknown. One byte rules out only a disk that has no
+    /// room at all, whereas zero would rule out none.
     const PIPE_BYTES: u64 = 1;
 
     let not_opened = |error: io::Error| FetchError::Unusable(unusable(from, &error));
     let not_received = |error: io::Error| {
         let failure = Failure::unavailable(format!("cannot receive {from}: {error}"));
+        // The error may come from writing the scratch file, in which case a hint is added.
         FetchError::NotReceived(failure.writing(&error))
     };
 
     let (bytes, stream): (u64, Box<dyn Read>) = match from {
         Location::Pipe => (PIPE_BYTES, Box::new(io::stdin())),
         Location::File(path) => match File::open(path).map_err(not_opened)? {
+            // A directory is no stream to be saved. The caller gets an error when it reads it.
             file if path.is_file() || path.is_dir() => return Ok(file),
             pipe => (PIPE_BYTES, Box::new(pipe)),
         },
         Location::S3 { bucket, key } => {
-            let found = blob::bucket(config, bucket, "")
+            let no_prefix = "";
+            let found = blob::bucket(config, bucket, no_prefix)
                 .map_err(FetchError::NotReceived)?
                 .read(key)
                 .map_err(not_received)?;
@@ -59,8 +62,10 @@ pub(super) fn fetch(config: &Config, from: &Location) -> Result<File, FetchError
 
     let file = scratch(config, bytes).map_err(not_received)?;
     let progress = Progress::new("receiving");
+    let done_bytes = 0;
+    let total_bytes = None;
     io::copy(
-        &mut BufReader::with_capacity(256 << 10, progress.reader(stream, 0, None)),
+        &mut BufReader::with_capacity(256 << 10, progress.reader(stream, done_bytes, total_bytes)),
         &mut ReserveKeepingWriter::new(&file, Some(config)),
     )
     .map_err(not_received)?;

@@ -45,6 +45,7 @@ impl Input {
         options.hostname = config.hostname().into();
         options.media_limit_bytes = config.bytes(Key::MaxStorageGb);
         options.handoff_recipient = config.handoff_key().map(|key| key.id());
+        // The converter needs the path to find the journal that SQLite keeps beside a database.
         let path = match from {
             Location::File(path) if path.is_file() => Some(path.as_path()),
             _ => None,
@@ -68,6 +69,8 @@ impl Input {
                 _ => Failure::bad_input(format!("{from}: {error}")),
             })?;
 
+        // If the file holds no objects, those that its records refer to must be in the object store already. A sample
+        // of them is checked.
         if let Some(report) = converted.as_ref().map(Converted::report)
             && let claimed @ [_, ..] = report.some_claimed()
             && !report.has_objects()
@@ -84,6 +87,8 @@ impl Input {
     }
 
     /// Passes each member to `visit`, as [`reader::read`] does for one of our archives.
+    ///
+    /// With `Chunks::Optional`, a converted file yields only its objects. An archive yields its chunks either way.
     pub(super) fn read(
         &self,
         label: &'static str,

@@ -28,8 +28,8 @@ impl History {
         let text = fs::read(data_dir.join(FILE)).unwrap_or_default();
         let mut history: Self = serde_json::from_slice(&text).unwrap_or_default();
 
-        // An earlier release updates the time of the last backup but not this history. So if the two times differ, such
-        // a release has exported since.
+        // The time of the last backup is kept both in the history and in a file of its own. Earlier releases of Drover
+        // update only that file, so if the two times differ, such a release has exported since.
         let noted_s = last_backup_s(data_dir);
         if noted_s != history.last_backup_s {
             history.last_backup_s = noted_s;
@@ -38,7 +38,7 @@ impl History {
         history
     }
 
-    /// Notes that a backup of `writer` has succeeded now.
+    /// Notes that a backup has succeeded now. `writer` is the store that was exported, or `None` if that is unknown.
     pub(super) fn note(data_dir: &Path, writer: Option<Instance>) -> io::Result<()> {
         let mut history = Self::read(data_dir);
         note_backup(data_dir)?;
@@ -46,7 +46,7 @@ impl History {
         history.add(writer);
 
         let file = tempfile::NamedTempFile::new_in(data_dir)?;
-        // The relay's user must be able to read what root has written.
+        // This export may run as root, and a later one under the relay's Unix account must be able to read the file.
         fs::set_permissions(&file, fs::Permissions::from_mode(0o644))?;
         fs::write(&file, serde_json::to_vec(&history)?)?;
         file.as_file().sync_all()?;
@@ -60,8 +60,8 @@ impl History {
         }
     }
 
-    /// Whether the archive may have been exported with this data folder. That requires that the history lists the store
-    /// which wrote the archive, and that the last recorded backup is no older than the archive.
+    /// Whether the archive may be one of the exports that this history records. The history must list the store that
+    /// wrote it. An archive that is newer than the last recorded backup cannot be one of them.
     pub(super) fn includes(&self, archive: &Label) -> bool {
         let is_recent = self.last_backup_s > 0 && self.last_backup_s >= archive.time_ms.unwrap_or(0) / 1000;
         is_recent && self.writers.contains(&archive.instance)

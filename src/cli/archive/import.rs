@@ -97,6 +97,7 @@ fn import_files_or_chain(
     out: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let Some(place) = &args.chain else {
+        // `--from` is another way to give FILE, so only one of the two is set.
         let files = args.file.iter().chain(&args.from).cloned().collect();
         return import(config, environment, args, files, out);
     };
@@ -105,6 +106,7 @@ fn import_files_or_chain(
     let repository = Repository::open(&access, place)?;
     let point = repository.point(args.at)?;
     if args.check {
+        // The list is only informative, so a failure to print it does not stop the check.
         let _ = out.print(&repository.describe()?);
     }
 
@@ -127,19 +129,23 @@ fn import(
     out: &mut Output<'_>,
 ) -> Result<(), Failure> {
     if !args.check && (args.replace || !args.replace_workspace.is_empty()) {
+        // If there is no store to replace here but one nearby, the operator has probably chosen the wrong data folder.
         crate::cli::remote::refuse_to_replace_nothing(config)?;
     }
     if args.add || !args.replace_workspace.is_empty() {
         return add::run(config, files, &args.replace_workspace, args.check, out);
     }
     if let Some(receipt) = &args.receipt {
-        refuse_harmful_receipt(config, receipt, &files)?;
+        refuse_overwriting_receipt(config, receipt, &files)?;
     }
 
-    // The first reading checks the whole archive.
+    // Gentle disk writes are paced for the sake of a running relay, but this kind of import needs a stopped one.
     let is_gentle = false;
     let source = Source::open(config, files, is_gentle)?;
     let from = source.last();
+
+    // Check the whole archive before anything changes, and list the objects that it would add. The chunks, which hold
+    // the records, are checked whether or not they are passed to the closure.
     let mut added = Added::default();
     let mut summary = source.verify(Chunks::Optional, |member| {
         if let Member::Object(name, bytes, _) = member {
@@ -148,7 +154,9 @@ fn import(
         Ok(())
     })?;
 
+    // The output and the receipt call the chunks tables.
     let counts = format!("{} table(s), {} blob(s)", summary.chunks, summary.objects);
+    // The manifest's link holds the relay's saved settings and files (the setup), and a description (the label).
     let setup = Setup::take(config, &mut summary.link).map_err(|error| unusable(from, &error))?;
     let mut report = source.report();
     tell_of_label(&summary.link.label, from, args);
@@ -162,12 +170,13 @@ fn import(
             "{from} holds only one workspace, and --replace would discard all others: use --replace-workspace NAME, or --add"
         )));
     }
+    // Do not fill a store at the default location if the operator's relay uses another data folder.
     refuse_a_stray_default_store(config)?;
     if let Some(receipt) = &args.receipt {
         check_receipt_folder(receipt)?;
     }
 
-    // The second reading loads it.
+    // The archive is intact, so read it a second time to load it.
     let objects = (summary.objects > 0).then(|| blob::open(config)).transpose()?;
     load(
         config,
@@ -215,8 +224,10 @@ fn tell_of_label(label: &Label, from: &Location, args: &Args) {
     }
 }
 
-/// Replaces the store with the source's records, and stores the source's objects, which `added` lists. After a failure it
-/// deletes the objects that the object store did not have before.
+/// Replaces the store with the source's records, and stores the source's objects.
+///
+/// On entry, `added` lists all of the source's objects. It is reduced to those that the object store did not have
+/// before, which are deleted again after a failure.
 fn load(
     config: &Config,
     consent: Consent,
@@ -225,18 +236,19 @@ fn load(
     objects: Option<&BlobStore>,
     added: &mut Added,
 ) -> Result<(), Failure> {
-    let held = match objects {
+    let needs_no_upload = match objects {
         Some(objects) => added
             .subtract(objects)
             .map_err(|error| blob::unavailable(config, &error))?,
         None => Held::default(),
     };
 
+    // A failed write may leave an empty folder, which the cleanup can find only by the object's name.
     let mut last_started = None;
     let check_room = || room::check_stores(config, summary.chunk_bytes, added.bytes());
     let replaced = replace(config, consent, check_room, |store| {
         let mut loader = Loader::new(store);
-        let mut upload = objects.map(|objects| Upload::new(objects, &held));
+        let mut upload = objects.map(|objects| Upload::new(objects, &needs_no_upload));
         let not_stored = |error| io::Error::other(blob::unavailable(config, &error));
         source.read("importing", |member| match member {
             Member::Chunk(chunk) => loader.load(&chunk),
@@ -253,7 +265,10 @@ fn load(
         let failed = |error: StoreError| io::Error::other(error.explain(store));
         set_restore_marker(store, RESTORE_MARKER_PASSES).map_err(failed)?;
         drover_engine::federation::mark_restored(store).map_err(failed)?;
+        // Record the time of this import, which tells the restored store from its original.
         Instance::begin(store).map_err(failed)?;
+
+        // `replace` needs this number to avoid the sequence numbers that the original may have used.
         Ok(loader.first_seq())
     });
     let Err(failure) = replaced else {
@@ -272,7 +287,11 @@ fn load(
 }
 
 /// Refuses a `--receipt` path at which the import's JSON summary would overwrite the backup key or one of the archives.
-fn refuse_harmful_receipt(config: &Config, receipt: &Location, files: &[Location]) -> Result<(), Failure> {
+fn refuse_overwriting_receipt(
+    config: &Config,
+    receipt: &Location,
+    files: &[Location],
+) -> Result<(), Failure> {
     target::refuse_the_backup_key(config, receipt)?;
     if files.iter().any(|file| file.is_same(receipt)) {
         return Err(Failure::usage(format!(

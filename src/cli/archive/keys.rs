@@ -80,7 +80,8 @@ fn read(name: &str, path: &Path, files: &mut Vec<KeyFile>) -> io::Result<()> {
     Ok(())
 }
 
-/// The key files for an archive, and the paths of those that are left out.
+/// Returns the relay's key files that go into an archive, and the paths of those that are left out. An unreadable file
+/// is left out, and so are all files if the archive is not encrypted.
 pub(super) fn collect(config: &Config, is_encrypted: bool) -> (Vec<KeyFile>, Vec<String>) {
     let mut files = Vec::new();
     let mut left_out = Vec::new();
@@ -104,6 +105,8 @@ pub(super) fn collect(config: &Config, is_encrypted: bool) -> (Vec<KeyFile>, Vec
         files.push((TRUESEAL.into(), format!("{hex}\n").into()));
     }
 
+    // A key file that the settings call for may have been lost, or not yet created. Only encrypted archives hold key
+    // files, so only they could bring it back.
     if is_encrypted {
         for path in lost(config) {
             complain(format_args!(
@@ -115,7 +118,7 @@ pub(super) fn collect(config: &Config, is_encrypted: bool) -> (Vec<KeyFile>, Vec
 }
 
 /// The paths of the key files that the relay needs with these settings, whether or not the files exist. An import lists
-/// them in its warning about an archive of an earlier release, which holds no key files.
+/// them in its warning about an archive from a release that neither archived key files nor listed them.
 pub(super) fn configured(config: &Config) -> Vec<String> {
     let tls = match config.word(Key::Tls) {
         "acme" => Some(ACME),

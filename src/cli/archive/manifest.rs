@@ -17,16 +17,16 @@ use std::io::{self, BufRead as _, BufReader, Cursor, Error, Read, Seek as _, Wri
 use tempfile::SpooledTempFile;
 
 pub(super) const MANIFEST: &str = "manifest.json";
-/// The manifest version of the PostgreSQL relay's backups.
+/// The manifest version of the backups of wealdrelay, which are made from PostgreSQL.
 const POSTGRES_VERSION: u64 = 1;
-/// The manifest version of a full archive.
-const VERSION: u64 = 2;
-/// The manifest version of an increment, which earlier releases must refuse.
+/// The manifest version of a full archive, and the lowest that Drover writes.
+const FULL_VERSION: u64 = 2;
+/// The manifest version of an increment. Earlier releases refuse it, instead of taking it for a full archive.
 const INCREMENT_VERSION: u64 = 3;
-/// The manifest version of an archive during whose export workspaces were deleted ([`Link::deleted`]). Earlier releases
-/// must refuse it, because they would restore the incomplete remains of those workspaces.
-const DELETED_VERSION: u64 = 4;
-/// How many bytes of a binary field, such as the state, go into one line of Base64 in the manifest.
+/// The manifest version if workspaces were deleted while the export ran ([`Link::deleted`]). Earlier releases must
+/// refuse it, because they would restore the incomplete remains of those workspaces.
+const WITH_DELETIONS_VERSION: u64 = 4;
+/// How many bytes of the manifest's binary fields (`state`, `versions` and `setup`) go into one line of Base64.
 const STATE_LINE_BYTES: usize = 48 << 10;
 pub(super) const POSTGRES: &str = "this is a PostgreSQL backup of wealdrelay, not an archive of drover";
 const IN_MEMORY_BYTES: usize = 4 << 20;
@@ -46,11 +46,11 @@ impl Entry {
     }
 }
 
-/// A store whose series of backups was taken over by a restored copy of it. The store may still be running, so it is
-/// allowed to take the series back for a limited time. See [`super::copies`].
+/// A store whose series of backups was taken over by a restored copy of it. The store may still be running, so it can
+/// become the writer again if it exports before a deadline. See [`super::copies`].
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Predecessor {
-    /// Tells this store from its restored copies, which have the same identity. It is `None` if the store ran an
+    /// Tells the predecessor from its restored copies, which have the same identity. It is `None` if the store ran an
     /// earlier release, which did not record an instance.
     pub(super) instance: Option<Instance>,
     /// Until this time, in Unix milliseconds, the store may reclaim its backups from the copy by exporting again.
@@ -66,21 +66,22 @@ pub(super) struct Label {
     pub(super) id: String,
     /// For an increment, the id of the archive before it.
     pub(super) follows: Option<String>,
-    /// The [identity](crate::server::identity) of the exported store or workspace.
+    /// The [identity](crate::server::identity) of the store or workspace whose backup this is. It is `None` if that
+    /// had no identity yet, or if an earlier release wrote the archive.
     pub(super) owner: Option<String>,
     /// Which store wrote the archive. An original and its restored copies have the same `owner`, and differ in this
     /// field.
     pub(super) instance: Option<Instance>,
-    /// The stores that recently wrote this series of backups, before a restored copy took it over. They have the same
-    /// `owner`. Each may still take the series back by exporting again.
+    /// The stores that wrote this series of backups until a restored copy of them recently became its writer. Their
+    /// identity is this label's `owner`. Each may become the writer again by exporting before its deadline.
     pub(super) predecessors: Vec<Predecessor>,
     /// When the export began, in Unix milliseconds. The archive holds all that was acknowledged before.
     pub(super) time_ms: Option<u64>,
     /// The number of objects that workspaces claimed, but that the object store had lost and the archive therefore
     /// lacks.
     pub(super) missing_objects: u64,
-    /// Some keys that clients pin, such as the TrueSeal key, can be given directly as a setting's value. If the archive
-    /// lacks such a key, this is the name of that setting.
+    /// The name of a setting whose value is a key that clients pin, such as the TrueSeal key, if the archive does not
+    /// hold that key.
     pub(super) key_left_in: Option<String>,
     /// The keys and other files that belong in an encrypted archive, but that the export could not read. Each is
     /// identified by its path or by the name of its setting.
@@ -125,8 +126,8 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Takes the encoded setup: the relay's settings and the files that they name. It is `None` if the archive has
-    /// none, or if only the end of the manifest was read.
+    /// Moves the encoded setup out of the link: the relay's settings and the files that they name. It is `None` on a
+    /// second call, if the archive has none, or if the link comes from `parse_link`, which does not read the setup.
     pub(super) fn setup(&mut self) -> io::Result<Option<Vec<u8>>> {
         self.setup.take().map(Lines::into_bytes).transpose()
     }
@@ -165,7 +166,10 @@ pub(super) struct Draft {
 
 impl Draft {
     /// Renders the manifest's JSON fields for the setup (the saved settings and files), the [`Link`] and the [`Label`].
-    /// `checksum` is that of the manifest's list of members, and goes into the archive's id.
+    /// `checksum` is that of the manifest's list of tar members, and goes into the archive's id.
+    ///
+    /// `state` summarises what the store held, and `versions` has a hash of each object's modification time. The next
+    /// increment is computed against both.
     fn into_text(self, checksum: &str) -> io::Result<String> {
         let mut label = self.label;
         let state = blake3::hash(&self.state);
@@ -175,6 +179,9 @@ impl Draft {
             self.workspace.as_deref(),
             state,
         );
+
+        // Earlier releases recompute the id, so it cannot cover the fields that they do not know. A second hash covers
+        // those. It needs no `follows`, which the label repeats.
         let lists = [&self.deleted[..], &self.keys_left_out];
         label.link_hash = link_hash(
             self.workspace.as_deref(),
@@ -182,7 +189,7 @@ impl Draft {
             [state, blake3::hash(&self.versions)],
         );
 
-        // The link comes first. Its empty fields are left out.
+        // Render the link, the fields from `id` to `versions`, and measure it. Empty optional fields are left out.
         let mut text = format!("\"id\":{}", json!(label.id));
         for (name, value) in [
             ("follows", json!(label.follows)),
@@ -200,7 +207,7 @@ impl Draft {
         text += ",\n";
         label.link_bytes = text.len() as u64;
 
-        // The setup goes before the link, so that the link can be read without it.
+        // The link is read from the archive's end, so the setup goes in front of it, where it need not be read.
         if let Some(setup) = &self.setup {
             label.setup_hash = Some(blake3::hash(setup).to_string());
             text.insert_str(0, &format!("\"setup\":{},", Lines::encode(setup)));
@@ -220,8 +227,8 @@ fn link_id(checksum: &str, follows: Option<&str>, workspace: Option<&str>, state
     blake3::hash(fields.to_string().as_bytes()).to_string()
 }
 
-fn link_hash(workspace: Option<&str>, lists: [&[String]; 2], lines: [blake3::Hash; 2]) -> String {
-    let fields = json!([workspace, lists, lines.map(|hash| hash.to_string())]);
+fn link_hash(workspace: Option<&str>, lists: [&[String]; 2], digests: [blake3::Hash; 2]) -> String {
+    let fields = json!([workspace, lists, digests.map(|hash| hash.to_string())]);
     blake3::hash(fields.to_string().as_bytes()).to_string()
 }
 
@@ -232,7 +239,7 @@ struct Lines {
 }
 
 impl Lines {
-    /// The bytes as a JSON array of Base64, one element in a line.
+    /// Cuts the bytes into pieces, and renders them as a JSON array of Base64 strings, each on a line of its own.
     fn encode(bytes: &[u8]) -> String {
         let mut text = String::from("[");
         for (at, line) in bytes.chunks(STATE_LINE_BYTES).enumerate() {
@@ -325,7 +332,7 @@ impl Entries {
         let relay = "drover";
         let version = env!("CARGO_PKG_VERSION");
         let checksum = self.checksum(relay, version);
-        let format = (draft.as_ref()).map_or(VERSION, |it| format_of(&it.label.follows, &it.deleted));
+        let format = (draft.as_ref()).map_or(FULL_VERSION, |it| format_of(&it.label.follows, &it.deleted));
 
         let head = format!(
             "{{\"manifest_version\":{format},\"relay\":\"{relay}\",\"relay_version\":\"{version}\",\"hash\":\"blake3\",\
@@ -368,13 +375,13 @@ impl Entries {
 }
 
 /// Chooses the manifest version for an archive with these `follows` and `deleted` fields. The version is as low as
-/// possible, so that earlier releases can read the archive. It is raised only if they would restore it wrongly, which
-/// makes them refuse it.
+/// possible, so that earlier releases can read the archive. A higher version makes them refuse the archive, so it is
+/// used only if they would restore the archive wrongly.
 fn format_of(follows: &Option<String>, deleted: &[String]) -> u64 {
     match (follows, deleted) {
-        (None, []) => VERSION,
+        (None, []) => FULL_VERSION,
         (Some(_), []) => INCREMENT_VERSION,
-        _ => DELETED_VERSION,
+        _ => WITH_DELETIONS_VERSION,
     }
 }
 
@@ -394,10 +401,10 @@ pub(super) struct Manifest {
 pub(super) fn parse(manifest: impl Read, line_bytes_max: u64) -> io::Result<Manifest> {
     let mut fields = Fields::read(manifest, line_bytes_max)?;
     match fields.manifest_version {
-        VERSION..=DELETED_VERSION if fields.hash != "blake3" => {
+        FULL_VERSION..=WITH_DELETIONS_VERSION if fields.hash != "blake3" => {
             return Err(Error::other(format!("{MANIFEST} names an unknown hash")));
         }
-        VERSION..=DELETED_VERSION => {}
+        FULL_VERSION..=WITH_DELETIONS_VERSION => {}
         POSTGRES_VERSION => return Err(Error::other(POSTGRES)),
         other => {
             return Err(Error::other(format!(
@@ -411,10 +418,13 @@ pub(super) fn parse(manifest: impl Read, line_bytes_max: u64) -> io::Result<Mani
     let workspace = fields.workspace.as_deref();
     let id =
         (fields.state.as_ref()).map(|state| link_id(&fields.checksum, follows, workspace, state.digest()));
+    // An id can be computed only from a state, the summary of what the store held. The oldest format has neither, but
+    // it has no increments either.
+    let is_increment_without_id = follows.is_some() && id.is_none();
     let is_intact = fields.checksum == entries.checksum(&fields.relay, &fields.relay_version)
         && id == fields.id
         && fields.manifest_version == format_of(&fields.follows, &fields.deleted)
-        && (id.is_some() || follows.is_none());
+        && !is_increment_without_id;
     if !is_intact {
         return Err(altered());
     }
@@ -474,7 +484,8 @@ impl<R: Read> Read for ShortLines<R> {
     }
 }
 
-/// A manifest, or its end, as it was read and before it is checked.
+/// The JSON fields of a manifest, before they are checked. If only its link or its label was read, the fields before
+/// that have their defaults.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Fields {
@@ -522,8 +533,9 @@ impl Fields {
     /// records.
     fn into_link(self) -> io::Result<Link> {
         let lists = [&self.deleted[..], &self.keys_left_out];
-        let lines = self.state.as_ref().zip(self.versions.as_ref());
-        let hash = lines.map(|(state, versions)| {
+        // Every archive with a label has both the store's state and the objects' versions.
+        let binary_fields = self.state.as_ref().zip(self.versions.as_ref());
+        let hash = binary_fields.map(|(state, versions)| {
             link_hash(
                 self.workspace.as_deref(),
                 lists,
@@ -537,7 +549,8 @@ impl Fields {
             {
                 it
             }
-            // An archive of an earlier release has no label.
+            // An archive of an earlier release has no label, and so no hash that could vouch for entries in the lists.
+            // The oldest format has no id either, and is identified by the checksum of its list of members.
             (None, None) if lists.iter().all(|list| list.is_empty()) => Label {
                 id: self.id.unwrap_or(self.checksum),
                 follows: self.follows,

@@ -22,15 +22,15 @@ use std::time::Duration;
 /// How long to wait before the claims are read again. The relay's garbage collector deletes an object first and its
 /// claim afterwards. The pause lets it finish, so that the object is not reported as missing.
 const SETTLE: Duration = Duration::from_secs(1);
-/// The largest number of objects that a message names.
+/// The largest number of objects that a warning or an error lists by name.
 const NAMED_MAX: usize = 100;
 
 /// The claims whose objects the object store lacks. A claim is a workspace's record that the relay must keep an object.
 #[derive(Default)]
 pub(super) struct Absent {
-    /// The claims whose objects were once stored.
+    /// The claims whose objects were once stored, and have since been lost.
     pub(super) missing: Vec<Claim>,
-    /// The claims for which nothing shows that their objects were ever stored.
+    /// The claims whose objects may never have been uploaded. Neither the claim nor an earlier archive shows an upload.
     unproven: Vec<Claim>,
 }
 
@@ -58,16 +58,19 @@ impl Absent {
             if absent.unproven.is_empty() {
                 break;
             }
-            let archive = match access.read(location, None, Previous::read) {
+            let known_length = None;
+            let archive = match access.read(location, known_length, Previous::read) {
                 Ok(archive) => archive,
+                // An outage says nothing about the archive, so the export fails and can be repeated. Any other problem
+                // means that this archive can prove nothing, but an older one still may.
                 Err(problem) if problem.cause == Cause::Unavailable => return Err(problem.into()),
                 Err(_) => continue,
             };
             let held = absent.unproven.extract_if(.., |claim| holds(&archive, claim));
             absent.missing.extend(held);
 
-            // If no object was missing when this archive was written, it lists every claimed object that an older
-            // archive holds. The older archives then need not be read.
+            // If no object was missing when this archive was written, every object that was claimed then and is in an
+            // older archive can be restored from this one too. The older archives then need not be read.
             if archive.label.is_some_and(|label| label.missing_objects == 0) {
                 break;
             }
@@ -86,8 +89,8 @@ impl Absent {
     }
 
     /// Whether any absent object may really have been lost, so that an unreadable archive has to be kept in case it
-    /// holds a copy. Claims whose objects are not known to have been uploaded count only if they are `doubtful`.
-    /// Otherwise a client could stop the deletion of old chains by claiming an object without uploading it.
+    /// holds a copy. An unproven claim does not count if it records that its object was absent from the start. If it
+    /// did count, a client could stop the deletion of old chains by claiming an object without uploading it.
     pub(super) fn any_may_be_lost(&self) -> bool {
         !self.missing.is_empty() || self.doubtful().next().is_some()
     }
@@ -125,8 +128,8 @@ impl Absent {
 
 /// Whether restoring the archive would bring back the object of this claim.
 fn holds(archive: &Previous, claim: &Claim) -> bool {
-    // If the object was absent when it was claimed, a copy in an archive from before the claim does not count. It can
-    // only be an earlier upload that the garbage collector had already deleted.
+    // If the object was absent when it was claimed, a copy in an archive from before the claim is no sign of a loss. It
+    // can only be an earlier upload that the garbage collector had rightly deleted.
     let time_ms = archive.label.as_ref().and_then(|label| label.time_ms);
     if claim.was_stored == Some(false) && time_ms.unwrap_or(0) < claim.claimed_ms {
         return false;

@@ -33,7 +33,8 @@ impl Added {
         self.lengths.insert(key(name), bytes);
     }
 
-    /// Removes from the set the objects that the store already has, and returns those that need no upload.
+    /// Removes from the set the objects that the store already has, and returns them as objects that need no upload.
+    /// For a local folder the result is empty, because objects there are always written again.
     pub(super) fn subtract(&mut self, objects: &BlobStore) -> io::Result<Held> {
         let mut held = Held::default();
         for object in objects.list("")? {
@@ -56,7 +57,8 @@ impl Added {
     }
 
     /// Deletes the objects that a failed import has written, and the folders that this leaves empty. `last` is the
-    /// object whose write began last. Its folder is removed too, since the write may have created nothing else.
+    /// object whose write began last. That write may have created a folder but no object, so its folder is also removed
+    /// if it is empty.
     pub(super) fn remove(&self, config: &Config, objects: &BlobStore, last: &ObjectName) -> io::Result<()> {
         let parent = |name: &ObjectName| {
             name.as_str()
@@ -65,7 +67,7 @@ impl Added {
         };
         let mut folders = BTreeSet::from_iter(parent(last));
 
-        // The objects that the store had before the import were subtracted from the set, so they stay.
+        // `subtract` has removed from `lengths` the objects that the store had before the import, so they stay.
         let mut written = objects.list("")?.filter_map(|listed| match listed {
             Ok(object) if self.lengths.contains_key(&key(&object.name)) => Some(Ok(object.name)),
             Ok(_) => None,

@@ -18,8 +18,8 @@ use drover_storage::blob::Object;
 use std::collections::HashSet;
 use std::io;
 
-/// What is being exported: a whole store or one workspace, and the facts by which its own earlier archives are
-/// recognised.
+/// What is being exported: a whole store or one workspace. Its identity and history tell its earlier archives from
+/// those of other stores, including its copies.
 pub(super) struct Subject {
     pub(super) workspace: Option<RealmId>,
     pub(super) database_only: bool,
@@ -28,7 +28,7 @@ pub(super) struct Subject {
     pub(super) identity: Option<Identity>,
     /// Whether the store is known to have no running relay.
     pub(super) is_stopped: bool,
-    /// The backups that were made with the store's data folder.
+    /// The record of earlier exports that is kept in the store's data folder.
     pub(super) history: History,
 }
 
@@ -39,8 +39,8 @@ impl Subject {
     pub(super) fn owns(&self, label: &Label) -> bool {
         match (&label.owner, &self.identity) {
             (Some(owner), Some(identity)) => *owner == identity.id,
-            // The store has no identity yet, or the workspace to export does not exist. For the workspace, accept the
-            // archive, so that the export goes on and reports the missing workspace instead.
+            // A store that has no identity yet cannot be the owner that the archive names. A workspace has none only if
+            // it does not exist. The archive is then accepted, so that the export goes on and reports that instead.
             (Some(_), None) => self.workspace.is_some(),
             (None, identity) => !identity.as_ref().is_some_and(|it| it.is_original),
         }
@@ -64,9 +64,9 @@ impl Subject {
         ))
     }
 
-    /// Explains why this export cannot be an increment of `previous`, which was read from `from`: they do not cover the
-    /// same workspace or whole relay, or `--database-only` would drop the objects that `previous` has. `None` if they
-    /// match.
+    /// Explains why this export cannot be an increment of `previous`, which was read from `from`. Either the two differ
+    /// in scope (the whole relay, or a certain workspace), or `--database-only` would drop the objects that `previous`
+    /// has. Returns `None` if neither is the case.
     pub(super) fn other_kind(&self, previous: &Previous, from: &Location) -> Option<String> {
         match &previous.workspace {
             held if held.as_deref() == self.workspace.as_ref().map(name) => {
@@ -86,7 +86,7 @@ impl Subject {
 
 /// What an export knows of the previous archive in its chain, from which it works out what has changed.
 pub(super) struct Previous {
-    /// The label of the archive that is followed, or `None` if the new archive is a full one.
+    /// The label of the archive that the new increment builds on, or `None` if the new archive is a full one.
     pub(super) label: Option<Label>,
     pub(super) is_encrypted: bool,
     workspace: Option<String>,
@@ -128,8 +128,8 @@ impl Previous {
         })
     }
 
-    /// Reads `from`, the archive of `--since`, for an increment at `to`. Also returns the archives of its chain that
-    /// were found, newest first.
+    /// Reads `from`, the archive of `--since`, for an increment that will be written to `to`. Also returns the
+    /// locations of `from` and of its ancestors in the same folder, newest first.
     pub(super) fn since(
         access: &Access<'_>,
         subject: &Subject,
@@ -175,7 +175,8 @@ impl Previous {
 }
 
 /// Computes the encoded [`State`] of an archive of an earlier release, which does not store one, by reading all its
-/// members. Also sets the label's owner, if the archive holds the store's identity record.
+/// tar members. Such an archive does not name its store either, so `label.owner` is set from the store's identity
+/// record, if the archive holds one.
 fn derive_state(content: &mut dyn super::encryption::Seekable, label: &mut Label) -> io::Result<Vec<u8>> {
     let empty = State::empty(blake3::hash(label.id.as_bytes()).into());
     let mut tracker = Tracker::new(&empty, ledger_prefixes);
@@ -198,8 +199,8 @@ fn derive_state(content: &mut dyn super::encryption::Seekable, label: &mut Label
     Ok([tracker.finish(&mut Vec::new()), objects].concat())
 }
 
-/// Checks the archive `at` and the archives before it in its chain. The walk goes backwards. It ends at an archive that
-/// was renamed, or that was not written to the same folder as the one before it.
+/// Checks the archive `at` and the archives before it in its chain. The walk goes from newer to older archives. The
+/// last one that it checks is one that was renamed, or whose label gives no file name for the next older one.
 ///
 /// Fails if one of the archives is damaged, was replaced, or would be overwritten by writing `to`. Returns their
 /// locations, newest first. Pipes and devices are left out, since they cannot be read again.
@@ -213,6 +214,7 @@ fn check_ancestors(
         problem.with_advice("An increment could not be restored without it: write a full archive")
     };
 
+    // An id is a hash that covers `follows`, so genuine labels form no cycle. `seen` only ensures that the walk ends.
     let mut seen = HashSet::new();
     let mut chain = Vec::new();
     while seen.insert(label.id.clone()) {
@@ -225,6 +227,7 @@ fn check_ancestors(
             ));
         }
 
+        // If this archive was renamed, the older ones may have been too, so `label.previous` cannot be relied on.
         let was_renamed = label.name.as_deref() != at.name();
         if was_renamed {
             break;
@@ -234,7 +237,8 @@ fn check_ancestors(
         };
 
         let before = at.sibling(name);
-        let found = match access.label(&before, None) {
+        let known_length = None;
+        let found = match access.label(&before, known_length) {
             Ok(found) if label.follows.as_ref() == Some(&found.id) => found,
             Ok(_) => {
                 let problem = format!("it is no longer the archive that {at} follows");

@@ -16,8 +16,8 @@ pub(super) const GZIP: &[u8] = &[0x1f, 0x8b];
 /// The limit on the total size of an archive's key files, which are held in memory. It is enough for the certificates
 /// of tens of thousands of hosts.
 const KEYS_BYTES_MAX: u64 = 256 << 20;
-/// The longest extended tar header, which carries a long member name. A manifest may also take this many bytes for each
-/// member that it lists.
+/// The longest extended tar header, which carries a long member name. The size limit of a manifest also grows by this
+/// much for each member that it lists.
 const NAME_BYTES_MAX: u64 = 4096;
 /// How many bytes a manifest may take beyond its list of members. They are for the state, the summary of the store
 /// against which the next increment is computed.
@@ -41,14 +41,17 @@ pub(super) struct Summary {
     pub(super) keys: Vec<KeyFile>,
 }
 
-fn read_manifest(input: &mut dyn Read, bytes: u64, members: u64) -> io::Result<Manifest> {
-    let limit = match members {
+fn read_manifest(input: &mut dyn Read, bytes: u64, members_before: u64) -> io::Result<Manifest> {
+    let list_bytes_max = match members_before {
         // Only the backups of wealdrelay, the PostgreSQL relay, have their manifest first. Such a manifest is read so
         // that the error can say what the file is.
         0 => 64 << 20,
         members => (members + 256) * NAME_BYTES_MAX,
     };
-    manifest::parse(input.take(bytes.min(limit + STATE_BYTES_MAX)), limit)
+    manifest::parse(
+        input.take(bytes.min(list_bytes_max + STATE_BYTES_MAX)),
+        list_bytes_max,
+    )
 }
 
 /// Replaces an unexpected end of the input with an error that says that the archive is truncated.
@@ -59,7 +62,7 @@ pub(super) fn name_truncation(error: Error) -> Error {
     }
 }
 
-/// Passes each member to `visit`. Whether they were intact is known only when this returns.
+/// Passes each chunk and object in the archive to `visit`. Whether they were intact is known only when this returns.
 pub(super) fn read(
     mut file: &File,
     label: &'static str,
@@ -116,7 +119,7 @@ fn members(
             entries.verify(&mut manifest.entries)?;
             padding(input, bytes)?;
 
-            // A tar file ends with two empty blocks.
+            // A tar file ends with two empty blocks. Every export writes a chunk, even if nothing has changed.
             let has_end_marker = zeros(input)? >= 2 * BLOCK_BYTES;
             if !has_end_marker || summary.chunks == 0 {
                 return Err(ErrorKind::UnexpectedEof.into());
@@ -125,6 +128,7 @@ fn members(
         }
 
         let mut content = Hashed::new(input.take(bytes));
+        // Members with these names occur in the backups of wealdrelay, which hold PostgreSQL data.
         if name.ends_with(".copy") || name.ends_with("db.dump") {
             return Err(Error::other(POSTGRES));
         } else if name.starts_with("database/") && bytes <= CHUNK_BYTES_MAX {
@@ -149,6 +153,7 @@ fn members(
         } else if let Some(key) = name.strip_prefix("keys/").filter(|key| keys::is_name(key))
             && bytes.saturating_add(key_bytes) < KEYS_BYTES_MAX
         {
+            // The tar header counts too, so that the limit also bounds the number of empty files.
             key_bytes += bytes + BLOCK_BYTES;
             let mut file = Vec::new();
             content.read_to_end(&mut file)?;
@@ -168,13 +173,15 @@ pub(super) fn header(input: &mut dyn Read) -> io::Result<(String, u64)> {
     loop {
         let mut header = Header::new_old();
         let read = input.read_exact(header.as_mut_bytes());
-        // A PostgreSQL dump is recognised even if it is shorter than a block.
+        // The operator may have named a PostgreSQL dump of wealdrelay. It is recognised even if it is shorter than a
+        // block.
         let block = header.as_bytes();
         if block.starts_with(b"PGDMP") || block.starts_with(b"--\n-- PostgreSQL") {
             return Err(Error::other(POSTGRES));
         }
         read?;
 
+        // An empty block marks the end of a tar file. Callers stop at the manifest, so they have not found one.
         if block.iter().all(|byte| *byte == 0) {
             return Err(Error::other(format!("{MANIFEST} is missing")));
         }
@@ -216,7 +223,7 @@ fn padding(input: &mut dyn Read, member_bytes: u64) -> io::Result<()> {
     zeros(&mut input.take(member_bytes.wrapping_neg() % BLOCK_BYTES)).map(drop)
 }
 
-/// Reads to the end and counts the bytes, which must be zero.
+/// Reads to the end and returns the number of bytes. Fails if any byte is not zero.
 fn zeros(input: &mut dyn Read) -> io::Result<u64> {
     BufReader::new(input)
         .bytes()

@@ -41,7 +41,7 @@ enum OldContents {
 
 /// Counts what a store holds. The record of its identity is not counted, so that a store with nothing else is regarded
 /// as empty.
-fn held(store: &dyn Store) -> io::Result<Contents> {
+fn count_contents(store: &dyn Store) -> io::Result<Contents> {
     let mut held = contents(store)?;
     if Identity::read(store, None).is_ok_and(|identity| identity.is_some()) {
         held.realms = held.realms.saturating_sub(1);
@@ -64,7 +64,7 @@ pub(super) fn replace(
     };
 
     let store = open_keyspace(config, options)??;
-    let old = match held(&store) {
+    let old = match count_contents(&store) {
         Ok(contents) => OldContents::Counted(contents),
         Err(error) if is_damage(&error) || store.was_interrupted() => OldContents::Unreadable(error),
         Err(error) => {
@@ -77,6 +77,7 @@ pub(super) fn replace(
     replace_keyspace(config, &store, consent, fill)
 }
 
+/// Does the work of `replace` for an embedded store.
 fn replace_embedded(
     config: &Config,
     consent: Consent,
@@ -89,8 +90,9 @@ fn replace_embedded(
     let had_no_store = !Embedded::is_in(&folder);
 
     let counted = match open_embedded(config)? {
+        // An unusable store may be the very reason for the import, so it can be replaced like any that is not empty.
         Err(error @ OpenError::Unusable { .. }) => Err(io::Error::other(error)),
-        opened => held(&opened.map_err(store_failure)?),
+        opened => count_contents(&opened.map_err(store_failure)?),
     };
     let old = counted.map_or_else(OldContents::Unreadable, OldContents::Counted);
     let has_created_store = had_no_store && matches!(old, OldContents::Counted(_));
@@ -213,7 +215,8 @@ fn load(saved: &File, store: &dyn Store) -> io::Result<u64> {
     Ok(loader.first_seq())
 }
 
-/// Reports what the store holds, and refuses to replace it without `--replace`. Otherwise runs `check`.
+/// Fails if the store is not empty and `--replace` was not given, or if the caller's precondition `check` fails. Tells
+/// the operator what is about to be replaced.
 fn confirm(
     old: &OldContents,
     consent: Consent,

@@ -137,6 +137,7 @@ fn list_folder(folder: &Path) -> io::Result<BTreeMap<Number, Archive>> {
         for file in files {
             let file = file?;
             if let Some(number) = Number::parse(&format!("{name}/{}", file.file_name().display())) {
+                // An archive without metadata is still listed. Its problem is reported when it is read.
                 let meta = fs::metadata(file.path()).ok();
                 let modified = meta
                     .as_ref()
@@ -178,6 +179,8 @@ impl<'a> Repository<'a> {
             Location::Pipe => return Err(Failure::usage("a chain needs a folder or a bucket")),
             Location::File(_) => None,
             Location::S3 { bucket, key } => {
+                // An `ObjectName` has exactly three components, none of which may be hidden or lead out of its folder.
+                // An archive's name supplies two, so the last component of the prefix has to be the first.
                 let key = key.trim_matches('/');
                 let (above, last) = key.rsplit_once('/').unwrap_or(("", key));
                 if ObjectName::parse(&format!("{last}/{}", Number::first_of(0).name())).is_none() {
@@ -220,7 +223,7 @@ impl<'a> Repository<'a> {
         }
     }
 
-    /// The archives from this chain on, newest first.
+    /// The archives of the chain numbered `first_chain` and of all newer chains, newest first.
     pub(super) fn archives_from(&self, first_chain: u32) -> Vec<Location> {
         let archives = self.archives.range(Number::first_of(first_chain)..);
         archives.rev().map(|(number, _)| self.location(*number)).collect()
@@ -253,7 +256,8 @@ impl<'a> Repository<'a> {
             .map_err(Unreadable::clone)
     }
 
-    /// Checks from the labels that an archive follows the one before it, or is a full one at the start of its chain.
+    /// Checks that an archive follows the one before it, or is a full one at the start of its chain. It reads only the
+    /// `Label` at the end of each archive.
     fn check_link(&self, number: Number) -> Result<(), Unreadable> {
         let before = number.before();
         let expected = match before {
