@@ -61,8 +61,8 @@ pub(super) struct Collected {
     pub(super) keys: Vec<KeyFile>,
     /// The paths of the files that the archive lacks.
     pub(super) files_left_out: Vec<String>,
-    /// Some keys that clients pin can be given directly as a setting's value. If the archive lacks such a key, this is
-    /// the name of that setting.
+    /// The name of the setting whose value is the relay's TrueSeal key, if that key stays behind there because the
+    /// archive is not encrypted.
     pub(super) key_left_in: Option<String>,
     /// See [`Label::unread`](super::manifest::Label::unread).
     pub(super) unread: Vec<String>,
@@ -88,9 +88,13 @@ pub(super) fn collect(config: &Config, is_encrypted: bool, database_only: bool) 
         for what in &setup.left_out {
             complain(format_args!("left out {what}"));
         }
+
+        // The label lists every file that belongs in the archive and is not in it: key files that do not exist, key
+        // files that could not be read, and the unreadable files of settings.
         let mut unread = keys::lost(config);
         unread.extend_from_slice(&collected.files_left_out);
         unread.extend_from_slice(&setup.unread);
+        // The folder of certificates adds its setting's name once for each unreadable file, in adjacent entries.
         unread.dedup();
         collected.unread = unread;
         collected.setup = Some(serde_json::to_vec(&setup).expect("a setup consists of strings"));
@@ -104,6 +108,7 @@ pub(super) fn collect(config: &Config, is_encrypted: bool, database_only: bool) 
     if !collected.files_left_out.is_empty() {
         parts.push(format!("the key files {}", collected.files_left_out.join(", ")));
     }
+    // This setting is named apart from the others because clients pin its key, so a new one cannot replace it.
     if config.is_set(Key::TrueSealKeypairHex) {
         let setting = Key::TrueSealKeypairHex.name();
         parts.push(format!("the key in {setting}"));
@@ -118,7 +123,7 @@ pub(super) fn collect(config: &Config, is_encrypted: bool, database_only: bool) 
     collected
 }
 
-/// The file settings that are in use, with their paths. A default counts only if its file exists.
+/// Those of the `FILE_SETTINGS` that are in use, with their paths. A default path counts only if it exists.
 fn named_paths(config: &Config) -> impl Iterator<Item = (Key, PathBuf)> {
     FILE_SETTINGS.into_iter().filter_map(|key| {
         let path = std::path::absolute(config.text(key)?).ok()?;
@@ -135,6 +140,7 @@ impl Setup {
 
         let mut room_bytes = FILES_BYTES_MAX;
         for (key, path) in named_paths(config) {
+            // A default path is saved too, because a restore points only saved settings at the restored files.
             if !config.is_stated(key) {
                 setup.settings.set(key, path.display().to_string());
             }
@@ -190,22 +196,23 @@ impl Setup {
         self.unread.push(key.name().into());
     }
 
-    /// Takes the saved settings and files out of `link`, which is from a verified archive's manifest. Also tells the
-    /// operator what a new machine would need that the archive lacks.
+    /// Takes the saved settings and files out of `link`, the part of a verified archive's manifest that describes the
+    /// archive as a whole. Also tells the operator what a new machine would need that the archive lacks.
     pub(super) fn take(config: &Config, link: &mut Link) -> io::Result<Option<Self>> {
         let setup = link.setup()?.map(|bytes| serde_json::from_slice::<Self>(&bytes));
         let setup = setup.transpose()?;
 
-        // A file converted from another relay implementation has no archive id. An archive with an id but no time is
-        // from an earlier release, which did not list the key files that it left out, so they are derived from this
-        // machine's settings.
+        // A file converted from another relay implementation has no archive id, and does not count as a whole relay.
         let is_of_whole_relay = !link.label.id.is_empty() && link.workspace.is_none();
-        if is_of_whole_relay && link.label.time_ms.is_none() {
+        let is_from_earlier_release = link.label.time_ms.is_none();
+        if is_of_whole_relay && is_from_earlier_release {
+            // Such an archive does not list the key files that it lacks, so name those that this machine needs.
             keys::warn_of(&keys::configured(config));
         } else {
             keys::warn_of(&link.keys_left_out);
         }
 
+        // A key that was a setting's value, and not a file, may have stayed behind in that setting.
         if let Some(setting) = &link.label.key_left_in {
             complain(format_args!(
                 "warning: the archive does not hold the key in {setting}. On a new machine, set it before the relay \

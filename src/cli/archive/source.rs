@@ -38,7 +38,7 @@ enum Content {
     Encrypted(File),
 }
 
-/// An error in reading one of the files.
+/// An error in reading one of the files of a `Source`, with that file's location.
 struct FileError<'a> {
     from: &'a Location,
     error: io::Error,
@@ -56,12 +56,14 @@ fn note_objects(entries: &mut Entries, file: usize, newest: &mut HashMap<[u8; 16
     Ok(())
 }
 
-/// Encodes a chunk of records that mark the workspace `realm` as being deleted. The archive may hold a part of that
-/// workspace, and the mark makes the relay remove that part after the import.
+/// Encodes a chunk of records that mark the workspace `realm` as being deleted. A workspace that was deleted
+/// during the export may be partly in the archive, and the mark makes the relay remove that part after the import.
 fn deletion(realm: &str) -> Vec<u8> {
+    // The commit that abandons an unfinished import sets the same mark.
     let batch = abandonment(&RealmId(realm.into()));
     let mut chunk = Vec::new();
 
+    // A write without a value removes a record, which an archive's items cannot express.
     for write in &batch.writes {
         if let Some(value) = &write.value {
             Item::Control {
@@ -73,6 +75,7 @@ fn deletion(realm: &str) -> Vec<u8> {
         }
     }
 
+    // The batch removes no directory entry, so each of these has a value.
     for (key, value) in &batch.directory {
         Item::Name {
             kind: key.kind,
@@ -128,13 +131,16 @@ impl Source {
             // is converted below.
             let is_encrypted = is_encrypted(&mut &file).unwrap_or(false);
             if is_encrypted {
+                // This only checks early that the backup key opens the archive.
                 key.decrypt(&file)
                     .map_err(|error| Unreadable::of_content(&from, &error))?;
             }
 
             if is_chain {
                 let mut manifest = manifest_in_chain(&key, &file, &from)?;
-                if !files.is_empty() {
+                // The objects of the full archive are not noted, since only an increment can supersede a copy.
+                let is_increment = !files.is_empty();
+                if is_increment {
                     note_objects(&mut manifest.entries, files.len(), &mut newest)
                         .map_err(|error| unusable(&from, &error))?;
                 }
@@ -216,8 +222,8 @@ impl Source {
         }
     }
 
-    /// Visits the chunks and objects that make up the relay's data as of the last file. Then, for each workspace that
-    /// was deleted during that file's export, visits an extra chunk that marks it as being deleted.
+    /// Visits the chunks and objects that make up the relay's data as of the newest archive in `files`. Then, for each
+    /// workspace that was deleted during that archive's export, visits an extra chunk that marks it as being deleted.
     fn each(
         &self,
         label: &'static str,
@@ -270,12 +276,15 @@ impl Source {
         mut visit: impl FnMut(Member<'_>) -> io::Result<()>,
     ) -> Result<Summary, FileError<'_>> {
         let state = previous_state(last_state).map_err(|error| self.error_in_last(error))?;
+        // The merge must cut the records into the same pieces as the export, which treats those of the object ledger
+        // separately.
         let mut merge = Merge::new(state, ledger_prefixes);
         let mut all = Summary::default();
         let mut objects = 0;
         let mut chunk_bytes = 0;
 
         for (position, (from, file)) in self.files.iter().enumerate() {
+            // An object that `newest` does not list is only in the full archive.
             let is_newest = |name: &str, bytes| {
                 (self.newest.get(&object_key(name, bytes))).is_none_or(|it| *it == position)
             };
@@ -294,8 +303,10 @@ impl Source {
                 Member::Object(..) => Ok(()),
             });
             let mut summary = read.map_err(|error| FileError { from, error })?;
-            visit(Member::Chunk(merge.end_archive().into())).map_err(|error| FileError { from, error })?;
+            let still_buffered = merge.end_archive();
+            visit(Member::Chunk(still_buffered.into())).map_err(|error| FileError { from, error })?;
 
+            // If this archive has no saved settings, those of the earlier archives are moved into its summary.
             summary.link.inherit_setup(&mut all.link);
             all = Summary {
                 chunks: all.chunks + summary.chunks,

@@ -13,7 +13,7 @@ use std::io::{self, ErrorKind, Seek as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-/// Why an export has written no archive. The variants tell whether deleting old chains could help.
+/// Why an export has written no archive. The variants tell whether deleting old backups to free space could help.
 pub(super) enum ExportFailure {
     /// The disk of the archive's folder is full.
     DiskFull(Failure),
@@ -87,7 +87,7 @@ pub(super) struct Staged {
 }
 
 /// The file that an export to `path` replaces. A symbolic link stays, and its target is replaced.
-fn target(path: &Path) -> PathBuf {
+fn resolve_symlinks(path: &Path) -> PathBuf {
     fs::canonicalize(path).unwrap_or_else(|_| path.into())
 }
 
@@ -99,7 +99,7 @@ impl Staged {
             return Ok(Self { file, partial: None });
         };
 
-        let path = target(path);
+        let path = resolve_symlinks(path);
         let partial = path.with_file_name(format!(
             ".{}.partial",
             path.file_name().unwrap_or_default().display()
@@ -114,7 +114,8 @@ impl Staged {
         let file = options.open(&partial).map_err(unwritable)?;
 
         // Give up if another export holds the lock. Also give up if the inodes differ: another export then held the
-        // lock until just now, and has renamed the opened file to be its finished archive.
+        // lock until just now, and has renamed the opened file to be its finished archive. Other errors of the lock are
+        // ignored, so that an export also works on a file system without locks.
         let inode = |meta: io::Result<fs::Metadata>| meta.ok().map(|meta| meta.ino());
         if matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock))
             || inode(file.metadata()) != inode(fs::metadata(&partial))
@@ -124,6 +125,7 @@ impl Staged {
 
         let partial = Some(partial);
         let staged = Self { file, partial };
+        // Only now that no other export is using the file may the leftovers of a killed one be discarded.
         staged.file.set_len(0).map_err(unwritable)?;
         Ok(staged)
     }
@@ -144,8 +146,9 @@ impl Staged {
 
         match (to, &self.partial) {
             (Location::File(path), Some(partial)) => {
-                let path = target(path);
+                let path = resolve_symlinks(path);
                 rename(partial, &path, if_exists).map_err(unwritable)?;
+                // The hidden name may now be another export's, so `drop` must not remove it.
                 self.partial = None;
                 sync_if_supported(&path.with_file_name(".")).map_err(unwritable)?;
                 crate::cli::store_check::warn_if_temporary(access.config, &path);
@@ -163,13 +166,14 @@ impl Staged {
                     return Err(Failure::unavailable(format!("the upload to {to} failed: {error}")).into());
                 }
 
-                // The result of a create-only upload is not conclusive. A refusal may answer the retry of our own
-                // successful upload, and some services ignore the condition. So the label is read back to see whose
-                // archive is there.
+                // The result of a create-only upload is not conclusive. If the answer to a successful attempt is lost,
+                // the retry is refused because the object exists, and some services ignore the condition. So the stored
+                // archive's label is read back and compared with ours.
                 if if_exists == IfExists::Refuse {
                     match access.label(to, None) {
                         Ok(found) if found == label => {}
                         Ok(_) => return Err(ExportFailure::taken(to)),
+                        // An archive in cold storage cannot be read back, so the upload's result is all there is.
                         Err(problem) if problem.cause == Cause::Cold && uploaded.is_ok() => {}
                         Err(problem) => return Err(Failure::from(problem).into()),
                     }

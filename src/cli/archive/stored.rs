@@ -18,8 +18,8 @@ use std::rc::Rc;
 /// each request is twice as long as the last.
 const REQUEST_BYTES_MIN: u64 = 512;
 const REQUEST_BYTES_MAX: u64 = 8 << 20;
-/// Consecutive ranges that were fetched from a bucket accumulate in memory until they reach this size, since the end of
-/// an encrypted archive is read more than once.
+/// Consecutive ranges from a bucket are kept in memory until they reach this size, and the next range then replaces
+/// them. This saves requests when a reader seeks back, as it does at the end of an archive to find the label.
 const KEPT_BYTES: usize = 256 << 10;
 
 /// Why an archive cannot be read.
@@ -57,7 +57,7 @@ impl Unreadable {
         })
     }
 
-    /// The problem for an error that the archive's content has caused.
+    /// Classifies an error from decrypting or parsing an archive, as opposed to a failed request to its bucket.
     pub(super) fn of_content(at: &Location, error: &io::Error) -> Self {
         let lacks_key = error.get_ref().is_some_and(|inner| inner.is::<LacksKey>());
         let cause = if lacks_key {
@@ -130,6 +130,8 @@ impl<'a> Access<'a> {
         };
         let missing = || Unreadable::new(Cause::Missing, at, "there is no such archive");
 
+        // `Remote` leaves the error of a failed request here, since the decryption and tar layers would make it look
+        // like damage to the archive.
         let fault = Cell::new(None);
         let mut stored: Box<dyn Seekable + '_> = match at {
             Location::S3 { bucket, key } => {
@@ -161,6 +163,7 @@ impl<'a> Access<'a> {
         };
 
         let read = is_encrypted(&mut stored).and_then(|is_encrypted| {
+            // An unencrypted archive passes through `decrypt` unchanged.
             let content = &mut self.key.decrypt(stored)?;
             read(Opened {
                 content,
@@ -221,10 +224,12 @@ impl Read for Remote<'_> {
                 .bucket
                 .internal_read_range(self.key, range)
                 .map_err(|error| {
+                    // `Access::read` reports this error in place of whatever the layers above make of the generic one.
                     self.fault.set(Some(error));
                     io::Error::other("the bucket has failed")
                 })?;
 
+            // Keep a limited amount of what was already read, so that a short seek back needs no new request.
             if continues && self.held.len() < KEPT_BYTES {
                 self.held.extend(part);
             } else {

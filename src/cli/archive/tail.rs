@@ -11,8 +11,8 @@ use std::io::{self, Error, ErrorKind, Read as _, SeekFrom};
 const TAIL_BYTES: [u64; 3] = [2560, 32 << 10, 1 << 20];
 /// How many bytes are read at a time in the backward search for the manifest's tar header.
 const SEARCH_BYTES: u64 = 64 << 10;
-/// The longest line that a manifest may have when it is read from the archive's end. The number of members, from which
-/// the limit is otherwise derived, is unknown then.
+/// The longest line that a manifest may have when it is read from the archive's end. One line lists all the tar file's
+/// members, so a reader that has counted them derives the limit from their number instead.
 const LINE_BYTES_MAX: u64 = 64 << 20;
 
 /// What the last bytes of an uncompressed archive show.
@@ -44,6 +44,9 @@ fn end(input: &mut dyn Seekable) -> io::Result<Option<End>> {
     reader::header(input)?;
 
     let length = input.seek(SeekFrom::End(0))?;
+
+    // Read ever longer tails until one holds the manifest's whole last line, which may be a label. If none does, that
+    // line is too long for a label, or is the manifest's only one.
     let mut without_label = None;
     for from in TAIL_BYTES.map(|bytes| length.saturating_sub(bytes)) {
         let tail = read_at(input, from, length)?;
@@ -76,7 +79,8 @@ fn end(input: &mut dyn Seekable) -> io::Result<Option<End>> {
     }
 }
 
-/// Finds and reads the manifest. Without an `end` the archive is compressed, and is read from its start.
+/// Finds and reads the manifest, searching backwards from `end`, where its text ends. `end` is `None` for a compressed
+/// archive, which has to be read from its start.
 fn find_manifest(input: &mut dyn Seekable, end: Option<End>) -> io::Result<Manifest> {
     let Some(End { text_end, .. }) = end else {
         return reader::read_from(input, None, "verifying", |_| Ok(())).map(|(_, manifest)| manifest);
@@ -108,7 +112,8 @@ pub(super) fn manifest(input: &mut dyn Seekable) -> io::Result<Manifest> {
     found.map_err(name_truncation)
 }
 
-/// Reads the archive's [`Link`]. Where a label gives its position, the list of members is not read.
+/// Reads the archive's [`Link`]. If the archive has a label, that gives the link's position, and the manifest's list of
+/// tar members is skipped.
 pub(super) fn link(input: &mut dyn Seekable) -> io::Result<Link> {
     let found = end(input).and_then(|end| match end {
         Some(End {

@@ -20,11 +20,11 @@ pub(super) fn refuse_the_backup_key(config: &Config, to: &Location) -> Result<()
     }
 }
 
-/// Checks what an export to `to` would overwrite. Returns the label if it is an earlier archive of the same store or
-/// workspace. Fails if anything else is there, unless `takes_over` is set.
+/// Checks what an export to `to` would overwrite. If `to` holds an earlier archive of the same store or workspace,
+/// returns its label. Fails if anything else is there, unless `takes_over` is set.
 ///
-/// `follows` is the archive that a new increment follows. The increment may also replace another increment of that
-/// archive.
+/// If the export is an increment, `follows` is the label of its predecessor. The export may then also replace an
+/// increment that directly follows the same predecessor.
 pub(super) fn replaced_archive(
     access: &Access<'_>,
     subject: &Subject,
@@ -44,13 +44,15 @@ pub(super) fn replaced_archive(
         return Ok(None);
     }
 
-    match access.label(to, None) {
+    let known_length = None;
+    match access.label(to, known_length) {
         Ok(label) if !takes_over && repository::is_in_chain(to, &label) => Err(Failure::usage(format!(
             "{to} belongs to a chain, which replacing it would break. Nothing was written.\n\
              Choose another name, or continue the chain with --chain"
         ))),
         Ok(label) if subject.owns(&label) => {
-            if subject.database_only && label.objects_left_in.is_none() {
+            let may_hold_objects = label.objects_left_in.is_none();
+            if subject.database_only && may_hold_objects {
                 complain(format_args!(
                     "warning: {to} may hold media objects, and is replaced by an archive without any"
                 ));

@@ -67,11 +67,11 @@ struct StreamExtent {
     extent: Extent,
 }
 
-/// Writes an archive's items to a scratch file, and notes where each tenant's lie.
+/// Writes an archive's items to a scratch file, and notes where in that file each tenant's items are.
 pub(super) struct Sorter<'a> {
     file: BufWriter<Paced<'a>>,
     bytes: u64,
-    /// The workspaces that `--replace-workspace` selects. If it is empty, all tenants are imported.
+    /// The workspaces that `--replace-workspace` selects. An empty set means that the import takes all tenants.
     wanted: BTreeSet<RealmId>,
     realms: BTreeMap<RealmId, Found>,
     streams: Vec<StreamExtent>,
@@ -141,8 +141,9 @@ impl<'a> Sorter<'a> {
         Ok(())
     }
 
-    /// The entry of the workspace or namespace that owns `partition`, created if necessary. `None` if that is not to be
-    /// imported. Also notes whether the partition is the federation hub's.
+    /// The entry of the workspace or namespace that owns `partition`, created if necessary. `None` if the owner is
+    /// another kind of realm, or is not selected for the import. Also notes whether the partition is the federation
+    /// hub's.
     fn found(&mut self, partition: &str) -> Option<&mut Found> {
         self.has_hub |= partition.starts_with(drover_storage::cluster::HUB_REALM);
         let realm = partition_named(partition).map_or_else(|| RealmId(partition.into()), |it| it.realm);
@@ -156,9 +157,11 @@ impl<'a> Sorter<'a> {
     fn sort(&mut self, item: Item<'_>, extent: Extent) -> bool {
         match item {
             Item::FirstSeq(seq) => self.first_seq = seq,
+            // The floor stream's head covers the blob ids of removed inboxes. Those of the others are covered below.
             Item::Head(stream, seq) if Some(stream) == Kind::INBOX.floor() => {
                 self.inbox_floor = self.inbox_floor.max(Some(seq));
             }
+            // This record marks an inbox that was still being imported when the archive was written.
             Item::Record { stream, seq, id, .. }
                 if stream.kind == Kind::INBOX && (seq, id) == trueseal::transfer::UNFINISHED =>
             {
@@ -186,11 +189,15 @@ impl<'a> Sorter<'a> {
                 };
 
                 if workspace_name(partition).is_some() {
+                    // This record marks a workspace that was still being imported.
                     found.is_partial |= key == UNFINISHED;
+                    // The salt, by which a resumed import recognises the workspace, is in the main partition. That is
+                    // the one with an empty `part`.
                     if key == SALT && partition_named(partition).is_some_and(|it| it.part.is_empty()) {
                         found.salt = Some(extent);
                     }
                 } else {
+                    // `Self::found` accepts only workspaces and Skald namespaces, so this is a namespace.
                     found.exists |= key == skald::HEADER_KEY;
                     let queue = skald::queue_of(key, value).map(|key| Stream {
                         kind: Kind::QUEUE,
@@ -269,13 +276,15 @@ impl<'a> Sorter<'a> {
             .map(|it| it.extent)
     }
 
-    /// The tenants that can be added: first the workspaces and namespaces, then the inboxes.
+    /// The tenants that can be added: first the workspaces and namespaces, then the inboxes. A workspace or namespace
+    /// counts only if the archive shows that it exists and was not being added or deleted.
     pub(super) fn tenants(&self) -> impl Iterator<Item = Items> {
         let realms = self
             .realms
             .iter()
             .filter(|(realm, _)| self.has(realm))
             .map(|(realm, found)| {
+                // The set puts the streams in order, and yields each only once.
                 let streams = BTreeSet::from_iter(&found.streams)
                     .into_iter()
                     .flat_map(|stream| self.extents(*stream));
@@ -306,7 +315,8 @@ impl<'a> Sorter<'a> {
         }))
     }
 
-    /// Reads an extent from the scratch file, and appends it to `out` as one frame of a step's data.
+    /// Reads an extent from the scratch file, and appends it to `out` as a length-prefixed frame. The data of an import
+    /// step, as the relay receives it, is a sequence of such frames.
     pub(super) fn read(&self, extent: Extent, out: &mut Vec<u8>) -> io::Result<()> {
         let mut chunk = vec![0; extent.bytes as usize];
         self.file
@@ -316,8 +326,8 @@ impl<'a> Sorter<'a> {
         frames::write(out, &chunk)
     }
 
-    /// Returns the data by which a relay recognises a tenant that an interrupted import of this source has already
-    /// added: a workspace's salt, or the keys of a namespace's queues.
+    /// Returns the data that identifies a tenant: a workspace's salt, or the keys of a namespace's queues. When an
+    /// interrupted import is repeated, the relay recognises by it the tenants that it has already added.
     pub(super) fn origin(&self, realm: &RealmId) -> io::Result<Vec<u8>> {
         let mut out = Vec::new();
         match (self.realms.get(realm), Tenant::of(realm)) {

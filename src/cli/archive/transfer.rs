@@ -9,7 +9,8 @@ use drover_storage::blob::{Object, ObjectName};
 use std::collections::HashSet;
 use std::io::{self, Read};
 
-/// The largest object in a batch. A larger one is uploaded in parts of this size anyway.
+/// The largest object in a batch. A larger one does not fit into a single request, since it is uploaded in parts of
+/// at least this size.
 const BATCHED_BYTES_MAX: u64 = 8 << 20;
 /// A batch of objects is held in memory. It is sent once it has this many bytes, or `BATCH_OBJECTS` objects.
 const BATCH_BYTES: u64 = 32 << 20;
@@ -88,7 +89,8 @@ fn download_batch(
     Ok(())
 }
 
-/// Identifies an object of this name and length, in few enough bytes for millions of them.
+/// Identifies an object by a 128-bit hash of its name and length. That is short enough to keep millions of keys in
+/// memory, and long enough that collisions are negligible.
 pub(super) fn object_key(name: &str, bytes: u64) -> [u8; 16] {
     let hash = blake3::Hasher::new()
         .update(name.as_bytes())

@@ -17,20 +17,20 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// How long the relay may take to answer a request.
+/// How long the relay may take to answer a request. It answers only after it has run all import steps in the request.
 const PATIENCE: Duration = Duration::from_secs(3600);
-/// How long an idle relay counts as idle before it is asked again.
+/// How long the import command caches the relay's answer that it has no clients.
 const IDLE_FOR: Duration = Duration::from_millis(100);
-/// How long a busy relay counts as busy before it is asked again.
+/// How long the import command caches the relay's answer that it has clients.
 const BUSY_FOR: Duration = Duration::from_secs(1);
-/// How many bytes the command writes between two syncs while the relay has no clients. The first client that returns
-/// may have to wait for one such sync.
+/// How many bytes the command writes between two syncs while the relay has no clients. The relay may share the disk,
+/// so the first client that connects may have to wait for one such sync.
 const IDLE_SYNCED_BYTES: usize = 8 << 20;
 /// While the relay has clients, the command pauses twice as long as each write took, so it uses the disk for a third of
 /// the time at most.
 const BUSY_PACE: Pace = Pace::pausing(2);
 
-/// What the command knows of the relay on this machine.
+/// Whether a relay is running on this machine and has clients, as far as the import command knows.
 #[derive(Clone, Copy, PartialEq)]
 enum Relay {
     Absent,
@@ -45,7 +45,7 @@ pub(super) struct Watch<'a> {
     config: &'a Config,
     /// The relay's last answer, and when it came.
     last: Cell<(Relay, Instant)>,
-    /// Whether the relay is of an earlier release, which takes steps only as JSON.
+    /// Whether the relay is of an earlier release, which accepts import steps only in JSON and not in CBOR.
     takes_only_json: Cell<bool>,
 }
 
@@ -70,7 +70,7 @@ impl<'a> Watch<'a> {
         watch
     }
 
-    /// Has the running relay run these steps.
+    /// Sends these import steps to the running relay, and returns how each of them ended.
     pub(super) fn request(&self, steps: &[Step]) -> Result<Vec<Ended>, Failure> {
         let answer = if self.takes_only_json.get() {
             let body = serde_json::json!({ "steps": steps }).to_string();
@@ -118,7 +118,7 @@ impl<'a> Watch<'a> {
         relay
     }
 
-    /// Whether a relay has clients now.
+    /// Whether the watched relay has clients now. A relay that does not say counts as having some.
     pub(super) fn is_busy(&self) -> bool {
         matches!(self.relay(), Relay::Busy | Relay::Unknown)
     }
@@ -134,7 +134,8 @@ impl<'a> Watch<'a> {
     }
 }
 
-/// A file that is written at the pace that the [`Watch`] calls for.
+/// A file that is written slowly while the [`Watch`] reports that the running relay has clients, so that the writes do
+/// not hold up the relay's disk syncs.
 pub(super) struct Paced<'a> {
     watch: &'a Watch<'a>,
     file: PacedFile,
@@ -148,8 +149,8 @@ impl Paced<'_> {
         &self.file.file
     }
 
-    /// Gives up the file's contents. If the relay has clients, the disk blocks are freed gradually, because freeing
-    /// them all at once would delay it.
+    /// Frees the file's disk blocks. If the relay has clients, that is done gradually, because freeing them all at once
+    /// would delay the relay.
     pub(super) fn discard(&self) {
         if let Ok(file) = self.file().try_clone() {
             drop(Scratch::of(file, self.watch.is_busy()));

@@ -1,4 +1,4 @@
-//! Deleting old chains. A chain is deleted only if all of this holds:
+//! Deleting old chains. A chain is a full archive with its increments, and is deleted only if all of this holds:
 //!
 //! - It is the exporting store's own.
 //! - Enough newer chains are unbroken according to their labels, and one of those has just been verified in full.
@@ -6,7 +6,8 @@
 //! - It is not the last to hold a key or a file that the newest export could not read.
 //! - No other export has written to the repository since this one began.
 //!
-//! A restored copy's first export deletes nothing unless it fails, since the original may still be running.
+//! The first export of a relay that was restored from a backup deletes nothing, since the original relay may still be
+//! running. Only if that export fails may `Repository::make_room` delete chains for the retry.
 
 use super::next::Next;
 use super::{Number, Repository, Verdict};
@@ -26,15 +27,16 @@ pub(in crate::cli::archive) enum Deleted {
     OldChains,
 }
 
-/// Why old chains are left after an archive was written.
+/// Why the deletion of old chains after a successful export did not complete.
 pub(in crate::cli::archive) enum PruneError {
     /// The repository could not be read to choose the chains. None was deleted.
     Unexamined(Failure),
-    /// An archive of the new increment's own chain is missing or damaged. No chain was deleted.
+    /// The increment that was just written belongs to a chain with a missing or damaged archive. No chain was deleted.
     DamagedChain(Unreadable),
-    /// The new increment's own chain could not be read, and may be intact. No chain was deleted.
+    /// The chain of the increment that was just written could not be read, but is not known to be damaged. No chain was
+    /// deleted.
     UnverifiedChain(Unreadable),
-    /// The deletion itself has failed, possibly after some chains.
+    /// Deleting the chosen chains has failed. Some of them may have been deleted already.
     DeletionFailed(Failure),
 }
 
@@ -53,14 +55,16 @@ impl From<PruneError> for Failure {
     }
 }
 
-/// A key file or other file that the newest export could not read, with the newest chain that still has a copy of it.
+/// Pairs a file that the newest export could not read, such as a key file, with the newest chain of archives that may
+/// still hold a copy of it.
 struct LastHolder {
     chain: u32,
     file: String,
 }
 
 impl Repository<'_> {
-    /// Deletes the chains that are older than the newest `keep`, after the archive `written` was added.
+    /// Deletes the chains that are older than the newest `keep`, after the archive `written` was added. `absent` lists
+    /// the claimed objects that the object store lacks, whose last copies must not be deleted.
     pub(in crate::cli::archive) fn prune(
         &mut self,
         written: &Next,
@@ -68,7 +72,7 @@ impl Repository<'_> {
         absent: &Absent,
         out: &mut Output<'_>,
     ) -> Result<(), PruneError> {
-        // A restored copy's first export deletes nothing: the chains are its original's, which may still be running.
+        // After a restore, the existing chains were written by the original relay, and that relay may still be running.
         if written.is_first_of_copy {
             return Ok(());
         }
@@ -96,7 +100,8 @@ impl Repository<'_> {
         Ok(())
     }
 
-    /// Deletes old chains after the export of `failed` has failed, so that the retry has room.
+    /// Deletes old chains after an export has failed, so that the retry has room. `failed` is the archive that the
+    /// export was to write.
     pub(in crate::cli::archive) fn make_room(
         &mut self,
         failed: &Next,
@@ -105,20 +110,22 @@ impl Repository<'_> {
         find_absent: impl FnOnce() -> Result<Absent, Failure>,
         out: &mut Output<'_>,
     ) -> Result<Deleted, Failure> {
-        // If the failed archive starts a new chain, the oldest kept chain would be deleted once the archive is written.
-        // On a full disk, delete that chain beforehand, or the new one would never fit.
+        // If the retry starts a new chain, its success will push out the oldest kept chain. On a full disk, delete that
+        // chain beforehand, or the new one would never fit.
         let keep = if disk_is_full && failed.number.starts_chain() {
             keep - 1
         } else {
             keep
         };
 
-        // Even with `--keep 1`, one chain must survive until its successor exists.
+        // With `--keep 1`, `keep` may now be 0, but one chain must survive until its successor exists.
         let old_chains = self.chains_beyond(failed, keep.max(1))?;
         let Some(&oldest) = old_chains.first() else {
             return Ok(Deleted::Nothing);
         };
 
+        // The newest intact chain survives even if it is one of `old_chains`. The search for it stops at `oldest`,
+        // because an earlier chain could supersede none of them.
         let old_chains = match self.newest_intact_chain(oldest)? {
             Some(intact) => self.superseded_by(intact, old_chains),
             // No chain has passed verification, so none is deleted.
@@ -232,26 +239,27 @@ impl Repository<'_> {
     /// The files that the newest export could not read, each with the newest chain that holds it.
     fn last_holders(&self) -> Result<Vec<LastHolder>, Failure> {
         let mut holders = Vec::new();
-        // The unreadable files for which no archive with a copy has been found yet. The list is initialised from the
-        // newest label that can be read.
+        // The files that still need a holder. They start as those that the newest readable archive lists in its label
+        // as unread by its export.
         let mut wanted: Option<Vec<String>> = None;
         for &number in self.archives.keys().rev() {
             let Verdict::Usable(label) = Verdict::of(self.label(number))? else {
                 continue;
             };
 
-            // Release 0.2.0 saves no settings, and its labels do not list the files that it could not read. For its
-            // archives, the key files are looked up on this machine and in the manifest instead.
-            let has_setup = label.setup_hash.is_some();
+            // Release 0.2.0 saves no settings and does not fill in `label.unread`. For its archives, the key files that
+            // this machine lacks count as unread, and the manifest shows which of them an archive holds.
+            let lists_unread = label.setup_hash.is_some();
             let files = wanted.get_or_insert_with(|| {
-                if has_setup {
+                if lists_unread {
                     label.unread.clone()
                 } else {
                     keys::lost(self.access.config)
                 }
             });
             let mut held = files.clone();
-            if has_setup {
+            if lists_unread {
+                // An archive is assumed to hold every file that its export did not report as unread.
                 held.retain(|file| !label.unread.contains(file));
             } else {
                 held = self.key_files_in(number, &held)?;
@@ -267,7 +275,7 @@ impl Repository<'_> {
         Ok(holders)
     }
 
-    /// Returns the paths in `files` whose key files the archive's manifest lists.
+    /// Returns those paths in `files` that are key files and that the manifest of the archive `number` lists.
     fn key_files_in(&self, number: Number, files: &[String]) -> Result<Vec<String>, Failure> {
         let with_name = |file| Some((keys::name_at(self.access.config, String::as_str(file))?, file));
         let mut wanted = Vec::from_iter(files.iter().filter_map(with_name));
@@ -278,12 +286,14 @@ impl Repository<'_> {
         let mut held = Vec::new();
         let bytes = self.archives[&number].bytes;
         let read = self.access.read(&self.location(number), Some(bytes), |archive| {
+            // Key files are never put into an unencrypted archive.
             if !archive.is_encrypted {
                 return Ok(());
             }
             for entry in tail::manifest(archive.content)?.entries.read()? {
                 let member = entry?.name;
                 if let Some(key) = member.strip_prefix("keys/") {
+                    // A name may be that of the ACME folder, which counts as held if any file in it is.
                     let found = wanted.extract_if(.., |(name, _)| key.split('/').next() == Some(*name));
                     held.extend(found.map(|(_, file)| file.clone()));
                 }
@@ -291,7 +301,7 @@ impl Repository<'_> {
             Ok(())
         });
 
-        // A damaged archive restores no key, so the search goes on in the one before it.
+        // No key can be restored from an unusable archive, so it counts as holding none.
         match Verdict::of(read)? {
             Verdict::Usable(()) => Ok(held),
             Verdict::Unusable(_) => Ok(Vec::new()),
@@ -339,6 +349,7 @@ impl Repository<'_> {
             // Delete the newest archive first, so that what an interruption leaves can still be restored.
             for number in archives.iter().rev() {
                 self.delete_archive(*number).map_err(|error| {
+                    // `writing` adds advice if the file system is read-only.
                     Failure::unavailable(format!("chain {chain} was not deleted: {error}")).writing(&error)
                 })?;
                 self.archives.remove(number);
@@ -363,7 +374,8 @@ impl Repository<'_> {
         if let Location::File(file) = self.location(number) {
             fs::remove_file(&file)?;
 
-            // A killed export may have left the staged file of the next archive. The chain's folder goes once it is empty.
+            // Remove the chain's folder if it is now empty. A killed export may have left the staged file of the next
+            // archive there, which would prevent that.
             let next = u64::from(number.position) + 1;
             let _ = fs::remove_file(file.with_file_name(format!(".{next:04}.tar.partial")));
             let _ = fs::remove_dir(file.with_file_name(""));

@@ -26,13 +26,13 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Component, Path, PathBuf};
 
-/// The folder, within the data folder, for files such as certificates when this machine takes over the archive's
-/// settings. Those settings are rewritten to point here.
+/// The folder, within the data folder, into which files such as certificates are unpacked when this machine adopts the
+/// archive's settings. The settings that name those files are rewritten to point here.
 const RESTORED_FOLDER: &str = "restored";
 /// The folder, within the data folder, for an archive's files that were not put in place. Nothing reads it.
 const NOT_RESTORED_FOLDER: &str = "not-restored";
 
-/// What was put in place.
+/// The outcome of restoring an archive's key files and settings on this machine.
 pub(in crate::cli::archive) struct Restored {
     /// A line for each file that was written.
     pub(in crate::cli::archive) report: String,
@@ -46,15 +46,16 @@ pub(in crate::cli::archive) struct Restored {
 struct File {
     /// The setting that names the file or its folder. `None` if the file lies in the data folder.
     setting: Option<Key>,
-    /// The file's path within the setting's folder or the data folder.
-    within: Option<String>,
+    /// The file's path within the folder that `setting` names or, without a setting, within the data folder. `None` if
+    /// the setting names the file itself.
+    relative_path: Option<String>,
     content: Vec<u8>,
     /// Whether the file is a key that the relay has made, and not one that the operator provides.
-    is_own_key: bool,
+    is_generated_key: bool,
 }
 
-/// Writes an archive's key files, its other files and, on an unconfigured machine, its settings. If a file cannot be
-/// written, the rest are still restored before this fails.
+/// Writes an archive's key files and the files that its settings name, such as certificates. On an unconfigured machine
+/// it also writes the archive's settings. If a file cannot be written, the rest are still restored before this fails.
 pub(in crate::cli::archive) fn restore(
     config: &Config,
     environment: &Environment,
@@ -64,8 +65,10 @@ pub(in crate::cli::archive) fn restore(
     let setup = setup.unwrap_or_default();
     let files = files_of(key_files, &setup)?;
     let own = SavedSettings::of(config);
+    // `places` are the archive's settings that say where the data is, and `serving` are all its others.
     let (serving, places) = split_off_places(&setup.settings);
 
+    // If this machine has another store, that store's relay would read the adopted settings too.
     let adopts =
         !serving.0.is_empty() && is_unconfigured(config, &own) && !is_second_store(config, environment);
     let settings = if adopts {
@@ -89,7 +92,7 @@ pub(in crate::cli::archive) fn restore(
     if adopts {
         settings_file = restorer.write_settings(&settings, &places);
     } else {
-        restorer.name_other_settings(&settings, &serving, &places);
+        restorer.warn_of_differing_settings(&settings, &serving, &places);
     }
 
     if !restorer.failures.is_empty() {
@@ -106,17 +109,18 @@ pub(in crate::cli::archive) fn restore(
     })
 }
 
-/// Merges the key files and the files that the saved settings name into one list. A file is skipped if this release
-/// does not know its setting.
+/// Merges the key files and the files that the saved settings name into one list. A file of the second kind is
+/// skipped if this release does not know its setting.
 fn files_of(key_files: Vec<KeyFile>, setup: &Setup) -> Result<Vec<File>, Failure> {
     let mut files = Vec::new();
     for (name, content) in key_files {
+        // A key file that no setting names lies in the data folder, and its name is its path there.
         let setting = keys::setting(&name);
         files.push(File {
             setting,
-            within: setting.is_none().then_some(name),
+            relative_path: setting.is_none().then_some(name),
             content,
-            is_own_key: true,
+            is_generated_key: true,
         });
     }
 
@@ -134,9 +138,9 @@ fn files_of(key_files: Vec<KeyFile>, setup: &Setup) -> Result<Vec<File>, Failure
         }
         files.push(File {
             setting: Some(key),
-            within: saved.within.clone(),
+            relative_path: saved.within.clone(),
             content: STANDARD.decode(&saved.base64).map_err(|_| malformed())?,
-            is_own_key: false,
+            is_generated_key: false,
         });
     }
     Ok(files)
@@ -180,8 +184,8 @@ fn is_unconfigured(config: &Config, own: &SavedSettings) -> bool {
         .keys()
         .all(|name| is_place(name) || key_named(name).is_some_and(is_of_the_machine));
 
-    // A data folder from which backups were made is not a new machine's. If it lacks settings that the archive has, the
-    // operator has removed them on purpose.
+    // A machine that has made backups was already in service, so its settings are the operator's choice, even if they
+    // are few.
     let is_new = last_backup_s(&config.data_dir()) == 0;
     states_only_basics && is_new && config.unread_secrets().is_empty()
 }
@@ -197,7 +201,7 @@ fn is_second_store(config: &Config, environment: &Environment) -> bool {
 
     let mut others = environment.clone();
     others.retain(|(name, _)| {
-        // Compare by prefix, to also remove the variable that names a file with the setting's value.
+        // Compare by prefix, so that the `_FILE` variant of a variable is removed too.
         let name = name.to_string_lossy();
         !name.starts_with(Key::DataDir.name()) && !name.starts_with(Key::DatabaseUrl.name())
     });
@@ -219,7 +223,8 @@ fn is_second_store(config: &Config, environment: &Environment) -> bool {
 fn adopt(config: &Config, serving: &SavedSettings, own: SavedSettings, files: &[File]) -> SavedSettings {
     let mut settings = serving.clone();
 
-    // The folder of certificates has to exist even if it is empty.
+    // The folder of certificates is moved and created even if the archive has no file in it, because the relay does not
+    // start if that folder is missing.
     let moved = files
         .iter()
         .filter_map(|file| file.setting)
@@ -250,6 +255,8 @@ struct Restorer<'a> {
 }
 
 impl Restorer<'_> {
+    /// Writes `file` where `settings` say, or sets it aside. `settings` are this machine's own or the adopted ones, in
+    /// which `adopt` has already redirected the files' paths into the data folder.
     fn restore_file(&mut self, file: &File, settings: &SavedSettings) {
         // Skip the TrueSeal key file if a setting holds the same key. The relay then needs no file, and the file's path
         // may not be writable.
@@ -258,9 +265,10 @@ impl Restorer<'_> {
             return;
         }
 
+        // Only key files that lie in the data folder have no setting.
         let name = file.setting.map_or("keys", Key::name);
         let with_inner_path = |mut path: PathBuf| {
-            path.extend(&file.within);
+            path.extend(&file.relative_path);
             path
         };
         let aside = with_inner_path(name.into());
@@ -278,7 +286,7 @@ impl Restorer<'_> {
         };
 
         let is_another_there = fs::read(&path).is_ok_and(|there| there != file.content);
-        if is_another_there && !file.is_own_key {
+        if is_another_there && !file.is_generated_key {
             let saved = self.set_aside(&aside, &file.content);
             complain(format_args!(
                 "warning: kept {} ({name}), which differs from the file in the archive. {saved}",
@@ -287,7 +295,7 @@ impl Restorer<'_> {
             return;
         }
 
-        let what = if file.is_own_key { "key file" } else { "file" };
+        let what = if file.is_generated_key { "key file" } else { "file" };
         match put(what, &path, &file.content) {
             Ok(line) => self.report += &line,
             Err(error) => {
@@ -344,8 +352,8 @@ impl Restorer<'_> {
     /// Warns that another relay on this machine might read the settings `file` too. The warning is given if environment
     /// variables chose this import's store and the file is outside the data folder.
     ///
-    /// The import cannot rule such a relay out. If that relay is stopped and only its own environment names its store,
-    /// the machine looks like a new one.
+    /// The import cannot detect such a relay if it is stopped and only its own environment names its store. At its next
+    /// start, that relay would pick up the archive's settings.
     fn warn_if_shared(&self, file: &Path) {
         let is_variable = |key| self.config.source(key) == Source::Environment;
         let folder = file.parent().and_then(|folder| folder.canonicalize().ok());
@@ -359,9 +367,14 @@ impl Restorer<'_> {
         }
     }
 
-    /// Warns of the archive's settings that this machine lacks or has with another value, and saves the archive's
-    /// settings in the data folder.
-    fn name_other_settings(&self, own: &SavedSettings, serving: &SavedSettings, places: &SavedSettings) {
+    /// Warns of the archive's `serving` settings that are missing or different in this machine's `own`. If there are
+    /// any, saves the archive's settings, `serving` and `places`, in the data folder.
+    fn warn_of_differing_settings(
+        &self,
+        own: &SavedSettings,
+        serving: &SavedSettings,
+        places: &SavedSettings,
+    ) {
         let differing = serving
             .0
             .iter()
