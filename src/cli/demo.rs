@@ -74,6 +74,7 @@ enum Protocol {
 /// Exit code 64 if the relay given with `--relay` refuses the invite as used, expired or unknown; 69 if a step fails or
 /// the demo times out. A failure after `out` was closed is ignored.
 pub(crate) fn demo(args: &DemoArgs, out: &mut Output<'_>) -> Result<(), Failure> {
+    // The worker thread keeps the clients' tasks running while the demo blocks, as it does to restart the relay.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -92,12 +93,15 @@ pub(crate) fn demo(args: &DemoArgs, out: &mut Output<'_>) -> Result<(), Failure>
             None => tokio::time::timeout(PATIENCE, show(args.quic, out)).await,
         }
     });
+    // The demo is over or has timed out, so nothing that is still running is worth waiting for.
     runtime.shutdown_background();
 
     match shown {
         Ok(Ok(())) => Ok(()),
+        // Only `running::show` returns a `Failure`, for a refused invite.
         Ok(Err(error)) if error.is::<Failure>() => Err(Failure::usage(error.to_string())),
         Ok(Err(_)) if out.is_closed() => Ok(()),
+        // `writing` adds advice if the cause is a read-only file system.
         Ok(Err(error)) => Err(Failure::unavailable(format!("demo: {error:#}")).writing(&*error)),
         Err(_) => Err(Failure::unavailable("demo: it took longer than a minute")),
     }
@@ -113,6 +117,7 @@ async fn show(quic: bool, out: &mut Output<'_>) -> anyhow::Result<()> {
     writeln!(out, "     {}\n     {}\n", relay.link, relay.code)?;
 
     let [laptop, phone, tablet, recovery] = std::array::from_fn(|_| Identity::generate());
+    // A group id is any 32 bytes. The identity serves only as a source of random ones.
     let team = GroupId(Identity::generate().public().0);
     let link: InviteLink = relay.link.parse()?;
     let founding = Founding::new(relay.endpoint.clone(), &link, &relay.code, team);
@@ -120,8 +125,8 @@ async fn show(quic: bool, out: &mut Output<'_>) -> anyhow::Result<()> {
         .found(&laptop, &recovery.public())
         .await
         .context("founding")?;
-    let mut desk = relay.client(&laptop, team)?;
-    publish(&mut workspace, &mut desk, &laptop, |set| {
+    let mut laptop_client = relay.client(&laptop, team)?;
+    publish(&mut workspace, &mut laptop_client, &laptop, |set| {
         set.add(&phone.public()).add(&tablet.public());
     })
     .await?;
@@ -132,11 +137,11 @@ async fn show(quic: bool, out: &mut Output<'_>) -> anyhow::Result<()> {
 
     // A real team agrees on this key with MLS; here the devices simply share one.
     let sealer = Sealer::new()?;
-    let pocket = relay.client(&phone, team)?;
-    let mut on_phone = pocket.subscribe(team, Cursor::Stored).await?;
-    let couch = relay.client(&tablet, team)?;
-    let mut on_tablet = couch.subscribe(team, Cursor::Stored).await?;
-    let stored = sealer.send(&desk, team, SENTINEL).await?;
+    let phone_client = relay.client(&phone, team)?;
+    let mut on_phone = phone_client.subscribe(team, Cursor::Stored).await?;
+    let tablet_client = relay.client(&tablet, team)?;
+    let mut on_tablet = tablet_client.subscribe(team, Cursor::Stored).await?;
+    let stored = sealer.send(&laptop_client, team, SENTINEL).await?;
     writeln!(
         out,
         "3. The laptop sent a sealed message; the relay stored it durably as number {stored}."
@@ -152,7 +157,7 @@ async fn show(quic: bool, out: &mut Output<'_>) -> anyhow::Result<()> {
         sealer.receive(&mut on_tablet).await?
     )?;
 
-    publish(&mut workspace, &mut desk, &laptop, |set| {
+    publish(&mut workspace, &mut laptop_client, &laptop, |set| {
         set.remove(&tablet.public());
     })
     .await?;
@@ -162,15 +167,17 @@ async fn show(quic: bool, out: &mut Output<'_>) -> anyhow::Result<()> {
         "4. The laptop published a set without the tablet: its socket was closed at once, and it is refused"
     )?;
     writeln!(out, "   when it comes back.\n")?;
-    drop((couch, on_tablet));
+    drop((tablet_client, on_tablet));
 
     sealer
-        .send(&desk, team, "sent just before the power went")
+        .send(&laptop_client, team, "sent just before the power went")
         .await?;
     relay.kill_and_restart()?;
-    let stored = sealer.send(&desk, team, "and after it came back").await?;
+    let stored = sealer
+        .send(&laptop_client, team, "and after it came back")
+        .await?;
     // Make the phone send something. Over QUIC an idle client would notice the restart only at its next keep-alive.
-    pocket.reconcile(team).await?;
+    phone_client.reconcile(team).await?;
     writeln!(
         out,
         "5. The relay was killed (SIGKILL) and started again. The devices came back by themselves; the next"
@@ -191,7 +198,7 @@ async fn show(quic: bool, out: &mut Output<'_>) -> anyhow::Result<()> {
     )?;
 
     let guest = Identity::generate();
-    let seen = invite(&relay.endpoint, &mut desk, &laptop, &guest, team).await?;
+    let seen = invite(&relay.endpoint, &mut laptop_client, &laptop, &guest, team).await?;
     writeln!(
         out,
         "6. The laptop issued an invite; a new device redeemed link and code, got the sealed bundle of the"
@@ -201,13 +208,25 @@ async fn show(quic: bool, out: &mut Output<'_>) -> anyhow::Result<()> {
         "   group ({seen} bytes) and committed its scope. It is admitted until its entry is in the set.\n"
     )?;
 
+    // A recovery key works once, so the rotation names the next one. The replacement is on probation: it may add
+    // members, but remove only the entries that are listed here.
     let replacement = Identity::generate();
-    let successor = Identity::generate();
-    let set = workspace.recovery_rotation(&recovery, &replacement.public(), &successor.public(), [])?;
-    let mut spare = Connection::connect(&relay.endpoint, &recovery, &Hello::groups([team])).await?;
-    workspace.publish(&mut spare, set).await.context("recovery")?;
-    let found = relay.client(&replacement, team)?;
-    let mut on_replacement = found.subscribe(team, Cursor::Stored).await?;
+    let next_recovery = Identity::generate();
+    let removable_entries = [];
+    let set = workspace.recovery_rotation(
+        &recovery,
+        &replacement.public(),
+        &next_recovery.public(),
+        removable_entries,
+    )?;
+    let mut recovery_connection =
+        Connection::connect(&relay.endpoint, &recovery, &Hello::groups([team])).await?;
+    workspace
+        .publish(&mut recovery_connection, set)
+        .await
+        .context("recovery")?;
+    let replacement_client = relay.client(&replacement, team)?;
+    let mut on_replacement = replacement_client.subscribe(team, Cursor::Stored).await?;
     let first = sealer.receive(&mut on_replacement).await?;
     writeln!(
         out,
@@ -230,7 +249,7 @@ async fn show(quic: bool, out: &mut Output<'_>) -> anyhow::Result<()> {
         "   {bytes} bytes) for the text of message 1 finds it {hits} times."
     )?;
     anyhow::ensure!(hits == 0, "the store holds plaintext");
-    for client in [desk, pocket, found] {
+    for client in [laptop_client, phone_client, replacement_client] {
         client.close().await;
     }
     Ok(())
@@ -264,11 +283,12 @@ async fn refused(relay: &Relay, device: &Identity, group: GroupId) -> anyhow::Re
 /// Issues an invite and redeems it as another device. Returns the size of the bundle that the device received.
 async fn invite(
     relay: &Endpoint,
-    desk: &mut Client,
+    issuer_client: &mut Client,
     issuer: &Identity,
     guest: &Identity,
     group: GroupId,
 ) -> anyhow::Result<usize> {
+    // The demo runs no MLS, so `epoch`, `ct` and `update_pub` are arbitrary placeholders.
     let bundle = joining::SealedBundle {
         group,
         epoch: 1,
@@ -282,22 +302,23 @@ async fn invite(
         update_pub: [7; 32],
         bundles: vec![bundle],
     };
-    let issued = Dialer::retry(async || invites::create_invite(desk, issuer, &draft).await)
+    let issued = Dialer::retry(async || invites::create_invite(issuer_client, issuer, &draft).await)
         .await
         .context("creating an invite")?;
 
     let mut nonce = drover_wire::id::Nonce(Default::default());
     getrandom::fill(&mut nonce.0)?;
     let bundles = Dialer::retry(async || {
-        let mut door = Connection::open(relay).await?;
-        let seat = Reservation::reserve_as(&mut door, issued.token, &issued.code, guest, nonce).await?;
-        Ok((seat.bundles(&mut door, group).await?, seat, door))
+        let mut anonymous = Connection::open(relay).await?;
+        let seat = Reservation::reserve_as(&mut anonymous, issued.token, &issued.code, guest, nonce).await?;
+        Ok((seat.bundles(&mut anonymous, group).await?, seat, anonymous))
     });
-    let (bundles, seat, door) = bundles.await.context("reserving")?;
-    door.close().await;
+    let (bundles, seat, anonymous) = bundles.await.context("reserving")?;
+    anonymous.close().await;
 
     let committed = Dialer::retry(async || {
         seat.commit(&mut Connection::open(relay).await?, group).await?;
+        // The login only proves that the guest is now admitted.
         Connection::connect(relay, guest, &Hello::groups([group])).await
     });
     committed.await.context("committing")?.close().await;

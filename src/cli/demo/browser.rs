@@ -17,6 +17,8 @@ use tokio::time::MissedTickBehavior;
 
 const FRAME_INTERVAL: Duration = Duration::from_millis(20);
 const FRAME_BYTES: usize = 160;
+/// The id of the speaker's only media stream.
+const STREAM_ID: [u8; 4] = [0; 4];
 
 /// Runs until SIGINT or SIGTERM.
 pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
@@ -40,7 +42,8 @@ pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
 async fn serve(out: &mut Output<'_>) -> anyhow::Result<()> {
     // A page can pin a self-signed certificate for WebTransport but not for WebSocket, which therefore goes without TLS.
     let plain = free_address()?;
-    let relay = Relay::start(true, &[("DROVER_PLAIN_LISTEN", &plain)])?;
+    let with_quic = true;
+    let relay = Relay::start(with_quic, &[("DROVER_PLAIN_LISTEN", &plain)])?;
     let [speaker, recovery] = std::array::from_fn(|_| Identity::generate());
     let group = GroupId(random()?);
     let call_id = CallId(random()?);
@@ -51,7 +54,9 @@ async fn serve(out: &mut Output<'_>) -> anyhow::Result<()> {
         .found(&speaker, &recovery.public())
         .await?;
     let connection = Connection::connect(&relay.endpoint, &speaker, &Hello::groups([group])).await?;
-    let mut call = Call::join(connection, call_id, group, 1, call::OFFER, b"").await?;
+    let epoch = 1;
+    let offer_body = b"";
+    let mut call = Call::join(connection, call_id, group, epoch, call::OFFER, offer_body).await?;
 
     let settings = serde_json::json!({
         "group": group.0,
@@ -83,7 +88,7 @@ async fn serve(out: &mut Output<'_>) -> anyhow::Result<()> {
                 // In place of audio, a frame holds its send time in milliseconds.
                 let mut frame = (started.elapsed().as_secs_f64() * 1e3).to_be_bytes().to_vec();
                 frame.resize(FRAME_BYTES, 0);
-                call.send([0; 4], seq, &frame).await?;
+                call.send(STREAM_ID, seq, &frame).await?;
                 seq += 1;
             }
         }

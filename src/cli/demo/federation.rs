@@ -15,6 +15,9 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+/// The position before the first entry of an inbox or of the routing log.
+const FROM_START: u64 = 0;
+
 pub(crate) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let identity = |id| Identity::new(id, &random());
@@ -37,7 +40,8 @@ pub(crate) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
         .await
     };
 
-    let server = Server::start(config, Some(Key::Federation), &mut io::sink()).await?;
+    let only_protocol = Some(Key::Federation);
+    let server = Server::start(config, only_protocol, &mut io::sink()).await?;
     writeln!(
         out,
         "1. A hub listens on ws://{address} and trusts the edges alpha and beta.\n"
@@ -60,7 +64,8 @@ pub(crate) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
     builder
         .wait_for(|status| status.cursor.as_ref().is_some_and(|cursor| cursor.seq == 2))
         .await?;
-    let entries = builder.inbox(0, 10).await?;
+    let entries_max = 10;
+    let entries = builder.inbox(FROM_START, entries_max).await?;
     let received = &entries.first().context("nothing arrived")?.envelope;
     writeln!(
         out,
@@ -80,7 +85,9 @@ pub(crate) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
             Some(vec![cause]),
         )
         .await?;
-    for entry in planner.receive(0, 1).await? {
+    // Unlike `inbox`, `receive` waits until there is an entry.
+    let replies_max = 1;
+    for entry in planner.receive(FROM_START, replies_max).await? {
         writeln!(
             out,
             "4. builder@beta replied:\n     {}\n",
@@ -99,7 +106,8 @@ pub(crate) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
     writeln!(out, "6. The hub's routing log has no bodies and no agent names:")?;
     planner.stop().await;
     builder.stop().await;
-    let log = report::log_page(&*server.running.store, 0, u64::MAX)?;
+    let retention_ms = u64::MAX;
+    let log = report::log_page(&*server.running.store, FROM_START, retention_ms)?;
     server.stop().await;
     for row in log["rows"].as_array().into_iter().flatten() {
         writeln!(out, "     {row}")?;

@@ -29,7 +29,9 @@ impl Relay {
         let data = tempfile::tempdir()?;
         let listen = free_address()?;
         let mut command = Command::new(std::env::current_exe()?);
-        launch::place(command.env_clear(), data.path(), &listen, "127.0.0.1:0")
+        // `place` sets the variables for the data folder and the two listeners. The demo never uses the second one.
+        let observability_listen = "127.0.0.1:0";
+        launch::place(command.env_clear(), data.path(), &listen, observability_listen)
             .arg("serve")
             .envs(settings.iter().copied())
             .current_dir(&data);

@@ -32,12 +32,14 @@ pub(super) async fn show(
         .pop()
         .context("the log holds no invite; `drover workspace new NAME` prints one")?;
     let [laptop, phone, recovery, group] = [(); 4].map(|()| Identity::generate());
+    // A group has no key pair. The identity serves only as a source of 32 random bytes.
     let group = GroupId(group.public().0);
 
     let dialer = Dialer::new(relay.clone());
     let founding = Founding::new(relay.clone(), &link, &code, group).dialer(dialer.clone());
     let founded = Dialer::retry(async || founding.found(&laptop, &recovery.public()).await).await;
     let mut workspace = founded.map_err(|error| match error.code() {
+        // The relay answers every bad invite with this code, to hide the reason.
         Some(Code::SeatsExhausted) => anyhow!(Failure::usage(format!(
             "{error}: the invite is used, expired or from another relay; `drover workspace new NAME` prints a new one"
         ))),

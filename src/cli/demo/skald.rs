@@ -8,19 +8,22 @@ use serde_json::json;
 use std::io::Write;
 
 pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
-    let mut relay = Relay::start(false, &[("DROVER_SKALD", "on"), ("RUST_LOG", "error")])?;
+    let with_quic = false;
+    let mut relay = Relay::start(with_quic, &[("DROVER_SKALD", "on"), ("RUST_LOG", "error")])?;
     let at = relay.endpoint.clone();
     let agent_keys = Keys::generate();
     let phone_keys = Keys::generate();
     let mut agent = Agent::connect(&at, &agent_keys).await?;
-    let qr_code = agent.invite(300).await?.to_json();
+    let pairing_window_secs = 300;
+    let qr_code = agent.invite(pairing_window_secs).await?.to_json();
     writeln!(
         out,
         "1. An agent logged in and opened a pairing window. Its QR code says:\n     {qr_code}\n"
     )?;
 
     let invitation = Invitation::from_json(&qr_code)?;
-    let device = Device::ios("");
+    let no_push_token = "";
+    let device = Device::ios(no_push_token);
     skald::pair(&at, &phone_keys, &invitation, &device).await?;
     let Event::Paired(contact, _) = agent.next().await? else {
         bail!("the agent was not told about the phone")
@@ -34,9 +37,11 @@ pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
 
     let mut to_phone = agent_keys.channel_to_client(&contact)?;
     let mut from_agent = phone_keys.channel_to_agent(&invitation.agent)?;
+    let is_live = false;
     agent
-        .send(&to_phone.seal(&notification("Approve the deployment?"), false))
+        .send(&to_phone.seal(&notification("Approve the deployment?"), is_live))
         .await?;
+    // The relay answers only once the message is durable, so the kill cannot lose it.
     agent.presence().await?;
     relay.kill_and_restart()?;
     writeln!(
@@ -50,9 +55,11 @@ pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
         receive(&mut phone, &mut from_agent).await?
     )?;
 
-    let mut agent = skald::redial(3, || Agent::connect(&at, &agent_keys)).await?;
+    let attempts = 3;
+    let mut agent = skald::redial(attempts, || Agent::connect(&at, &agent_keys)).await?;
+    let is_live = true;
     agent
-        .send(&to_phone.seal(&notification("The build is at 80%"), true))
+        .send(&to_phone.seal(&notification("The build is at 80%"), is_live))
         .await?;
     writeln!(
         out,

@@ -17,7 +17,8 @@ pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
         ("TRUESEAL_RELAY_LISTEN_HEALTH", "127.0.0.1:0"),
         ("TRUESEAL_RELAY_MIN_FREE_BYTES", "0"),
     ];
-    let mut relay = Relay::start(false, &settings)?;
+    let with_quic = false;
+    let mut relay = Relay::start(with_quic, &settings)?;
     let key: Keypair = std::fs::read_to_string(relay.data.path().join("trueseal.key"))?.parse()?;
     let push_port = push.parse::<std::net::SocketAddr>()?.port();
     let address: RelayAddress = format!("trueseal://{}@{receive}?push={push_port}", key.public()).parse()?;
@@ -26,7 +27,7 @@ pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
         "1. A relay created its key. Devices need only its address:\n     {address}\n"
     )?;
 
-    // Real devices seal to the recipient's public key; here they share a secret one.
+    // Real devices seal to the recipient's public key; here they share a symmetric key.
     let sealer = Sealer::new()?;
     let phone = Keypair::generate();
     let sealed = sealer.seal(SENTINEL)?;
