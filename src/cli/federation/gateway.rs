@@ -44,7 +44,8 @@ const OWN_FILES: u32 = 64;
 
 pub(super) fn run(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     logging::install_on_stderr(config);
-    for warning in config.warnings(false) {
+    let serves_weald = false;
+    for warning in config.warnings(serves_weald) {
         tracing::warn!("{warning}");
     }
     let runtime = runtime()?;
@@ -61,7 +62,7 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     let mut options = settings::edge(config)?;
     options.agents = agents;
     // A command may be longer than the envelope that it becomes, because a JSON escape such as \u00e9 is up to three
-    // times as long as its character.
+    // times as long as its character. The fourth share leaves room for the command's own fields and white space.
     let command_bytes_max = 4 * options.envelope_bytes_max as usize;
 
     let http = config
@@ -83,10 +84,13 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     }
 
     let id = identity.edge_id().to_owned();
+    // The data folder is the only configured path that the gateway creates. If it is relative, a start in the wrong
+    // working directory would create a second one.
     config.refuse_duplicate(Key::DataDir)?;
     let folder = config.data_dir().join(format!("edge-{id}"));
-    for (path, depth) in [(&config.data_dir(), 0), (&folder, 1)] {
-        preflight::check_owner(path, Access::READ_OK | Access::WRITE_OK, depth)?;
+    // Check the data folder itself, and the edge's folder together with the files directly in it.
+    for (path, levels_below) in [(&config.data_dir(), 0), (&folder, 1)] {
+        preflight::check_owner(path, Access::READ_OK | Access::WRITE_OK, levels_below)?;
     }
     if !folder.exists() {
         tracing::warn!(folder = %config.data_dir().display(),
@@ -95,7 +99,7 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     let edge = &Edge::start(identity, trust, &folder, options).await?;
 
     // To notice when the folder is moved or replaced, the gateway watches a permanent file in it. The journal cannot
-    // serve for that, because each compaction replaces it.
+    // serve for that, because each compaction replaces it. Log messages name the data folder, not this file.
     let witness = folder.join("anchor");
     let anchor = File::options()
         .append(true)
@@ -110,15 +114,17 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     let listen = address.map_or("off".into(), |address| address.to_string());
     tracing::info!(id = %Safe(&id), listen = %Safe(listen), "federation gateway started");
     let api = Arc::new(Api::new(id, edge.clone(), polls_max as usize));
+    // The HTTP server stops when `_serving` is dropped at the end of this function.
     let (_serving, ended) = oneshot::channel();
     if let Some(socket) = socket {
+        let is_audited = false;
         tokio::spawn(listener::serve_with_limits(
             socket,
             router(api.clone(), anchor),
             listener::HEADERS,
             command_bytes_max,
             connections_max,
-            false,
+            is_audited,
             ended,
         ));
     }
@@ -147,6 +153,7 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
         edge.set_trust(trust?).await
     });
 
+    // `reload` never ends. A wait for a condition that is never true ends only when the edge has stopped by itself.
     let failed = tokio::select! {
         _ = signals.next() => false,
         () = input => false,
@@ -223,6 +230,7 @@ fn router(api: Arc<Api>, anchor: Arc<Anchor>) -> Router {
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(ready))
         .fallback(not_found)
+        // `serve_with_limits` already limits a body to the size of a command, which may exceed axum's default.
         .layer(DefaultBodyLimit::disable())
         .with_state(api)
 }
@@ -237,6 +245,7 @@ async fn collect_events(api: &Api) {
     loop {
         let event = match events.recv().await {
             Ok(event) => event,
+            // The edge has dropped events that were not fetched in time. Inbox entries are not events, so none is lost.
             Err(RecvError::Lagged(_)) => continue,
             Err(RecvError::Closed) => {
                 api.end_events();

@@ -115,13 +115,15 @@ impl Command {
             |trust: &TrustFile| path(&trust.trust_file, "--trust-file", Key::FederationTrustFile);
 
         match &self {
+            // These two commands create a file. If its path is a relative one from the settings, they could create a
+            // second key or trust file in the wrong working directory.
             Self::Keygen { key, .. } if key.key_file.is_none() => {
                 config.refuse_duplicate(Key::FederationKeyFile)?
             }
             Self::Trust(TrustCommand::Add(add)) if add.trust.trust_file.is_none() => {
                 config.refuse_duplicate(Key::FederationTrustFile)?;
             }
-            // Print the signed envelope without terminal escaping, because its canonical form is defined byte for byte.
+            // Turn off terminal escaping for the print below, because an envelope's form is defined byte for byte.
             Self::Sign { .. } => _ = out.verbatim(),
             _ => {}
         }
@@ -137,6 +139,7 @@ impl Command {
                 verify(&files::read_trust(&trust_path(&trust)?)?, &input(config, file)?).map_err(invalid)?
             }
         };
+        // `out` remembers a failed write, which becomes the exit code when the command ends.
         let _ = out.print(&(text + "\n"));
         Ok(())
     }
@@ -230,7 +233,9 @@ impl Add {
             )));
         }
         let was_hub = old.hub().is_some_and(|(hub, _)| hub == id);
-        if !self.force && self.hub.is_some() && old.hub().is_some() && !was_hub {
+        // `--hub URL` makes this peer the hub.
+        let becomes_hub = self.hub.is_some();
+        if !self.force && becomes_hub && old.hub().is_some() && !was_hub {
             return Err(Failure::usage(
                 "the file names a different hub; --force replaces it",
             ));
@@ -252,7 +257,7 @@ impl Add {
         for (name, value) in given.filter(|(_, value)| !value.is_null()) {
             record[name] = value.clone();
         }
-        if was_hub || self.hub.is_some() {
+        if was_hub || becomes_hub {
             file["hub"] = record;
         } else {
             edges.push(record);
@@ -261,7 +266,8 @@ impl Add {
 
         let text = format!("{file:#}\n");
         Trust::parse(&text).map_err(|error| Failure::usage(error.to_string()))?;
-        write(path, &text, mode, true)?;
+        let replace = true;
+        write(path, &text, mode, replace)?;
         let verb = if old.peers.contains_key(id) {
             "updated"
         } else {
@@ -290,8 +296,8 @@ fn check(path: &Path) -> Result<String, Failure> {
     Ok(text)
 }
 
-/// Completes and signs a draft of an envelope. The draft is not signed yet, so it may have a byte order mark, `null` for
-/// an absent field, and a time with an offset.
+/// Completes and signs a draft of an envelope. The draft may have a byte order mark, `null` for an absent field, and a
+/// time with an offset, since these are normalised before signing.
 fn sign(identity: &Identity, text: &str) -> Result<String, Fault> {
     let text = text.trim_start_matches('\u{feff}');
     let Some(Value::Object(given)) = json::parse(text) else {

@@ -83,7 +83,7 @@ impl Api {
         }
     }
 
-    /// The answer to a command, and its status if it goes over HTTP.
+    /// Runs a command, and returns an HTTP status and the answer. The stdio interface ignores the status.
     pub(super) async fn execute(&self, bytes: &[u8]) -> (StatusCode, String) {
         let command = match Command::parse(bytes) {
             Ok(command) => command,
@@ -109,48 +109,54 @@ impl Api {
 
     async fn run(&self, command: &Command<'_>) -> Result<String, Refusal> {
         let reference = command.raw("ref");
+        let is_ok = true;
         Ok(match &*command.string("op")? {
             "agent" => {
                 self.set_agent(command).await?;
-                answer(reference, true, [])
+                answer(reference, is_ok, [])
             }
             "send" => answer(
                 reference,
-                true,
+                is_ok,
                 [("event_id", self.send(command).await?.to_string().into())],
             ),
             "inbox" => {
-                let after = command.whole("after", Some(0))?;
-                let limit = command.whole("limit", Some(ENTRIES_DEFAULT))? as usize;
+                let after = command.whole_number_or("after", Some(0))?;
+                let limit = command.whole_number_or("limit", Some(ENTRIES_DEFAULT))? as usize;
                 let arrival = self
                     .edge
                     .wait_for(|status| status.inbox > 0 && status.last_entry > after);
                 self.poll(command, arrival).await?;
                 let entries = self.edge.inbox(after, limit).await?;
+                let event_name = None;
                 answer(
                     reference,
-                    true,
-                    [("entries", entries.iter().map(|it| entry(it, None)).collect())],
+                    is_ok,
+                    [(
+                        "entries",
+                        entries.iter().map(|it| entry(it, event_name)).collect(),
+                    )],
                 )
             }
             "done" => {
-                self.edge.done(command.whole("up_to", None)?).await?;
-                answer(reference, true, [])
+                self.edge.done(command.whole_number_or("up_to", None)?).await?;
+                answer(reference, is_ok, [])
             }
             "events" => {
                 // Events are numbered anew at each start. A position beyond the last event must date from before a
                 // restart, so begin again at 0.
-                let after = command.whole("after", Some(0))?;
+                let after = command.whole_number_or("after", Some(0))?;
                 let after = if after > self.events.borrow().count {
                     0
                 } else {
                     after
                 };
                 let events = self.poll(command, self.events(after)).await?;
+                // There are no events if the wait has timed out (outer `None`) or the edge has stopped (inner `None`).
                 let (last, lines) = events.flatten().unwrap_or((after, Vec::new()));
                 answer(
                     reference,
-                    true,
+                    is_ok,
                     [
                         ("last", last.into()),
                         ("events", lines.iter().map(|line| Value::Raw(line)).collect()),
@@ -168,7 +174,7 @@ impl Api {
                     ("polls", (polls as u64).into()),
                     ("cursor", status.cursor.as_ref().map_or(Value::Null, Value::from)),
                 ];
-                answer(reference, true, fields)
+                answer(reference, is_ok, fields)
             }
             _ => {
                 return Err(Refusal::of_field(
@@ -323,8 +329,8 @@ impl Api {
         self.events.send_modify(|events| events.ended = true);
     }
 
-    /// Appends an event to the buffer of recent events. If the buffer then exceeds [`EVENTS_BYTES_MAX`], its oldest
-    /// events are dropped.
+    /// Appends an event to the buffer of recent events. The oldest events are first dropped until the buffer is within
+    /// [`EVENTS_BYTES_MAX`], so it exceeds that size by the new event at most.
     pub(super) fn record(&self, event: &Event) {
         let (name, mut fields) = match event {
             Event::Connected => ("connected", Vec::new()),
@@ -343,6 +349,7 @@ impl Api {
                 let fields = [("event_id", id.to_string().into()), ("status", status.into())];
                 ("outcome", fields.into_iter().chain(code).collect())
             }
+            // `Event::Ignored` is only logged, and is not passed on to the application.
             _ => return,
         };
         fields.push(("event", name.into()));

@@ -86,12 +86,12 @@ impl<'a> Command<'a> {
         Ok(Self(members))
     }
 
-    /// The JSON text of a member, even if it is `null`.
+    /// The JSON text of the command's field `key`. Unlike `given`, this does not treat `null` as absent.
     pub(super) fn raw(&self, key: &str) -> Option<&'a str> {
         self.0.iter().find(|(name, _)| name == key).map(|(_, text)| *text)
     }
 
-    /// The JSON text of a member. `null` counts as absent.
+    /// The JSON text of the command's field `key`. `null` counts as absent.
     pub(super) fn given(&self, key: &str) -> Option<&'a str> {
         self.raw(key).filter(|text| *text != "null")
     }
@@ -103,8 +103,8 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// Reads a member as a non-negative number in any JSON notation. A number beyond 53 bits is rounded, which is
-    /// harmless for the positions and limits that commands carry.
+    /// Reads the field `key` as a non-negative number in any JSON notation. A number beyond 53 bits is rounded, which
+    /// is harmless for the positions and limits that commands carry.
     pub(super) fn number(&self, key: &str) -> Result<Option<f64>, Refusal> {
         let Some(text) = self.given(key) else {
             return Ok(None);
@@ -116,7 +116,7 @@ impl<'a> Command<'a> {
     }
 
     /// A whole number, such as `100`, `100.0` or `1e2`. Without a `default` it is required.
-    pub(super) fn whole(&self, key: &str, default: Option<u64>) -> Result<u64, Refusal> {
+    pub(super) fn whole_number_or(&self, key: &str, default: Option<u64>) -> Result<u64, Refusal> {
         let number = match self.number(key) {
             Ok(None) => default,
             Ok(Some(number)) if number.fract() == 0.0 => Some(number as u64),

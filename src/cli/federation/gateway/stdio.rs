@@ -29,7 +29,7 @@ impl Stdout {
     }
 }
 
-/// Makes a background job's read of its terminal fail with `EIO`. By default it suspends the whole process.
+/// Makes a background job's read of its terminal fail with `EIO`. By default such a read suspends the whole process.
 fn keep_running_in_background() {
     // SAFETY: `SIG_IGN` installs no handler, and nothing else in the process uses this signal.
     #[allow(unsafe_code)]
@@ -42,13 +42,16 @@ fn keep_running_in_background() {
 pub(super) async fn read_commands(api: &Api, stdout: &Stdout, bytes_max: usize) -> io::Result<()> {
     keep_running_in_background();
     let mut stdin = BufReader::new(io::stdin());
-    // Set while the rest of an oversized line is skipped.
+    // Set while an oversized line is skipped. It looks for the command's `ref`, the caller's correlation id, which the
+    // refusal must echo.
     let mut oversized: Option<RefFinder> = None;
     loop {
         let mut line = Vec::new();
         let mut limited = (&mut stdin).take(bytes_max as u64);
         while let Err(error) = limited.read_until(b'\n', &mut line).await {
-            if error.raw_os_error() != Some(libc::EIO) || !std::io::stdin().is_terminal() {
+            // A background job cannot read its terminal until it is brought to the foreground, so it keeps trying.
+            let is_in_background = error.raw_os_error() == Some(libc::EIO) && std::io::stdin().is_terminal();
+            if !is_in_background {
                 return Err(error);
             }
             tokio::time::sleep(BACKGROUND_RETRY).await;
@@ -66,7 +69,7 @@ pub(super) async fn read_commands(api: &Api, stdout: &Stdout, bytes_max: usize) 
         } else if line.is_empty() {
             return Ok(());
         } else if !command::without_bom(&line).trim_ascii().is_empty() {
-            let (_, answer) = api.execute(&line).await;
+            let (_http_status, answer) = api.execute(&line).await;
             stdout.print([answer]).await?;
         }
     }
