@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// The values that the bench's clients use for settings that the user has not given. They are quinn's defaults, listed
-/// wherever the relay's defaults differ, so that giving one setting changes no other.
+/// wherever the relay's differ. Without them, giving one setting would switch all others to the relay's defaults.
 const UNSTATED: [(&str, &str); 8] = [
     ("DROVER_QUIC_MIN_WINDOW", "0"),
     ("DROVER_QUIC_PACKET_THRESHOLD", "3"),

@@ -102,7 +102,9 @@ pub(crate) fn run(args: &ConformArgs, out: &mut Output<'_>) -> Result<(), Failur
         .enable_all()
         .build()
         .map_err(|error| Failure::unavailable(format!("no runtime: {error}")))?;
-    if args.invite.is_empty() && options.invites.len() > 1 {
+    // Logs may hold invites that are used up. A single invite is not checked, since there is no other to choose.
+    let invites_are_from_logs = args.invite.is_empty();
+    if invites_are_from_logs && options.invites.len() > 1 {
         // An error is ignored here, because the conformance run below meets it too and reports it.
         _ = runtime.block_on(keep_live_invites(&mut options));
     }

@@ -27,6 +27,9 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+/// The epoch of the group's retention records. It never advances, because the key that signs them is never replaced.
+const RETENTION_EPOCH: u64 = 0;
+
 /// Options that select the device and the relay.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DeviceArgs {
@@ -124,6 +127,7 @@ impl DeviceArgs {
     }
 
     async fn connect(&self, label: &'static str) -> Result<(Device, Client, Transfer), Failure> {
+        // The code may be the second value of `--invite` or the value of `--code`. Both forms yield `[link, code]`.
         let invite = [&self.invite[..], self.code.as_slice()].concat();
         if !matches!(invite.len(), 0 | 2) {
             return Err(Failure::usage(
@@ -132,7 +136,7 @@ impl DeviceArgs {
         }
         let tls = self.ca.as_deref().map(read_ca).transpose()?;
 
-        // The key is saved first, because an invite works only once.
+        // The new device's key is saved before the invite is redeemed, because an invite works only once.
         let is_new = !self.invite.is_empty() && !self.device.exists();
         if is_new && let Some(url) = &self.url {
             self.create(url).map_err(|error| unusable(&self.device, error))?;
@@ -147,6 +151,8 @@ impl DeviceArgs {
 
         let dialer = Dialer::new(device.endpoint.clone());
         let client = device.connect(&dialer, &invite).await.map_err(|error| {
+            // The relay answers every bad invite with `SeatsExhausted`, to hide the reason. `Invalid` means that the
+            // client library has rejected the arguments.
             let is_refused = error.code() == Some(Code::SeatsExhausted) || matches!(error, Error::Invalid(_));
             // If the invite was refused or no connection was made, no relay knows the new key, so its device file is
             // removed again.
@@ -176,10 +182,12 @@ impl Device {
         if let [link, code] = invite {
             let founding =
                 Founding::new(self.endpoint.clone(), &link.parse()?, code, self.group).dialer(dialer.clone());
+            // Founding requires a recovery key. Its secret half is not kept, so this workspace cannot be recovered.
             let recovery = Identity::generate().public();
             match Dialer::retry(async || founding.found(&self.identity, &recovery).await).await {
-                // An earlier run of the same command may have used the invite.
+                // An earlier run of the same command may have used the invite, so the login below is still tried.
                 Err(error) if error.code() == Some(Code::SeatsExhausted) => refused = Some(error),
+                // The invite was accepted, but the workspace is founded already, so only the login remains.
                 Err(Error::SetConflict { .. }) => {}
                 other => drop(other?),
             }
@@ -192,11 +200,14 @@ impl Device {
             first
                 .authenticate(&self.identity, &Hello::groups([self.group]))
                 .await?;
+            // A newly founded group still needs the record that lets this device sign its manifests. Repeating the
+            // record is harmless.
             if !invite.is_empty() {
                 retention::publish_control(&mut first, &self.control()).await?;
             }
             Ok(first)
         });
+        // If the login is refused too, this device never redeemed the invite, and the invite's refusal is the cause.
         let first = first.await.map_err(|error| match refused {
             Some(refused_invite) if error.refusal().is_some() => refused_invite,
             _ => error,
@@ -218,7 +229,7 @@ impl Device {
         let verifier = self.identity.public();
         Control {
             group: self.group,
-            epoch: 0,
+            epoch: RETENTION_EPOCH,
             verifier,
             prev: None,
             sig: Signature([0; 64]),
@@ -232,6 +243,7 @@ impl Device {
         let mut refused = None;
         loop {
             let mut position = retention::position(client, self.group).await?;
+            // An earlier upload may have listed the hash already, and it is to be listed only once.
             position.blobs.retain(|named| *named != hash);
             position.blobs.push(hash);
             if position.control_digest != Some(self.control().digest()) || position.blobs.len() > LIST_MAX {
@@ -242,15 +254,15 @@ impl Device {
             let prev = position.prev_manifest.map(|digest| digest.0.to_vec());
             let manifest = Manifest {
                 group: self.group,
-                epoch: 0,
+                epoch: RETENTION_EPOCH,
                 sequence,
                 prev,
                 blobs: position.blobs,
                 sig: Signature([0; 64]),
             };
             match retention::publish_manifest(client, &manifest.signed(&self.key())).await {
-                // Another upload may have taken this sequence number, so try again. A second refusal of the same number
-                // is returned as an error.
+                // The relay answers `MalformedHeader` if a manifest does not follow the group's latest one. Another
+                // upload may just have published one, so try again, unless the same sequence number was refused before.
                 Err(error) if error.code() == Some(Code::MalformedHeader) && refused != Some(sequence) => {
                     refused = Some(sequence);
                 }
@@ -287,6 +299,7 @@ pub(super) fn get(
     out: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let file = file.unwrap_or_else(|| hex(&hash.0).into());
+    // The download goes into a hidden file that replaces `file` once verified, which a pipe or a device does not allow.
     if file == Path::new("-") || fs::metadata(&file).is_ok_and(|meta| !meta.is_file()) {
         return Err(unusable(&file, "not a regular file"));
     }
@@ -295,10 +308,12 @@ pub(super) fn get(
         let downloaded = transfer.download(&mut client, hash, &file).await;
         client.close().await;
         downloaded.map_err(|error| match error {
+            // `writing` adds advice if the file system is read-only.
             Error::File(cause) => Failure::output(format!("{}: {cause}", file.display())).writing(&cause),
             error => explained(&transfer, error),
         })
     })?;
+    // `Failure::found` is exit code 1: the command ran and found a problem.
     let bytes = bytes.ok_or_else(|| {
         Failure::found(
             "the group has no such object; check the hash, and use the device file of its workspace",
