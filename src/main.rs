@@ -6,7 +6,8 @@ use mimalloc::MiMalloc;
 #[global_allocator]
 static GLOBAL: MiMalloc = MiMalloc;
 
-/// How often freed memory is returned to the system. It is slightly shorter than mimalloc's own purge delay.
+/// How often freed memory is returned to the system. It is slightly shorter than mimalloc's own purge delay, so that
+/// the purging thread usually gets there before mimalloc would do the work on a shard.
 const PURGE_EVERY: std::time::Duration = std::time::Duration::from_millis(900);
 
 /// The value for mimalloc's option `page_max_reclaim`. In mimalloc, a thread that frees a block in a page that no thread
@@ -15,7 +16,8 @@ const RECLAIMED_PAGES_MAX: std::ffi::c_long = 64;
 
 /// Bounds the lists of partly used pages, which mimalloc walks now and then in the middle of an allocation. When ten
 /// thousand connections end at once, they leave a hole in so many pages that one walk would hold up a shard for 20 ms.
-/// Pages beyond the bound are still reused, before a new one is taken.
+/// A page beyond the bound stays without an owner, on no thread's list. It is not wasted: mimalloc takes over such a
+/// page before it allocates a new one.
 fn bound_reclaimed_pages() {
     // `libmimalloc_sys` has no constant for `mi_option_page_max_reclaim`, so its number is written out. The assertion
     // fails the build if the number of options changes, since this one may then have moved.

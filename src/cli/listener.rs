@@ -90,11 +90,11 @@ impl<'a> Listener<'a> {
 
 /// A private listener that is reached by HTTP or HTTPS, perhaps through a proxy.
 struct Remote {
-    /// The listener's URL, without a login and a final slash.
+    /// The listener's URL, with any `USER:PASSWORD@` and any final slash removed.
     base: String,
     credentials: HeaderMap,
     /// The setting that the token is from.
-    token: Key,
+    token_setting: Key,
     client: PushClient,
     runtime: Runtime,
 }
@@ -130,13 +130,14 @@ impl Remote {
         };
         credentials.insert(header::AUTHORIZATION, value(authorization)?);
 
+        // `PushClient` serves as a plain HTTP client here. Its options take only the outgoing proxy from `config`.
         let client = PushClient::new(Options::of(config));
         let client =
             client.map_err(|error| Failure::unavailable(format!("cannot make requests: {error}")))?;
         Ok(Self {
             base,
             credentials,
-            token: key,
+            token_setting: key,
             client: client.reading_up_to(ANSWER_BYTES_MAX as usize),
             runtime: runtime()?,
         })
@@ -144,13 +145,16 @@ impl Remote {
 
     fn ask(&self, method: &str, path: &str, body: &str, patience: Duration) -> Result<Response, Failure> {
         let base = &self.base;
+        // There is no telling whether a reverse proxy is in between, so the path is always made safe for one.
+        let path = for_a_proxy(path);
         let mut request = Request::builder()
             .method(method)
-            .uri(format!("{base}{}", for_a_proxy(path)))
+            .uri(format!("{base}{path}"))
             .header(header::CONTENT_TYPE, "application/json")
             .body(Bytes::from(body.to_owned()))
             .map_err(|error| Failure::usage(format!("the request cannot be made: {error}")))?;
         request.headers_mut().extend(self.credentials.clone());
+        // Despite its name, `post` sends the request with the method that it has.
         let response = self.runtime.block_on(self.client.post(request, patience));
         let response =
             response.map_err(|error| Failure::unavailable(format!("no answer from {base}: {error}")))?;
@@ -160,7 +164,7 @@ impl Remote {
             value.is_some_and(|value: &HeaderValue| value.as_bytes().starts_with(start.as_bytes()))
         };
         let status = response.status();
-        let token = self.token.name();
+        let token = self.token_setting.name();
         let is_of_a_relay = ["application/json", "text/plain"]
             .iter()
             .any(|media_type| starts(header::CONTENT_TYPE, media_type));

@@ -82,7 +82,9 @@ impl Command {
                 as_table(&admin.list()?)
             }
             Action::RaiseFloors => {
+                // Opening the store in this way raises the floors, which are the lower bounds of new sequence numbers.
                 let store = database::open_restored(&config, options)?;
+                // For some passes of the garbage collector, the marker protects objects whose records the restore lost.
                 set_restore_marker(&*store, RESTORE_MARKER_PASSES).map_err(|error| {
                     Failure::unavailable(format!("the database: {}", error.explain(&*store)))
                 })?;
@@ -93,6 +95,7 @@ impl Command {
             }
             Action::MoveHome => format!("the home is now {}\n", Scylla::internal_move_home(options)?),
         };
+        // `Output::end` reports a failed write.
         let _ = out.print(&text);
         Ok(())
     }

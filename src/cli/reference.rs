@@ -18,7 +18,7 @@ fn full_name(command: &Command) -> &str {
     command.get_bin_name().unwrap_or(command.get_name())
 }
 
-/// Turns help into Markdown, in which angle brackets and asterisks outside code would be markup.
+/// Turns a help text into Markdown by escaping each `<` and `*` outside code spans.
 fn prose(text: &str) -> String {
     let mut is_code = false;
     let mut escaped = String::new();

@@ -26,8 +26,8 @@ pub(crate) fn a_relay_answers(config: &Config) -> bool {
     ask(config, "GET", "/readyz", None, "").is_ok_and(is_relay)
 }
 
-/// Fails if a relay answers on the private listener. Called when no relay holds the configured store: the operator has
-/// then probably not named the relay's data folder, and would work on a store that nothing serves.
+/// Fails if a relay answers on the private listener. Call it once it is clear that no relay has the configured store
+/// open. A relay that answers anyway runs on another store, so the operator has probably named the wrong data folder.
 pub(crate) fn refuse_beside_a_relay(config: &Config) -> Result<(), Failure> {
     if !a_relay_answers(config) {
         return Ok(());
@@ -79,8 +79,8 @@ pub(crate) fn refuse_a_stray_default_store(config: &Config) -> Result<(), Failur
     Ok(())
 }
 
-/// Guards an import that is to replace data. Fails if the default store does not exist, but the working directory or
-/// the systemd service's data folder has one, which the operator probably meant.
+/// Guards an import that is to replace data. Fails if the settings name no store and none exists at the default
+/// location, but the working directory or the systemd service's data folder has a store, which was probably meant.
 pub(crate) fn refuse_to_replace_nothing(config: &Config) -> Result<(), Failure> {
     match store_nearby(config) {
         Some(folder) => {
@@ -132,6 +132,7 @@ pub(crate) fn request_with_retries(
 ) -> Result<private_client::Response, Failure> {
     let key = operator_key::read(&config.data_dir());
     let key = key.or_else(|error| {
+        // If the data folder has files of another user, that is the more helpful error.
         check_owners(config)?;
         Err(Failure::unavailable(format!(
             "a relay has the store, and its key can't be read: {error}. Does it run on {} ({})?",
@@ -150,6 +151,8 @@ pub(crate) fn request_with_retries(
             Key::ObservabilityListen.name(),
         )));
     } else if answer.status == 401 {
+        // A relay that rejects this folder's key runs on another folder. If what answered is not a relay at all, the
+        // caller gets its response.
         refuse_beside_a_relay(config)?;
     }
     Ok(answer)

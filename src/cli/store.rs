@@ -90,11 +90,14 @@ fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Fail
         }
         opened => {
             let store = opened.map_err(database::store_failure)?;
+            // The store was not locked, so a relay that answers runs on another one, which the operator probably meant.
             refuse_beside_a_relay(config)?;
             server::snapshot::copy(&store, &folder).map_err(database::store_failure)?
         }
     };
 
+    // A copy never overwrites a store. If one was here before, the relay has written to a different folder that has the
+    // same path in its view of the file system.
     if existed || !Embedded::is_complete(&folder) {
         return Err(Failure::output(format!(
             "the relay wrote the copy, but it is not visible at {}: the relay has its own view of the file system \
@@ -115,6 +118,7 @@ fn migrate(config: &Config, out: &mut Output) -> Result<(), Failure> {
             "warning: no store found: creating a new, empty one. If the relay has run before, check DROVER_DATA_DIR",
         );
     }
+    // These are the versions of the store's format or schema, before and after the migration.
     let (before, after) = match database::cluster(config)? {
         Some(options) => Scylla::internal_migrate(options)?,
         None => migrate_embedded(config)?,
@@ -132,6 +136,7 @@ fn migrate(config: &Config, out: &mut Output) -> Result<(), Failure> {
             after.current, after.newest
         );
     }
+    // `Output::end` reports a failed write.
     let _ = out.print(&report);
     Ok(())
 }

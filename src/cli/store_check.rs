@@ -20,19 +20,22 @@ const LOST_CONTROL_COMMITS: &str = "the lost control commits were the newest cha
 /// Verifies the store, and prints the location of any damage.
 ///
 /// # Errors
-/// Exit code 78 if the store is damaged or unusable. Exit code 69 if a relay holds it, if I/O fails, or if a relay runs
-/// on another store while the settings name none.
+/// Exit code 78 if the store is damaged or unusable. Exit code 69 if a relay holds it, or if I/O fails. Also 69 if the
+/// store was chosen only by default while a relay runs on a different one, which the operator probably meant.
 pub(crate) fn verify(config: &Config, out: &mut Output) -> Result<(), Failure> {
     let findings = Embedded::verify(&config.store_dir()).map_err(store_failure)?;
+    // The verification fails on a locked store. Only now is it known that a relay that answers runs on another store,
+    // in which case a verdict on the default store would mislead.
     if !config.names_store() {
         crate::cli::remote::refuse_beside_a_relay(config)?;
     }
 
     let mut text = listed(&findings.damage);
-    for mended in &findings.mended {
+    // Nothing has been changed: `mended` lists the faults that the relay will repair by itself.
+    for fault in &findings.mended {
         text += &format!(
             "the relay puts this right itself: {}",
-            listed(std::slice::from_ref(mended))
+            listed(std::slice::from_ref(fault))
         );
     }
     text += &format!(
@@ -45,6 +48,7 @@ pub(crate) fn verify(config: &Config, out: &mut Output) -> Result<(), Failure> {
             n => format!("damaged in {n} places"),
         }
     );
+    // `Output::end` reports a failed write.
     let _ = out.print(&text);
 
     if findings.damage.is_empty() {
@@ -73,6 +77,7 @@ fn listed(damage: &[Damage]) -> String {
 /// # Errors
 /// Exit code 78 if a store is unusable, and 69 if it is in use or I/O fails.
 pub(crate) fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(), Failure> {
+    // If the settings name no store and a relay's data is elsewhere, the default store is probably the wrong one.
     crate::cli::remote::refuse_a_stray_default_store(config)?;
     let mut deleted = 0;
     let mut advice = "";
@@ -113,7 +118,8 @@ pub(crate) fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(),
     Ok(())
 }
 
-/// Warns if a copy is on tmpfs or a container's overlay, and the data folder is on another kind of file system.
+/// Warns if `copy`, a snapshot or a repaired store, is on tmpfs or a container's overlay. There is no warning if the
+/// data folder is on the same kind of file system, since the copy is then no less durable than the original.
 pub(crate) fn warn_if_temporary(config: &Config, copy: &Path) {
     let kind = |path: &Path| rustix::fs::statfs(path).ok().map(|system| system.f_type);
     // TMPFS_MAGIC and OVERLAYFS_SUPER_MAGIC.

@@ -23,6 +23,14 @@ const FIXED_LINES: usize = 10;
 const FIRST: Duration = Duration::from_secs(1);
 const BAR_WIDTH: usize = 20;
 
+// The terminal's control sequences.
+const CLEAR_SCREEN: &str = "\x1b[2J";
+const CLEAR_REST_OF_SCREEN: &str = "\x1b[J";
+const CLEAR_REST_OF_LINE: &str = "\x1b[K";
+const CURSOR_HOME: &str = "\x1b[H";
+const WRAP_OFF: &str = "\x1b[?7l";
+const WRAP_ON: &str = "\x1b[?7h";
+
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// Watch the shards, workspaces and connections of the running relay. Ctrl-C ends it
@@ -60,7 +68,8 @@ impl Command {
             return Ok(());
         }
 
-        let _ = out.verbatim().print("\x1b[2J");
+        // From here on `out` lets control sequences through, so each frame's text is escaped below.
+        let _ = out.verbatim().print(CLEAR_SCREEN);
         while !out.is_closed() {
             let height = height();
             // An error is shown in place of the tables and the loop goes on, so that `top` outlasts a restart of the
@@ -70,11 +79,13 @@ impl Command {
             let lines = String::from_iter(
                 text.lines()
                     .take(height - 1)
-                    .flat_map(|line| ["\x1b[K", line, "\n"]),
+                    .flat_map(|line| [CLEAR_REST_OF_LINE, line, "\n"]),
             );
             // Line wrapping is turned off and on again within one write, so the terminal needs no restoring if a signal
             // ends the program.
-            let _ = out.print(&format!("\x1b[H\x1b[?7l{lines}\x1b[?7h\x1b[J"));
+            let _ = out.print(&format!(
+                "{CURSOR_HOME}{WRAP_OFF}{lines}{WRAP_ON}{CLEAR_REST_OF_SCREEN}"
+            ));
             std::thread::sleep(Duration::from_secs(interval));
         }
         Ok(())
@@ -115,10 +126,11 @@ fn frame(relay: &Listener<'_>, sort: &str, earlier: &mut Value, height: usize) -
         "",
     );
     let before = std::mem::replace(earlier, relay.request("GET", "/nodes", "")?);
+    let latest = &*earlier;
     let nodes = Vec::from_iter(
-        elements(&earlier["nodes"])
+        elements(&latest["nodes"])
             .iter()
-            .map(|now| Node::new(now, &before)),
+            .map(|node| Node::new(node, &before)),
     );
 
     // The shards get at most a third of the rows. If there are more, the busiest are shown.
@@ -140,24 +152,31 @@ fn frame(relay: &Listener<'_>, sort: &str, earlier: &mut Value, height: usize) -
         |failure| format!("{failure}\n"),
         |listed| {
             let connections = elements(&listed["connections"]);
-            // The request for the busiest workspaces fails on a node of an earlier release, which cannot sort them. All
-            // figures of a workspace are then summed from the listed connections.
+            // The request for the busiest workspaces fails on a node of an earlier release, which cannot sort them. A
+            // workspace's rates are then summed over `connections`, as its backlog always is.
             let (busiest, summed) = match &busiest {
                 Ok(page) => (elements(&page["workspaces"]), "backlogs summed"),
                 Err(_) => (&[][..], "summed"),
             };
             let workspaces = workspace_table(connections, busiest, sort, rows / 2);
+            // The connections get the rows that the workspaces leave, which is at least half. The 1 makes up for the
+            // heading of `workspaces`, which is among the `FIXED_LINES`.
             let shown = connections.len().min(rows + 1 - workspaces.lines().count());
+            let first_column = "transport";
             format!(
                 "Workspaces, {summed} over the first {} of {} connections\n{workspaces}\n{}",
                 connections.len(),
                 listed["total"],
-                connection_table(&connections[..shown], "transport")
+                connection_table(&connections[..shown], first_column)
             )
         },
     );
 
-    let total = |field: &str| nodes.iter().fold(0.0, |sum, node| sum + number(&node.now[field]));
+    let total = |field: &str| {
+        nodes
+            .iter()
+            .fold(0.0, |sum, node| sum + number(&node.latest[field]))
+    };
     let rate = |field: &str| {
         nodes
             .iter()
@@ -165,7 +184,7 @@ fn frame(relay: &Listener<'_>, sort: &str, earlier: &mut Value, height: usize) -
     };
     Ok(format!(
         "{}: {} connections, {} calls\n{:.0} envelopes/s, fan-out {:.0}/s, in {}/s, out {}/s\n\n{shards}\n{lists}",
-        plain(&earlier["hostname"]),
+        plain(&latest["hostname"]),
         total("connections"),
         total("calls"),
         rate("envelopes"),
@@ -178,21 +197,23 @@ fn frame(relay: &Listener<'_>, sort: &str, earlier: &mut Value, height: usize) -
 /// A node's entry in the latest answer of `/nodes`, and its entry in the previous answer unless it has restarted in
 /// between.
 struct Node<'a> {
-    now: &'a Value,
+    latest: &'a Value,
     before: Option<&'a Value>,
 }
 
 impl<'a> Node<'a> {
-    fn new(now: &'a Value, before: &'a Value) -> Self {
-        let is_same = |node: &&Value| node["id"] == now["id"] && node["started_ms"] == now["started_ms"];
+    fn new(latest: &'a Value, before: &'a Value) -> Self {
+        let is_same =
+            |node: &&Value| node["id"] == latest["id"] && node["started_ms"] == latest["started_ms"];
         let before = elements(&before["nodes"]).iter().find(is_same);
-        Self { now, before }
+        Self { latest, before }
     }
 
     /// The growth per second of the number at a JSON pointer; 0 if it is unknown.
     fn rate(&self, pointer: &str) -> f64 {
-        let growth =
-            |pointer| Some(self.now.pointer(pointer)?.as_f64()? - self.before?.pointer(pointer)?.as_f64()?);
+        let growth = |pointer| {
+            Some(self.latest.pointer(pointer)?.as_f64()? - self.before?.pointer(pointer)?.as_f64()?)
+        };
         let seconds = growth("/uptime_seconds");
         match (growth(pointer), seconds) {
             (Some(grown), Some(seconds)) if seconds > 0.0 => grown / seconds,
@@ -206,15 +227,15 @@ impl<'a> Node<'a> {
         let row = |cells: [String; 4]| {
             let [shard, connections, load, bar] = cells;
             [
-                plain(&self.now["id"]),
-                plain(&self.now["state"]),
+                plain(&self.latest["id"]),
+                plain(&self.latest["state"]),
                 shard,
                 connections,
                 load,
                 bar,
             ]
         };
-        let shards = elements(&self.now["shards"])
+        let shards = elements(&self.latest["shards"])
             .iter()
             .enumerate()
             .map(|(at, shard)| {
@@ -255,8 +276,10 @@ fn workspace_table(connections: &[Value], busiest: &[Value], sort: &str, rows: u
     for workspace in busiest {
         let rates =
             ["bytes_in_per_second", "bytes_out_per_second"].map(|field| number(&workspace["rate"][field]));
+        // On a quiet relay even the busiest workspaces may be idle, and those get no row for being among them.
+        let has_traffic = rates != [0.0; 2];
         if let Some(name) = workspace["name"].as_str()
-            && rates != [0.0; 2]
+            && has_traffic
         {
             let [bytes_in, bytes_out, .., count] = sums.entry(name).or_default();
             [*bytes_in, *bytes_out] = rates;

@@ -90,9 +90,11 @@ impl Command {
             },
             ..*context
         };
+        // `config_with` forces the listed switches on, whatever the settings say.
         let config = || config_with(&context, &[Key::TrueSeal]);
 
         let text = match action {
+            // The flag is known only because trueseal-relay has it, which also spells it with one dash.
             Action::Serve {
                 reset_store: true, ..
             } => {
@@ -108,9 +110,11 @@ impl Command {
             }
             Action::Serve { .. } => return serve::alone(config()?, Key::TrueSeal),
             Action::Pubkey => keypair(&config()?)?.public().to_string(),
+            // The alternate form spells out both ports, even if they are the defaults.
             Action::Address { host } => format!("{:#}", address(&config()?, host.as_deref())?),
             Action::Genkey { keyout } => genkey(&keyout)?,
         };
+        // `Output::end` reports a failed write.
         let _ = out.print(&format!("{text}\n"));
         Ok(())
     }

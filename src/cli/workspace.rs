@@ -95,6 +95,7 @@ impl Command {
             location,
             action,
         } = self;
+        // Warnings about this machine's settings say nothing about a relay on another machine.
         let config = if location.is_remote() {
             context.config()?
         } else {
@@ -112,9 +113,11 @@ impl Command {
                 ));
             }
             Action::Remove { name, yes } => {
+                // A removal may raise the version of the store's format, of which the operator is warned.
                 super::store::telling_of_rise(&config, || remove(&config, &name, yes))?
             }
             Action::List(listing) if listing.is_paged() => listing.run(relay)?,
+            // Unlike `see`, this prefers a running relay to reading a database, since the relay is faster and current.
             Action::List(_) => live::see_latest(relay, &Question::List)?,
             Action::Show { name } => live::show(relay, named(&name)?)?,
             Action::Log { name } => see(relay, &Question::Log(named(&name)?))?,
@@ -123,6 +126,7 @@ impl Command {
             Action::Disconnect { id } => live::disconnect(relay, &id)?,
             Action::Delete { name, yes } => live::delete(relay, &name, yes)?,
         };
+        // `Output::end` reports a failed write.
         let _ = answer.print(json, out);
         Ok(())
     }
@@ -144,11 +148,14 @@ impl Answer {
     }
 }
 
-/// Creates a workspace: through the running relay if the store is locked, otherwise directly.
+/// Creates a workspace: through the running relay if the store is locked, otherwise directly. Prints the banner with
+/// its first invite, which is encrypted to the operator's handoff key if one is configured.
 fn new_workspace(relay: &Listener<'_>, name: &str, json: bool, out: &mut Output<'_>) -> Result<(), Failure> {
     let config = relay.config;
     let realm = workspace::new_realm(name).map_err(Failure::usage)?;
     let is_new = !relay.is_remote() && database::is_missing(config);
+    // A relay that answers although this store is missing runs on another one, which the operator probably meant. This
+    // is checked first, because opening would create the store.
     if is_new {
         refuse_beside_a_relay(config)?;
     }
@@ -158,9 +165,11 @@ fn new_workspace(relay: &Listener<'_>, name: &str, json: bool, out: &mut Output<
     } else {
         Some(database::try_open(config)?)
     };
+    // There is no banner if the workspace exists already.
     let banner = match opened {
         None | Some(Opened::InUse(_)) => mint_running(relay, name)?,
         Some(Opened::Store(store)) => {
+            // No relay has this store open, so here too a relay that answers runs on another one.
             refuse_beside_a_relay(config)?;
             // Show where the store is: an invite is useless if no relay ever opens that store.
             crate::base::logging::complain(stopped_store(config, is_new));
@@ -297,6 +306,7 @@ fn remove(config: &Config, name: &str, yes: bool) -> Result<Answer, Failure> {
             "the store is in use: stop the relay before you remove a workspace, or use workspace delete",
         ));
     };
+    // No relay has this store open, so a relay that answers runs on another one, which the operator probably meant.
     refuse_beside_a_relay(config)?;
 
     let failed = |error: StoreError| {
@@ -306,7 +316,8 @@ fn remove(config: &Config, name: &str, yes: bool) -> Result<Answer, Failure> {
         ))
     };
 
-    // A workspace whose import is unfinished can be removed without being listed in the directory.
+    // A workspace whose import is unfinished can be removed even if the store's directory of workspaces does not list
+    // it. If the import's mark cannot be read, the directory alone decides whether the workspace exists.
     let main = Partition::main(realm.clone());
     let mark = wait(|done| store.get(main, UNFINISHED.into(), done));
     let is_unfinished = matches!(mark, Ok(Some(_)));
@@ -322,7 +333,8 @@ fn remove(config: &Config, name: &str, yes: bool) -> Result<Answer, Failure> {
 
     let objects = blob::open_existing(config)?;
     let uploads = removal::uploads(&*store, &realm).map_err(failed)?;
-    let deleted = blob::removal::delete_objects(&objects, &realm, &uploads, &|| Ok(()));
+    let no_pause = || Ok(());
+    let deleted = blob::removal::delete_objects(&objects, &realm, &uploads, &no_pause);
     deleted.map_err(|error| blob::unavailable(config, &error))?;
     removal::remove(&*store, &realm).map_err(failed)?;
     store.reclaim();

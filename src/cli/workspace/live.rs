@@ -103,13 +103,14 @@ impl Listing {
         });
         let mut text = table(titles, rows);
 
-        // If the list is sorted by a figure that has no column, add a column for it on the left.
-        if let Some((title, figure)) = self.sort.as_deref().and_then(hidden_figure) {
+        // If the list is sorted by a figure that has no column, add a column for it on the left. The empty second
+        // column makes `table` pad the figures and put a gap after them.
+        if let Some((title, field)) = self.sort.as_deref().and_then(hidden_figure) {
             let figures = table(
                 [title, ""],
                 workspaces
                     .iter()
-                    .map(|it| [sum(&it[figure]).to_string(), String::new()]),
+                    .map(|workspace| [sum_of_values(&workspace[field]).to_string(), String::new()]),
             );
             text = figures
                 .lines()
@@ -124,14 +125,14 @@ impl Listing {
     }
 }
 
-/// For a `--sort` value whose figure is not among the usage columns, returns the title of an extra column and the JSON
-/// field whose numbers add up to that figure.
+/// For a `--sort` value whose figure is not among the usage columns, returns the title of an extra column and the name
+/// of a workspace's JSON field. That field is an object, and the figure is the sum of its values.
 fn hidden_figure(sort: &str) -> Option<(&'static str, &'static str)> {
     let figures = [("BYTES/S", "rate"), ("REFUSALS", "refusals")];
     figures.into_iter().find(|(_, field)| *field == sort)
 }
 
-fn sum(object: &Value) -> u64 {
+fn sum_of_values(object: &Value) -> u64 {
     let values = object.as_object().into_iter().flat_map(Map::values);
     values.filter_map(Value::as_u64).sum()
 }
@@ -178,7 +179,7 @@ fn told(document: Value) -> Result<Answer, Failure> {
         text += &format!("  {:<24}  {value}\n", field.replace('_', " "));
     }
 
-    if sum(&document["refusals"]) > 0 {
+    if sum_of_values(&document["refusals"]) > 0 {
         text += "refusals\n";
         let counts = document["refusals"].as_object().into_iter().flatten();
         for (limit, count) in counts.filter(|(_, count)| **count != 0) {
@@ -191,7 +192,7 @@ fn told(document: Value) -> Result<Answer, Failure> {
         ("joins", "failed joins"),
         ("other", "other failures"),
     ] {
-        if sum(&document["failures"][kind]) > 0 {
+        if sum_of_values(&document["failures"][kind]) > 0 {
             text += &format!("{heading}\n");
         }
         for (cause, count) in document["failures"][kind].as_object().into_iter().flatten() {
@@ -329,7 +330,7 @@ impl Selection {
     }
 }
 
-/// Rows of `GET /connections`, each beginning with the field `first`.
+/// Formats the rows of `GET /connections` as a table. The parameter `first` names the JSON field for the first column.
 pub(crate) fn connection_table(connections: &[Value], first: &str) -> String {
     let title = first.to_uppercase();
     let titles = [&*title, "AGE", "IN/S", "OUT/S", "BACKLOG", "WAITING", "WORKSPACE"];
