@@ -47,18 +47,22 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
     let metrics = shards.clone();
     let sink = pusher.sink();
     setup.relay.add_protocol(move |index| {
+        let shard_count = metrics.len();
+        let secret_seed = random();
         Box::new(Skald::new(
             engine.clone(),
             index,
-            metrics.len(),
-            random(),
+            shard_count,
+            secret_seed,
             sink.clone(),
             metrics[index].clone(),
         ))
     });
 
     let listen = settings::listen_address(config)?;
+    // Skald's own listener has its own list of trusted proxies. On the common one, Weald's setting for proxies applies.
     let policy = gate::policy(config, listen.is_some());
+    // The limit is given its setting's name for the log line about a refused connection.
     let limit = ConnectionLimit::new(config.limit(Key::SkaldMaxConnections))
         .internal_set_by(Key::SkaldMaxConnections.name());
     let route = Route {

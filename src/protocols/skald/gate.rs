@@ -37,9 +37,11 @@ pub(super) struct Policy {
 
 /// The policy that the settings describe.
 pub(super) fn policy(config: &Config, has_own_listener: bool) -> Arc<Policy> {
+    // The list was validated when the settings were loaded, so parsing it cannot fail.
     let listed = config
         .text(Key::SkaldTrustedProxies)
         .and_then(|text| Network::list(text).ok());
+    // The common listener ignores the list, and goes by the number of proxies instead.
     if listed.is_some() && !has_own_listener {
         tracing::warn!("skald: on the common listener WEALD_RELAY_TRUSTED_PROXY_HOPS names the proxies");
     }
@@ -84,6 +86,7 @@ impl Policy {
         let peer = upgrade.peer.ip().to_canonical();
         let proto = upgrade.header("x-forwarded-proto").next_back();
         let (is_proxied, source) = match &self.proxies {
+            // A number of hops does not say which peers are proxies, so only the header shows that one was passed.
             Proxies::Hops(hops) => (*hops > 0 && proto.is_some(), upgrade.source.into()),
             Proxies::Networks(networks) => {
                 let is_trusted = |ip| networks.iter().any(|net| net.contains(ip));

@@ -41,8 +41,8 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-/// How long APNs and FCM get to answer a request. Google asks for at least this long, and retrying earlier may wake a
-/// phone twice.
+/// How long APNs and FCM get to answer a request. Google recommends a timeout of at least this length. With a
+/// shorter one, a request that did succeed might be retried, and wake the phone twice.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A shutdown waits for the retries that are due within this time.
@@ -78,8 +78,9 @@ impl Backend {
         if mode.contains("fcm") {
             all.push(Self::Fcm(fcm::Fcm::configured(config)?.into()));
         }
-        // The notifications of a platform without a service are only logged.
-        if all.len() < 2 {
+        // Unless both APNs (iOS) and FCM (Android) are configured, the remaining notifications are only logged.
+        let serves_both_platforms = all.len() == 2;
+        if !serves_both_platforms {
             all.push(Self::Log);
         }
         Ok(all)
@@ -114,7 +115,8 @@ impl Backend {
 }
 
 struct Http {
-    negotiating: PushClient,
+    /// Negotiates the HTTP version with the server.
+    http1_or_2: PushClient,
     http2: PushClient,
 }
 
@@ -167,6 +169,7 @@ impl Pusher {
     /// Creates a queue and a timer task for each configured push service. Notifications will be sent on the current
     /// tokio runtime.
     pub(super) fn new(config: &Config) -> Result<Arc<Self>, Failure> {
+        // The first backend stands for all below, because a webhook is always alone and `Log` always comes last.
         let backends = Backend::configured(config)?;
         let mut content_max = config.number(Key::SkaldPushContentMax) as usize;
         if matches!(backends.first(), Some(Backend::Apns(_) | Backend::Fcm(_))) {
@@ -183,7 +186,7 @@ impl Pusher {
         let http = match backends.first() {
             None | Some(Backend::Log) => None,
             Some(_) => Some(Http {
-                negotiating: client(false)?,
+                http1_or_2: client(false)?,
                 http2: client(true)?,
             }),
         };
@@ -196,12 +199,13 @@ impl Pusher {
         let mut timers = JoinSet::new();
         let mut lanes = Vec::new();
         for backend in backends {
+            let waits_out_outages = backend.pauses().is_some();
             let lane = Arc::new(Lane {
-                queue: Mutex::new(Queue::new(capacity, backend.pauses().is_some())),
+                queue: Mutex::new(Queue::new(capacity, waits_out_outages)),
                 backend,
                 shared: shared.clone(),
                 runtime: Handle::current(),
-                landed: Notify::new(),
+                attempt_ended: Notify::new(),
                 given_up: AtomicU64::new(0),
                 failure_log: Mutex::default(),
                 started: Instant::now(),
@@ -240,7 +244,8 @@ impl Pusher {
         })
     }
 
-    /// Whether a notification is in flight or about to be. A shutdown does not wait for a retry after a long pause.
+    /// Whether a notification is in flight, or due within `RETRY_AWAITED`. A retry that is due later does not count,
+    /// so it does not delay a shutdown.
     pub(super) fn is_busy(&self) -> bool {
         let soon = Instant::now() + RETRY_AWAITED;
         self.lanes.iter().any(|lane| lane.queue().has_work_before(soon))
@@ -309,8 +314,8 @@ struct Lane {
     queue: Mutex<Queue>,
     shared: Arc<Shared>,
     runtime: Handle,
-    /// Notified when an attempt has ended.
-    landed: Notify,
+    /// Wakes the timer task, since an attempt that ends makes room for another and may have queued a retry.
+    attempt_ended: Notify,
     given_up: AtomicU64,
     /// A throttle for each kind of failure, so that a frequent failure hides no other in the log.
     failure_log: Mutex<HashMap<LogKey, LogThrottle>>,
@@ -337,8 +342,8 @@ impl Lane {
     async fn run(self: Arc<Self>) {
         loop {
             match self.start_due() {
-                Some(due) => _ = tokio::time::timeout_at(due.into(), self.landed.notified()).await,
-                None => self.landed.notified().await,
+                Some(due) => _ = tokio::time::timeout_at(due.into(), self.attempt_ended.notified()).await,
+                None => self.attempt_ended.notified().await,
             }
         }
     }
@@ -356,7 +361,7 @@ impl Lane {
             Ok(verdict) => self.succeeded(job, verdict),
             Err(fault) => self.failed(job, fault),
         }
-        self.landed.notify_one();
+        self.attempt_ended.notify_one();
     }
 
     fn succeeded(&self, job: Job, verdict: Verdict) {

@@ -111,6 +111,7 @@ impl Apns {
             // The type is `alert` because every payload shows text. Apple would throttle pushes of the type
             // `background`.
             .header("apns-push-type", "alert")
+            // Priority 10 asks Apple to deliver at once, instead of when it suits the phone's battery.
             .header("apns-priority", "10")
             .header("apns-id", id)
             // All attempts share one collapse id. If Apple accepted an attempt but answered too late, the retry then

@@ -119,7 +119,7 @@ impl Fcm {
         let request =
             Request::post(&self.token_uri).header("content-type", "application/x-www-form-urlencoded");
         let response = super::post(
-            &http.negotiating,
+            &http.http1_or_2,
             request,
             format!("grant_type={GRANT_TYPE}&assertion={assertion}"),
             TIMEOUT,
@@ -143,7 +143,8 @@ impl Fcm {
             .as_u64()
             .unwrap_or(LIFETIME_SECS)
             .min(LIFETIME_SECS);
-        Ok((token.to_owned(), Duration::from_millis(secs * 900)))
+        let lifetime_ms = secs * 1000;
+        Ok((token.to_owned(), Duration::from_millis(lifetime_ms * 9 / 10)))
     }
 }
 

@@ -85,12 +85,15 @@ impl Notification {
             return json!({"message": {"token": self.device.token, "android": {"priority": "high"}, "data": data}});
         }
 
+        // Skald's protocol fixes these values. Both kinds of notification show the same alert.
         let mut aps =
             json!({"alert": {"title": "Skald", "body": "Action required"}, "badge": 1, "sound": "default"});
         if self.content.is_some() {
+            // This lets the app rewrite the alert before it is shown, for which it can decrypt the content.
             aps["mutable-content"] = 1.into();
             aps["category"] = "skald_inbox".into();
         } else {
+            // This wakes the app in the background, so that it can fetch the message.
             aps["content-available"] = 1.into();
         }
         json!({"aps": aps, "d": data})

@@ -40,8 +40,8 @@ pub(super) struct Queue {
     is_patient: bool,
     waiting: TenantQueue<NamespaceId, Instant, Job>,
     in_flight: usize,
-    /// The queue position of each phone's newest job, which is the only job of that phone that may be waiting. It is
-    /// filled only if `is_patient` is set.
+    /// The queue position of each phone's newest job. Any older job of that phone is in flight, and will not be
+    /// retried. The map stays empty unless `is_patient` is set.
     newest: HashMap<Phone, Place>,
     next_serial: u64,
     /// The number of jobs that a newer one for the same phone has made needless.
@@ -70,7 +70,7 @@ impl Queue {
     }
 
     /// The number of jobs that wait or are in flight.
-    fn held(&self) -> usize {
+    fn unfinished(&self) -> usize {
         self.waiting.len() + self.in_flight
     }
 
@@ -79,6 +79,8 @@ impl Queue {
         self.in_flight > 0 || self.waiting.next_due().is_some_and(|due| due <= time)
     }
 
+    /// Queues a notification, which in a patient queue replaces the one that waits for the same phone. If the queue is
+    /// full, one job is dropped: a waiting one if `displace_for` finds one, and otherwise the new one.
     pub(super) fn push(&mut self, notification: Notification, now: Instant) {
         self.next_serial += 1;
         let mut job = Job {
@@ -99,13 +101,15 @@ impl Queue {
             // The new job inherits the due time of the job that it replaces. Otherwise a phone that gets frequent
             // notifications would keep moving to the back of the queue.
             job.place.due = older.place.due.min(now);
+            // A pause that the push service has asked for applies to the phone, so the new job waits it out and
+            // continues the backoff. Only its age, by which it is given up, starts anew.
             if older.is_held {
                 job.place.due = older.place.due;
                 job.is_held = true;
                 job.attempts = older.attempts;
                 job.attempts.since = now;
             }
-        } else if self.held() >= self.capacity {
+        } else if self.unfinished() >= self.capacity {
             self.dropped += 1;
             let Some(displaced) = self.displace_for(&namespace, now) else {
                 return;
@@ -121,15 +125,16 @@ impl Queue {
         }
     }
 
-    /// Removes and returns a waiting job to make room for a new job of the namespace `arriving`. The candidate is the
-    /// last job of the namespace that has the most. `None` means that the new job is to be dropped instead.
+    /// Removes and returns a waiting job to make room for a new job of the namespace `arriving`. It takes the job
+    /// that is due last in the namespace with the most waiting jobs, if that namespace has at least two more than
+    /// `arriving` or the job waits for a retry. `None` means that the new job is to be dropped instead.
     fn displace_for(&mut self, arriving: &NamespaceId, now: Instant) -> Option<Job> {
         let largest = *self.waiting.largest()?;
         let (&last, _) = self.waiting.line(&largest)?.last_key_value()?;
 
         let holds_more = self.waiting.len_of(&largest) > self.waiting.len_of(arriving) + 1;
-        // If the candidate is waiting for a retry, it is dropped however few jobs its namespace has. Otherwise a queue
-        // full of retries would keep new jobs out, even after the push service has recovered.
+        // In a patient queue, a job that waits for a retry gives way even without `holds_more`. Otherwise a queue full
+        // of retries would keep new jobs out, even after the push service has recovered.
         let is_retry = self.is_patient && last.due > now;
         if holds_more || is_retry {
             self.waiting.remove(&largest, &last)
@@ -176,7 +181,7 @@ impl Queue {
     }
 
     /// Queues a failed job again for the time `due`, unless a newer job for the same phone has replaced it. `is_held`
-    /// says that the push service has asked for the pause.
+    /// says that the push service has asked for the wait until `due`, so a job that replaces this one must wait too.
     pub(super) fn retry(&mut self, mut job: Job, due: Instant, is_held: bool) {
         if self.finish(&job) {
             let last_due = job.place.due;
@@ -221,7 +226,7 @@ mod tests {
             queue.finish(&job);
             sent.extend(job.notification.content.unwrap());
         }
-        assert!(queue.newest.len() <= queue.held());
+        assert!(queue.newest.len() <= queue.unfinished());
         sent
     }
 
@@ -242,7 +247,7 @@ mod tests {
         assert_eq!(drain(&mut queue, now), [11]);
         assert_eq!(queue.next_due(), Some(now + MINUTE));
         assert_eq!(drain(&mut queue, now + MINUTE), [22]);
-        assert_eq!((queue.replaced, queue.dropped, queue.held()), (3, 0, 0));
+        assert_eq!((queue.replaced, queue.dropped, queue.unfinished()), (3, 0, 0));
     }
 
     #[test]
@@ -294,6 +299,6 @@ mod tests {
         assert_eq!(drain(&mut queue, now + MINUTE * 2), [3, 2]);
         (4..7).for_each(|phone| queue.push(to(phone, phone), now));
         assert_eq!(drain(&mut queue, now), [4, 5]);
-        assert_eq!((queue.dropped, queue.held()), (2, 0));
+        assert_eq!((queue.dropped, queue.unfinished()), (2, 0));
     }
 }

@@ -1,12 +1,15 @@
 //! When a failed notification is sent again.
+//!
+//! An *outage* is a 429, a 5xx or no response from APNs or FCM, and is waited out with exponential backoff. Any other
+//! failure that is not final gets two brief retries.
 
 use super::fault::{Fault, Kind};
 use std::time::{Duration, Instant};
 
-/// The pauses before the second and the third attempt, if the failure does not look like an outage. There is no fourth
-/// attempt.
+/// The pauses before the two brief retries, which follow a failure other than an outage (a 429, a 5xx or no response
+/// from APNs or FCM). A third such failure gives the notification up.
 const BRIEF_PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2)];
-/// The longest `Retry-After` that is honoured if the failure does not look like an outage.
+/// The longest pause before a brief retry. A longer `Retry-After` is cut to this length.
 const BRIEF_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A notification is no longer retried once it is this old, as Google advises. This is also the longest `Retry-After`
 /// that is honoured.
@@ -18,9 +21,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(300);
 /// together.
 const JITTER: f64 = 0.2;
 
-/// The first pause after each kind of outage, as a service asks for it.
+/// The first pause after each kind of outage. Each push service has fixed values, based on its documentation.
 pub(super) struct Pauses {
-    /// The pause after a request got no response. It also applies if a `Retry-After` header asks for a shorter pause.
+    /// The shortest pause. It applies after a request got no response, and is the lower bound for a `Retry-After`.
     pub(super) least: Duration,
     /// The pause after 429.
     pub(super) throttled: Duration,
@@ -55,9 +58,9 @@ impl Attempts {
         }
     }
 
-    /// Records a failed attempt, and decides whether and when to retry. `pauses` are the service's pauses for an
-    /// outage; without them, every failure that is not final gets only the quick retries. `random`, from 0 to 1, scales
-    /// the jitter.
+    /// Records a failed attempt, and decides whether and when to retry. `pauses` are where the service's backoff
+    /// starts in an outage. A webhook has none, so all its failures get at most the retries of `BRIEF_PAUSES`.
+    /// `random`, from 0 to 1, scales the jitter.
     pub(super) fn failed(
         &mut self,
         fault: &Fault,
@@ -83,6 +86,8 @@ impl Attempts {
 
         let doubled = first.saturating_mul(2u32.saturating_pow(self.outage_retries));
         self.outage_retries += 1;
+        // `PAUSE_MAX` limits only the doubling, not what the service itself demands, such as Apple's 15 minutes after
+        // a 5xx. A `Retry-After` beyond `PATIENCE` is cut short, which leaves the notification one last attempt.
         let pause = doubled.min(PAUSE_MAX).max(first).max(asked.min(PATIENCE));
         Next::Retry(pause.mul_f64(1.0 + JITTER * random))
     }

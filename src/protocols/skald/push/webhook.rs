@@ -43,7 +43,7 @@ impl Webhook {
             let tag = hex::encode(hmac::sign(secret, body.as_bytes()).as_ref());
             request = request.header("x-relay-signature", format!("sha256={tag}"));
         }
-        let response = super::post(&http.negotiating, request, body, TIMEOUT).await?;
+        let response = super::post(&http.http1_or_2, request, body, TIMEOUT).await?;
 
         let advice = match response.status() {
             status if status.is_success() => return Ok(Verdict::Sent),
@@ -51,6 +51,8 @@ impl Webhook {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => "check DROVER_SKALD_PUSH_WEBHOOK_SECRET",
             _ => "",
         };
-        Err(Fault::refusal(&response, "", advice).transient())
+        // The statuses that are final for APNs and FCM have no agreed meaning for a webhook, so all are retried.
+        let no_error_name = "";
+        Err(Fault::refusal(&response, no_error_name, advice).transient())
     }
 }
