@@ -197,11 +197,13 @@ impl Media {
     ) -> Result<Arc<Self>, Failure> {
         let config = setup.config;
         let keys = url_keys(config)?;
+        // The first key signs new URLs. The others, from a cluster's further secrets, are only accepted.
         let mut objects = open_with(config, keys[0])?.on_failure(|cause| {
             tracing::warn!(cause = %crate::base::logging::Safe(cause), "an object store request failed");
         });
         // Only one process at a time may move or delete an object. In a cluster, each node therefore cleans up only the
-        // uploads of the workspaces that it owns.
+        // uploads of the workspaces that it owns, and leaves an upload alone if it cannot find out whose it is. A
+        // member without a link to other nodes serves alone.
         if let Some(member) = setup.member.filter(|member| member.link.is_some()).cloned() {
             let records = setup.store.clone();
             objects = objects.shared(move |name| {
@@ -226,6 +228,7 @@ impl Media {
             bytes_in: AtomicU64::new(0),
             bytes_out: AtomicU64::new(0),
         });
+        // A job for which no worker of the object store became free counts as a refusal for its workspace.
         let counter = Arc::downgrade(&media);
         objects.internal_on_no_worker(move |realm| {
             if let Some(media) = counter.upgrade() {
@@ -235,17 +238,21 @@ impl Media {
 
         if let Some(served) = objects.as_directory() {
             if let Err(error) = served.check_durable() {
+                // The error ends with the advice to use a folder on a local disk, which this message continues.
                 tracing::error!(storage = %crate::base::logging::Safe(config.storage()),
                     "the blob folder refuses uploads: {error}, or an s3:// bucket, for WEALD_RELAY_STORAGE_URL");
             }
             served.signer().set_base(&url_base(setup));
+            let is_read_only = config.word(Key::WriteMode) != "full";
+            // Unlike a database, the embedded store can still be asked about workspaces while it has a problem.
+            let is_embedded = config.is_embedded();
             setup.relay.serve_bulk(Arc::new(http::Endpoints::new(
                 Arc::downgrade(&media),
                 objects.clone(),
                 setup.store.clone(),
                 &keys,
-                config.word(Key::WriteMode) != "full",
-                config.is_embedded(),
+                is_read_only,
+                is_embedded,
             )));
         } else {
             let objects = objects.clone();
@@ -257,6 +264,7 @@ impl Media {
             });
         }
 
+        // Look for a sample of the objects that workspaces use. If all are missing, the location is probably wrong.
         let records = setup.store.clone();
         let sampled = objects.clone();
         let storage = config.storage();
@@ -284,6 +292,8 @@ impl Media {
                 return;
             }
 
+            // An upload to a bucket arrives under a temporary key, and is then moved to its final one. A prompt job
+            // looks up lengths, and waits only briefly for such moves. It yields no URL whose host would need changing.
             if completion.internal_is_prompt() {
                 media
                     .objects
@@ -312,10 +322,13 @@ impl Media {
             .number(Key::MediaUnclaimedGraceSeconds)
             .saturating_mul(1000);
         blobs.stray_age_ms = config.number(Key::GcMinObjectAgeSeconds).saturating_mul(1000);
+        // This runs after each pass of the garbage collector.
         blobs.on_pass = Box::new(move |collected| {
             self.objects_deleted.fetch_add(collected.blobs_deleted, Relaxed);
             self.uploads_aborted
                 .fetch_add(collected.multipart_aborted, Relaxed);
+            // This cleans up only uploads that have not become objects. It does not go by the store's records, so it
+            // needs no `may_delete`.
             self.objects.submit(Job::ExpireStaged, drop);
         });
         blobs

@@ -11,11 +11,13 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-/// The pause between two measurements. A workspace can overrun its share by what it writes in this time.
+/// The pause between two measurements of free disk space. A workspace can overrun its share of the disk by what it
+/// writes in this time.
 const INTERVAL: Duration = Duration::from_millis(250);
 
 /// Starts a thread that measures the disks of the embedded store and of the blob folder, for as long as the relay runs.
-/// A measurement can block, for example on a network file system, so no shard may make it.
+/// A measurement can block, for example on a network file system, so no shard may make it. The shards read the
+/// results from `directory`, the registry of workspaces that they share.
 pub(crate) fn watch(
     config: &Config,
     objects: &Arc<BlobStore>,
@@ -28,6 +30,7 @@ pub(crate) fn watch(
 
     let objects = Arc::downgrade(objects);
     let directory = Arc::downgrade(directory);
+    // This returns `None` only once the relay has stopped. A disk that cannot be measured is reported as unknown.
     let measure = move || {
         let store_space = store_folder.as_deref().and_then(Space::of);
         let store_bytes = store_space.map(|space| space.free_bytes.saturating_sub(Embedded::RESERVE_BYTES));

@@ -6,19 +6,21 @@ use crate::base::config::sections::tls::{link_port, own_host};
 use crate::base::config::{Config, Key};
 use std::net::IpAddr;
 
-/// Why the relay's invite links and blob URLs do not reach its listener without a proxy or port forwarding.
+/// A mismatch in the settings between the relay's public listener and the address in its invite links and blob URLs.
+/// With such a mismatch, they work only through a proxy or port forwarding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Gap {
     /// The relay serves plain HTTP.
     NoTls,
-    /// The relay listens on another port than the links name.
+    /// The relay listens on a different port from the one in its invite links and blob URLs.
     OtherPort,
-    /// The relay listens on loopback, and the links name another host.
+    /// The relay listens on loopback, but the host in its invite links and blob URLs is not loopback.
     Loopback,
 }
 
 impl Gap {
-    /// Returns `None` if the links lead to the listener, or if the settings declare a proxy.
+    /// Finds the mismatch in these settings. Returns `None` if invite links and blob URLs lead to the public listener,
+    /// or if the settings declare a proxy.
     pub(crate) fn of(config: &Config) -> Option<Self> {
         if config.number(Key::TrustedProxyHops) > 0 || config.is_set(Key::ProxyProtocolFrom) {
             return None;
@@ -65,8 +67,8 @@ pub(crate) fn link_advice(config: &Config) -> Option<String> {
     Gap::of(config).map(|gap| gap.advice(config))
 }
 
-/// At startup, logs advice if the relay's URLs do not lead straight to its listener. This matters even when no invite
-/// is printed, because blob URLs are affected too.
+/// At startup, logs advice if the scheme, port or host of the relay's URLs does not match its listener. This matters
+/// even when no invite is printed, because blob URLs are affected too.
 pub(crate) fn log(config: &Config) {
     let Some(gap) = Gap::of(config) else { return };
     let advice = gap.advice(config).replace('\n', " ");

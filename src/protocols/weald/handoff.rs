@@ -91,7 +91,7 @@ impl HandoffPage {
             return None;
         }
 
-        // Hashes are compared in constant time.
+        // `bearer` hashes the token that was sent, and `==` on a `blake3::Hash` takes constant time.
         if !authorization
             .and_then(bearer)
             .is_some_and(|sent| tokens.contains(&sent))
@@ -99,6 +99,8 @@ impl HandoffPage {
             return Some(text("401 Unauthorized", "operator token required\n"));
         }
 
+        // The path names the operator's key, and then a workspace by the fingerprint of its genesis key. Without a
+        // fingerprint, the relay's first workspace is meant.
         let (id, fingerprint) = match wanted.split_once('/') {
             Some((id, fingerprint)) => (id, Some(fingerprint)),
             None => (wanted, None),

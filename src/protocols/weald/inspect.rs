@@ -158,7 +158,7 @@ fn summary(report: &RealmReport) -> Value {
     })
 }
 
-/// A workspace's [`summary`] with its state, limits and usage (docs/reference/hosting.md).
+/// A workspace's [`summary`], extended by its state, limits and usage (docs/reference/hosting.md).
 pub(crate) fn document(tenant: &Tenant) -> Value {
     let mut document = summary(&tenant.report);
     let totals = tenant.totals;
@@ -175,6 +175,7 @@ pub(crate) fn document(tenant: &Tenant) -> Value {
     document["usage"] = json!({
         "log_bytes": tenant.report.log_bytes,
         "control_bytes": tenant.control_bytes,
+        // Media objects that are stored, or reserved for an upload.
         "media_bytes": tenant.media_bytes,
         "devices": tenant.devices,
         "connections": tenant.connections,
@@ -182,6 +183,8 @@ pub(crate) fn document(tenant: &Tenant) -> Value {
         "envelopes": totals.envelopes,
         "bytes_in": totals.bytes_in,
         "bytes_out": totals.bytes_out,
+        // The lengths of the objects for which signed URLs were issued. They estimate the transfers to and from a
+        // bucket, which the relay does not see.
         "url_bytes_in": totals.url_bytes_in,
         "url_bytes_out": totals.url_bytes_out,
         "call_seconds": totals.call_ms / 1000,

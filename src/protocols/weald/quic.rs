@@ -39,6 +39,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<(), Failure> {
         return Ok(());
     }
 
+    // `writing` adds advice if the cause is a read-only file system.
     let qlog = settings::qlog(config)
         .map_err(|error| Failure::config(format!("{}: {error}", Key::QuicQlogDir.name())).writing(&error))?;
     for (name, profile) in settings::profiles(config) {
@@ -49,6 +50,8 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<(), Failure> {
             // cover more address families than the setting names.
             setup.relay.local_addr().to_string()
         } else {
+            // The TCP listener is on one specific address, so the configured host is used. The port must be the bound
+            // one, since the setting may say 0.
             format!(
                 "{}:{}",
                 config.address(Key::Listen).host,
@@ -70,6 +73,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<(), Failure> {
                 tracing::warn!(profile = %Safe(name), %error, "quic is off")
             }
             Err(error) => {
+                // `bind_failure` supplies the message and the advice. The exit code is 69 here whatever the cause.
                 let mut failure = bind_failure(error);
                 failure
                     .message

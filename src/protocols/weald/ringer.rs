@@ -187,14 +187,14 @@ impl Ringer {
     }
 }
 
-/// The runtime that posts wakes. Dropping it stops it at once.
+/// The runtime that sends queued wakes to the push gateway by HTTP. Dropping this value stops the runtime at once.
 pub(crate) struct Posting {
     ringer: Arc<Ringer>,
     runtime: Option<Runtime>,
 }
 
 impl Posting {
-    /// Starts posting.
+    /// Starts a runtime that sends the wakes in `ringer`'s queue to the push gateway.
     ///
     /// # Errors
     /// If the runtime cannot be created.
@@ -216,9 +216,9 @@ impl Posting {
     /// Sends all queued wakes at once, without the usual delay for merging wakes to the same device (the coalescing
     /// window). Returns when they are sent, or after `patience` at the latest.
     ///
-    /// The shards must have stopped before this is called. A shard requests no second wake for a device within the
-    /// window, and relies on the first being sent at the window's end. If that wake were sent early, the device would
-    /// not be woken for a later event in the window.
+    /// The shards must have stopped before this is called. A running shard requests no second wake for a device within
+    /// the window, and relies on the first being sent at the window's end. If that wake were sent early while the shard
+    /// still ran, the device would not be woken for a later event in the window.
     pub(crate) async fn finish(self, patience: Duration) {
         let ringer = &self.ringer;
         let deadline_ms = ringer.now_ms() + patience.as_millis() as u64;

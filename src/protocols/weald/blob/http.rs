@@ -196,8 +196,8 @@ impl Endpoints {
         Some(place)
     }
 
-    /// Checks a request and carries it out, except for sending the response. The transfer's permit is put into `place`,
-    /// so that the caller can hold it until the response has been sent.
+    /// Checks a request and carries it out, except for sending the response. The transfer's `Place`, its share of the
+    /// limit on concurrent transfers, is put into `place`, so that the caller can hold it until the response is sent.
     fn respond<'a>(
         &'a self,
         media: &Media,
@@ -226,15 +226,16 @@ impl Endpoints {
                 .iter()
                 .any(|signer| signer.verify(&grant, signature, time_s))
         };
-        // The signature is checked at the URL's own expiry first, to tell a forged URL from an expired one.
+        // Verifying as if the time were the URL's expiry fails only for a forged URL, not for an expired one.
         if !is_valid_at(grant.expires_s) {
             return Err(Refused::new(FORBIDDEN, Cause::UrlSignatureInvalid));
         }
         if !is_valid_at(now_ms() / 1000) {
+            // The signature is genuine, so this refusal can be attributed to the workspace in the object's name.
             return Err(self.refused_without_place(FORBIDDEN, Cause::UrlExpired, &grant.name));
         }
 
-        // The permit is taken after the signature check, since only the signature proves which workspace the transfer
+        // The place is taken after the signature check, since only the signature proves which workspace the transfer
         // belongs to. It is taken before the workspace's state is read, so that the limit on transfers also bounds
         // those reads of the store.
         *place = self.take_place(media, &grant.name, exchange);
@@ -299,10 +300,12 @@ impl BulkService for Endpoints {
 
     fn serve(&self, head: &RequestHead, exchange: &mut HttpExchange) -> io::Result<()> {
         let media = self.media.upgrade().ok_or(ErrorKind::NotConnected)?;
+        // `respond` takes a place among the concurrent transfers, which is held here until the body has been sent.
         let mut place = None;
         let outcome = self.respond(&media, head, exchange, &mut place);
         let response = outcome.unwrap_or_else(|refused| {
             let workspace = place.as_ref().and_then(|place| place.workspace.clone());
+            // This only records the refusal for the operator. The response is sent below.
             exchange.internal_refuse(refused.cause, workspace.or(refused.workspace));
             refused.response
         });
@@ -321,7 +324,8 @@ impl BulkService for Endpoints {
             let mut checked = Instant::now();
             for start in range.clone().step_by(PIECE_BYTES as usize) {
                 if checked.elapsed() >= CHECK_EVERY {
-                    if self.is_barred(&name, false) {
+                    let is_upload = false;
+                    if self.is_barred(&name, is_upload) {
                         exchange.internal_refuse(Cause::TransferBarred, None);
                         return Err(ErrorKind::PermissionDenied.into());
                     }
@@ -421,14 +425,15 @@ fn parse_range(header: &str, total: u64) -> Option<Range<u64>> {
     }
 }
 
-/// Stores the body of a PUT, which is the whole object or the rest of it, or answers how much has arrived.
+/// Stores the body of a PUT, which is the whole object or the rest of it, and counts its bytes in `meter`. A PUT with
+/// `Content-Range: bytes */TOTAL` stores nothing, and is told how much has arrived.
 fn upload(
     directory: &Directory,
     name: &ObjectName,
     total: u64,
     head: &RequestHead,
     exchange: &mut HttpExchange,
-    mut moved: Moved<'_>,
+    mut meter: Moved<'_>,
 ) -> Result<Response, Box<Refused>> {
     let declared = exchange.body_bytes();
     if declared.is_some_and(|bytes| bytes > PART_BYTES) {
@@ -452,6 +457,8 @@ fn upload(
     if declared.is_some_and(|bytes| bytes != total - from) {
         return Err(Refused::new(BAD_REQUEST, Cause::ObjectSizeChanged));
     }
+    // Only a resumed upload builds on what has arrived. One that starts at 0 sends the whole object again.
+    // No URL is issued for an empty object or part, so `total` is never 0.
     let received = if from > 0 {
         directory.received(name, total)?
     } else {
@@ -464,6 +471,7 @@ fn upload(
     let mut upload = directory
         .upload(name, from, total)?
         .ok_or_else(|| Refused::new(Response::received(CONFLICT, received), Cause::RangeInvalid))?;
+    // The extra byte has room for the start of a body that is too long, which `write` refuses.
     let mut buffer = vec![0; BUFFER_BYTES.min(total as usize + 1)];
     let refusal = loop {
         let read = match exchange.read(&mut buffer) {
@@ -471,14 +479,16 @@ fn upload(
             Err(error) if error.kind() == ErrorKind::InvalidData => {
                 break Refused::new(BAD_REQUEST, Cause::BodyMalformed);
             }
-            // The connection broke. The upload is dropped instead of discarded, which keeps the bytes received so far
-            // for the client to resume from.
+            // The connection broke. Returning without `upload.discard()` keeps the bytes received so far, for the
+            // client to resume from.
             Err(_) => return Err(Refused::new(BAD_REQUEST, Cause::TransferInterrupted)),
         };
-        moved.received(read as u64);
+        meter.received(read as u64);
 
+        // While the relay is busy, the upload is synced in small pieces, so as not to delay the message log's syncs.
         let written = upload.write(&buffer[..read], exchange.is_paced());
         if read == 0 {
+            // The body has ended. If that last, empty write has failed, `finish` fails too.
             upload.finish()?;
             return Ok(stored);
         }

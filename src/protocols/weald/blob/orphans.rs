@@ -12,7 +12,7 @@ use drover_storage::control::Names;
 use std::io;
 
 pub(crate) const PATH: &str = "/media/orphans";
-/// The longest list of names in a report. Further orphans are counted and deleted all the same.
+/// The size at which a report stops listing names. Orphans that it does not list are still counted and deleted.
 const REPORT_BYTES_MAX: usize = 24 << 20;
 
 /// One line per orphan with its length, then the totals.
@@ -46,6 +46,8 @@ pub(crate) fn report(store: &dyn Store, objects: &BlobStore, delete: bool) -> io
         if !delete {
             continue;
         }
+        // The parts of a multipart upload share one record, so if one is an orphan, all are. The listing may then miss
+        // the others, which go uncounted.
         if let Some((upload, _)) = object.name.as_part() {
             objects.delete_parts(upload)?;
         } else if objects.delete(&[object.name])? != [true] {

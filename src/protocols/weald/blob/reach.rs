@@ -39,8 +39,8 @@ fn is_out_of_reach(bucket: &str, relay: &str) -> bool {
     !bucket.eq_ignore_ascii_case(relay) && reach(bucket) < reach(relay).max(Reach::Machine)
 }
 
-/// A warning if clients probably cannot use the signed URLs. `host` is the host in those URLs, or `None` for a folder,
-/// which gets a warning only if a public S3 endpoint is set.
+/// A warning if clients probably cannot use the signed URLs. `host` is the host in those URLs, or `None` for a folder.
+/// The only warning for a folder is that `DROVER_S3_PUBLIC_ENDPOINT`, if set, has no effect.
 pub(super) fn warning(config: &Config, host: Option<&str>) -> Option<String> {
     let is_set = config.text(Key::S3PublicEndpoint).is_some();
     let Some(host) = host else {

@@ -39,7 +39,7 @@ pub(crate) fn operator<S>(media: Arc<Media>) -> Router<S> {
         .with_state(media)
 }
 
-/// The route behind `drover blob orphans`.
+/// The media routes that commands call on the private listener. The only one serves `drover blob orphans`.
 pub(crate) fn commands<S>(media: Arc<Media>) -> Router<S> {
     Router::new()
         .route(orphans::PATH, get(find_orphans).delete(find_orphans))

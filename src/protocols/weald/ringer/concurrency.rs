@@ -22,8 +22,8 @@ pub(super) struct Concurrency {
     /// The shortest response time since the limit was last at its minimum. It serves as the baseline: whatever a
     /// response takes beyond it is assumed to be spent in the gateway's own queue.
     quickest: Duration,
-    /// Makes only every second slow or underused answer lower the limit. The first such answer sets this flag, and the
-    /// next one clears it and lowers the limit by one.
+    /// Halves the rate at which the limit falls. An answer that is slow, or that comes while little of the limit is in
+    /// use, sets this flag. The next such answer clears it and lowers the limit by one.
     owes_lowering: bool,
 }
 
@@ -42,7 +42,7 @@ impl Concurrency {
     }
 
     /// Adjusts the limit after the gateway has answered a request in the time `took`. `in_flight` is the number of
-    /// requests that are still open. `may_rise` says whether a higher limit could be used.
+    /// requests that are still open. `may_rise` says whether there are wakes and sockets for more requests.
     pub(super) fn answered(&mut self, took: Duration, in_flight: usize, may_rise: impl FnOnce() -> bool) {
         // The baseline `quickest` may grow only while few requests are in flight. Under load, a slow answer may be
         // caused by our own requests instead of by a gateway that has become slower.
@@ -52,16 +52,17 @@ impl Concurrency {
         }
 
         // An answer counts as prompt if it uses at most a third of the margin between `quickest` and `deadline`. Answers
-        // lag behind changes of the limit, so the limit may already have doubled when a slow answer arrives. Twice the
-        // delay must then still fit into that margin.
+        // lag behind changes of the limit, so the limit may already have doubled when a slow answer arrives. That
+        // doubles the time in the gateway's queue to two thirds of the margin, which is still short of the deadline.
         let is_prompt = took <= self.quickest + (self.deadline - self.quickest) / 3;
 
         if is_prompt && self.limit < LIMIT_MAX && may_rise() {
             self.limit += 1;
         } else if !is_prompt || in_flight < self.limit / 4 {
             // The limit falls if answers are slow. It also falls if less than a quarter of it is in use, since nothing
-            // then shows that the gateway could still take that many requests. Only every second answer lowers the
-            // limit. A full round of slow answers therefore only halves it, which does not leave the gateway idle.
+            // then shows that the gateway could still take that many requests. Only one in two such answers lowers
+            // the limit. If all requests in flight are answered slowly, it therefore halves. Falling by one for each
+            // would take it to the minimum, and leave the gateway idle.
             if self.owes_lowering {
                 self.lower_by(1);
             }
@@ -74,7 +75,7 @@ impl Concurrency {
         self.lower_by(FAILURE_COST);
     }
 
-    /// Resets the limit after the gateway has asked for a pause.
+    /// Resets the limit to `LIMIT_MIN` after the gateway has asked for a pause.
     pub(super) fn paused(&mut self) {
         self.limit = LIMIT_MIN;
     }

@@ -74,14 +74,17 @@ impl<N: Fn(Notice)> Dispatcher<N> {
             };
             match ended {
                 Ok(posted) => self.settle(posted),
+                // The request's task has panicked, so its wake is lost like one that got no response.
                 Err(_) => self.failed(Outcome::None(NoResponse)),
             }
+            // The queue counts the requests in flight, so that a shutdown can wait for them.
             self.ringer.queue().finish();
         }
     }
 
-    /// Starts a request for each wake that is due, as far as the limit on requests and any pause allow. Returns the
-    /// time at which to call this again, or `None` if the queue is empty or a request has to end first.
+    /// Starts a request for each wake that is due, as far as the limit on requests allows, unless the gateway has asked
+    /// for a pause. Returns the time at which to call this again, or `None` if the queue is empty or a request has to
+    /// end first.
     fn start_due(&mut self) -> Option<u64> {
         let now_ms = self.ringer.now_ms();
         let paused_until_ms = self.ringer.paused_until_ms.load(Relaxed);
@@ -99,7 +102,8 @@ impl<N: Fn(Notice)> Dispatcher<N> {
             drop(queue);
 
             let late_ms = now_ms.saturating_sub(queued.due_ms);
-            if late_ms >= LATE_MS && self.warnings.late.due(now_ms).is_some() {
+            let log_throttle = &mut self.warnings.late;
+            if late_ms >= LATE_MS && log_throttle.due(now_ms).is_some() {
                 tracing::warn!(
                     late_ms,
                     waiting,
@@ -122,7 +126,7 @@ impl<N: Fn(Notice)> Dispatcher<N> {
         None
     }
 
-    /// Tells the log and the workspaces what a full queue has dropped.
+    /// Logs a warning if the full queue has dropped wakes, and has them counted as refusals of their workspaces.
     fn report_drops(&mut self) {
         let drops = self.ringer.queue().take_drops();
         if !drops.is_empty() && self.warnings.dropped.due(self.ringer.now_ms()).is_some() {
@@ -138,6 +142,7 @@ impl<N: Fn(Notice)> Dispatcher<N> {
         }
     }
 
+    /// Acts on the outcome of a request. Whatever it is, the wake is not sent again.
     fn settle(&mut self, Posted { wake, outcome, took }: Posted) {
         match outcome {
             Outcome::Accepted => {
@@ -158,11 +163,13 @@ impl<N: Fn(Notice)> Dispatcher<N> {
             }
             Outcome::Pause(pause) => {
                 self.pause(pause);
+                // The gateway had no room for the wake, so it counts as a refusal of the workspace, as in a full queue.
                 (self.notify)(Notice::Lost {
                     realm: wake.realm,
                     count: 1,
                 });
             }
+            // An error status, or no response at all, counts only as a failure of the gateway.
             Outcome::Refused(_) | Outcome::None(_) => self.failed(outcome),
         }
     }
