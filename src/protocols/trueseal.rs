@@ -82,10 +82,13 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
         })
     });
 
-    // Unlike other listeners, these have no cap on the connections from one source address, since no limit of TrueSeal
-    // may depend on a client's address.
-    let limits = [Key::TrueSealMaxConnections; 2]
-        .map(|key| ConnectionLimit::with_share(config.limit(key), None).internal_set_by(key.name()));
+    // The setting counts connections per port, so each port gets the full limit, and the setting's name for its log
+    // lines. There is no cap per source address, because docs/reference/trueseal.md promises that clients' addresses
+    // are never used for a limit.
+    let no_address_cap = None;
+    let limits = [Key::TrueSealMaxConnections; 2].map(|key| {
+        ConnectionLimit::with_share(config.limit(key), no_address_cap).internal_set_by(key.name())
+    });
     let listener = |port, address: &HostPort, limit: &Arc<_>| FramedListener {
         listen: address.to_string(),
         protocol: trueseal::PROTOCOL,
@@ -249,11 +252,12 @@ fn health_router(store: Weak<dyn Store>, member: Option<Member>, dev_mode: bool)
 impl Service for Attached {
     fn reconfigure(&self, relay: &Relay, config: &Config) -> Vec<Key> {
         let key = Key::TrueSealMaxConnections;
-        let raised = self
+        let outcome = self
             .limits
             .iter()
             .try_for_each(|limit| relay.set_ceiling(limit, config.limit(key)));
-        let mut kept = Vec::from_iter(unraised(key, raised));
+        // These settings keep their old value until a restart, as a connection limit does if it cannot rise that far.
+        let mut not_applied = Vec::from_iter(unraised(key, outcome));
 
         let mut store_limit = self.store_limit.lock().unwrap_or_else(PoisonError::into_inner);
         match (&mut *store_limit, config.limit(Key::TrueSealMaxStoreBytes)) {
@@ -263,7 +267,7 @@ impl Service for Attached {
             // turned on or off, while the relay runs.
             _ => {
                 tracing::warn!("SIGHUP: setting or removing DROVER_TRUESEAL_MAX_STORE_BYTES needs a restart");
-                kept.push(Key::TrueSealMaxStoreBytes);
+                not_applied.push(Key::TrueSealMaxStoreBytes);
             }
         }
 
@@ -274,7 +278,7 @@ impl Service for Attached {
         }
         self.min_free_bytes
             .store(config.limit(Key::TrueSealMinFreeBytes).map(Arc::new));
-        kept
+        not_applied
     }
 
     fn metrics(&self, page: &mut Page) {

@@ -72,6 +72,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
 
     let address = settings.address(Key::FederationListen).to_string();
     let key = settings::max_connections_key(settings);
+    // The limit is given its setting's name for the log line about a refused connection.
     let limit = ConnectionLimit::new(settings.limit(key)).internal_set_by(key.name());
     let mut websocket = front_end::websocket(address, setup.tls.clone(), &config);
     for route in &mut websocket.routes {
@@ -256,6 +257,8 @@ impl Service for HubService {
             }
         });
 
+        // The hub runs on the node that owns the first slot. `only_here` is still needed, because the slot may move
+        // while a request is forwarded, and no request is forwarded twice.
         let at_hub = |route: MethodRouter| at_owner(first_slot, route.route_layer(only_here.clone()));
         let router = Router::new()
             .route("/federation/log/{after}", at_hub(get(log)))

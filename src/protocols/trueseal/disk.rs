@@ -13,8 +13,8 @@ use std::time::Duration;
 /// The pause between two measurements of the disk's free space. It affects only how soon freed space is noticed, since
 /// pushes are charged to the budget between measurements.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The most free space, beyond the store's own reserve, that TrueSeal leaves to the other protocols by default. With
-/// this cap, a large disk that is nearly full still accepts pushes.
+/// The most free space, beyond the store's own reserve, that TrueSeal leaves to the other protocols by default. Without
+/// this cap the margin would be a quarter of the disk, and a large disk would refuse pushes with much room left.
 const MARGIN_BYTES_MAX: u64 = 2 << 30;
 
 /// The default of `DROVER_TRUESEAL_MIN_FREE_BYTES`: the store's own reserve, below which no protocol can write, plus a
@@ -31,7 +31,9 @@ pub(super) fn budget(
     stated: Arc<ArcSwapOption<u64>>,
 ) -> Result<Option<Arc<DiskBudget>>, Failure> {
     if !config.is_embedded() {
-        if config.is_set(Key::NodeSecret) {
+        // A cluster cannot use `DROVER_TRUESEAL_MAX_STORE_BYTES`, since no node knows the size of all inboxes.
+        let is_cluster = config.is_set(Key::NodeSecret);
+        if is_cluster {
             tracing::warn!("trueseal: anonymous senders can fill the database: watch its free space");
         } else if !config.is_stated(Key::TrueSealMaxStoreBytes) {
             tracing::warn!(
