@@ -54,8 +54,8 @@ impl fmt::Display for Banner {
                 writeln!(f, "weald:   invite link  {link}")?;
                 if let Some(code) = code {
                     writeln!(f, "weald:   invite code  {code}")?;
-                    // The note is needed because the join page in a browser handles only links that contain their own
-                    // secret, and this link also needs the code.
+                    // The note is needed because the join page in a browser handles only links with a secret after a
+                    // `#`. This link has none, and is redeemed with the code instead.
                     writeln!(
                         f,
                         "weald:   (both go into the app; opening the link in a browser is not enough)"

@@ -21,6 +21,7 @@ pub(super) enum Outcome {
     Gone,
     Pause(Duration),
     Refused(StatusCode),
+    /// No response was received, for this reason.
     None(push_client::Error),
 }
 
@@ -48,12 +49,14 @@ impl Gateway {
         })
     }
 
+    /// Sends one wake to the push gateway, and interprets the response.
     pub(super) async fn post(&self, wake: &Wake) -> Outcome {
         let mut request = Request::post(self.url.clone());
         request = request.header(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         if let Some(bearer) = &self.bearer {
             request = request.header(header::AUTHORIZATION, bearer);
         }
+        // Building the request cannot fail, since its URL and headers are already parsed.
         let Ok(request) = request.body(body(wake).into()) else {
             return Outcome::None(push_client::Error::NoResponse);
         };

@@ -32,9 +32,9 @@ pub(super) struct Queued {
 struct Position {
     realm: RealmId,
     place: Place<u64>,
-    /// Later wakes for the device are merged into the queued one. This is the time at which the last merged wake would
-    /// have been due, or 0 if none was merged. A shard requests no further wake for the device before then. If the
-    /// queued wake is sent earlier, another is therefore queued for this time, so that the device misses no event.
+    /// The end of the window of the last wake that was merged into the queued one, or 0 if none was. Until then the
+    /// shard assumes that a wake is still queued, and requests none for new events. If the queued wake is sent earlier,
+    /// another is therefore queued for this time, to announce those events.
     covers_until_ms: u64,
 }
 
@@ -134,8 +134,8 @@ impl Queue {
         let dropped = self.waiting.remove(&loser, &place)?;
         self.places.remove(&dropped.wake.handle);
 
-        // The workspace's other wakes become due when the dropped one would have been. Under steady overload, each wake
-        // would otherwise be dropped before its coalescing delay is over, and none would be sent.
+        // The loser's other wakes become due when the dropped one would have been. Under steady overload, each wake
+        // would otherwise be dropped before its window is over, and none would be sent. A dropped call had no window.
         if place >= AFTER_CALLS {
             self.waiting.hurry(&loser, place.due);
         }
@@ -163,7 +163,7 @@ impl Queue {
         self.in_flight -= 1;
     }
 
-    /// Makes every wake due.
+    /// Stops delaying wakes to coalesce them: from now on, every wake is due at once.
     pub(super) fn end_windows(&mut self) {
         self.have_windows_ended = true;
     }
