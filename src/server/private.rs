@@ -77,7 +77,7 @@ const OPENAPI: ([(&str, &str); 1], &str) = (
 /// The state shared by all handlers.
 struct Surface {
     running: Arc<Running>,
-    adding: Arc<transfer::Adding>,
+    pending_imports: Arc<transfer::PendingImports>,
     /// The hash of `operator.key`.
     key: blake3::Hash,
     store_size: nodes::StoreSize,
@@ -88,16 +88,17 @@ struct Surface {
 pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
     let surface = Arc::new(Surface {
         running,
-        adding: Arc::default(),
+        pending_imports: Arc::default(),
         key: blake3::hash(key.as_bytes()),
         store_size: nodes::StoreSize::default(),
         names: listing::Names::default(),
     });
-    let managing = managing_routes(&surface.running);
-    let operating = operating_routes(&surface.running);
+    let for_token_or_key = token_or_key_routes(&surface.running);
+    let for_token_only = token_only_routes(&surface.running);
 
+    // Requests from other nodes need no credential, since the link admits only nodes that know the node secret.
     let for_peers = surface.running.link().map(|link| {
-        let routes = managing.clone().merge(operating.clone());
+        let routes = for_token_or_key.clone().merge(for_token_only.clone());
         let routes = routes.merge(listing::peer_routes());
         let routes = routes.merge(connections::peer_routes());
         let routes = routes.merge(failures::peer_routes());
@@ -109,7 +110,7 @@ pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
 
     let token_only = middleware::from_fn_with_state(surface.clone(), access::token_only);
     // A `route_layer` guards only the routes that were added before it.
-    let routes = managing
+    let routes = for_token_or_key
         .merge(connections::routes())
         .route("/nodes", get(nodes::all))
         .route("/failures", get(failures::list))
@@ -129,9 +130,10 @@ pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
         .route("/openapi.json", get(async || OPENAPI))
         .route("/console", get(console::page))
         .route("/console/{file}", get(console::file))
-        .merge(operating.route_layer(token_only))
+        .merge(for_token_only.route_layer(token_only))
         .fallback(failures::not_found)
         .layer(Extension(surface.running.link().cloned()))
+        // No handler reads this extension. Other nodes are answered only while it is kept alive.
         .layer(Extension(for_peers))
         .with_state(surface);
 
@@ -143,7 +145,7 @@ pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
 }
 
 /// The routes about the whole cluster that accept a token or `operator.key`.
-fn managing_routes(running: &Running) -> Router<Arc<Surface>> {
+fn token_or_key_routes(running: &Running) -> Router<Arc<Surface>> {
     let tell_of_rise = middleware::from_fn_with_state(running.store.clone(), store_version::tell_of_rise);
     let mut router = workspaces::routes().route_layer(tell_of_rise);
     if let Some(media) = running.media.get() {
@@ -155,8 +157,8 @@ fn managing_routes(running: &Running) -> Router<Arc<Surface>> {
     router
 }
 
-/// The routes that accept only a token.
-fn operating_routes(running: &Running) -> Router<Arc<Surface>> {
+/// The routes that require the operator token or the read token, and do not accept `operator.key`.
+fn token_only_routes(running: &Running) -> Router<Arc<Surface>> {
     let media = running.media.get().cloned();
     Router::new()
         .route("/version", get(version))

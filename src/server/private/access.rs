@@ -23,7 +23,8 @@ pub(super) enum Role {
     Operator,
     /// `DROVER_READ_TOKEN`.
     Reader,
-    /// The content of `operator.key`.
+    /// The content of the file `operator.key`, sent in place of a token. It allows changes too, but is not accepted on
+    /// every route.
     Key,
 }
 
@@ -65,8 +66,8 @@ impl Surface {
         found.map(|(_, role)| role)
     }
 
-    /// The role of a request that carries the operator token or the read token. `None` for any other, even with
-    /// `operator.key`.
+    /// The role of a request that carries the operator token or the read token. `None` for any other request,
+    /// including one that sends the content of the file `operator.key` as its token.
     pub(super) fn token_role(&self, headers: &HeaderMap) -> Option<Role> {
         self.role(headers).filter(|role| *role != Role::Key)
     }
@@ -85,7 +86,7 @@ pub(super) async fn token_only(
     admit(surface.token_role(request.headers()), request, next).await
 }
 
-/// Middleware: requires a token or the content of `operator.key`.
+/// Middleware that requires the operator token, the read token or the content of `operator.key`.
 pub(super) async fn token_or_key(
     State(surface): State<Arc<Surface>>,
     request: Request,

@@ -75,6 +75,7 @@ pub(super) async fn record<F: Future<Output = Response>>(
     } else {
         format!("/{}/*", head.uri.path().split('/').nth(1).unwrap_or_default())
     };
+    // The entry logs itself when it is dropped.
     let mut entry = Entry {
         by,
         method: head.method.clone(),
@@ -84,6 +85,7 @@ pub(super) async fn record<F: Future<Output = Response>>(
         status: None,
     };
 
+    // If the listener has refused the body as too large or too slow, it still passes the request on, to have it logged.
     let body = match head.extensions.get() {
         Some(RefusedBody(status)) => Err(*status),
         None => to_bytes(body, BODY_BYTES_MAX)
@@ -95,6 +97,7 @@ pub(super) async fn record<F: Future<Output = Response>>(
             if entry.path == "/import" {
                 entry.fields = describe_steps(&steps::decode(&body).unwrap_or_default());
             } else {
+                // The handlers skip a byte order mark, so it must not hide the fields from the log.
                 let json = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body);
                 describe(
                     "",
@@ -114,7 +117,7 @@ pub(super) async fn record<F: Future<Output = Response>>(
     }
 
     // The answer to a deletion has the workspace's final usage totals and may be lost on its way, so the log gets a
-    // copy.
+    // copy. That answer is small and already in memory, so reading it does not fail.
     let (head, body) = response.into_parts();
     let body = to_bytes(body, BODY_BYTES_MAX).await.unwrap_or_default();
     let document: Value = serde_json::from_slice(&body).unwrap_or_default();

@@ -158,19 +158,19 @@ async fn list(State(surface): State<Arc<Surface>>, RawQuery(text): RawQuery) -> 
 }
 
 /// Asks every node for its connections and merges the answers. If the query names a workspace, only its owner is asked,
-/// since that node serves all of the workspace's connections.
+/// since that node serves all of the workspace's connections. `query` was parsed from `query_string`.
 async fn list_cluster(
     link: &Link,
     query: &ConnectionQuery,
-    text: &str,
-    field: &str,
+    query_string: &str,
+    sort_field: &str,
 ) -> Result<Value, Refusal> {
     let view = link.view().ok_or_else(unavailable)?;
     let nodes = match &query.realm {
         Some(realm) => vec![Destination::owner(realm)],
         None => Vec::from_iter(view.map.members.iter().map(|member| Destination::Node(member.id))),
     };
-    let target = &format!("{PEER_PATH}?{text}");
+    let target = &format!("{PEER_PATH}?{query_string}");
     let pages = try_join_all(nodes.into_iter().map(|node| async move {
         let response = peers::ask(link, node, &Method::GET, target, b"").await;
         let page = serde_json::from_slice::<Value>(response.body()).ok();
@@ -187,7 +187,7 @@ async fn list_cluster(
         }
     }
 
-    rows.sort_by_cached_key(|row| Reverse(row[field].as_u64()));
+    rows.sort_by_cached_key(|row| Reverse(row[sort_field].as_u64()));
     rows.truncate(query.limit);
     Ok(page(total, rows))
 }

@@ -28,8 +28,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// The route at which a node reports its own clients' failures to another node.
 const PEER_PATH: &str = "/peer/failures";
-/// How long to wait for another node's failures. A slower node is left out instead of failing the request, because the
-/// failures on the other nodes matter most while one is down.
+/// How long to wait for another node to report its clients' failures. A slower node is left out instead of failing the
+/// request, because the reports of the other nodes matter most while one is down.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1000;
@@ -101,8 +101,8 @@ impl Failures {
             .and_then(Link::view)
             .map(|view| view.me.to_string());
 
-        // The recent failures are read before the counts, so that every recent failure's cause has an entry in
-        // `causes`, which holds the advice for it.
+        // Every recent failure's cause needs an entry in `causes`, which holds the advice for it. A failure is recorded
+        // just before it is counted, so a cause may be among the recent ones while its count is still 0.
         let recent = log.recent();
         let has_occurred =
             |cause: &&Cause| log.count(**cause) > 0 || recent.iter().any(|failure| failure.cause == **cause);

@@ -35,8 +35,9 @@ impl Source {
         }
     }
 
-    /// The list's ETag. While the map's version stays the same, the set of slots that this node has stopped serving can
-    /// only grow, so the size of that set is enough to detect a change.
+    /// The list's ETag. It changes with the workspaces' names, the cluster's map, and the slots that this node has
+    /// stopped serving, whose workspaces it no longer lists as its own. Under one version of the map such slots are
+    /// only ever added, so their number is enough to detect a change.
     fn tag(&self) -> String {
         let view = self.view.as_ref();
         let (node, map_version, stopped) = view.map_or((0, 0, 0), |view| {

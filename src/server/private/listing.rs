@@ -36,9 +36,9 @@ const VERSION_PATH: &str = "/peer/names-version";
 /// of `/workspaces`.
 const RANKING_PATH: &str = "/peer/ranking";
 /// How long a node works on one request at [`RANKING_PATH`] before it tells the caller to ask again. It is shorter than
-/// the timeout of requests between nodes.
+/// the timeout of requests between nodes. The next request starts over, but finds the figures read so far in a cache.
 const RANKING_CALL: Duration = Duration::from_secs(10);
-/// The most calls at [`RANKING_PATH`] that one node gets for one page.
+/// How often a node is asked at [`RANKING_PATH`] while it answers that it needs more time. Then the ranking fails.
 const RANKING_CALLS_MAX: usize = 30;
 /// The most workspaces whose details are asked for in one request to another node.
 const PER_CALL: usize = 256;
@@ -123,8 +123,8 @@ type Versions = Vec<(NodeId, Bytes)>;
 pub(super) struct Names(tokio::sync::Mutex<Option<(Instant, Versions)>>);
 
 impl Names {
-    /// Reads the workspace names from the database again, unless the last read is recent and no node's version has
-    /// changed since. Does nothing on the embedded store.
+    /// Reads the workspace names from the database again, unless the last read is recent and every node still reports
+    /// the same version of its list of names. Does nothing on the embedded store.
     pub(super) async fn refresh(&self, running: &Running) -> anyhow::Result<()> {
         if !running.directory.is_shared() {
             return Ok(());
@@ -140,7 +140,7 @@ impl Names {
     }
 }
 
-/// Every member's version of the list of names. `None` unless all members answer.
+/// Asks every member for the text that changes with its list of workspace names. `None` unless all members answer.
 async fn versions(running: &Running) -> Option<Versions> {
     let view = running.member.as_ref()?.node.view()?;
     let Some(link) = running.link() else {
@@ -156,7 +156,8 @@ async fn version_of(link: &Link, node: NodeId) -> Option<(NodeId, Bytes)> {
 }
 
 /// A text that changes whenever this node's list of workspace names does. It also includes the version of the cluster's
-/// map, because another node may have joined, created a workspace, and left again.
+/// map, because another node may have joined, created a workspace, and left again. No remaining node's own version
+/// would show that.
 fn own_version(running: &Running) -> String {
     format!(
         "{:?} {}",
@@ -185,14 +186,16 @@ pub(super) async fn page(surface: &Surface, selection: &Selection, query: &str) 
     let mut ranking = match running.link() {
         Some(link) if !selection.needs_only_names() => match rank_cluster(link, query).await {
             Ok(ranking) => ranking,
-            // A slot may have moved to another node during the ranking, so try once more.
+            // If a slot moves while the nodes sort their workspaces, two nodes or none may cover it, so try once more.
             Err(_) => rank_cluster(link, query).await?,
         },
         _ => {
             surface.names.refresh(running).await?;
-            selection.rank(running, None).await?
+            let all_slots = None;
+            selection.rank(running, all_slots).await?
         }
     };
+    // After the cut, `ranking.first` lists exactly the workspaces of this page.
     let next = selection.cut(&mut ranking);
 
     let realms = Vec::from_iter(ranking.first.iter().map(|ranked| workspace_id(&ranked.name)));
@@ -254,7 +257,9 @@ async fn share_of(link: &Link, node: NodeId, target: &str) -> anyhow::Result<Sha
     anyhow::bail!("a node cannot rank its workspaces")
 }
 
-/// Answers at [`RANKING_PATH`]. Status 202 tells the caller to ask again; this node keeps what it has read so far.
+/// Answers at [`RANKING_PATH`] with the slots that this node serves and the ranking of their workspaces. If reading the
+/// workspaces' figures from the store takes too long, status 202 tells the caller to ask again. The figures that were
+/// read so far stay cached.
 async fn own_share(
     State(surface): State<Arc<Surface>>,
     RawQuery(query): RawQuery,

@@ -1,5 +1,8 @@
 //! The series of `/metrics` (docs/reference/monitoring.md). Most are sums over atomics that the shards own. Labels come from closed
 //! sets; none names a group, a workspace, a device or an address.
+//!
+//! Every series of `wealdrelay` exists here under the same name, since existing alerts use them. This is why many names
+//! begin with `weald_relay_` instead of `drover_`.
 
 use super::process;
 use super::ready::Readiness;
@@ -216,6 +219,7 @@ fn connections(page: &mut Page, counters: &Counters) {
         refused,
     );
 
+    // Broken framing, oversized messages and I/O errors have counters of their own, outside those that `closed` reads.
     let ended = CLOSE_REASON_LABELS.iter().map(|reason| {
         let broken = if *reason == "protocol" {
             t.transport_failures + t.oversize
@@ -247,6 +251,7 @@ fn connections(page: &mut Page, counters: &Counters) {
         ("accepted", t.accepted),
         ("failed", t.accept_errors),
         ("no_descriptor", t.accept_descriptor_limit),
+        // These were closed at once, because too many others had not finished their handshake.
         ("half_open", t.accept_half_open),
     ];
     page.by(
@@ -433,6 +438,7 @@ fn calls(page: &mut Page, running: &Running, counters: &Counters) {
     let help = "Calls refused because the connection reached its limit of concurrent calls.";
     page.counter("weald_relay_calls_share_refused_total", help, refused as f64);
 
+    // Each of these two counts is exported twice: by result, and under the name that `wealdrelay` gives it.
     let shed = counters.transport.media_shed;
     let denied = sum(engines, |e| &e.media_denied);
     let help = "MEDIA frames dropped because the recipient's queue was full or they were too old.";
@@ -462,6 +468,7 @@ fn calls(page: &mut Page, running: &Running, counters: &Counters) {
 }
 
 fn collector(page: &mut Page, running: &Running, engines: &[std::sync::Arc<EngineMetrics>]) {
+    // Only shard 0 records the time of a pass, so the sum over the shards is that time.
     page.gauge(
         "weald_relay_collector_last_success_timestamp_seconds",
         "Unix time at which the last garbage collection pass without errors ended, or 0 if there was none.",

@@ -132,6 +132,7 @@ fn figures(surface: &Surface) -> Option<Value> {
     let commits = commits.map(|(bound, count)| json!({ "up_to_seconds": bound, "count": count }));
 
     Some(json!({
+        // In a cluster, the handler that collects all nodes' figures fills in the id.
         "id": null,
         "state": state(running),
         "release": env!("CARGO_PKG_VERSION"),

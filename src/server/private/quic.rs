@@ -29,6 +29,8 @@ pub(crate) fn readiness(running: &Running, document: &mut Value) {
                 Kind::Number { .. } => config.number(key).into(),
                 Kind::Flag => config.on(key).into(),
                 Kind::Word(_) => config.word(key).into(),
+                // The remaining settings are the congestion controller's name and two addresses. The listener's address
+                // is shown above, and the one that selects clients for tracing is never shown.
                 _ if key == Key::QuicCongestion => config.text(key).into(),
                 _ => continue,
             };

@@ -57,8 +57,8 @@ pub(super) struct Selection {
     limit: usize,
 }
 
-/// The first matching workspaces after a selection's `after` cursor. Nodes of consecutive releases exchange this as
-/// JSON, so its format must stay compatible.
+/// The workspaces that pass a selection's filters and come next after its cursor, in its sort order. Nodes of
+/// consecutive releases exchange this as JSON, so its format must stay compatible.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Ranking {
     /// The number of workspaces that match, on all pages together.
@@ -99,18 +99,20 @@ impl Selection {
         })
     }
 
-    /// Whether the page depends only on the workspaces' names. Any node can then rank it without asking their owners.
+    /// Whether the workspaces can be filtered and sorted by their names alone. Any node can then rank all of them,
+    /// without asking the nodes that own them.
     pub(super) fn needs_only_names(&self) -> bool {
         self.sort == Sort::Name && self.state.is_none()
     }
 
-    fn needs_figures(&self) -> bool {
+    /// Whether the selection needs a workspace's state, size or usage totals, which may have to be read from the store.
+    fn needs_stored_figures(&self) -> bool {
         self.state.is_some() || !matches!(self.sort, Sort::Name | Sort::Rate)
     }
 
     /// The value by which the row is sorted. `None` if the row fails the state filter or lacks the figures that are
     /// needed.
-    fn figure(&self, row: &Row) -> Option<u64> {
+    fn sort_value_if_matching(&self, row: &Row) -> Option<u64> {
         if let Some(state) = self.state {
             let (figures, _) = row.figures()?;
             if figures.state != state {
@@ -128,7 +130,8 @@ impl Selection {
         }
     }
 
-    /// Ranks the workspaces in `slots`, or all workspaces if that is `None`.
+    /// Ranks the workspaces in `slots`, or all workspaces if that is `None`. Nodes ask each other for a ranking of
+    /// their slots only if names alone do not suffice, so the shortcut for an unfiltered list by name ignores `slots`.
     ///
     /// # Errors
     /// If the store does not answer, or this node does not serve one of the workspaces.
@@ -139,10 +142,13 @@ impl Selection {
                 .after
                 .as_ref()
                 .map_or(workspace_id(""), |(_, realm)| realm.clone());
+            // One workspace more than the page holds shows whether another page follows.
             let realms = running.directory.realms_after(&after, self.limit + 1, |_| true);
+            let no_figure = Reverse(0);
+            let no_rates = [0; 2];
             let first = realms
                 .into_iter()
-                .map(|realm| ranked(((Reverse(0), realm), [0; 2])));
+                .map(|realm| ranked(((no_figure, realm), no_rates)));
             return Ok(Ranking {
                 total: running.directory.internal_realm_count(),
                 first: first.collect(),
@@ -154,7 +160,7 @@ impl Selection {
             return Ok(ranking);
         }
 
-        // Some rates are not measured yet, so rank again once they are.
+        // A transfer rate is measured between two samples. For some workspaces, the walk has taken only the first.
         tokio::time::sleep(RATE_WAIT).await;
         let (ranking, _) = self.walk(running, slots).await?;
         Ok(ranking)
@@ -162,7 +168,8 @@ impl Selection {
 
     /// Goes through all names once and ranks those that match. Also returns whether all their rates were known.
     async fn walk(&self, running: &Running, slots: Option<&SlotSet>) -> anyhow::Result<(Ranking, bool)> {
-        // The heap holds one more than a page, with the worst entry on top.
+        // The heap keeps the entries that sort first, with the last of them on top. It holds one entry more than the
+        // page, which shows whether another page follows.
         let mut best = BinaryHeap::new();
         let mut total = 0;
         let mut has_rates = true;
@@ -176,10 +183,11 @@ impl Selection {
                     && slots.is_none_or(|slots| slots.contains(Slot::of(&row.realm)))
             });
 
+            // The shards supply the transfer rates, and whichever other figures they have in memory.
             if !self.needs_only_names() {
                 rows = rows::ask_shards(running, rows).await?;
             }
-            if self.needs_figures() {
+            if self.needs_stored_figures() {
                 rows = rows::read(running, rows).await?;
             }
 
@@ -191,7 +199,7 @@ impl Selection {
                 if row.unlisted.is_some() {
                     continue;
                 }
-                let Some(figure) = self.figure(&row) else {
+                let Some(figure) = self.sort_value_if_matching(&row) else {
                     continue;
                 };
 
@@ -216,8 +224,8 @@ impl Selection {
         Ok((Ranking { total, first }, has_rates))
     }
 
-    /// Truncates a ranking to the page size. Returns the `after` cursor of the next page, or `None` if this is the
-    /// last.
+    /// Truncates a ranking to the page size. Returns the `after` cursor of the next page, or `None` if no page
+    /// follows.
     pub(super) fn cut(&self, ranking: &mut Ranking) -> Option<String> {
         let has_more = ranking.first.len() > self.limit;
         ranking.first.truncate(self.limit);

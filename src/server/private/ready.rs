@@ -44,7 +44,8 @@ impl Readiness {
 
     /// The detailed readiness document. Fields may be added; clients ignore unknown ones.
     pub(super) async fn document(&self, running: &Running) -> Value {
-        let frozen = running.frozen(self.database.is_ok()).await;
+        let may_read_store = self.database.is_ok();
+        let frozen = running.frozen(may_read_store).await;
         let (connections, in_use) = running.store.connections();
         let config = &running.config;
         let io = running.io();
@@ -58,6 +59,7 @@ impl Readiness {
             "min_enc": config.word(Key::MinEnc),
             "write_mode": config.word(Key::WriteMode),
             "frozen_groups": frozen,
+            // The relay never checks for new releases, so the setting changes only this word.
             "release": { "state": if config.on(Key::ReleaseCheck) { "unknown" } else { "disabled" } },
             "push": push(running),
             "calls": config.word(Key::Calls),

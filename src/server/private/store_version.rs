@@ -62,7 +62,8 @@ pub(crate) fn from_metrics(page: &str) -> Option<Version> {
     })
 }
 
-/// Middleware: adds a warning to the answer if the store's version has risen during a request that may change something.
+/// Middleware that tells the operator, by a warning in the answer, if the store's version has risen during the request.
+/// Requests with a read-only method, such as GET, are not checked.
 pub(super) async fn tell_of_rise(
     State(store): State<Arc<dyn Store>>,
     request: Request,

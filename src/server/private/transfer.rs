@@ -45,7 +45,7 @@ const SWEEP: Duration = Duration::from_secs(300);
 /// For each realm, the import step (`Add` or `Abandon`) that is still running, or whose outcome has not been fetched
 /// yet.
 #[derive(Default)]
-pub(super) struct Adding(Mutex<HashMap<String, PendingAdd>>);
+pub(super) struct PendingImports(Mutex<HashMap<String, PendingAdd>>);
 
 struct PendingAdd {
     /// The [`Step::id`] of the tenant's steps.
@@ -60,7 +60,7 @@ impl PendingAdd {
     }
 }
 
-impl Adding {
+impl PendingImports {
     fn lock(&self) -> MutexGuard<'_, HashMap<String, PendingAdd>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -69,8 +69,9 @@ impl Adding {
 /// `POST /export`: reads the store, or the one workspace that `"workspace"` names, into the export's folder. Four
 /// boolean fields select another action instead. `"identity"` returns the [`Identity`] of the store or workspace.
 /// `"incarnations"` returns the [`Incarnations`], which show whether a workspace was deleted or replaced during an
-/// export. `"claims"` returns a page of the media objects that workspaces refer to. `"save_totals"` has every node save
-/// its usage totals.
+/// export. `"save_totals"` has every node save its usage totals. `"claims"` returns a page of the media objects that
+/// workspaces refer to. That page follows the object that `"after"` names, and has only each object's name and length
+/// unless `"detailed"` is set.
 pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> Result<Response, Refusal> {
     let body = Body::parse(
         &body,
@@ -126,13 +127,15 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
     running.save_totals().await;
     let read = tokio::task::spawn_blocking(move || {
         let _permit = permit;
+        // From here on, shards may preempt this thread at once. The pool's thread keeps that setting afterwards.
         yield_to_shards();
         export::read_running(&running, realm.as_ref())
     });
 
     match read.await.unwrap_or_else(|error| Err(error.into())) {
-        Ok(Some(lacks)) => {
-            Ok((StatusCode::CREATED, body.reply(json!({ "lacks_objects": lacks }))).into_response())
+        Ok(Some(seems_to_have_lost_objects)) => {
+            let answer = json!({ "lacks_objects": seems_to_have_lost_objects });
+            Ok((StatusCode::CREATED, body.reply(answer)).into_response())
         }
         Ok(None) => Err((StatusCode::NOT_FOUND, format!("{NO_SUCH}\n"))),
         Err(error) => Err((StatusCode::CONFLICT, format!("{error}\n"))),
@@ -181,32 +184,34 @@ fn malformed(cause: String) -> Refusal {
     )
 }
 
-/// Runs each step of the body on the owner of its realm, and answers how each has ended.
+/// `POST /import`: runs each step in the request's body on the node that owns the step's realm, and answers how each
+/// has ended.
 pub(super) async fn import(
     State(surface): State<Arc<Surface>>,
     body: Bytes,
 ) -> Result<Json<Vec<Ended>>, Refusal> {
     let mut steps = steps::decode(&body).map_err(malformed)?;
-    let is_heavy =
+    let writes_workspace =
         |step: &Step| step.action != Action::Check && Tenant::of(&step.realm()) == Some(Tenant::Workspace);
     let at_once = if surface.running.is_idle() {
         IDLE_CONCURRENCY
-    } else if steps.iter().any(is_heavy) {
+    } else if steps.iter().any(writes_workspace) {
         1
     } else {
         CONCURRENCY
     };
 
     let running = surface.running.clone();
-    let adding = surface.adding.clone();
-    let run = move |step| on_owner(running.clone(), adding.clone(), step);
+    let imports = surface.pending_imports.clone();
+    let run = move |step| on_owner(running.clone(), imports.clone(), step);
     // The steps run in their own task, which continues if the command is interrupted. The last step may be a note that
     // records the import's progress, and it must not be skipped once the steps before it have added their tenants.
     let ended = tokio::spawn(async move {
         let note = steps.pop_if(|step| step.is_note());
-        let running = Vec::from_iter(steps.into_iter().map(&run));
-        let mut ended: Vec<Ended> = stream::iter(running).buffered(at_once).collect().await;
+        let futures = Vec::from_iter(steps.into_iter().map(&run));
+        let mut ended: Vec<Ended> = stream::iter(futures).buffered(at_once).collect().await;
         if let Some(note) = note {
+            // The note would record progress that was not made, unless all other steps have succeeded.
             let last = match note.withheld_after(&ended) {
                 Some(withheld) => withheld,
                 None => run(note).await,
@@ -230,7 +235,7 @@ pub(super) async fn for_peer(
 ) -> Result<Json<Ended>, Refusal> {
     let step = steps::decode_one(&body).map_err(malformed)?;
     Ok(Json(
-        here(surface.running.clone(), surface.adding.clone(), step).await,
+        here(surface.running.clone(), surface.pending_imports.clone(), step).await,
     ))
 }
 
@@ -239,13 +244,13 @@ fn failed(cause: &str) -> Ended {
 }
 
 /// Runs a step on the node that owns its realm, which may be this one.
-fn on_owner(running: Arc<Running>, adding: Arc<Adding>, step: Step) -> BoxFuture<'static, Ended> {
+fn on_owner(running: Arc<Running>, imports: Arc<PendingImports>, step: Step) -> BoxFuture<'static, Ended> {
     let run = async move {
         let realm = step.realm();
         let is_here = running.member.as_ref().is_none_or(|member| member.owns(&realm));
         let link = match running.link() {
             Some(link) if !is_here => link,
-            _ => return here(running, adding, step).await,
+            _ => return here(running, imports, step).await,
         };
 
         let body = steps::encode(std::slice::from_ref(&step));
@@ -266,14 +271,14 @@ fn on_owner(running: Arc<Running>, adding: Arc<Adding>, step: Step) -> BoxFuture
 /// returned handle is dropped.
 fn with_receiver<T: Send + 'static>(
     running: Arc<Running>,
-    adding: Arc<Adding>,
+    imports: Arc<PendingImports>,
     work: impl FnOnce(Receiver<'_>) -> T + Send + 'static,
 ) -> tokio::task::JoinHandle<T> {
     let runtime = Handle::current();
     tokio::task::spawn_blocking(move || {
         yield_to_shards();
         let to_owner = |step| {
-            let ended = runtime.block_on(on_owner(running.clone(), adding.clone(), step));
+            let ended = runtime.block_on(on_owner(running.clone(), imports.clone(), step));
             ended.unwrap_or_else(|| Err(Problem::Failed("another node did not answer".into())))
         };
         work(Receiver::running(&running, &to_owner))
@@ -282,17 +287,19 @@ fn with_receiver<T: Send + 'static>(
 
 /// Runs an import step on this node. If an `Add` or `Abandon` takes longer than [`PATIENCE`], this returns `None`, and
 /// the step continues in the background. A later `Wait` step with the same id fetches its outcome.
-async fn here(running: Arc<Running>, adding: Arc<Adding>, step: Step) -> Ended {
+async fn here(running: Arc<Running>, imports: Arc<PendingImports>, step: Step) -> Ended {
     if !matches!(step.action, Action::Add | Action::Wait | Action::Abandon) {
-        let ended = with_receiver(running, adding, move |receiver| receiver.run(&step)).await;
+        let ended = with_receiver(running, imports, move |receiver| receiver.run(&step)).await;
         return ended.map_or_else(|_| failed("the step ended early"), Some);
     }
 
     let realm = step.realm.clone();
     let mut ended = {
-        let mut all = adding.lock();
+        let mut all = imports.lock();
         match (step.action, all.get(&realm)) {
             (Action::Wait, Some(pending)) if pending.id == step.id => pending.ended.clone(),
+            // Pending steps are known only in memory, so this one began on an earlier owner of the realm or before a
+            // restart.
             (Action::Wait, _) => return failed("its owner has changed or restarted"),
             (_, Some(pending)) if pending.is_running() => return failed("another import is writing it"),
             _ => {
@@ -303,7 +310,8 @@ async fn here(running: Arc<Running>, adding: Arc<Adding>, step: Step) -> Ended {
                 };
                 all.insert(realm.clone(), pending);
                 let add = move |receiver: Receiver<'_>| drop(sender.send(Some(receiver.run(&step))));
-                drop(with_receiver(running, adding.clone(), add));
+                // Dropping the join handle leaves the step running. Its outcome arrives through the channel.
+                drop(with_receiver(running, imports.clone(), add));
                 ended
             }
         }
@@ -317,7 +325,7 @@ async fn here(running: Arc<Running>, adding: Arc<Adding>, step: Step) -> Ended {
 
     // The outcome has been fetched, so the realm's entry is removed, unless another import has replaced it with its own
     // meanwhile.
-    let mut all = adding.lock();
+    let mut all = imports.lock();
     if all
         .get(&realm)
         .is_some_and(|pending| pending.ended.same_channel(&ended))
@@ -338,7 +346,7 @@ pub(super) async fn abandon(surface: &Surface, realm: &RealmId) -> Result<(), Re
     }
 
     let step = Step::new(realm, Action::Abandon, Bytes::new());
-    match here(surface.running.clone(), surface.adding.clone(), step).await {
+    match here(surface.running.clone(), surface.pending_imports.clone(), step).await {
         Some(Ok(())) => Ok(()),
         Some(Err(Problem::Failed(cause) | Problem::Refused(cause))) => {
             Err((StatusCode::SERVICE_UNAVAILABLE, format!("{cause}\n")))

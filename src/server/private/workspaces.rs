@@ -225,6 +225,7 @@ async fn delete(
     RawQuery(query): RawQuery,
     body: Bytes,
 ) -> Result<(StatusCode, Json<Value>), Refusal> {
+    // The route takes no query parameter and no field, so these calls refuse any.
     Query::parse(query.as_deref(), &[])?;
     Body::strict(&body, &[])?;
     if let Some(why) = surface.running.why_no_deletion() {
@@ -233,6 +234,7 @@ async fn delete(
 
     let running = &surface.running;
     let realm = workspace::realm(&name).or(Err(refusal(Refused::Gone)))?;
+    // A workspace that an import has left unfinished is invisible to `exists`, but must be deleted too.
     super::transfer::abandon(&surface, &realm).await?;
     let deleted = if running.exists(&realm).await.map_err(unavailable)? {
         running.delete(&realm).await
@@ -243,7 +245,7 @@ async fn delete(
         return Ok((StatusCode::ACCEPTED, sorted(deleted.map_err(refusal)?)));
     }
 
-    // The workspace is gone, but a repeated request still gets its final totals.
+    // The workspace is gone, but a repeated request still gets the workspace's final usage totals.
     let last = running.last_bill(&realm).await.map_err(unavailable)?;
     let mut last = last.ok_or_else(|| refusal(Refused::Gone))?;
     last["state"] = "deleted".into();
