@@ -38,7 +38,8 @@ pub(super) fn last_key_path(config: &Config) -> PathBuf {
     config.data_dir().join("tls-public-key.der")
 }
 
-/// The source of the relay's own certificate. For ACME it creates the key, and a certificate to start with.
+/// The source of the relay's own certificate. For ACME it creates the key if there is none, and a self-signed
+/// certificate that is served until the authority has issued one.
 pub(super) fn source(config: &Config) -> Result<TlsSource, Failure> {
     let path = |key| config.text(key).unwrap_or_default().into();
     Ok(match config.word(Key::Tls) {

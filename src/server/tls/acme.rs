@@ -142,7 +142,8 @@ impl Acme {
         Some((reason, own_s.max(common_s).max(now_s)))
     }
 
-    /// Has `host` renewed as soon as the authority allows, also after a restart. Blocks.
+    /// Requests that the certificate of `host` be renewed as soon as the authority allows. The request survives a
+    /// restart. Blocks until it is saved, and does not wait for the renewal.
     pub(super) fn force(&self, host: &str) -> Result<(), Refusal> {
         let conflict = |why: &str| Err((StatusCode::CONFLICT, format!("{why}\n")));
         if host != self.own && (!self.workspace_hosts().contains(host) || self.is_supplied(host)) {

@@ -255,8 +255,10 @@ impl Authority {
                 OrderStatus::Pending if is_new => prove(order, &mut job).await?,
                 OrderStatus::Ready if is_new => {
                     order.finalize_csr(job.request).await?;
+                    // Finalizing has updated the order's status, so there is no need to poll for it.
                     continue;
                 }
+                // `certificate` returns `None` only while the order is being processed, so never for a valid one.
                 OrderStatus::Valid => return Ok(order.certificate().await?.unwrap_or_default()),
                 OrderStatus::Invalid => return Err(Fault::new(Kind::Invalid, &why_invalid(order).await)),
                 _ => {}

@@ -46,8 +46,8 @@ impl Fault {
     }
 }
 
-/// Shortens a text and replaces the characters that the log would escape. The log's scrubber, which redacts sensitive
-/// values, recognises a text marked as `Safe` only if the log's format has not escaped any of it.
+/// Shortens a text and replaces the characters that the log would escape. The log's scrubber spares a text marked as
+/// `Safe` only if it finds that text unchanged in the line, so parts of an escaped text could be redacted.
 pub(super) fn one_line(text: &str) -> String {
     let plain = |c| match c {
         '"' => '\'',

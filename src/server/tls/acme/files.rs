@@ -98,7 +98,8 @@ impl Pair {
         }
     }
 
-    /// Whether the certificate is from an authority.
+    /// Whether an authority has issued the certificate, and so is named in the file's first line. The self-signed
+    /// placeholder has no such line.
     pub(super) fn is_issued(&self) -> bool {
         fs::read(&self.cert).is_ok_and(|pem| pem.starts_with(b"# "))
     }
@@ -108,7 +109,7 @@ impl Pair {
         Certificates::validity(&self.cert, &self.key, host).is_some()
     }
 
-    /// The name that the certificate is for, if it belongs to the key.
+    /// The host name that the certificate covers. `None` if the certificate does not match this pair's private key.
     pub(super) fn name(&self) -> Option<String> {
         let (_, leaf) = leaf(&fs::read_to_string(&self.cert).ok()?)?;
         let (_, names) = leaf.tbs_certificate().get_extension::<SubjectAltName>().ok()??;
