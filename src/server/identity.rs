@@ -37,11 +37,12 @@ pub(crate) struct Identity {
 /// One of the stores that share an identity: the original, or a copy of it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Instance {
-    /// The identity that the original and its copies share.
+    /// The store's identity, which every store that is restored or copied from it has too.
     pub(crate) store: String,
     /// When an import made this store, in Unix milliseconds; 0 if none did.
     pub(crate) restored_ms: u64,
-    /// The store's [`Store::first_seq`], which also changes when a snapshot or a repaired store is first opened.
+    /// The store's [`Store::first_seq`]. It changes when a snapshot or a repaired store is first opened, and so tells
+    /// apart the copies that no import has made.
     pub(crate) first_seq: u64,
 }
 
@@ -60,7 +61,7 @@ impl Instance {
     /// the original. Blocks.
     pub(crate) fn begin(store: &dyn Store) -> Result<(), StoreError> {
         // A store without an identity gets a new one at its first start, so it cannot be mistaken for another store and
-        // needs no such record.
+        // needs no record of the time of the import.
         if Identity::read(store, None)?.is_none() {
             return Ok(());
         }
@@ -90,7 +91,8 @@ impl Identity {
         })
     }
 
-    /// The identity of the store, or of one workspace, which keeps it when it moves to another store. Blocks.
+    /// The identity of `workspace`, or of the store if that is `None`. A workspace keeps its identity when it moves to
+    /// another store. Blocks.
     pub(crate) fn read(store: &dyn Store, workspace: Option<&RealmId>) -> Result<Option<Self>, StoreError> {
         let get = |partition, key: &[u8]| wait(|done| store.get(partition, key.into(), done));
         let mut own = get(partition(), KEY)?.and_then(|value| Self::decode(&value));

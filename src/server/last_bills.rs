@@ -16,11 +16,10 @@ use drover_storage::{Partition, RealmId, Store, StoreError, wait};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// How long a document is kept: 35 days, so that a monthly job finds it.
+/// How long a deleted workspace's last bill is kept: 35 days, so that a monthly job finds it.
 const KEPT_MS: u64 = 35 * 86_400_000;
-/// When the document of a deleted workspace is stored, up to this many bytes of earlier documents are scanned, and the
-/// expired ones are removed.
-const PRUNED_BYTES: usize = 64 << 10;
+/// How many bytes of a slot's earlier bills are searched for expired ones each time that a bill is stored.
+const SCAN_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Serialize, Deserialize)]
 struct Bill {
@@ -28,7 +27,7 @@ struct Bill {
     document: Value,
 }
 
-fn partition(realm: &RealmId) -> Partition {
+fn bills_partition(realm: &RealmId) -> Partition {
     Partition::new(placeholder(realm), "bills")
 }
 
@@ -40,7 +39,7 @@ fn unexpired(record: &[u8], now_ms: u64) -> Option<Value> {
 /// The final JSON document, with the usage totals, of the workspace that was most recently deleted under this name.
 /// `None` if there is none or it has expired.
 pub(super) fn find(store: &dyn Store, realm: &RealmId) -> Result<Option<Value>, StoreError> {
-    let record = wait(|done| store.get(partition(realm), realm_key(realm).name, done))?;
+    let record = wait(|done| store.get(bills_partition(realm), realm_key(realm).name, done))?;
     let mut document = record.and_then(|record| unexpired(&record, now_ms()));
     if let Some(Value::Object(fields)) = &mut document {
         fields.insert("name".into(), inspect::name(realm).into());
@@ -48,12 +47,13 @@ pub(super) fn find(store: &dyn Store, realm: &RealmId) -> Result<Option<Value>, 
     Ok(document)
 }
 
-/// Stores the JSON document of a workspace that is being deleted, and returns it. If one is already stored for this
+/// Stores the last bill of a workspace that is being deleted, and returns it. If one is already stored for this
 /// workspace, that one is kept and returned, since the removal clears the records from which a new one would be built.
 pub(super) fn keep(store: &dyn Store, tenant: &Tenant) -> Result<Value, StoreError> {
     let realm = &tenant.report.realm;
     let document = inspect::document(tenant);
     let now_ms = now_ms();
+    // A bill with another id is that of an earlier workspace of the same name, and is replaced.
     if let Some(kept) = find(store, realm)?.filter(|kept| kept["id"] == document["id"]) {
         return Ok(kept);
     }
@@ -67,7 +67,9 @@ pub(super) fn keep(store: &dyn Store, tenant: &Tenant) -> Result<Value, StoreErr
     // Look for expired documents of other deleted workspaces, and remove them in the commit that stores this one.
     let key = realm_key(realm).name;
     let mut batch = ControlBatch::default();
-    for (other, record) in wait(|done| store.scan(partition(realm), Vec::new(), PRUNED_BYTES, done))? {
+    let from_start = Vec::new();
+    let earlier = wait(|done| store.scan(bills_partition(realm), from_start, SCAN_BYTES_MAX, done))?;
+    for (other, record) in earlier {
         if other != key && unexpired(&record, now_ms).is_none() {
             batch.checks.push(Check::Equals(other.clone(), record));
             batch.writes.push(Write {
@@ -82,7 +84,7 @@ pub(super) fn keep(store: &dyn Store, tenant: &Tenant) -> Result<Value, StoreErr
         key,
         value: Some(record.into()),
     });
-    match wait(|done| store.commit(partition(realm), tenant.generation, batch, done))? {
+    match wait(|done| store.commit(bills_partition(realm), tenant.generation, batch, done))? {
         Outcome::Applied => Ok(document),
         Outcome::Refused => Err(StoreError::NotCommitted),
     }

@@ -29,13 +29,13 @@ const MARKER: &str = ".drover-cluster";
 /// whose name could be used: it is off only when another protocol runs alone.
 const WEALD: &str = "WEALD";
 
-/// Connects to the keyspace without joining the cluster, so the node owns no slots yet. `alone` is the on/off setting
-/// of the protocol that runs without Weald, if one does.
+/// Connects to the keyspace without joining the cluster, so the node owns no slots yet. If a protocol runs without
+/// Weald, `alone` names the setting that turns it on.
 ///
 /// # Errors
-/// Fails with exit code 78 if the settings differ from those of the live members. Fails with 69 if there are live
-/// members and either they or this node have no node secret, or if the database, the blob folder or an address to
-/// advertise is unavailable.
+/// Fails with exit code 78 if the settings differ from those of the live members. Fails with 69 if the database,
+/// the blob folder or an address to advertise is unavailable. It also fails with 69 if the keyspace has live members,
+/// unless both they and this node have a node secret.
 pub(super) fn open(
     config: &Config,
     keyspace: Options,
@@ -51,6 +51,7 @@ pub(super) fn open(
         let address = settings::advertised(config);
         let address =
             address.map_err(|why| Failure::unavailable(format!("{} {why}", Key::NodeAdvertise.name())))?;
+        // Unless the operator has chosen an address, the node advertises the one from which it reaches the database.
         if address.ip().is_loopback()
             && !config.is_stated(Key::NodeListen)
             && !config.is_set(Key::NodeAdvertise)
@@ -63,7 +64,7 @@ pub(super) fn open(
         options.address = Some(address);
         options.weight = config.number(Key::NodeWeight) as u8;
         options.internal_set_policy(policy::of(config, alone));
-        options.internal_set_advice(&advice());
+        options.internal_set_advice(&mismatch_advice());
         options.require(Key::NodeSecret.name(), &secrets);
         for (name, value) in common_settings(config, alone)? {
             options.require(name, [value]);
@@ -77,7 +78,7 @@ pub(super) fn open(
 /// Advice that is appended to the error message when nodes disagree on one of these settings. Two nodes can disagree
 /// even if they are configured with the same value. For example, the same path may hold a different key on each.
 #[rustfmt::skip]
-fn advice() -> [(&'static str, &'static str); 4] {
+fn mismatch_advice() -> [(&'static str, &'static str); 4] {
     [
         (WEALD, "run all nodes with the same command, such as drover serve"),
         (Key::TrueSealKeypairPath.name(), "give all nodes the same key, in that file or in DROVER_TRUESEAL_KEYPAIR_HEX"),
@@ -87,10 +88,12 @@ fn advice() -> [(&'static str, &'static str); 4] {
 }
 
 /// The values that all nodes must agree on besides the node secret, each with the name that the error message shows on
-/// a mismatch. The names are stored in the database, so later releases must keep them.
+/// a mismatch. The names are stored in the database, so later releases must keep them. If a protocol runs without
+/// Weald, `alone` names the setting that turns it on.
 fn common_settings(config: &Config, alone: Option<Key>) -> Result<Vec<(&'static str, String)>, Failure> {
     let serves = |switch| policy::serves(config, alone, switch);
-    let mut settings = vec![(WEALD, alone.is_none().to_string())];
+    let serves_weald = alone.is_none();
+    let mut settings = vec![(WEALD, serves_weald.to_string())];
     settings.extend(
         [Key::Skald, Key::TrueSeal, Key::Federation].map(|key| (key.name(), serves(key).to_string())),
     );
@@ -105,7 +108,7 @@ fn common_settings(config: &Config, alone: Option<Key>) -> Result<Vec<(&'static 
         settings.push((Key::FederationKeyFile.name(), key));
     }
 
-    if alone.is_none() {
+    if serves_weald {
         let store = match config.storage() {
             Storage::Folder(folder) => marker(&folder).map_err(|error| {
                 Failure::unavailable(format!(
@@ -117,8 +120,7 @@ fn common_settings(config: &Config, alone: Option<Key>) -> Result<Vec<(&'static 
             bucket => bucket.to_string(),
         };
         settings.push((Key::StorageUrl.name(), store));
-        // Nodes also compare this setting through the `policy` module. It is listed here as well, so that it is
-        // compared even with a node that does not report that module's settings.
+        // This setting is part of the `policy` too. A node of a release that reports no policy compares it only here.
         settings.push((Key::AccessSet.name(), config.word(Key::AccessSet).to_owned()));
     }
     Ok(settings)
@@ -151,10 +153,10 @@ pub(super) fn attach(member: &Member, config: &Config, relay: &mut Bound) -> Res
     Ok(())
 }
 
-/// Joins the cluster with the running shards.
+/// Makes this node a member of the cluster. The shards must be running, and `host` is the handle to them.
 ///
 /// # Errors
-/// As [`open`], if another node has joined meanwhile.
+/// As [`open`], if a node with which this one may not share the keyspace has joined since that call.
 pub(super) async fn join(member: &Member, host: Option<Arc<dyn Host>>) -> Result<(), Failure> {
     let host = host.ok_or_else(|| Failure::unavailable("the shards are not running"))?;
     let joined = member.node.join(host).await;

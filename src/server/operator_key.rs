@@ -16,13 +16,15 @@ fn path(data_dir: &Path) -> PathBuf {
 /// The content of `operator.key`, and the lock that a running relay holds on that file.
 pub(crate) struct Held {
     pub(crate) key: String,
-    /// Whether another relay, with another store, was already running on this data folder.
+    /// Whether another relay was already running on this data folder, so that both use the same key. That is possible
+    /// if their stores differ, since a store need not be in the data folder.
     pub(crate) is_shared: bool,
     /// Holds a shared lock, by which another relay sees that the key is in use.
     _file: File,
 }
 
-/// Generates a new key, unless a running relay uses the current one.
+/// Returns the operator key, and holds a shared lock on its file. The key is generated anew, unless another running
+/// relay holds the current one.
 ///
 /// # Errors
 /// If the folder is not writable, or the system's random number generator fails.

@@ -87,7 +87,8 @@ pub(super) fn of(config: &Config, alone: Option<Key>) -> Policy {
     policy
 }
 
-/// A value as text that is the same for every way to write it, and in every release.
+/// The canonical text of a setting's value, by which nodes compare it. It must not depend on how the operator wrote the
+/// value, or change between releases.
 fn text(value: &Value) -> String {
     match value {
         Value::Number(number) => number.to_string(),

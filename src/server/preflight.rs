@@ -21,22 +21,30 @@ use std::path::Path;
 use std::sync::Arc;
 
 const ROOT_UID: u32 = 0;
+/// How many levels below the embedded store's folder are checked for files of another user.
+const STORE_DEPTH: u8 = 6;
+/// Only the blob folder's direct entries are checked for their owner, so the check does not visit every media object.
+const BLOBS_DEPTH: u8 = 1;
+/// The depth of the ACME folder's deepest files, which are in `hosts/HOST`.
+const ACME_DEPTH: u8 = 3;
 
 /// Everything a start would refuse or warn about, as far as that is known without opening the store or listening.
 pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
     check_folders(config)?;
     check_duplicates(config)?;
-    other_listeners(config, false)?;
+    // The settings are checked for a relay that serves Weald, whose two listeners must not collide with any other.
+    let serves_weald = true;
+    other_listeners(config, !serves_weald)?;
     node::check_storage(config)?;
 
-    let mut warnings = config.warnings(true);
+    let mut warnings = config.warnings(serves_weald);
     warnings.extend(super::tls::inspect(config)?);
     crate::protocols::weald::quic::check_ports(config)?;
     warnings.extend(federation::gateway_faults(config));
     warnings.extend(unbindable(config));
 
-    // If the data folder belongs to neither root nor the current user, the relay probably runs as the folder's owner.
-    // Files that the current user cannot access then cause only a warning.
+    // If the data folder belongs to an ordinary user other than the current one, the relay probably runs as that user.
+    // In that case, files that are inaccessible to the current user cause only a warning.
     let owner = config
         .data_dir()
         .metadata()
@@ -55,6 +63,7 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
         warnings.extend(uncreatable(Key::TrueSealKeypairPath, path.as_ref()));
     }
     warnings.extend(uncreatable(Key::DataDir, &config.data_dir()));
+    // The start creates the default blob folder, but one that the operator names must exist already.
     if let Storage::Folder(folder) = config.storage()
         && config.is_stated(Key::StorageUrl)
         && let Err(error) = access(folder.join("."), Access::WRITE_OK)
@@ -166,14 +175,15 @@ pub(super) fn open_embedded(config: &Config) -> Result<Arc<dyn Store>, Failure> 
 pub(crate) fn check_owners(config: &Config) -> Result<(), Failure> {
     let data = config.data_dir();
     let write = Access::READ_OK | Access::WRITE_OK;
-    for (folder, depth) in [(&data, 0), (&config.store_dir(), 6)] {
+    for (folder, depth) in [(&data, 0), (&config.store_dir(), STORE_DEPTH)] {
         if folder.is_dir() {
             check_owner(folder, write, depth)?;
         }
     }
 
+    // By default, media objects are in the data folder. A blob folder that the operator names is checked separately.
     if !config.is_stated(Key::StorageUrl) {
-        check_owner(&data.join("blobs"), write, 1)?;
+        check_owner(&data.join("blobs"), write, BLOBS_DEPTH)?;
     }
     check_owner(
         &data.join(crate::protocols::weald::blob::KEY_FILE),
@@ -184,7 +194,7 @@ pub(crate) fn check_owners(config: &Config) -> Result<(), Failure> {
         check_owner(&crate::base::database::lock_path(config, keyspace), write, 0)?;
     }
     if config.word(Key::Tls) == "acme" {
-        check_owner(&data.join("acme"), write, 3)?;
+        check_owner(&data.join("acme"), write, ACME_DEPTH)?;
     }
     if config.word(Key::Tls) == "dev" {
         check_owner(&data.join("dev-key.pem"), Access::READ_OK, 0)?;
@@ -194,6 +204,7 @@ pub(crate) fn check_owners(config: &Config) -> Result<(), Failure> {
 
 /// Fails if `path`, or an entry up to `depth` levels below it, belongs to another user and denies the `needed` access.
 pub(crate) fn check_owner(path: &Path, needed: Access, depth: u8) -> Result<(), Failure> {
+    // Without metadata, as for a path that does not exist yet, there is no owner to report.
     let Ok(metadata) = path.metadata() else {
         return Ok(());
     };

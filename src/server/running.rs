@@ -118,7 +118,8 @@ impl Running {
         self.traffic.is_idle(now, messages, counts.sockets)
     }
 
-    /// Creates the state before the shards start.
+    /// Creates the state before the shards start. `digest` identifies the build. `config` is kept unchanged, and SIGHUP
+    /// replaces only the copy in `current`.
     pub(crate) fn new(
         config: Config,
         digest: String,
@@ -376,7 +377,7 @@ impl Running {
 
         let store = self.store.clone();
         let exports = std::path::absolute(self.config.data_dir().join(snapshot::EXPORT_FOLDER))?;
-        // The copy runs to completion even if the client disconnects.
+        // The copy runs to completion even if the operator's request is cancelled.
         let copied = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             if folder == exports {
@@ -388,10 +389,10 @@ impl Running {
         Ok(Some(copied.await?))
     }
 
-    /// Runs one garbage collection pass now.
+    /// Runs one garbage collection pass now. With `listing`, the pass also lists the object store to find leftovers.
     ///
     /// # Errors
-    /// When the relay is stopping, or the pass does not end.
+    /// When the relay is stopping, or the pass does not end within `PASS_TIMEOUT`.
     pub(crate) async fn collect(&self, listing: bool) -> anyhow::Result<Collected> {
         self.post(PASS_TIMEOUT, |reply| Mail::collect(listing, reply))
             .await
@@ -430,9 +431,11 @@ impl Running {
     /// Whether the blob folder can be written, or the bucket passes its probe.
     pub(crate) async fn storage(&self) -> Health {
         let Storage::Folder(folder) = self.config.storage() else {
+            // A relay that does not serve Weald has no media objects, and does not use the bucket.
             let Some(media) = self.media.get().cloned() else {
                 return Ok(());
             };
+            // The bucket's client applies its own timeout.
             let probe = tokio::task::spawn_blocking(move || media.objects.probe()).await;
             return probe.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
                 format!(
@@ -444,6 +447,7 @@ impl Running {
 
         let media = self.media.get().cloned();
         let probe = tokio::task::spawn_blocking(move || {
+            // The first probe notices a folder that was moved or replaced, and the second writes a file in it.
             if let Some(media) = media {
                 media.objects.probe()?;
             }

@@ -47,16 +47,18 @@ use tokio::task::JoinHandle;
 const DRAIN: Duration = Duration::from_secs(5);
 /// How long after the start of the drain the last push notifications may be sent. The whole shutdown still fits into
 /// the 10 s that container runtimes allow by default.
-const LAST_PUSHES: Duration = Duration::from_secs(7);
+const LAST_WAKES_TIMEOUT: Duration = Duration::from_secs(7);
 /// The time allowed for each of the last three steps of a shutdown. First, the remaining push notifications get at least
 /// this long, even if the shards were slow to drain. Then the `Upkeep` task gets this long to end. Finally, the private
 /// listener's requests and other users of the store get this long.
-const LAST_REQUESTS: Duration = Duration::from_secs(1);
+const FINAL_STEP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a stopping node waits for its workspaces' usage totals to be saved before it hands its slots to other
 /// nodes.
 const LAST_SAVE: Duration = Duration::from_secs(1);
-/// How often a stopped relay looks whether the store's last user has ended.
+/// How often a stopped relay checks whether all other threads and tasks have dropped their references to the store.
 const RELEASE_CHECK: Duration = Duration::from_millis(2);
+/// How often a stopping relay checks whether its services have sent their last requests.
+const BUSY_CHECK: Duration = Duration::from_millis(10);
 /// The deadline for the whole shutdown after a failure, since the failed part may never respond.
 const LAST_RESORT: Duration = Duration::from_secs(9);
 /// The interval of the liveness check of shards and store.
@@ -98,9 +100,10 @@ fn run(mut config: Config, alone: Option<Key>, out: &mut dyn Write) -> Result<()
         let running = server.running.clone();
         let how = tokio::select! {
             how = signals.next() => how,
+            // This future prints the first invite as soon as it can be created, and never completes.
             never = invite_once_possible(&running, out), if alone.is_none() => never,
             error = server.failure() => {
-                // Operators search for this line, so it is the same whichever part failed.
+                // Operators search for this message, so it names the listener even if a shard or the store failed.
                 tracing::error!(%error, "wealdrelay listener stopped while serving");
                 let failure = Failure::unavailable(format!("stopped while serving: {error}"));
                 let code = failure.code().into();
@@ -114,6 +117,7 @@ fn run(mut config: Config, alone: Option<Key>, out: &mut dyn Write) -> Result<()
             }
         };
 
+        // This clone refers to the store, and would keep `stop` from closing it.
         drop(running);
         tracing::info!("shutting down on {how}");
         tokio::spawn(async move {
@@ -125,12 +129,12 @@ fn run(mut config: Config, alone: Option<Key>, out: &mut dyn Write) -> Result<()
         tracing::info!("wealdrelay stopped");
         Ok(())
     });
-    // A probe that hangs on the disk must not keep the process alive.
+    // Blocking tasks are not awaited, so a readiness check that hangs on the disk cannot keep the process alive.
     runtime.shutdown_background();
     served
 }
 
-/// A relay with both its listeners.
+/// A running relay, with its public listener for clients and its private listener for operators.
 pub(crate) struct Server {
     pub(crate) running: Arc<Running>,
     /// The public listener's address.
@@ -140,13 +144,13 @@ pub(crate) struct Server {
     #[cfg_attr(not(test), expect(dead_code, reason = "asked for by tests"))]
     pub(crate) private: SocketAddr,
     /// The task that sends wakes to the push gateway. `None` with push off.
-    posting: Option<Posting>,
+    wake_sender: Option<Posting>,
     sockets: systemd::Sockets,
     upkeep: Upkeep,
     /// The task that serves the private listener.
-    surface: JoinHandle<()>,
+    private_task: JoinHandle<()>,
     /// Dropping this stops the private listener.
-    end_surface: oneshot::Sender<()>,
+    stop_private: oneshot::Sender<()>,
 }
 
 impl Server {
@@ -178,8 +182,9 @@ impl Server {
         };
 
         super::key_log::start(&config)?;
-        open_blobs(&config)?;
+        prepare_blob_folder(&config)?;
         let directory = open_directory(&*store, member.is_some())?;
+        // With this setting, an INVITE refresh follows the rule that earlier releases of the client library expect.
         directory.set_bare_refresh(config.on(Key::BareRefresh));
         directory.internal_set_defaults(workspace_defaults(&config));
         if config.on(Key::Lab) {
@@ -194,6 +199,8 @@ impl Server {
         let ringer = Ringer::configured(&config)
             .map_err(|error| Failure::config(format!("the requests to WEALD_RELAY_PUSH_URL: {error}")))?;
         let mut options = relay_options(&config, &digest, &store, &directory);
+        // The handoff page serves sealed first invites. On the embedded store it answers from memory, so the shards can
+        // serve it. On a database it blocks, so it is added as a bulk service below.
         if !directory.is_shared() {
             options.pages = handoff.clone().map(|page| page as Arc<dyn PublicPages>);
         }
@@ -206,6 +213,7 @@ impl Server {
         if alone.is_none() {
             let public = PublicListener::new(sockets.address(config.address(Key::Listen)));
             if let Err(error) = bound.listen(public) {
+                // If an unused socket from systemd occupies the port, report that as the cause.
                 sockets.check_port(config.address(Key::Listen).port)?;
                 return Err(bind_failure(error));
             }
@@ -273,25 +281,28 @@ impl Server {
             relay.map_err(|error| Failure::unavailable(format!("cannot start a shard: {error}")))?,
             services,
         );
-        let posting = ringer.map(|ringer| {
+        // The ringer is the push gateway's client. Its notices of lost wakes and unknown handles go back to the shards.
+        let wake_sender = ringer.map(|ringer| {
             let running = running.clone();
             Posting::start(ringer, move |notice| running.pass_on(notice))
         });
-        let posting = posting.transpose().map_err(|error| {
+        let wake_sender = wake_sender.transpose().map_err(|error| {
             Failure::unavailable(format!("cannot start the requests to the ringer: {error}"))
         })?;
 
         if let Some(member) = &running.member {
             node::join(member, running.with_relay(Relay::host).flatten()).await?;
         }
-        // The identity is written before the first workspace is created, because it records whether the store was still
-        // empty. If this fails, `Upkeep` tries again.
+        // The store's identity is written before the first workspace is created. Only an identity that was given to an
+        // empty store proves that a backup without one is from another store. If this fails, `Upkeep` tries again, and
+        // the identity may then lack that proof.
         super::identity::establish(&running).await;
         private::transfer::resume(&running).await;
 
         if alone.is_some() {
             tracing::info!(observability_listen = %Safe(private), "drover listening");
         } else {
+            // Tell the operator if invite links need a proxy or port forwarding to reach the listener.
             gap::log(&running.config);
             first_workspace(&running, out).await;
             announce(&running, public, private);
@@ -301,17 +312,18 @@ impl Server {
         // The private listener begins to answer only now, so any response from it implies that the "listening" line has
         // been logged.
         let router = private::router(running.clone(), &running.operator_key.key);
-        let (end_surface, ended) = oneshot::channel();
-        let surface = tokio::spawn(listener::serve(listener, router, listener::HEADERS, ended));
+        let (stop_private, ended) = oneshot::channel();
+        let read_timeout = listener::HEADERS;
+        let private_task = tokio::spawn(listener::serve(listener, router, read_timeout, ended));
         Ok(Self {
             upkeep: Upkeep::start(running.clone()),
             running,
             public,
             private,
-            posting,
+            wake_sender,
             sockets,
-            surface,
-            end_surface,
+            private_task,
+            stop_private,
         })
     }
 
@@ -319,7 +331,7 @@ impl Server {
     async fn failure(&mut self) -> String {
         loop {
             tokio::select! {
-                ended = &mut self.surface => return match ended {
+                ended = &mut self.private_task => return match ended {
                     Ok(()) => "the private listener ended".to_owned(),
                     Err(error) => format!("the private listener: {error}"),
                 },
@@ -333,10 +345,11 @@ impl Server {
         }
     }
 
-    /// Fails readiness, hands the slots over unless a shard or the store has failed, drains the shards, leaves the
-    /// cluster, sends the last push notifications, stops the private listener, then closes the store.
+    /// Makes the readiness checks fail, and hands the slots to other nodes unless a shard or the store has failed. Then
+    /// drains the shards, leaves the cluster, sends the last push notifications, stops the private listener and closes
+    /// the store.
     pub(crate) async fn stop(self) {
-        self.stop_and_close(LAST_REQUESTS).await;
+        self.stop_and_close(FINAL_STEP_TIMEOUT).await;
     }
 
     /// As [`Server::stop`], but at the end waits up to `close_within` for the tasks that still use the store, so that
@@ -344,7 +357,8 @@ impl Server {
     pub(crate) async fn stop_and_close(self, close_within: Duration) {
         self.running.begin_stopping();
         self.sockets.leave(&self.running).await;
-        let drain = self.running.services().filter_map(Service::stopping).max();
+        // This tells each service that shutdown has begun. A service may answer with its own timeout for the drain.
+        let drain_timeout = self.running.services().filter_map(Service::stopping).max();
 
         let node = self.running.member.as_ref().map(|member| &member.node);
         // Handing the slots to other nodes needs the database and every shard, so it is skipped after a failure.
@@ -360,32 +374,34 @@ impl Server {
         let drain_began = Instant::now();
         if let Some(relay) = self.running.stop() {
             // Draining joins threads, which blocks.
-            let _ = tokio::task::spawn_blocking(move || relay.drain(drain.unwrap_or(DRAIN))).await;
+            let _ = tokio::task::spawn_blocking(move || relay.drain(drain_timeout.unwrap_or(DRAIN))).await;
         }
         if let Some(node) = node {
             node.leave().await;
         }
 
-        let patience = LAST_PUSHES
+        // The drain and the last push notifications share one timeout, so that the shutdown ends before a container
+        // runtime kills the process. The notifications still get a little time after a slow drain.
+        let patience = LAST_WAKES_TIMEOUT
             .saturating_sub(drain_began.elapsed())
-            .max(LAST_REQUESTS);
+            .max(FINAL_STEP_TIMEOUT);
         let deadline = Instant::now() + patience;
-        if let Some(posting) = self.posting {
-            posting.finish(patience).await;
+        if let Some(wake_sender) = self.wake_sender {
+            wake_sender.finish(patience).await;
         }
         while self.running.services().any(Service::is_busy) && Instant::now() < deadline {
-            tokio::time::sleep(LAST_REQUESTS / 100).await;
+            tokio::time::sleep(BUSY_CHECK).await;
         }
 
-        self.upkeep.stop(&self.running, LAST_REQUESTS).await;
-        drop(self.end_surface);
+        self.upkeep.stop(&self.running, FINAL_STEP_TIMEOUT).await;
+        drop(self.stop_private);
 
         let store = self.running.store.clone();
         let is_embedded = self.running.config.is_embedded();
         drop(self.running);
         let closed = async {
-            if !self.surface.is_finished() {
-                let _ = self.surface.await;
+            if !self.private_task.is_finished() {
+                let _ = self.private_task.await;
             }
             if is_embedded {
                 close(store).await;
@@ -428,8 +444,8 @@ fn announce(running: &Running, public: SocketAddr, private: SocketAddr) {
     );
 }
 
-/// Opens the directory of relay-wide names. On the embedded store it is loaded whole. On a database (`is_shared`) the
-/// directory in memory is only a cache, so just the list of workspaces is read into it.
+/// Opens the `Directory`, the index of relay-wide names such as workspace names and group ids. On the embedded store it
+/// is loaded whole. On a database (`is_shared`) it is only a cache, so just the list of workspaces is read into it.
 fn open_directory(store: &dyn Store, is_shared: bool) -> Result<Arc<Directory>, Failure> {
     let explain = |error: StoreError| format!("the directory: {}", error.explain(store));
     if !is_shared {
@@ -444,7 +460,7 @@ fn open_directory(store: &dyn Store, is_shared: bool) -> Result<Arc<Directory>, 
 
 /// Prepares the blob folder. One that is configured explicitly must exist: otherwise a missing mount would go unnoticed,
 /// and blobs would be written to the disk beneath it.
-fn open_blobs(config: &Config) -> Result<(), Failure> {
+fn prepare_blob_folder(config: &Config) -> Result<(), Failure> {
     let Storage::Folder(folder) = config.storage() else {
         return Ok(());
     };
@@ -516,6 +532,10 @@ fn workspace_defaults(config: &Config) -> drover_engine::internal::WorkspaceDefa
     }
 }
 
+/// The engine's settings. `first_seq` is the lowest sequence number for a new envelope, which the store dictates.
+///
+/// Timeouts are capped at `FOREVER_MS`, so that deadlines do not overflow. The window for coalescing wakes needs no
+/// cap, since it is added with saturation.
 fn engine_config(config: &Config, digest: &str, first_seq: u64) -> drover_engine::Config {
     drover_engine::Config {
         hostname: config.hostname().into(),

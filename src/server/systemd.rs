@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long a shutdown waits for the requests of connections that were accepted before it.
+/// How long a shutdown waits for connections that are already accepted to complete their handshake or HTTP request.
 const HANDSHAKES: Duration = Duration::from_secs(2);
 
 /// The listening sockets that systemd has passed to the process through socket activation, if any.

@@ -27,12 +27,12 @@ use std::time::{Duration, Instant};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-/// The interval between saves of the workspaces' usage totals. A crash may lose at most a minute of usage, and this
-/// interval keeps that bound even if a save is slow or fails once.
+/// The interval between saves of the workspaces' usage totals. It is chosen so that a crash loses at most a minute of
+/// usage, even if one save is slow or fails.
 const SAVE: Duration = Duration::from_secs(25);
 /// How often a node looks at the version of the cluster's map, which it has in memory.
 const WATCH: Duration = Duration::from_secs(1);
-/// The wait before work that has failed is continued.
+/// The wait before a failed removal of a workspace, or a failed write of the store's identity, is tried again.
 const AGAIN: Duration = Duration::from_secs(5);
 /// The removal of a workspace pauses four times as long as each step took, so that it takes at most a fifth of the
 /// store's time. Each pause is capped, so that the removal soon notices a shutdown.
@@ -53,8 +53,8 @@ impl Running {
         Ok(kept.unwrap_or_else(|| inspect::document(&tenant)))
     }
 
-    /// Stores the JSON document, with the final usage totals, of a workspace that is being deleted, and returns it.
-    /// `None` if it could not be stored.
+    /// Saves the last bill of a workspace that is being deleted in the store, and returns it. The bill is the JSON that
+    /// the operator's routes show for the workspace, with its final usage totals. `None` if it could not be saved.
     async fn keep_bill(&self, tenant: &Tenant) -> Option<Value> {
         let store = self.store.clone();
         let tenant = tenant.clone();
@@ -134,8 +134,8 @@ impl Drop for WakeOnDrop<'_> {
     }
 }
 
-/// The background task that saves usage totals, removes deleted workspaces and gives the store an identity. Dropping
-/// this aborts it.
+/// The background task that saves usage totals and removes deleted workspaces. If the start could not write the random
+/// id by which backups recognise the store, the task retries that too. Dropping this aborts it.
 pub(super) struct Upkeep(JoinHandle<()>);
 
 impl Upkeep {
@@ -280,6 +280,7 @@ fn clear(running: &Running, realm: &RealmId, generation: Generation) -> anyhow::
         realm,
         generation,
         pause: &pause,
+        // On the embedded store, deleting a whole stream costs one small record. A database deletes page by page.
         deletes_ranges: running.config.is_embedded(),
     };
     removal.clear()?;

@@ -35,7 +35,7 @@ fn first_realm(running: &Running) -> Result<RealmId, &'static str> {
         .map_or_else(|| workspace::realm(running.config.hostname()), Ok)
 }
 
-/// Whether this relay serves the first workspace. No other node prints anything about it.
+/// Whether this relay serves the first workspace, and so is the one node that may create it and print its invite.
 fn is_ours(running: &Running) -> bool {
     match (&running.member, first_realm(running)) {
         (Some(member), Ok(realm)) => member.owns(&realm),
@@ -84,6 +84,7 @@ async fn first_banner(running: &Running) -> anyhow::Result<Option<String>> {
 }
 
 /// The link and fingerprint of a workspace whose invite is unredeemed, or a notice that the invite has expired.
+/// The fingerprint is that of the *genesis key*, which is generated with the workspace and its first invite.
 async fn remind(running: &Running, realm: &RealmId) -> Option<String> {
     let report = match running.report(realm).await {
         Ok(report) => report,
@@ -113,6 +114,7 @@ async fn remind(running: &Running, realm: &RealmId) -> Option<String> {
     let realm = realm.clone();
     let expired =
         tokio::task::spawn_blocking(move || invite_has_expired(&*store, &realm, &token, workspace::now_ms()));
+    // If the store cannot be read, the invite is assumed to be still valid.
     if matches!(expired.await, Ok(Ok(true))) {
         return Some(
             "weald:   the first invite has expired; for a new one, run: drover workspace invite NAME\n"

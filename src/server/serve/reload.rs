@@ -23,9 +23,10 @@ pub(super) fn start(
     reload_settings: Arc<dyn Fn() + Send + Sync>,
 ) -> Result<Box<dyn Service>, Failure> {
     let mut hangup = signals::listen(SignalKind::hangup())?;
-    if let Some(certificates) = &certificates
-        && record_key(config, certificates)
-    {
+    let has_new_key = certificates
+        .as_ref()
+        .is_some_and(|certificates| record_key(config, certificates));
+    if has_new_key {
         tracing::warn!(
             "the TLS certificate has a new key since the last run: clients that pinned the old one will refuse it"
         );
@@ -45,6 +46,7 @@ pub(super) fn start(
             let reload_settings = reload_settings.clone();
             let work = move || {
                 if let Some(certificates) = certificates {
+                    // The check itself warns of a new key, so the key is only recorded for the next start.
                     certificates.check();
                     record_key(&config, &certificates);
                     if is_hangup {
@@ -55,6 +57,7 @@ pub(super) fn start(
                     reload_settings();
                 }
             };
+            // A panic in one round is ignored, so that later checks and reloads still happen.
             let _ = tokio::task::spawn_blocking(work).await;
         }
     });
@@ -67,7 +70,7 @@ fn record_key(config: &Config, certificates: &Certificates) -> bool {
     let key = certificates.public_key();
     let old = std::fs::read(&path).unwrap_or_default();
     if old != key {
-        // The file is only needed for a warning, so a failed write, as on a full disk, is ignored.
+        // The saved key only lets the next start warn of a new one, so a failed write, as on a full disk, is ignored.
         let _ = std::fs::write(path, &key);
     }
     old != key && !old.is_empty()

@@ -14,8 +14,11 @@ use drover_engine::core::Mail;
 use drover_transport::Relay;
 use std::sync::{Arc, Weak};
 
-/// A function that reads the settings file again and applies it. An invalid file changes nothing. The function does not
-/// keep the store open.
+/// A function that reads the settings file again and applies it. An invalid file changes nothing. The function holds
+/// only weak references to `running` and `handoff`, since both would keep the store open at shutdown.
+///
+/// `handoff` is the page that serves sealed first invites, which needs the current operator tokens. If a protocol runs
+/// without Weald, `alone` names the setting that turns it on, and only that protocol's settings enter the policy.
 pub(super) fn reloader(
     running: &Arc<Running>,
     handoff: Option<&Arc<HandoffPage>>,
@@ -39,6 +42,7 @@ pub(super) fn reloader(
         if applied.is_none() {
             tracing::warn!("SIGHUP: the relay is starting or stopping, and the settings were not reloaded");
         } else if let Some(member) = running.member.as_ref().filter(|it| it.link.is_some()) {
+            // A member without a link has no node secret and serves alone, so no other node would compare its policy.
             member
                 .node
                 .internal_set_policy(policy::of(&running.current(), alone));
@@ -55,7 +59,8 @@ fn apply(
 ) {
     let (mut applied, fixed): (Vec<Key>, _) = changed.into_iter().partition(|key| RELOADED.contains(key));
 
-    // The transport and each service may keep the old value of a setting, which then does not count as applied.
+    // The transport and each service may keep the old value of a setting, which then does not count as applied. For
+    // example, a connection limit can rise only so far without a restart. `unraised` warns the operator of that.
     let kept = unraised(
         Key::MaxConnections,
         relay.set_max_connections(new.limit(Key::MaxConnections)),
@@ -93,6 +98,7 @@ fn apply(
         let limit = config.limit(key);
         tracing::info!(target: AUDIT, by = "SIGHUP", setting = key.name, limit, outcome = "done", "audit");
     }
+    // This line ends every reload, whether or not the log level has changed.
     tracing::info!(
         log_level = config.word(Key::LogLevel),
         "SIGHUP: reloaded the log level; changes to the environment need a restart"
