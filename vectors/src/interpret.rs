@@ -11,13 +11,16 @@ pub(crate) use publish::{digest, sign};
 use crate::cbor::Item;
 use crate::frames::{Fields, Form, Refusal, Schema, detail_in};
 use crate::link::{Link, Next, Stop, Target, fail};
-use crate::script::{Frame, Message, Script, Step, Until, What};
+use crate::script::{Frame, Message, NEWEST_VERSION, Script, Step, Until, What};
 use crate::values::{Bad, Scope, uint};
 use bytes::Bytes;
 use drover_client::raw::Outgoing;
 use serde_json::{Map, Value as Json, json};
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
+
+/// The time that is assumed to suffice for a script that uses up a per-minute rate limit.
+const MINUTE_LEFT_MS_MIN: u64 = 10_000;
 
 /// The state of a running script.
 pub(crate) struct Interpreter<'r> {
@@ -41,7 +44,7 @@ pub(crate) async fn run(
     // Some rate limits reset at each full minute, which must not happen while the script uses one up. If the minute is
     // nearly over, wait for the next, and a second more, since the relay's clock is known only to within a second.
     let minute_left_ms = 60_000 - run.now_ms() % 60_000;
-    if script.fills_a_minute_budget() && minute_left_ms < 10_000 {
+    if script.fills_a_minute_budget() && minute_left_ms < MINUTE_LEFT_MS_MIN {
         tokio::time::sleep(std::time::Duration::from_millis(minute_left_ms + 1000)).await;
     }
 
@@ -118,6 +121,9 @@ impl<'r> Interpreter<'r> {
                 let form = form.unwrap_or(self.form);
                 let link = Link::open(self.target, form).await?;
                 self.links.insert(who.to_owned(), link);
+
+                // By default an actor names the script's group `main` and the root group of its own workspace. That is
+                // `root2` for an outsider, who belongs to the second workspace.
                 let groups = match groups {
                     Some(groups) => groups.clone(),
                     None if self.scope.is_outsider(step.actor()) => json!(["group(main)", "group(root2)"]),
@@ -189,12 +195,14 @@ impl<'r> Interpreter<'r> {
         }
 
         let form = self.link(who)?.form;
+        let current_time = json!({"now": 0});
         let connect = frame(
             "CONNECT",
-            json!({"version": version, "groups": groups, "sent_at": {"now": 0}}),
+            json!({"version": version, "groups": groups, "sent_at": current_time}),
         );
         self.send(who, &Message::Frame(connect), form).await?;
-        self.expect_frame(who, &frame("CONNECT_ACK", json!({"version": version.min(4)})))
+        let selected = version.min(NEWEST_VERSION);
+        self.expect_frame(who, &frame("CONNECT_ACK", json!({"version": selected})))
             .await?;
         self.expect_frame(
             who,
@@ -228,11 +236,13 @@ impl<'r> Interpreter<'r> {
             Message::Ping => Outgoing::Ping(Bytes::from_static(b"conform")),
         };
 
+        // The CONNECT that the relay accepts fixes the form of its answers for the rest of the connection.
         let link = self.link(who)?;
         if matches!(message, Message::Frame(frame) if frame.name == "CONNECT") && !link.negotiated {
             link.form = form;
         }
         match (message, outgoing) {
+            // Relays hash only a few invite codes at once, and refuse further reservations with `retry/backpressure`.
             (Message::Frame(frame), Outgoing::Binary(bytes)) if frame.name == "JOIN_RESERVE" => {
                 link.send_with_retries(bytes).await?;
             }
@@ -289,10 +299,11 @@ impl<'r> Interpreter<'r> {
             let item = self.link(who)?.message("one of several messages").await?;
             let mut found = None;
             for (index, frame) in due.iter().enumerate() {
-                if Schema::get()
-                    .matches(&frame.name, &frame.fields, form, &item, &mut self.scope)?
-                    .is_ok()
-                {
+                // An invalid pattern ends the script, while a mismatch only rules out this frame. Values that the
+                // pattern saved before the mismatch stay in the scope.
+                let comparison =
+                    Schema::get().matches(&frame.name, &frame.fields, form, &item, &mut self.scope)?;
+                if comparison.is_ok() {
                     found = Some(index);
                     break;
                 }
@@ -315,6 +326,7 @@ impl<'r> Interpreter<'r> {
         retry_after: &Json,
         detail: &Json,
     ) -> Result<(), Stop> {
+        // `Link::refusal` accepts any ERROR. It needs `code` and `run` only to word the failure if none comes.
         let run = self.scope.run;
         let refusal = self.link(who)?.refusal(code, run).await?;
         if refusal.code != code {
@@ -327,8 +339,8 @@ impl<'r> Interpreter<'r> {
             return fail(format!("{refusal}: retry_after is {mismatch}"));
         }
 
-        // An object is a pattern for the detail. An ERROR that is encoded as a CBOR map has a detail only if that is a
-        // state hash, so the pattern is not checked if such an ERROR has none.
+        // If the script gives `detail` as a JSON object, it is a pattern. The map form omits every detail but a 32-byte
+        // hash, so there the pattern is not checked against an empty detail.
         if let Json::Object(_) = detail {
             let lost = refusal.form == Form::Map && refusal.detail.is_empty();
             if !lost
@@ -339,12 +351,13 @@ impl<'r> Interpreter<'r> {
             return Ok(());
         }
 
-        let due = match self.scope.item(detail)? {
+        // Otherwise the script's value must be a byte string. It is expected exactly, unless the wire form omits it.
+        let expected = match self.scope.item(detail)? {
             Item::Bytes(bytes) => detail_in(refusal.form, bytes),
             other => return Err(Bad(format!("no detail: {other}")).into()),
         };
-        if refusal.detail != due {
-            return fail(format!("{refusal}: detail {} is due", Item::Bytes(due)));
+        if refusal.detail != expected {
+            return fail(format!("{refusal}: detail {} is due", Item::Bytes(expected)));
         }
         Ok(())
     }
@@ -366,6 +379,7 @@ impl<'r> Interpreter<'r> {
         let (ask, fields, answer) = if link.ready {
             ("ACCESS_QUERY", Fields::new(), "ACCESS_STATE")
         } else {
+            // JOIN_RECORD needs no authentication, and is answered even if no invite has the token.
             let fields = Fields::from([("token".into(), Item::Bytes(vec![0; 16]))]);
             ("JOIN_RECORD", fields, "JOIN_RECORD_ANSWER")
         };
@@ -382,8 +396,9 @@ impl<'r> Interpreter<'r> {
             return Ok(());
         }
 
-        // The script may have used up the rate limit that applies to the request above. The relay's refusal then serves
-        // as the answer, because it too comes after everything that was pending.
+        // The script may have used up the per-minute rate limit on the request above, whose refusal states a delay of
+        // 60 s. That refusal serves as the answer, because it too comes after everything that was pending. It may have
+        // either wire form, since the connection may not have negotiated one yet.
         match Form::ALL.into_iter().find_map(|form| Refusal::of(&item, form)) {
             Some(refusal) if refusal.code == "quota/rate_limited" && refusal.retry_after_s == 60 => Ok(()),
             _ => fail(format!(

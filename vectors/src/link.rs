@@ -33,7 +33,7 @@ pub enum Stop {
     },
 }
 
-/// Why a step fails at the relay's connection limit, which breaks no rule.
+/// The message of [`Stop::Full`]. A rule that meets the relay's connection limit is reported as cut off, not as failed.
 pub(crate) const FULL: &str = "the relay is full, stopping, or down behind its proxy (HTTP 503); check it and its connection limit, which in Drover is WEALD_RELAY_MAX_CONNECTIONS";
 
 pub(crate) fn fail<T>(why: impl Into<String>) -> Result<T, Stop> {
@@ -62,7 +62,7 @@ pub(crate) struct Link {
     patience: Duration,
     /// The form of the connection's CONNECT, and therefore the form expected from the relay.
     pub(crate) form: Form,
-    /// Whether the relay has answered CONNECT. Until then, a refusal may come in either form.
+    /// Whether the relay has answered CONNECT. Until then, a refusal may be encoded as a CBOR array or as a map.
     pub(crate) negotiated: bool,
     /// Whether AUTH succeeded.
     pub(crate) ready: bool,
@@ -137,8 +137,8 @@ impl Link {
         Ok(match received {
             Received::Binary(bytes) => match Item::decode(&bytes) {
                 Ok(item) => {
-                    if let Some((due, got)) = Schema::get().address(self.form, &item)
-                        && due != got
+                    if let Some((computed_hash, stated_hash)) = Schema::get().address(self.form, &item)
+                        && computed_hash != stated_hash
                     {
                         return fail(format!("a PUSH whose hash is not its content's: {item}"));
                     }

@@ -90,7 +90,7 @@ pub struct Report {
 /// How a report names the protocol that was tested, and one of its wire forms.
 struct Label {
     protocol: &'static str,
-    /// The form's name; empty if the protocol has no such form.
+    /// The name of the wire form (the encoding of frames). Skald has only one, so its name for [`Form::Map`] is empty.
     form: &'static str,
 }
 
@@ -115,6 +115,12 @@ impl Report {
         self.lines.iter().filter(move |line| {
             matches!(line.verdict, Verdict::Failed(_)) && (strict || line.level == Level::Required)
         })
+    }
+
+    /// The failed rules of [`Level::Required`].
+    pub(crate) fn required_failures(&self) -> impl Iterator<Item = &Line> {
+        let strict = false;
+        self.failures(strict)
     }
 
     /// The number of lines with each verdict.
@@ -224,7 +230,8 @@ impl Report {
             skipped,
             not_run,
         } = self.counts();
-        let lenient = failed - self.failures(false).count();
+        // These failures are of rules that only Drover sets, so they fail the run only in strict mode.
+        let lenient = failed - self.required_failures().count();
         let not_run = match not_run {
             0 => String::new(),
             not_run => format!(", {not_run} not run"),
@@ -237,7 +244,8 @@ impl Report {
         out
     }
 
-    /// A JSON document with the totals, and an object for each rule and form.
+    /// A JSON document with the totals, and an object for each rule and form. Rules that were cut off count under
+    /// `not_run`. `gone` has the error if the relay went away or was full, and `missing` the features it lacks.
     pub fn json(&self) -> serde_json::Value {
         let lines: Vec<_> = self
             .lines
@@ -265,8 +273,8 @@ impl Report {
             not_run,
         } = self.counts();
         let mut document = json!({
-            "kept": kept, "failed": failed, "failed_required": self.failures(false).count(), "skipped": skipped,
-            "not_run": not_run, "gone": self.gone,
+            "kept": kept, "failed": failed, "failed_required": self.required_failures().count(),
+            "skipped": skipped, "not_run": not_run, "gone": self.gone,
             "seconds": self.took.as_secs_f64(), "missing": self.missing.iter().map(|(what, _)| what).collect::<Vec<_>>(),
             "rules": lines,
         });
@@ -282,7 +290,8 @@ impl Report {
         );
         for form in Form::ALL {
             let Label { protocol, form: name } = self.label(form);
-            if name.is_empty() {
+            let protocol_has_form = !name.is_empty();
+            if !protocol_has_form {
                 continue;
             }
 

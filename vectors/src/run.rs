@@ -23,7 +23,7 @@ pub fn blake3(parts: &[&[u8]]) -> [u8; 32] {
 pub struct Workspace {
     /// The salt of the workspace's entry hashes.
     pub salt: [u8; 32],
-    /// Fields of the newest accepted set.
+    /// The newest access set that the relay has accepted for the workspace.
     pub head: Mutex<Head>,
 }
 
@@ -96,7 +96,7 @@ impl Run {
         limits.insert(rule.to_owned(), limit);
     }
 
-    /// The limit recorded for this rule, if any.
+    /// The rate limit that the relay stated in a refusal during an earlier check of this rule, if any.
     pub fn known_limit(&self, rule: &str) -> Option<u64> {
         self.limits
             .lock()

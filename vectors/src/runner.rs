@@ -20,7 +20,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinSet;
 
-/// The number of concurrent scripts. It keeps their connections below a quarter of the lowest connection limit in use.
+/// The number of concurrent scripts. It is small, so that their connections stay well below the relay's connection
+/// limit, which in Drover is 256 by default.
 const CONCURRENT_SCRIPTS: usize = 8;
 
 /// The pauses between liveness checks of a relay that does not answer.
@@ -73,6 +74,7 @@ pub async fn conform(options: &Options) -> Result<Report, Error> {
     let mut id = [0; 16];
     getrandom::fill(&mut id).expect("the operating system's random source");
     let mut run = Run::new(id);
+    // Scripts use at most two workspaces: the shared one, and one for the devices that must be foreign to it.
     for invite in options.invites.iter().take(2) {
         found(&options.target, &mut run, invite, &chosen).await?;
     }
@@ -92,6 +94,7 @@ pub async fn conform(options: &Options) -> Result<Report, Error> {
     let mut missing: BTreeMap<(Form, String), String> = BTreeMap::new();
     for line in runner.run_concurrently(probes).await {
         if let Verdict::Failed(why) = line.verdict {
+            // The probe for the capability that scripts list as `X` in `needs` is named `can X`.
             let name = line.rule.trim_start_matches("can ").to_owned();
             missing.insert((line.form, name), why);
         }
@@ -144,6 +147,8 @@ fn why_skipped(
     founded: usize,
 ) -> Option<String> {
     let lacks = |capability: &str| missing.contains_key(&(check.form, capability.to_owned()));
+    // Every check with frames encoded as CBOR maps needs this capability. Its probe runs only in that form, so checks
+    // with arrays never lack it.
     if lacks("map form") {
         return Some("the relay does not speak the map form".to_owned());
     }
@@ -235,9 +240,8 @@ impl Runner {
         Link::open(&self.target, Form::Array).await.is_ok() || !self.is_gone().await
     }
 
-    /// The verdict for a script that expected the relay to close its connection, if the relay did so but then accepted
-    /// no new connection. That counts as a crash and fails the rule, unless the relay is merely at its connection
-    /// limit.
+    /// The verdict for a script whose connection closed as expected, after which the relay accepted no new one. The
+    /// rule passes if the relay is merely at its connection limit. Otherwise the relay has crashed, and the rule fails.
     async fn crashed(&self, rule: &str) -> Verdict {
         let mut gone = self.gone.lock().await;
         if gone.as_deref() == Some(FULL) {

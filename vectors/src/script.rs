@@ -6,6 +6,9 @@ use serde_json::{Map, Value as Json, json};
 use std::collections::BTreeSet;
 use std::path::Path;
 
+/// The newest version of the Weald protocol. An `opens` step offers it by default.
+pub(crate) const NEWEST_VERSION: u64 = 4;
+
 /// The files of scripts, in the order of the report.
 const FILES: &[(&str, &str)] = &[
     ("capabilities", include_str!("../weald/scripts/capabilities.json")),
@@ -41,7 +44,7 @@ pub enum Level {
 pub struct Script {
     /// The rule's unique name, such as `send.hash-mismatch`.
     pub rule: String,
-    /// What the relay has to do.
+    /// The rule in words, as the report shows it.
     pub text: String,
     /// Where the rule is specified, with the case ids that `drover conform --only` accepts.
     pub spec: String,
@@ -151,7 +154,7 @@ pub enum Until {
     Ready,
 }
 
-/// A frame by name with fields or patterns.
+/// A frame that a script sends or expects.
 #[derive(Clone, Debug)]
 pub struct Frame {
     /// The frame's name, as in schema.json.
@@ -187,11 +190,13 @@ pub fn all(folder: Option<&Path>) -> Result<Vec<Script>, Bad> {
     for (file, text) in &files {
         let within = |Bad(what): Bad| Bad(format!("{file}.json: {what}"));
         let mut json: Json = serde_json::from_str(text).map_err(|error| within(Bad(error.to_string())))?;
-        // Fields are evaluated in the order of their names, not as they are written.
+        // Values and patterns with several keys are recognised only with the keys in sorted order. serde_json keeps the
+        // written order instead if any crate in the build enables its `preserve_order` feature.
         json.sort_all_objects();
         scripts.extend(parse(&json).map_err(within)?);
     }
 
+    // A probe only finds out whether the relay has an optional feature, so probes alone would check nothing.
     if scripts.iter().all(|script| script.probe) {
         return bad("there is no rule in them");
     }
@@ -204,7 +209,8 @@ pub fn all(folder: Option<&Path>) -> Result<Vec<Script>, Bad> {
     Ok(scripts)
 }
 
-/// Reads each file's name and text. Files named like built-in ones come first, in that order; the others follow by name.
+/// Reads each file's name and text. Files named like built-in ones come first, in the order of [`FILES`]; the
+/// others follow by name.
 fn read(folder: &Path) -> std::io::Result<Vec<(String, String)>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(folder)? {
@@ -286,6 +292,7 @@ fn row(json: &Json) -> Result<Script, Bad> {
     script(&whole.into())
 }
 
+/// Parses a script in its full form. Each key is explained at the field of [`Script`] with the same name.
 fn script(json: &Json) -> Result<Script, Bad> {
     let keys = [
         "rule",
@@ -308,6 +315,8 @@ fn script(json: &Json) -> Result<Script, Bad> {
         Some(text) if !text.is_empty() => Ok(text.to_owned()),
         _ => bad(format!("{key} is missing")),
     };
+
+    // Outsiders are members of a second workspace. Strangers are in no workspace, so they need none.
     let outsiders = names(&json["outsiders"]);
     let mut needs = names(&json["needs"]);
     if !outsiders.is_empty() {
@@ -364,7 +373,7 @@ impl Script {
     }
 
     /// Whether the script expects a connection to close, on either side's initiative. A relay that crashes would also
-    /// pass that step.
+    /// pass that step, so the caller has to check afterwards that the relay is alive.
     pub fn has_an_end(&self) -> bool {
         any(&self.steps, |what| {
             matches!(
@@ -443,7 +452,7 @@ fn step(json: &Json) -> Result<Step, Bad> {
             only(first, &["groups", "version", "until", "form"])?;
             What::Opens {
                 groups: first.get("groups").cloned(),
-                version: first["version"].as_u64().unwrap_or(4),
+                version: first["version"].as_u64().unwrap_or(NEWEST_VERSION),
                 until: match first["until"].as_str() {
                     None | Some("ready") => Until::Ready,
                     Some("challenged") => Until::Challenged,
@@ -482,6 +491,8 @@ fn step(json: &Json) -> Result<Step, Bad> {
         "fences" => What::Fences,
         "closes" => What::Closes,
         "exhausts" => {
+            // `figure` is the limit in the specification, and `aligned` means that it resets at each full minute. The
+            // defaults describe the refusal of a per-minute rate limit.
             only(second, &["answer", "figure", "code", "retry_after", "aligned"])?;
             What::Exhausts(Box::new(Exhausts {
                 message: message(first)?,

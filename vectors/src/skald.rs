@@ -49,7 +49,7 @@ pub async fn conform(target: &Target) -> Result<Report, String> {
 
         let to_verdict =
             |result: Checked| result.map_or_else(|why| Verdict::Failed(why.to_string()), |()| Verdict::Kept);
-        let mut verdict = match (report.failures(false).next(), rule["steps"].as_array()) {
+        let mut verdict = match (report.required_failures().next(), rule["steps"].as_array()) {
             _ if report.gone.is_some() => Verdict::NotRun,
             (Some(failed), _) => Verdict::Skipped(format!("needs {}", failed.rule)),
             (None, Some(steps)) => to_verdict(player.play(steps).await),
@@ -78,6 +78,7 @@ pub async fn conform(target: &Target) -> Result<Report, String> {
             } else {
                 Level::Required
             },
+            // Only Weald has two wire forms. Skald's single one is recorded as the first of them.
             form: Form::Array,
             verdict,
             took: started.elapsed(),
@@ -122,13 +123,15 @@ fn check_keys() -> Checked {
     }
     same("namespace_id", &NamespaceId::of(&agent.public()).0)?;
 
+    // The plaintext begins with a version byte and a compression byte, which `seal` adds itself.
     let payload = Payload::Json(vector(KEYS, "plaintext_to_agent").split_off(2));
-    let sealed = client.channel_to_agent(&agent.contact())?.seal(&payload, false);
+    let live = false;
+    let sealed = client.channel_to_agent(&agent.contact())?.seal(&payload, live);
     same("nonce_to_agent", &sealed.nonce)?;
     same("sealed_to_agent", &sealed.ciphertext)?;
 
     let mut channel = agent.channel_to_client(&client.contact())?;
-    same("nonce_to_client", &channel.seal(&payload, false).nonce)?;
+    same("nonce_to_client", &channel.seal(&payload, live).nonce)?;
     let opened = channel.open(&Message {
         peer: client.public(),
         ..sealed

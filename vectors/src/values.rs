@@ -29,8 +29,8 @@ const SHARED: &[&str] = &[
 pub struct Scope<'r> {
     /// The state that all scripts share.
     pub run: &'r Run,
-    /// The prefix of the script's actor and group names, made of its wire form and rule. It keeps two scripts from
-    /// having an actor or a group in common, except those in [`SHARED`].
+    /// The prefix of the script's actor and group names, such as `array/send.duplicate`. It keeps two scripts from
+    /// having an actor or a group in common, except for the actors and groups in [`SHARED`].
     name: String,
     outsiders: Vec<String>,
     /// The values that steps have saved, which a script refers to as `$name`.
@@ -61,7 +61,7 @@ impl<'r> Scope<'r> {
         self.run.key(&self.full_name(actor))
     }
 
-    /// Whether an actor belongs to the second workspace.
+    /// Whether an actor is outside the workspace that all scripts share, and belongs to the run's second one instead.
     pub fn is_outsider(&self, actor: &str) -> bool {
         self.outsiders.iter().any(|outsider| outsider == actor)
     }
@@ -99,6 +99,7 @@ impl<'r> Scope<'r> {
                     .collect::<Result<_, _>>()?,
             ),
             Json::Object(object) => {
+                // The keys are sorted, whatever their order in the data file.
                 let arguments: Vec<(&str, &Json)> =
                     object.iter().map(|(key, value)| (key.as_str(), value)).collect();
                 match arguments[..] {
@@ -441,6 +442,7 @@ impl Parser<'_, '_> {
                 self.comma()?;
                 let message = self.terms()?;
                 let key = self.scope.key(&actor);
+                // Signing fails only for a key that the run has not derived, and this one was just derived.
                 self.scope.run.sign(&key, &message).unwrap_or_default()
             }
             "code_hash" => {

@@ -16,7 +16,8 @@ pub struct Refusal {
     pub code: String,
     /// The retry delay in seconds; 0 if absent.
     pub retry_after_s: u64,
-    /// The error's detail; empty if absent. The map form carries only state hashes.
+    /// The error's detail; empty if absent. The map form omits every detail but a state hash, which is the 32-byte hash
+    /// of the state that the client must catch up with.
     pub detail: Vec<u8>,
 }
 
@@ -60,6 +61,9 @@ impl Refusal {
                     [(3, Item::Bytes(state)), rest @ ..] => (state.clone(), rest),
                     rest => (Vec::new(), rest),
                 };
+
+                // The map form states in milliseconds what the array form states in seconds, and omits a delay of zero.
+                // Any other value makes the frame malformed.
                 let retry_after_s = match rest {
                     [] => 0,
                     [(4, Item::Uint(ms))] if *ms > 0 && ms % 1000 == 0 => ms / 1000,

@@ -13,31 +13,35 @@ const PIPELINED: u64 = 100;
 
 impl Interpreter<'_> {
     /// Sends a frame repeatedly until the relay refuses it. The relay's limit may differ from the specification's, but
-    /// a refusal in the array form must state it, and exactly that many frames must be accepted. If the limit resets at
-    /// each full minute (`aligned`), up to twice as many may be.
+    /// exactly that many frames must be accepted. If the limit resets at each full minute (`aligned`), up to twice as
+    /// many may be. A refusal that is encoded as a CBOR array must state the limit; one encoded as a map cannot.
     pub(super) async fn exhaust(&mut self, who: &str, exhausts: &Exhausts) -> Result<(), Stop> {
         let mut sent = 0;
         let mut refused = 0;
         let mut limit = None;
+        // The relay answers in the connection's form. That differs from the script's form, in which the repeated frame
+        // is sent, only if the script chose another form for the connection's CONNECT.
         let form = self.link(who)?.form;
         let answered = match &exhausts.answer {
             Some(frame) => Schema::get().is_sent(&frame.name, form)?,
             None => false,
         };
 
-        let most = 20 * exhausts.figure;
+        let specified_limit = exhausts.figure;
+        let most = 20 * specified_limit;
         while refused == 0 {
             if sent > most {
                 return fail(format!("{sent} were accepted and none refused"));
             }
-            // Frames without answers fill no queue at the relay, so large batches are safe. They also need fewer of the
-            // extra requests that mark the end of a batch.
+            // Frames without answers fill no queue at the relay, so large batches are safe. Each such batch ends with
+            // an ACCESS_QUERY, so larger batches also mean fewer queries.
             let batch = if answered {
-                PIPELINED.min(exhausts.figure + 1)
+                PIPELINED.min(specified_limit + 1)
             } else {
-                (exhausts.figure + 1).max(sent)
+                (specified_limit + 1).max(sent)
             };
             for n in sent..sent + batch {
+                // The script refers to the frame's number as `$n`.
                 self.scope.saved.insert("n".into(), Item::Uint(n));
                 self.send(who, &exhausts.message, self.form).await?;
             }
@@ -87,7 +91,7 @@ impl Interpreter<'_> {
         // An ERROR in the map form states no limit. Use the limit that the array form reported, or else the
         // specification's.
         let limit = limit.or_else(|| self.scope.run.known_limit(self.rule));
-        let limit = limit.unwrap_or(exhausts.figure);
+        let limit = limit.unwrap_or(specified_limit);
 
         let fits = if exhausts.aligned {
             (limit..=2 * limit).contains(&accepted)
@@ -125,7 +129,9 @@ impl Interpreter<'_> {
                 *limit = Some(named);
                 Ok(())
             }
+            // An ERROR in the map form has no field for a limit.
             (None, Form::Map) => Ok(()),
+            // The limit is missing, or differs from the one that an earlier refusal stated.
             _ => fail(format!("{refusal}: the limit is not named")),
         }
     }

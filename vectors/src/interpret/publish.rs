@@ -11,7 +11,8 @@ use crate::values::{Bad, bad};
 use serde_json::{Map, Value as Json, json};
 
 impl Interpreter<'_> {
-    /// Publishes a successor of the newest access set, and expects the refusal in `refused`, or else acceptance.
+    /// Publishes a successor of the newest access set, and expects the refusal in `refused`, or else acceptance. `who`
+    /// names the connection, and `actor` the device that signs unless `change` names another.
     pub(super) async fn publish(
         &mut self,
         who: &str,
@@ -37,7 +38,9 @@ impl Interpreter<'_> {
         self.link(who)?.send_frame("ACCESS_PUBLISH", &set, form).await?;
         match refused {
             Some((code, detail)) => {
-                self.refused(who, code, &json!(0), detail).await?;
+                let retry_after_s = json!(0);
+                self.refused(who, code, &retry_after_s, detail).await?;
+                // One more round trip shows that the refusal left the connection open and that nothing else was sent.
                 self.fence(who).await
             }
             None => {
@@ -58,6 +61,7 @@ impl Interpreter<'_> {
         set.insert("issued_at".into(), Item::Uint(self.scope.run.now_ms()));
         set.insert("pending".into(), Item::Array(Vec::new()));
         if let Some(Item::Array(parts)) = set.get_mut("quorum") {
+            // A quorum is `[threshold, keys, signatures]`, and the signatures applied only to the previous set.
             parts.truncate(2);
             parts.push(Item::Array(Vec::new()));
         }
@@ -95,6 +99,7 @@ impl Interpreter<'_> {
         if let Some(confirm) = change.get("confirm") {
             self.confirm(&mut set, confirm)?;
         }
+        // A script may have set `sig` itself, to test a bad signature.
         if !set.contains_key("sig") {
             sign(&mut set, self.scope.run)?;
         }
