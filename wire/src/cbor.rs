@@ -33,7 +33,8 @@ const NULL_BYTE: u8 = 0xf6;
 /// docs/protocol/frames.md. Most frames and bodies map all of them to one error code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The input ends before the item, its argument, or its declared length or count.
+    /// The input ends where an item should begin or within an item's head, or is too short for the length or count that
+    /// the head declares.
     #[error("truncated")]
     Truncated,
     /// The low five bits of an item's first byte are 28 to 31, which CBOR reserves or uses for an indefinite length.

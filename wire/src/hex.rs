@@ -8,7 +8,7 @@ pub fn encode(bytes: &[u8]) -> String {
         .collect()
 }
 
-/// The bytes of an even number of digits in either case.
+/// Decodes an even number of hex digits, in upper or lower case.
 pub fn decode(digits: &str) -> Option<Vec<u8>> {
     let (pairs, []) = digits.as_bytes().as_chunks() else {
         return None;

@@ -168,7 +168,7 @@ pub fn put_hello(features: Features, out: &mut impl BufMut) {
 /// and the hello's length, or `None` if more bytes are needed.
 ///
 /// # Errors
-/// [`Violation::Version`] as soon as the version is complete.
+/// [`Violation::Version`] if the version is unsupported, even before the feature bits have arrived.
 pub fn hello(bytes: &[u8]) -> Result<Option<(Features, usize)>, Violation> {
     match varint(bytes) {
         None => Ok(None),
@@ -200,7 +200,7 @@ impl StreamHeader {
         }
     }
 
-    /// Decodes a header.
+    /// Decodes the header at the start of `bytes`. Returns it with its length, or `None` if more bytes are needed.
     ///
     /// # Errors
     /// [`Violation::StreamType`].

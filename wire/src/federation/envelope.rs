@@ -107,6 +107,7 @@ impl<'a> Envelope<'a> {
         let event_type = sized("event_type", TYPE_BYTES_MAX)?;
         let created_at = string("created_at")?;
         let signature = string("signature")?;
+        // `check_version_and_keys` lets a version pass that is not a string.
         string("protocol_version")?;
         let refs: &[Value] = match value.get("causal_refs") {
             Some(refs) => refs.as_array().ok_or_else(bad_refs)?,
@@ -216,7 +217,8 @@ fn check_version_and_keys(value: &Value) -> Result<(), Fault> {
         return Err(Fault::new(Code::UnknownField, key, rule));
     }
 
-    // The keys are distinct and all known by now, so their number shows whether one is missing.
+    // The parser refuses duplicate keys and all keys are known by now, so their number shows whether one is missing,
+    // without a lookup for each.
     let optional_keys = if value.get("causal_refs").is_some() { 1 } else { 0 };
     if members.len() < REQUIRED.len() + optional_keys {
         let missing = REQUIRED.into_iter().find(|key| value.get(key).is_none());

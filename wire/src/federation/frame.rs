@@ -12,7 +12,7 @@ const ID_CHARS_MAX: usize = 64;
 /// The limits that a hub announces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The largest size of an envelope's text as received.
+    /// The largest size of an envelope's whole JSON text, as received.
     pub max_envelope_bytes: u64,
     /// The largest size of a frame.
     pub max_frame_bytes: u64,

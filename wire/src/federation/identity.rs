@@ -69,7 +69,8 @@ impl PublicKey {
     }
 }
 
-/// The y coordinates of the eight points of small order, as low and high halves.
+/// The y coordinates of the eight points of small order, as low and high halves. Three pairs of these points share a y,
+/// which leaves five values.
 const SMALL_ORDER: [[u128; 2]; 5] = [
     [0x0, 0x0],
     [0x1, 0x0],

@@ -506,7 +506,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Reads any number of JSON's grammar, and returns its text.
+    /// Reads one number in any form that JSON allows, and returns its text.
     fn number(&mut self) -> Option<&'a str> {
         let start = self.at;
         self.eat("-");
@@ -552,6 +552,7 @@ impl<'a> Scanner<'a> {
                 });
             }
 
+            // What remains is a backslash, a control character or the end of the input. `escape` refuses the last two.
             let unit = self.escape()?;
             if rules == Rules::Strict {
                 // A high surrogate needs a low one as the next escape. The decoder refuses a lone half.

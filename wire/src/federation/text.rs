@@ -154,7 +154,7 @@ pub fn normalize_time(text: &str) -> Option<String> {
     };
     let hours = str::from_utf8(&hours).ok()?;
     let minutes = str::from_utf8(&minutes).ok()?;
-    // Read as a time of day on the first day of Unix time, the offset is both validated and converted.
+    // Parsing the zone's offset as a time on 1970-01-01 both validates it and converts it to milliseconds.
     let offset_ms = parse_time(&format!("1970-01-01T{hours}:{minutes}:00Z"))?;
     if offset_ms == 0 {
         return Some(local);
@@ -166,7 +166,7 @@ pub fn normalize_time(text: &str) -> Option<String> {
         local_ms + offset_ms
     };
 
-    // An offset changes only what stands before the seconds, so the seconds and their fraction are copied.
+    // A zone's offset is a whole number of minutes, so the seconds and their fraction are copied.
     let seconds_at = "YYYY-MM-DDTHH:MM".len();
     let shifted = format_time(utc_ms.try_into().ok()?);
     let utc = format!("{shifted:.seconds_at$}{}", &local[seconds_at..]);

@@ -53,7 +53,8 @@ impl Peer {
         self.valid_ms.contains(&(unix_ms as i64))
     }
 
-    /// Reads a record, which may also have `extra_keys`. Returns the peer's id and the peer.
+    /// Reads a peer's record, and returns its id and the peer. `extra_keys` names further JSON fields to tolerate. A
+    /// peer may send and receive unless its record says otherwise.
     fn parse(record: &Value, extra_keys: &[&str]) -> Result<(String, Self), FileError> {
         only_keys(record, &[&PEER_KEYS, extra_keys].concat())?;
 
@@ -62,7 +63,7 @@ impl Peer {
             None => Ok(default),
             Some(value) => unix_ms(value).ok_or_else(|| FileError(format!("{key} {TIME_RULE}"))),
         };
-        let flag = |key| match record.get(key) {
+        let flag_or_true = |key| match record.get(key) {
             None => Ok(true),
             Some(Value::Bool(value)) => Ok(*value),
             Some(_) => Err(FileError(format!("{key} must be true or false"))),
@@ -78,8 +79,8 @@ impl Peer {
                 Some(Some("revoked")) => true,
                 _ => return Err("status must be active or revoked".into()),
             },
-            send: flag("send")?,
-            receive: flag("receive")?,
+            send: flag_or_true("send")?,
+            receive: flag_or_true("receive")?,
         };
         let id = edge_id(&record.string("edge_id").unwrap_or_default())?;
         Ok((id, peer))

@@ -120,7 +120,7 @@ fn skip_value(input: &mut &[u8]) -> Option<()> {
     // The number of values that are still to be skipped, including those inside arrays and maps.
     let mut pending = 1u64;
     while pending > 0 {
-        // A fixed-size value counts its marker among its bytes. For the others, reading the length consumes it.
+        // For a fixed-size value, `bytes` includes the marker. For the others, reading the length consumes the marker.
         let (bytes, children) = match Marker::from_u8(*input.first()?) {
             FixPos(_) | FixNeg(_) | Null | True | False => (1, 0),
             U8 | I8 => (2, 0),

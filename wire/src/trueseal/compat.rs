@@ -61,12 +61,12 @@ impl Dialect {
     }
 }
 
-/// A completed handshake, as [`Acceptor::read`] returns it. It is the earlier form of
-/// [`Established`](super::accept::Established).
+/// A completed handshake, as [`Acceptor::read`] returns it. It is kept for programs written for earlier
+/// releases; the current API has [`Established`](super::accept::Established) instead.
 pub struct Accepted {
     /// The session's ciphers.
     pub channel: Channel,
-    /// Whether the device sent a version.
+    /// [`Dialect::Versioned`] if the connection began with a version prefix, and otherwise [`Dialect::Unversioned`].
     pub dialect: Dialect,
     /// The static key with which the device authenticated. It is `None` on the push port, where devices are anonymous.
     pub device: Option<Key>,

@@ -25,13 +25,13 @@ pub fn encode(recipient: Key, payload: &[u8]) -> Vec<u8> {
     envelope
 }
 
-/// The recipient that an envelope names. `None` unless its top-level fields can be skipped to the last byte and exactly
-/// one of them is a recipient of 32 bytes. Reads no other field, and allocates nothing.
+/// The recipient that an envelope names. `None` unless well-framed protobuf fields fill the whole envelope and exactly
+/// one of them is a recipient of 32 bytes. Reads no other field's content, and allocates nothing.
 pub fn recipient(envelope: &[u8]) -> Option<Key> {
     field(envelope, RECIPIENT_TAG)?.try_into().ok().map(Key)
 }
 
-/// The sealed payload, if the envelope has exactly one. For devices: a relay does not look at it.
+/// The sealed payload, if the envelope has exactly one. Only devices need this, since a relay never reads the payload.
 pub fn payload(envelope: &[u8]) -> Option<&[u8]> {
     field(envelope, PAYLOAD_TAG)
 }

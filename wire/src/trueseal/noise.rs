@@ -207,6 +207,7 @@ fn build(
         Port::Receive => "Noise_XX_25519_ChaChaPoly_BLAKE2s",
     };
 
+    // The resolver gets the whole key pair, so that `snow` need not derive the public key from the private one again.
     let resolver = Box::new(Resolver(own.cloned()));
     let mut builder = snow::Builder::with_resolver(pattern.parse()?, resolver).prologue(variant.prefix())?;
     if let Some(ephemeral) = ephemeral {

@@ -9,8 +9,8 @@ use super::{Key, Reason, Response, VERSION, envelope};
 pub enum Variant {
     /// TrueSeal's transport version 1. The connection begins with the prefix `TSP`.
     Tsp,
-    /// The connection begins with `TSEAL`, a prefix of Drover's own that TrueSeal's devices and relay do not know. The
-    /// relay accepts any bytes as an envelope, without checking the recipient inside it.
+    /// The connection begins with `TSEAL`, a prefix of Drover's own that TrueSeal's devices and relay do not know.
+    /// Drover then accepts any bytes as an envelope, without checking the recipient inside it.
     Tseal,
     /// The connection begins directly with a Noise record, because the device is older than the version prefix.
     Unversioned,

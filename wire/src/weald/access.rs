@@ -17,8 +17,8 @@ pub struct Quorum {
     pub threshold: u8,
     /// The keys of the quorum's members, strictly ascending.
     pub keys: Vec<PublicKey>,
-    /// The signatures with which quorum members confirm a recovery, in any order; see [`quorum_message`]. The access
-    /// set's own signature does not cover them.
+    /// The signatures over [`quorum_message`] with which quorum members confirm a recovery. The list need not be
+    /// sorted, and the access set's own signature does not cover it.
     pub sigs: Vec<(PublicKey, Signature)>,
 }
 

@@ -13,7 +13,7 @@ use crate::weald::retention::{read_version, write_nullable, write_version};
 
 /// The number of fields in a request; all but the last are signed.
 const FIELDS: usize = 7;
-/// The tag of a request, and of the response that reports a deletion.
+/// The tag of every request, which asks to run a deletion, and of the response that reports that it was run.
 const RUN: u64 = 1;
 /// The tag of the response that reports a refusal.
 const AGAINST: u64 = 2;
@@ -34,8 +34,8 @@ pub struct Request {
     /// The version of the policy that authorizes the request, as eight bytes on the wire. If it is set,
     /// `destruction_digest` is ignored.
     pub policy_version: Option<u64>,
-    /// The `target` of the [`Destruction`](crate::weald::retention::Destruction) record that authorizes the request.
-    /// Its length is not checked, since a wrong length simply matches nothing.
+    /// The `target` of the [`Destruction`](crate::weald::retention::Destruction) record that authorizes the request,
+    /// not a hash of that record. Its length is not checked, since a wrong length simply matches nothing.
     pub destruction_digest: Option<Vec<u8>>,
     /// The signature over the other fields, made with the `verifier` key of the group's newest
     /// [`Control`](crate::weald::retention::Control) record.
@@ -126,8 +126,7 @@ pub enum Verdict {
     NoAuthorization,
     /// The authorizing policy or destruction has not taken effect yet.
     AuthorizationNotDue,
-    /// The request names envelopes as its checkpoint or snapshots that the relay does not have. The value is the number
-    /// of missing envelopes.
+    /// The relay lacks the request's checkpoint or some of its snapshots. The value is the number of missing envelopes.
     IncompleteManifest(u64),
 }
 

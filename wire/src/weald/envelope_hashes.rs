@@ -74,7 +74,7 @@ impl Lane {
         let heads = envelope.hashed_heads();
         let ct = heads.len()..heads.len() + envelope.ct.len();
 
-        // The last block is padded with zeros, and may still hold bytes of an earlier input.
+        // The last block must be padded with zeros, so clear what an earlier input may have left there.
         let (blocks, _) = self.input.as_chunks_mut::<BLOCK_LEN>();
         let last_block = blocks.get_mut((ct.end - 1) / BLOCK_LEN)?;
         *last_block = [0; BLOCK_LEN];
@@ -110,7 +110,8 @@ pub struct EnvelopeHashes {
     platform: Platform,
     lanes: Box<[Lane; LANES]>,
     hashes: [[u8; OUT_LEN]; LANES],
-    /// The indices of the `lanes` and `hashes` that [`Self::take`] has not consumed yet.
+    /// The envelopes that the caller is still expected to pass to [`Self::take`], as indices into `lanes` (their hash
+    /// inputs) and `hashes`.
     expected: Range<usize>,
 }
 
@@ -140,22 +141,28 @@ impl EnvelopeHashes {
         let lanes = &self.lanes[..filled];
 
         // The leading blocks that all inputs have are hashed side by side. An input's last block is never among them,
-        // because it has its own length and flags.
-        let shared = lanes.iter().map(|lane| (lane.ct.end - 1) / BLOCK_LEN).min();
-        let shared = shared.unwrap_or_default();
+        // because it has its own length and flags. `ct.end` is an input's length, since the ciphertext comes last, and
+        // is never 0, since the other fields precede it.
+        let parallel_blocks = lanes.iter().map(|lane| (lane.ct.end - 1) / BLOCK_LEN).min();
+        let parallel_blocks = parallel_blocks.unwrap_or_default();
 
-        // `hash_many` takes the inputs' length as a constant, so each number of shared blocks needs a call of its own.
-        // Without a shared block, every lane starts from the initial chaining value.
+        // `hash_many` takes the inputs' length as a constant, so each value of `parallel_blocks` needs its own call.
+        // If it is 0, every lane starts from the initial chaining value.
         macro_rules! side_by_side {
             ($($blocks:literal)*) => {
-                match shared {
+                match parallel_blocks {
                     $($blocks => {
                         let inputs = self.lanes.each_ref().map(|lane| {
                             lane.input.first_chunk::<{ $blocks * BLOCK_LEN }>().expect("less than a chunk")
                         });
                         let inputs = &inputs[..lanes.len()];
                         let out = self.hashes.as_flattened_mut();
-                        self.platform.hash_many(inputs, &IV, 0, IncrementCounter::No, 0, CHUNK_START, 0, out);
+                        let chunk_counter = 0;
+                        let flags = 0;
+                        let last_block_flags = 0;
+                        self.platform.hash_many(
+                            inputs, &IV, chunk_counter, IncrementCounter::No, flags, CHUNK_START, last_block_flags, out,
+                        );
                     })*
                     _ => self.hashes.fill(le_bytes_from_words_32(&IV)),
                 }
@@ -163,9 +170,9 @@ impl EnvelopeHashes {
         }
         side_by_side!(1 2 3 4 5 6 7 8 9 10 11 12 13 14 15);
 
-        // Each lane hashes its remaining blocks alone.
+        // The blocks after the first `parallel_blocks` are hashed one envelope at a time.
         for (lane, value) in lanes.iter().zip(&mut self.hashes) {
-            lane.finish(self.platform, shared, value);
+            lane.finish(self.platform, parallel_blocks, value);
         }
     }
 

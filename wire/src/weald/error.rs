@@ -42,7 +42,7 @@ macro_rules! codes {
 }
 
 codes! {
-    /// The store is unavailable or failed.
+    /// The relay cannot serve the request now, for example because its store is overloaded, unavailable or has failed.
     Backpressure = Retry / "backpressure",
     /// The relay could not assign the group's next sequence number in time.
     LockTimeout = Retry / "lock_timeout",
@@ -84,7 +84,8 @@ codes! {
     LogBudgetExhausted = Quota / "log_budget_exhausted",
     /// A limit on frame rate, byte rate or a count was exceeded, or a deadline passed.
     RateLimited = Quota / "rate_limited",
-    /// The invite has no use (seat) left. Every other refused JOIN gets this code too, which hides the reason.
+    /// The invite has been redeemed as often as it allows. A JOIN that is invalid for any other reason gets this code
+    /// too, which hides the reason.
     SeatsExhausted = Quota / "seats_exhausted",
     /// A limit on ingress bytes, undelivered bytes or MEDIA was exceeded.
     GroupIngressLimited = Quota / "group_ingress_limited",

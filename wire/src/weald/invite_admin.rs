@@ -134,7 +134,8 @@ pub struct Summary {
 
 /// The number of fields in a summary.
 const SUMMARY_FIELDS: usize = 7;
-/// Bytes of the smallest summary.
+/// The size of the smallest summary: the array's head, the token with its head, five one-byte integers, and the state
+/// `live` with its head.
 const SUMMARY_BYTES_MIN: usize = 1 + 17 + 5 + 5;
 
 /// The relay's response to a [`Request`].
@@ -210,8 +211,8 @@ pub enum RefreshAnswer {
     /// The relay refused the request: the workspace has no redeemable invite with that token, the invite does not
     /// include the group, or the ciphertext is empty or too large. Encoded as `[4, 0]`.
     Refused,
-    /// The relay does not say whether it accepted the request. Earlier releases of the client library understand only
-    /// this answer. Encoded as `[4]`.
+    /// An answer that leaves open whether the request was accepted. Earlier releases of the client library understand
+    /// only this answer. Encoded as `[4]`.
     Bare,
 }
 

@@ -79,7 +79,7 @@ pub enum MapFrame<'a> {
         /// The challenge for the client to sign. In the frame that acknowledges the client's proof, this is the
         /// device's public key instead.
         key: &'a [u8],
-        /// The state of the relay and the device.
+        /// The relay's clock, write mode and minimum encryption, and the number of the device's stored key packages.
         state: AuthState<'a>,
     },
     /// SUB: subscribes to several groups, all from the same sequence number.
@@ -145,9 +145,10 @@ impl<'a> MapFrame<'a> {
         let count = r.map()?;
         let starts_with_tag = r.uint() == Ok(u64::from(TAG_KEY));
         if starts_with_tag {
-            // As in the array form, an unknown tag is reported before the rest is read.
+            // As in the array form, a bad tag is reported before the rest is read.
             let tag = r.uint()?;
-            if !matches!(tag, tag::CONNECT..=tag::SEND | tag::ERROR) {
+            let has_map_form = matches!(tag, tag::CONNECT..=tag::SEND | tag::ERROR);
+            if !has_map_form {
                 return Err(Code::MalformedHeader.into());
             }
 
@@ -165,8 +166,10 @@ impl<'a> MapFrame<'a> {
         Self::read_by_key(message)
     }
 
-    /// Reads any frame but a well-formed PUSH or SEND: first the encoding of the whole map, then its keys, then the values.
+    /// Reads any frame but a well-formed PUSH or SEND, which [`Self::read`] decodes itself. It validates the whole
+    /// map's encoding, then its keys, then its values, and reports the first error in that order.
     fn read_by_key(message: &'a [u8]) -> Result<Self, MapError> {
+        // A frame has at most four map keys: 0 for the tag, and 1 to 3 for the fields that are read below.
         let mut r = Reader::new(message);
         let mut fields = Fields::<4>::read(&mut r, Code::MalformedHeader)?;
         r.finish()?;
@@ -208,12 +211,12 @@ impl<'a> MapFrame<'a> {
                 }
             }
             tag::ERROR => error(fields.value(1)?)?,
-            // A PUSH or SEND with the right keys was handled by `read`.
+            // A PUSH or SEND gets here only if its map keys are wrong, since `read` decodes all others.
             _ => return Err(Code::MalformedHeader.into()),
         })
     }
 
-    /// Appends the frame's only encoding to `out`.
+    /// Appends the frame to `out`, as a canonical CBOR map.
     pub fn encode(&self, out: &mut Vec<u8>) {
         // After the head of a map, keys and values alternate. Each `u8` literal below is a key.
         let w = &mut Writer::new(out);
@@ -223,6 +226,7 @@ impl<'a> MapFrame<'a> {
                 w.uint(1u8).uint(*version).uint(2u8);
                 groups.write(w);
             }
+            // AUTH has a signature under key 2 if the client sends it, and a state under key 3 if the relay does.
             Self::Proof {
                 device_key,
                 signature,
@@ -249,6 +253,7 @@ impl<'a> MapFrame<'a> {
                     w.uint(3u8).bool(*flag);
                 }
             }
+            // The two kinds of RECON differ in the type of the value under key 2: a byte string or an array.
             Self::Recon { group, payload } => {
                 w.map(3).uint(TAG_KEY).uint(tag::RECON);
                 w.uint(1u8).bytes(group).uint(2u8).bytes(payload);

@@ -39,8 +39,8 @@ pub const IDS_MAX: usize = 4096;
 /// The most ids that one message may have in lists that are longer than [`IDLIST_ITEMS`]. Such a long list is the
 /// fallback for a range that cannot be split, and a message with a long list in each of its 1024 ranges would not fit
 /// in a frame. With this limit, and 16 ids in every other range, a message stays below
-/// `1024 * 556 + 12_288 * 34 = 987_136` bytes. A range that would exceed the limit is sent as a fingerprint, and is
-/// listed in a later round.
+/// `1024 * 556 + 12_288 * 34 = 987_136` bytes, where an encoded id takes 34 bytes and a range of 16 ids at most 556. A
+/// range that would exceed the limit is sent as a fingerprint, and is listed in a later round.
 const LONG_LIST_IDS_MAX: usize = 3 * IDS_MAX;
 
 /// The version of the payload format.
@@ -110,7 +110,8 @@ pub fn decode(payload: &[u8]) -> Result<Vec<Range>, Code> {
         return Err(Code::MalformedHeader);
     }
 
-    // The count is untrusted, so the allocation is bounded by the remaining input.
+    // The count is untrusted, so the allocation is bounded by the remaining input. The smallest range has one byte each
+    // for its array's head, its bound, its mode and a null.
     let range_bytes_min = 4;
     let mut ranges: Vec<Range> = Vec::with_capacity(count.min(r.rest().len() / range_bytes_min));
     for _ in 0..count {
@@ -209,9 +210,9 @@ pub fn opening(items: &[Item]) -> Vec<Range> {
 /// The result of one round on the client's side.
 #[derive(Debug, Default)]
 pub struct Step {
-    /// Ids the client lacks, ascending.
+    /// The ids that the relay listed and the client lacks, sorted by their bytes.
     pub want: Vec<Hash>,
-    /// Ids the relay lacks, ascending.
+    /// The ids of the client's items that the relay lacks, sorted by their bytes.
     pub send: Vec<Hash>,
     /// What to send next; `None` when every range was settled.
     pub ranges: Option<Vec<Range>>,
@@ -254,7 +255,7 @@ pub fn client_step(items: &[Item], incoming: &[Range]) -> Step {
     }
 }
 
-/// One incoming range and the local items in it.
+/// One range of the relay's answer, and the client's own items in it.
 struct Span<'a> {
     range: &'a Range,
     local: &'a [Item],
@@ -318,6 +319,9 @@ impl Reply {
     /// has the positions of our items in the range, and `own` is their fingerprint, if known. Returns the upper bounds
     /// of the sub-ranges (buckets) whose fingerprints the caller must still append; the list is empty if the range is
     /// complete. Returns `None` if items must be loaded first.
+    ///
+    /// `upper` is the range's exclusive upper bound. `ranges_left` is the number of the peer's ranges that are still to
+    /// be answered, for each of which one place in the message is kept free.
     fn describe(
         &mut self,
         items: &mut impl Items,

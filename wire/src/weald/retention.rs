@@ -34,7 +34,7 @@ pub struct Control {
     pub group: GroupId,
     /// Retention epoch; 0 is the first.
     pub epoch: u64,
-    /// The key that signs this epoch's manifests and the next control.
+    /// The public key that verifies this epoch's manifests and the group's next `Control` record.
     pub verifier: PublicKey,
     /// The digest of the previous control. Its length is not checked, since a wrong length simply matches nothing.
     pub prev: Option<Vec<u8>>,

@@ -148,9 +148,11 @@ impl<'a> Frame<'a> {
                 }
             }
             tag::WAKE => {
+                // Unlike a message over `FRAME_BYTES_MAX`, this counts as one bad frame, and the connection stays open.
                 if message.len() > WAKE_BYTES_MAX {
                     return Err(Code::EnvelopeTooLarge.into());
                 }
+                // `WakeError` exists only to give CBOR errors in a WAKE body their own codes.
                 Frame::Wake(wake(&mut r).map_err(|WakeError(code)| code)?)
             }
             // An unknown tag is refused without reading the body. A frame of a later protocol version thus gets a
@@ -259,6 +261,7 @@ impl From<Error> for WakeError {
 }
 
 /// Reads a WAKE body. Fields are validated left to right, so a bad handle is reported before a corrupt field after it.
+/// Despite its name, `reject/push_handle_malformed` is also the code for bad categories and a bad registration URL.
 fn wake<'a>(r: &mut Reader<'a>) -> Result<Wake<'a>, WakeError> {
     r.array_of(2)?;
     Ok(match r.uint()? {

@@ -148,7 +148,8 @@ impl Record {
     }
 
     /// Checks that the invite's groups (`scopes`) include the workspace's first group. Only a `bootstrap` invite, which
-    /// the relay issues to found a workspace, may list no groups, and its only capability must then be `admin`.
+    /// the relay issues to found a workspace, may list no groups. An invite without groups must have `admin` as its
+    /// only capability.
     ///
     /// # Errors
     /// [`Fault::RootScope`], [`Fault::Scopeless`] or [`Fault::BootstrapCaps`].

@@ -21,10 +21,10 @@ pub struct ListAnswer {
 /// can push at most `sends` of them. Hashes each item at most twice.
 ///
 /// A range whose fingerprints differ is returned split into up to [`SPLIT_FACTOR`] parts. If the relay has at most
-/// [`IDLIST_ITEMS`] items in it, all of them are also to be pushed, since this form of RECON cannot list ids to find
-/// out which the peer lacks. So are the items of a longer range if they all share one sequence number, because no split
-/// can separate them. The items to push are ordered by sequence number, not id, so that ranges complete one by one when
-/// not all can be pushed.
+/// [`IDLIST_ITEMS`] items in it, it pushes them all besides returning the range, since a list of fingerprints cannot
+/// show which of them the peer lacks. It does the same for a longer range whose items all share one sequence number,
+/// because no split can separate them. The items to push are ordered by sequence number, not id, so that ranges
+/// complete one by one when not all can be pushed.
 pub fn answer_list(items: &[Item], incoming: Vec<Span>, sends: usize) -> ListAnswer {
     let mut answering = ListAnswering::new(items, incoming, sends);
     while !answering.step(items, usize::MAX) {}
@@ -39,7 +39,7 @@ pub struct ListAnswering {
     place: usize,
     stage: Stage,
     scan: ScanBudget,
-    /// The most items that the relay may push with this answer, which limits [`ListAnswer::owed`].
+    /// The number of PUSH frames that the relay may send besides this answer, which limits [`ListAnswer::owed`].
     sends: usize,
     answer: ListAnswer,
 }
@@ -60,7 +60,8 @@ enum Stage {
 }
 
 impl ListAnswering {
-    /// Prepares an answer without scanning. `items` are the relay's current items; at most `sends` will be pushed.
+    /// Prepares an answer, leaving all reading and hashing of items to [`Self::step`]. `items` are the relay's current
+    /// items, and at most `sends` of them will be pushed to the peer.
     pub fn new(items: &[Item], incoming: Vec<Span>, sends: usize) -> Self {
         Self::up_to(items.last().map_or(0, item_seq), incoming, sends)
     }
@@ -83,7 +84,8 @@ impl ListAnswering {
         self.step_over(&mut items, items_max)
     }
 
-    /// Like [`Self::step`], over any source of items. Also returns early when the source must load items.
+    /// Like [`Self::step`], over any source of items. It also returns `false` when the source must load items
+    /// first, which only the source can tell from a step that has read `items_max` items.
     pub fn step_over(&mut self, items: &mut impl Items, items_max: usize) -> bool {
         self.scan.left = items_max;
         while self.place < self.incoming.len() {
@@ -118,14 +120,18 @@ impl ListAnswering {
             }
             Stage::Differ => {
                 let mine = self.scan.positions(items, lower..upper);
-                // This form of RECON cannot list ids to find out which items the peer lacks, so all items of a short
-                // range are pushed. So are items that share one sequence number, which no split can separate.
+                // Where a RECON payload would list the ids of a short range, a list of fingerprints cannot, so all its
+                // items are pushed. The same goes for items that share one sequence number, which cannot be split.
                 if mine.len() <= IDLIST_ITEMS || items.seq(mine.start) == items.seq(mine.end - 1) {
-                    let count = mine.len().min(self.sends - self.answer.owed.len());
+                    let pushes_left = self.sends - self.answer.owed.len();
+                    let count = mine.len().min(pushes_left);
                     let owed = copy(items, mine.start..mine.start + count)?;
                     self.answer.owed.extend(owed);
                 }
 
+                // The range is returned even if its items are pushed, so that the client compares it again and asks for
+                // any items that did not fit.
+                //
                 // The answer may have at most `RANGES_MAX` spans. Split this range into so few parts that each of the
                 // remaining incoming ranges can still have one.
                 let ranges_left = self.incoming.len() - self.place - 1;

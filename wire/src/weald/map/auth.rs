@@ -63,8 +63,10 @@ pub(super) fn read<'a>(fields: &mut Fields<'a, 4>) -> Result<MapFrame<'a>, MapEr
 
 impl<'a> AuthState<'a> {
     fn read(r: &mut Reader<'a>) -> Result<Self, MapError> {
+        // `Fields` is indexed by key, so the keys 1 to 5 need six places.
         let mut fields = Fields::<6>::read(r, Code::MalformedHeader)?;
-        fields.require(&[1, 2, 3, 4], &[5])?;
+        let optional_keys = &[5];
+        fields.require(&[1, 2, 3, 4], optional_keys)?;
 
         let relay_time_ms = fields.value(1)?.uint()?;
         let key_packages_remaining = fields.value(2)?.u32()?;
@@ -77,6 +79,7 @@ impl<'a> AuthState<'a> {
             ("read_only", reason) => WriteMode::ReadOnly { reason },
             _ => return Err(Code::MalformedHeader.into()),
         };
+        // The only levels are 0, which accepts plaintext, and 1, which refuses it.
         if min_enc > 1 {
             return Err(Code::MalformedHeader.into());
         }

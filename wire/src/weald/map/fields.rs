@@ -39,10 +39,11 @@ pub(super) struct Fields<'a, const N: usize> {
 }
 
 impl<'a, const N: usize> Fields<'a, N> {
-    /// Reads the whole map, whatever its keys and values.
+    /// Validates a map's encoding and locates its values. `refusal` is the code for an unknown or missing key.
     ///
-    /// A key that is a byte string, an array or a simple value counts as an unknown key, and reading stops there; the
-    /// protocol's test vectors have such a case. Other key types are outside the CBOR subset.
+    /// An unknown integer key is reported only by [`Self::require`], so that an encoding error after it takes
+    /// precedence. A key that is a byte string, an array or a simple value fails with `refusal` at once; the protocol's
+    /// test vectors have such a case. A key of any other type fails as a CBOR error.
     pub(super) fn read(r: &mut Reader<'a>, refusal: Code) -> Result<Self, MapError> {
         let mut fields = Self {
             values: [None; N],

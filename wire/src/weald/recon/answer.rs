@@ -34,8 +34,8 @@ struct OwingRange {
 
 impl Response {
     /// Adjusts the answer when only the first `sent` items of `owed` can be pushed. The peer will then still lack items
-    /// in some of the ranges that it asked about. For each of those, the last part of the answer is replaced with the
-    /// relay's fingerprint, so that the client sees a difference and asks again.
+    /// in some of the ranges that it asked about. Each such range was answered with one or more ranges, and the last of
+    /// these is set to the relay's fingerprint, so that the client sees a difference and asks again.
     pub fn reopen(&mut self, sent: usize) {
         for item in self.owed.get(sent..).unwrap_or_default() {
             mark_truncated(&mut self.open, item);
@@ -46,8 +46,8 @@ impl Response {
     }
 }
 
-/// Records that `item`, which the peer lacks, is not pushed in this round, by marking the range in `open` that contains
-/// it.
+/// Records that `item`, which the peer lacks, is not pushed in this round. `open` has the ranges in which the peer
+/// lacks items. The one that contains `item` is marked, so that [`Response::reopen`] makes the client ask again.
 fn mark_truncated(open: &mut [OwingRange], item: &Item) {
     let place = open.partition_point(|span| span.upper <= item_seq(item));
     if let Some(span) = open.get_mut(place) {
@@ -92,12 +92,14 @@ enum Stage {
     /// The range was split into smaller ranges (buckets), whose fingerprints are being computed. The list has the next
     /// bucket's lower bound, and then the upper bound of each remaining bucket.
     Split(Vec<u64>),
-    /// The range is answered. Holds the relay's fingerprint, if known, for the last range that was added to the answer.
+    /// The range is answered. Holds the relay's fingerprint, if known, of the whole range or, after a split, of its
+    /// last bucket. [`Response::reopen`] needs it if not all items that the peer lacks can be pushed.
     Done(Option<Hash>),
 }
 
 impl Answering {
-    /// Prepares an answer without scanning. `items` are the relay's current items; at most `sends` will be pushed.
+    /// Prepares an answer, leaving all reading and hashing of items to [`Self::step`]. `items` are the relay's current
+    /// items, and at most `sends` of them will be pushed to the peer.
     pub fn new(items: &[Item], incoming: Vec<Range>, sends: usize) -> Self {
         Self::up_to(items.last().map_or(0, item_seq), incoming, sends)
     }
@@ -124,7 +126,8 @@ impl Answering {
         self.step_over(&mut items, items_max)
     }
 
-    /// Like [`Self::step`], over any source of items. Also returns early when the source must load items.
+    /// Like [`Self::step`], over any source of items. It also returns `false` when the source must load items
+    /// first, which only the source can tell from a step that has read `items_max` items.
     pub fn step_over(&mut self, items: &mut impl Items, items_max: usize) -> bool {
         self.scan.left = items_max;
         while self.place < self.incoming.len() {
@@ -177,7 +180,7 @@ impl Answering {
                             Err(_) => {
                                 if !self.has_missing {
                                     self.has_missing = true;
-                                    self.missing.open(upper);
+                                    self.missing.begin_range(upper);
                                 }
                                 self.missing.add(item);
                             }
@@ -185,9 +188,10 @@ impl Answering {
                     }
                 })?;
 
-                // Items that the peer lacks are pushed to it, so they need no further round. The relay describes its
-                // items in this range only if it lacks one of the peer's.
-                if held.iter().all(|held| *held) {
+                // Items that the peer lacks are pushed to it, so they need no further round. If the relay lacks one of
+                // the peer's, it sends its own ids or fingerprints, from which the peer learns what to send.
+                let relay_holds_all = held.iter().all(|held| *held);
+                if relay_holds_all {
                     settle(None)
                 } else {
                     Stage::Describe(None)
@@ -195,8 +199,11 @@ impl Answering {
             }
             Stage::Describe(own) => {
                 let local = self.scan.positions(items, lower..upper);
+                // The reply must keep room for the peer's remaining ranges. `describe` either answers this range in
+                // full, or returns the bounds of the buckets that still have to be hashed.
                 let ranges_left = self.incoming.len() - self.place - 1;
-                match &self.reply.describe(items, local, upper, ranges_left, *own)?[..] {
+                let unhashed_buckets = self.reply.describe(items, local, upper, ranges_left, *own)?;
+                match &unhashed_buckets[..] {
                     [] => Stage::Done(*own),
                     bounds => Stage::Split([&[lower], bounds].concat()),
                 }
@@ -211,6 +218,8 @@ impl Answering {
                 if has_more_buckets {
                     return Some(());
                 }
+                // `Response::reopen` rewrites only the last bucket. The earlier ones are fingerprints too, so the
+                // client notices any items that it lacks there.
                 Stage::Done(Some(own))
             }
             Stage::Done(own) => {
@@ -251,7 +260,7 @@ impl Answering {
 /// are kept: those with the smallest ids.
 #[derive(Debug, Default)]
 struct Missing {
-    /// The most items to keep.
+    /// The most items that the relay may push to the peer in this round.
     sends: usize,
     /// The candidates for being pushed, in no order. When the list has grown to twice `sends` items, it is trimmed to
     /// the `sends` items with the smallest ids.
@@ -263,8 +272,9 @@ struct Missing {
 }
 
 impl Missing {
-    /// Starts a range that ends at `upper`. Items added from now on belong to it.
-    fn open(&mut self, upper: u64) {
+    /// Records that the peer lacks items in the range that ends at `upper`. Items added from now on belong to it. Its
+    /// `range` and `own` are filled in once it is answered.
+    fn begin_range(&mut self, upper: u64) {
         self.open.push(OwingRange {
             upper,
             range: 0,
@@ -273,8 +283,8 @@ impl Missing {
         });
     }
 
-    /// Adds an item that the peer lacks. If `sends` items with smaller ids are known to exist, this one will not be
-    /// pushed. It is then dropped, and its range is marked as truncated.
+    /// Adds an item that the peer lacks. If enough items with smaller ids are known to fill this round's pushes, this
+    /// one is dropped, and its range is marked as truncated.
     fn add(&mut self, item: &Item) {
         if self.sends == 0 || self.last.is_some_and(|last| last < item_id(item)) {
             mark_truncated(&mut self.open, item);

@@ -5,8 +5,8 @@ use crate::id::Hash;
 use blake3::Hasher;
 use std::ops::Range;
 
-/// The fixed cost of starting a range, counted in items against the number that one step may read. It accounts for
-/// computing a short hash and for finding the range's end.
+/// Starting a range uses up as much of a step's budget as reading this many items. That accounts for computing a short
+/// hash and for finding the range's end.
 const RANGE_ITEMS: usize = 8;
 
 /// Items in ascending order, addressed by position. Their sequence numbers are always in memory; their ids may not be.
@@ -109,7 +109,7 @@ impl PartialFingerprint {
 }
 
 impl ScanBudget {
-    /// Creates a scan of the items with sequence numbers up to `head`.
+    /// Creates an empty budget for scanning the items with sequence numbers up to `head`. Each step sets `left` anew.
     pub(crate) fn new(head: u64) -> Self {
         Self {
             left: 0,
@@ -134,7 +134,8 @@ impl ScanBudget {
         items.rank(seqs.start.min(self.end))..items.rank(seqs.end.min(self.end))
     }
 
-    /// Passes the items with these sequence numbers to `each`. A resumed call repeats no item.
+    /// Passes the items with these sequence numbers to `each`. Returns `None` if the step's budget is used up or items
+    /// must be loaded first. A later step must then call it with the same range, and it continues where it stopped.
     pub(crate) fn visit(
         &mut self,
         items: &mut impl Items,
@@ -149,7 +150,8 @@ impl ScanBudget {
             }
             let run = items.run(rest.start)?;
 
-            // A scan resumes at a sequence number, so it takes the items that share one together, even beyond the budget.
+            // A scan resumes at a sequence number, so it must not stop between items with the same number, even if that
+            // exceeds the budget.
             let last = self.left.min(rest.len()).min(run.len()) - 1;
             let same_seq = |item: &&Item| item_seq(item) == item_seq(&run[last]);
             let count = last + run[last..].iter().take_while(same_seq).count();
@@ -162,7 +164,8 @@ impl ScanBudget {
         Some(())
     }
 
-    /// The fingerprint of the items with these sequence numbers.
+    /// The fingerprint of the items with these sequence numbers. Returns `None` if the step's budget is used up or
+    /// items must be loaded first. A later step must then call it with the same range, to resume the hashing.
     pub(crate) fn fingerprint(&mut self, items: &mut impl Items, seqs: Range<u64>) -> Option<Hash> {
         let positions = self.positions(items, seqs.clone());
         if let Some(cached) = items.cached(positions.clone()) {

@@ -30,26 +30,29 @@ pub struct Policy {
     pub text_after_days: u32,
     /// The Unix time in seconds before which this policy deletes nothing.
     pub not_before_s: u64,
-    /// The authorizers that the record names, at least one. The list is stored, but authorization does not use it.
+    /// The authorizers that the record names, at least one. The list is signed and stored, but [`authorize`] checks the
+    /// signatures against the authorizers of the newest access set instead.
     pub authorizers: Vec<PublicKey>,
     /// The signatures, which may be in any order and include other keys than the authorizers'; see [`authorize`].
     pub sigs: Vec<(PublicKey, Signature)>,
 }
 
-/// A signed order that permits one deletion: of a blob, or of old envelopes by a DROP (BLOB request 9).
+/// A signed order (BLOB request 9) that permits one deletion: of a blob, or of old envelopes by a DROP.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Destruction {
     /// The group that the record belongs to.
     pub group: GroupId,
     /// The kind of the target: [`Self::BLOB`] or [`Self::DROP_BEFORE`]. Any other kind has no effect.
     pub kind: Vec<u8>,
-    /// A blob's hash, or the digest by which a DROP refers to this record.
+    /// For the kind [`Self::BLOB`], the blob's hash. For [`Self::DROP_BEFORE`], the value that a DROP must state as its
+    /// `destruction_digest` to use this record.
     pub target: Hash,
     /// The version of a policy that the order refers to, as eight bytes on the wire.
     pub policy_version: Option<u64>,
     /// The Unix time in seconds before which the target is kept.
     pub not_before_s: u64,
-    /// The authorizers that the record names, at least one. The list is stored, but authorization does not use it.
+    /// The authorizers that the record names, at least one. The list is signed and stored, but [`authorize`] checks the
+    /// signatures against the authorizers of the newest access set instead.
     pub authorizers: Vec<PublicKey>,
     /// The signatures, which may be in any order and include other keys than the authorizers'; see [`authorize`].
     pub sigs: Vec<(PublicKey, Signature)>,
@@ -68,7 +71,7 @@ pub enum Refused {
     /// The sole authorizer signed the record, but it would take effect within [`SOLE_AUTHORIZER_DELAY_S`].
     #[error("sole_authorizer_too_soon")]
     SoleAuthorizerTooSoon {
-        /// The seconds by which `not_before_s` is too early.
+        /// How many seconds later `not_before_s` would have to be. Waiting and resending does not help.
         retry_after_s: u32,
     },
 }
@@ -124,7 +127,8 @@ pub fn authorize(
     Ok(())
 }
 
-/// Whether `needed` distinct authorizers, at least one, have signed. Only the first signature of each key counts.
+/// Whether `needed` distinct authorizers have signed. `needed` must not be 0, and `authorizers` must be sorted, as in
+/// any accepted access set. Only the first signature of each key counts, which bounds the work that bad ones cause.
 fn has_enough_signatures(
     signing_input: &[u8],
     sigs: &[(PublicKey, Signature)],
@@ -243,9 +247,9 @@ impl Policy {
         terms(self) == terms(active)
     }
 
-    /// Checks the terms of a policy that is not a repeat, before its signatures are verified. It must have the next
-    /// version, and keep media for at least [`MEDIA_DAYS_MIN`](Self::MEDIA_DAYS_MIN) days and at least as long as
-    /// `active` does.
+    /// Checks the terms of a policy that is not just `active` sent again, before its signatures are verified. It must
+    /// have the next version, and keep media for at least [`MEDIA_DAYS_MIN`](Self::MEDIA_DAYS_MIN) days and at least
+    /// as long as `active` does.
     ///
     /// # Errors
     /// `reject/malformed_header`.
