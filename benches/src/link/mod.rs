@@ -128,6 +128,7 @@ impl Target {
             }
         }
 
+        // The certificate is to blame only if an unverified handshake succeeds. Any other failure is an error.
         handshake(&self)?;
         let warning = format!(
             "cannot verify the certificate of {} (use --ca FILE)",
@@ -282,7 +283,8 @@ pub(crate) enum Link {
 }
 
 impl Link {
-    /// Whether a read that did not fill its buffer has left nothing to read, so that the caller need not read again.
+    /// Whether the latest read, provided that it did not fill its buffer, has left nothing to read. If so, the caller
+    /// need not read again.
     pub(crate) fn short_read_is_last(&self) -> bool {
         match self {
             Link::Plain(_) | Link::Quic(_) => true,

@@ -32,6 +32,9 @@ const PACKET_BYTES_MAX: u16 = 9000;
 /// A PING that arrives after this much silence is counted as a keep-alive. PINGs that arrive sooner probe the path's
 /// MTU or look for lost packets, and are not counted.
 const KEEP_ALIVE_SILENCE: Duration = Duration::from_secs(10);
+/// The first byte of an encoded frame, which is an array of a tag and a body.
+const CBOR_ARRAY_OF_TWO: u8 = 0x82;
+const SUB_ACK_TAG: u8 = 8;
 
 /// Builds the QUIC client configuration from a TLS configuration, with Drover's ALPN and no idle timeout.
 pub(super) fn config(tls: &rustls::ClientConfig) -> ClientConfig {
@@ -56,15 +59,16 @@ pub(crate) struct Quic {
     /// Whether other connections use the socket too. If so, packets arrive through [`Self::deliver`].
     is_shared: bool,
     sending: Sending,
+    /// Whether a read waits for data. As with a TCP socket, it does until the connection joins an event loop.
     pub(super) is_blocking: bool,
     endpoint: Endpoint,
     handle: ConnectionHandle,
     connection: Connection,
     /// Replaces `Connection::handle_event` if a qlog trace of the connection is written.
-    handle_event: Option<HandleEvent>,
+    qlog_handler: Option<HandleEvent>,
     /// Where each flush publishes the connection's congestion state for the report. `None` unless the connection runs
     /// over the emulated link.
-    watched: Option<Arc<Mutex<Sender>>>,
+    published_congestion: Option<Arc<Mutex<Sender>>>,
     features: Features,
     /// The control stream, then the streams that the relay opened.
     streams: Vec<Stream>,
@@ -121,7 +125,7 @@ impl Quic {
         features: Features,
         seat: Option<Seat>,
     ) -> io::Result<Self> {
-        let mut accepts = EndpointConfig::default();
+        let mut endpoint_config = EndpointConfig::default();
         let is_shared = seat.is_some();
         let sending = Sending {
             source: seat.as_ref().and_then(|seat| seat.source(address)),
@@ -133,27 +137,37 @@ impl Quic {
         };
         let udp = match seat {
             Some(Seat { udp, number }) => {
-                accepts.cid_generator(move || Box::new(NumberedIds(number)));
+                endpoint_config.cid_generator(move || Box::new(NumberedIds(number)));
                 udp
             }
             None => Arc::new(own_socket(target, address)?),
         };
 
-        accepts
+        endpoint_config
             .max_udp_payload_size(PACKET_BYTES_MAX)
             .map_err(io::Error::other)?;
-        let mut endpoint = Endpoint::new(Arc::new(accepts), None, true, None);
+        let server_config = None;
+        let allow_mtu_discovery = true;
+        let rng_seed = None;
+        let mut endpoint = Endpoint::new(
+            Arc::new(endpoint_config),
+            server_config,
+            allow_mtu_discovery,
+            rng_seed,
+        );
 
         let now = Instant::now();
         // This is the first destination connection id. It appears in the qlog traces of both the client and the relay,
         // so the two can be paired by it.
         let id = crate::keys::random();
+        // `DROVER_QUIC_*` settings give the connection its own transport configuration, and an event handler if it is
+        // traced. The prefix `internal_` marks methods that are hidden from the public API.
         let tuned = target
             .quic_client
             .as_ref()
             .map(|client| client.internal_connection(now, u64::from_be_bytes(id)));
-        let (mut config, handle_event) = match tuned {
-            Some((transport, handle_event)) => (with_transport(target.quic.clone(), transport), handle_event),
+        let (mut config, qlog_handler) = match tuned {
+            Some((transport, qlog_handler)) => (with_transport(target.quic.clone(), transport), qlog_handler),
             None => (target.quic.clone(), None),
         };
         config.initial_dst_cid_provider(Arc::new(move || ConnectionId::new(&id)));
@@ -170,8 +184,8 @@ impl Quic {
             endpoint,
             handle,
             connection,
-            handle_event,
-            watched: network::watch_quic_client(),
+            qlog_handler,
+            published_congestion: network::watch_quic_client(),
             features,
             streams: Vec::new(),
             stalled: None,
@@ -184,7 +198,7 @@ impl Quic {
         })
     }
 
-    /// Blocks until the relay has sent its hello, the version and the granted features that begin the control stream.
+    /// Blocks until the relay has sent its hello, which holds the version and the granted features.
     pub(crate) fn await_hello(&mut self) -> io::Result<()> {
         self.wait_until(|quic| quic.streams.first().is_some_and(|control| control.has_begun))?;
         self.lost.clone().map_or(Ok(()), |reason| Err(reason.into()))
@@ -222,17 +236,21 @@ impl Quic {
         packet: BytesMut,
     ) {
         let ecn = if self.sending.uses_ecn { ecn } else { None };
+        let local_ip = None;
+        let mut unsent_response = Vec::new();
         let event = self
             .endpoint
-            .handle(now, from, None, ecn, packet, &mut Vec::new());
+            .handle(now, from, local_ip, ecn, packet, &mut unsent_response);
+        // The other events concern packets that belong to no connection of this endpoint, which a client can ignore.
         let Some(DatagramEvent::ConnectionEvent(_, event)) = event else {
             return;
         };
 
+        // Only a PING after a silence is a keep-alive. Earlier ones probe the MTU or look for lost packets.
         let was_silent = now - self.last_packet_at >= KEEP_ALIVE_SILENCE;
         let earlier_pings = was_silent.then(|| self.connection.stats().frame_rx.ping);
         self.last_packet_at = now;
-        match &self.handle_event {
+        match &self.qlog_handler {
             Some(handle_event) => handle_event(&mut self.connection, event),
             None => self.connection.handle_event(event),
         }
@@ -271,11 +289,12 @@ impl Quic {
 
         let mut result = Ok(());
         self.streams.retain_mut(|stream| {
+            // A scenario that imitates a stalled reader leaves one group's stream unread.
             if self.stalled.is_some() && stream.group == self.stalled {
                 return true;
             }
-            let is_open = stream.fill(&mut self.connection, &mut self.inbound);
-            if let Err(error) = stream.split(self.features, &mut self.inbound) {
+            let is_open = stream.read_bytes(&mut self.connection, &mut self.inbound);
+            if let Err(error) = stream.move_complete_frames(self.features, &mut self.inbound) {
                 result = Err(error);
             }
 
@@ -331,7 +350,7 @@ impl Stream {
     ///
     /// A reset of a group's stream is appended to `inbound` as a SUB_ACK with head 0. That is the downgrade notice, by
     /// which a WebSocket client learns that it has missed envelopes and must reconcile.
-    fn fill(&mut self, connection: &mut Connection, inbound: &mut Vec<u8>) -> bool {
+    fn read_bytes(&mut self, connection: &mut Connection, inbound: &mut Vec<u8>) -> bool {
         let mut stream = connection.recv_stream(self.id);
         let Ok(mut chunks) = stream.read(true) else {
             return false;
@@ -351,7 +370,7 @@ impl Stream {
     }
 
     /// Moves the complete frames to `inbound`.
-    fn split(&mut self, requested: Features, inbound: &mut Vec<u8>) -> io::Result<()> {
+    fn move_complete_frames(&mut self, requested: Features, inbound: &mut Vec<u8>) -> io::Result<()> {
         let mut at = 0;
         if !self.has_begun {
             (self.group, at) = match self.id.dir() {
@@ -376,7 +395,8 @@ impl Stream {
         {
             // A group's stream repeats the SUB_ACK that the control stream has carried. The copy is skipped, so that a
             // scenario sees one SUB_ACK, as it does over WebSocket.
-            let is_repeated_sub_ack = self.group.is_some() && matches!(frame, [0x82, 8, ..]);
+            let is_repeated_sub_ack =
+                self.group.is_some() && matches!(frame, [CBOR_ARRAY_OF_TWO, SUB_ACK_TAG, ..]);
             if !is_repeated_sub_ack {
                 put_message(frame, inbound);
             }
@@ -443,9 +463,9 @@ impl Write for Quic {
 
         self.udp
             .transmit_as(&mut self.sending, &mut self.connection, Instant::now());
-        if let Some(watched) = &self.watched {
+        if let Some(published) = &self.published_congestion {
             let path = self.connection.stats().path;
-            *watched.lock().unwrap_or_else(PoisonError::into_inner) = Sender {
+            *published.lock().unwrap_or_else(PoisonError::into_inner) = Sender {
                 sent: path.sent_packets,
                 retransmitted: path.lost_packets,
                 rtt_us: path.rtt.as_micros() as u64,

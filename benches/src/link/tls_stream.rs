@@ -7,6 +7,8 @@ use std::net::TcpStream;
 
 /// The largest plaintext of a record.
 const RECORD_BYTES: usize = 16 << 10;
+/// The smallest buffer for a large read. Once it is split, its part for ciphertext has `RECORD_BYTES`.
+const BUFFER_BYTES_MIN: usize = 4 * RECORD_BYTES;
 
 /// The TLS stream of one connection.
 pub(crate) struct TlsStream {
@@ -19,13 +21,15 @@ impl Read for TlsStream {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         self.is_drained = false;
         let StreamOwned { conn, sock } = &mut self.inner;
-        if into.len() < 4 * RECORD_BYTES || conn.is_handshaking() || conn.wants_write() || !conn.wants_read()
+        // The large read only takes new records from the socket. rustls's own read also drives the handshake, writes
+        // pending records, and returns the buffered plaintext or the end of the stream for which `wants_read` is false.
+        if into.len() < BUFFER_BYTES_MIN || conn.is_handshaking() || conn.wants_write() || !conn.wants_read()
         {
             return self.inner.read(into);
         }
 
-        // The ciphertext is read into the back part of `into` and decrypted into its front part. The front is larger by
-        // one record, because a record that began in an earlier read may be completed now.
+        // The ciphertext is read into the back part of `into` and decrypted into its front part. The front is the
+        // larger part, because a record that began in an earlier read may be completed now.
         let (plain, cipher) = into.split_at_mut(into.len() / 2 + RECORD_BYTES);
         let mut filled = 0;
         while filled == 0

@@ -18,12 +18,14 @@ const XOR_PEER_ADDRESS: u16 = 0x0012;
 const REQUESTED_TRANSPORT: u16 = 0x0019;
 /// The value of [`REQUESTED_TRANSPORT`] that asks for UDP: its protocol number and three reserved bytes.
 const TRANSPORT_UDP: [u8; 4] = [17, 0, 0, 0];
+/// How the value of `XOR_PEER_ADDRESS` begins for IPv4: a reserved byte and the address family.
+const FAMILY_IPV4: [u8; 2] = [0, 1];
 const FIRST_CHANNEL: u16 = 0x4000;
-/// How often a request is sent, a second apart, before it fails.
+/// How many times a request is sent, a second apart, before it fails.
 const ATTEMPTS: usize = 5;
 
-/// The UDP socket of a call's participant, which is read and written like a WebSocket. Payloads are sent on without
-/// being unmasked, so they arrive with the WebSocket mask still applied.
+/// The UDP socket of a call's participant, which is read and written like a WebSocket. A write sends the payload of
+/// a masked WebSocket message as it is, so the recipients read it with the mask still applied.
 pub(crate) struct Participant {
     pub(crate) socket: UdpSocket,
     server: SocketAddr,
@@ -52,7 +54,8 @@ pub(crate) fn call(server: SocketAddr, participants: usize) -> io::Result<Vec<Pa
         for (channel, port) in (FIRST_CHANNEL..).zip(ports.iter().filter(|port| *port != own)) {
             let port = port ^ (COOKIE >> 16) as u16;
             let ip = Ipv4Addr::LOCALHOST.to_bits() ^ COOKIE;
-            let peer = [&[0, 1][..], &port.to_be_bytes(), &ip.to_be_bytes()].concat();
+            let peer = [&FAMILY_IPV4[..], &port.to_be_bytes(), &ip.to_be_bytes()].concat();
+            // Two reserved bytes follow the channel's number.
             let channel = field(CHANNEL_NUMBER, &(u32::from(channel) << 16).to_be_bytes());
             participant.request(CHANNEL_BIND, &[channel, field(XOR_PEER_ADDRESS, &peer)].concat())?;
         }

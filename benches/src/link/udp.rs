@@ -13,7 +13,8 @@ use std::time::Instant;
 const BATCH: usize = 16;
 /// The most that one read returns with receive offload.
 const READ_BYTES: usize = 64 << 10;
-/// Bytes per send, which must stay below 64 KiB.
+/// The most bytes in one GSO batch of packets. The kernel refuses a batch that reaches 64 KiB with its headers, and
+/// this value leaves a margin.
 const SEND_BYTES: usize = 59_000;
 /// The receive buffer to ask for. The kernel caps it at `net.core.rmem_max`.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
