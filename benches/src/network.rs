@@ -54,8 +54,8 @@ const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// How many samples of the emulated link a run takes. A short run takes fewer, so that they stay at least
 /// [`SAMPLE_INTERVAL_MIN`] apart.
 const SAMPLES: f64 = 100.0;
-/// The shortest interval between two samples of the warm-up before a measurement. The warm-up is otherwise sampled once
-/// per round trip, since slow start grows the congestion window at that pace.
+/// The shortest interval between two samples of the link's time series during the warm-up before a measurement. They
+/// are otherwise a round trip apart, since slow start grows the congestion window at that pace.
 const RAMP_INTERVAL_MIN: Duration = Duration::from_millis(20);
 
 /// The link of the variant that is being measured.
@@ -193,7 +193,7 @@ pub(crate) fn tcp_congestion(args: &Options, shapes: &Shapes) -> String {
     shapes.tcp.clone().unwrap_or_else(|| matching.to_owned())
 }
 
-/// Runs `work` at the client's end of a new link, if the options ask for one.
+/// Runs `work` at the client's end of a new emulated link. If the options ask for no such link, `work` runs directly.
 pub(crate) fn through<T: Send>(
     args: &Options,
     work: impl FnOnce() -> Result<T, Error> + Send,
@@ -249,9 +249,11 @@ pub(crate) fn ramp_begins() -> Option<Recorder> {
     Some(link.record(interval, Duration::MAX))
 }
 
-/// Tells the emulated link that a measurement begins: turns loss on, and records the link for at most `length`. With
-/// `restarts`, the bandwidth traces return to this run's starting point and the cycle of outages begins again, so that
-/// all variants meet the same conditions. `ramp` is the recording of the warm-up, if there was one.
+/// Tells the emulated link that a measurement begins: turns loss on, and samples the link's throughput, queues and
+/// losses for at most `length`. The samples of `ramp`, the recording of the warm-up, are put before the new ones.
+///
+/// With `restarts`, the bandwidth traces return to this run's starting point and the cycle of outages begins again, so
+/// that all the compared variants of the settings meet the same conditions.
 pub(crate) fn window_opens(restarts: bool, length: Duration, ramp: Option<Recording>) -> Option<Recorder> {
     let link = current()?;
     if restarts {
@@ -267,8 +269,8 @@ pub(crate) fn window_opens(restarts: bool, length: Duration, ramp: Option<Record
     Some(recorder)
 }
 
-/// Turns loss off while clients connect. A handshake doubles its timeout with each lost packet, so one burst can outlast
-/// the relay's deadline and fail the run.
+/// Turns the emulated link's loss off until the next window opens, so that clients connect without it. A handshake
+/// doubles its timeout with each lost packet, so one burst of losses can make it miss the relay's deadline.
 pub(crate) fn end_loss() {
     if let Some(link) = current() {
         link.carrier.set_lossy(false);

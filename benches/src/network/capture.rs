@@ -18,9 +18,13 @@ const PACKET: u32 = 6;
 const SECRETS: u32 = 10;
 
 const BYTE_ORDER: u32 = 0x1a2b_3c4d;
+/// Version 1.0 of pcapng: the major number is in the low 16 bits, and the minor number in the high ones.
+const VERSION: u32 = 1;
+/// The snap length of an interface whose packets are captured whole.
+const NO_SNAP_LENGTH: u32 = 0;
 /// The link type of packets that begin with an IP header.
 const RAW_IP: u32 = 101;
-/// The type of secrets in the format of `SSLKEYLOGFILE`.
+/// The secrets type by which pcapng marks TLS secrets in the format of `SSLKEYLOGFILE`.
 const TLS_KEY_LOG: u32 = 0x544c_534b;
 
 static CAPTURE: Mutex<Option<Capture>> = Mutex::new(None);
@@ -30,7 +34,7 @@ struct Capture {
     file: File,
     /// The packets' blocks, or the first error in writing them.
     packets: io::Result<BufWriter<File>>,
-    /// The TLS secrets. Each is a block of its own, since Wireshark limits a block's size.
+    /// The TLS secrets as encoded pcapng blocks. Each has a block of its own, since Wireshark limits a block's size.
     secrets: Vec<u8>,
 }
 
@@ -108,14 +112,15 @@ pub(crate) fn finish() -> Result<(), Error> {
     let write = || {
         let mut packets = packets?.into_inner()?;
         packets.rewind()?;
-        // Version 1.0, and a section of unknown length.
+        let no_data: &[u8] = &[];
+        // The section's length has 64 bits. All of them are set, which means that it is unknown.
         block(
             &mut file,
             SECTION_HEADER,
-            &[BYTE_ORDER, 1, u32::MAX, u32::MAX],
-            &[],
+            &[BYTE_ORDER, VERSION, u32::MAX, u32::MAX],
+            no_data,
         )?;
-        block(&mut file, INTERFACE, &[RAW_IP, 0], &[])?;
+        block(&mut file, INTERFACE, &[RAW_IP, NO_SNAP_LENGTH], no_data)?;
         file.write_all(&secrets)?;
         io::copy(&mut packets, &mut file).map(drop)
     };

@@ -21,9 +21,11 @@ const CLIENT: usize = 0;
 /// The most packets that are read from one device before the thread turns to the other device and to delivery. Twice as
 /// many may be delivered in one pass.
 const BATCH: usize = 32;
-/// The most bytes in transit. Only a sender without congestion control reaches it; further packets are
-/// dropped.
+/// The most bytes in transit on the link, in both directions together. Only a sender without congestion control reaches
+/// this limit. Further packets are dropped, and the link's figures do not count those drops.
 const HELD_BYTES_MAX: usize = 256 << 20;
+/// The size of the buffer for one packet. Any size from the devices' MTU upwards would do.
+const PACKET_BUFFER_BYTES: usize = 2048;
 /// How soon an idle thread notices that it should stop.
 const IDLE_NS: u64 = 20_000_000;
 
@@ -36,7 +38,7 @@ const PROTOCOL_AT: usize = 9;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 
-/// The running thread.
+/// A handle to the thread that carries packets over the emulated link.
 pub(super) struct Carrier {
     shared: Arc<Shared>,
     thread: Mutex<Option<JoinHandle<io::Result<Latencies>>>>,
@@ -46,10 +48,10 @@ struct Shared {
     epoch: Instant,
     /// The model of the direction towards the relay, then that of the direction from it.
     models: Mutex<[Model; 2]>,
-    /// Whether a measurement has begun. The lateness of deliveries is recorded only from then on.
-    has_restarted: AtomicBool,
+    /// Set once the first warm-up or measurement has begun. The lateness of deliveries during setup is ignored.
+    records_lateness: AtomicBool,
     /// The latest time at which no packet was in transit.
-    empty_ns: AtomicU64,
+    last_empty_ns: AtomicU64,
     /// Whether loss, outages and reordering apply. The thread copies it to [`Model::is_lossy`] for each packet.
     is_lossy: AtomicBool,
     is_stopped: AtomicBool,
@@ -73,8 +75,8 @@ impl Carrier {
         let shared = Arc::new(Shared {
             epoch: Instant::now(),
             models: Mutex::new(models),
-            has_restarted: AtomicBool::new(false),
-            empty_ns: AtomicU64::new(0),
+            records_lateness: AtomicBool::new(false),
+            last_empty_ns: AtomicU64::new(0),
             is_lossy: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
         });
@@ -85,7 +87,7 @@ impl Carrier {
             if carried.is_err() {
                 // No more packets will be delivered, so make `has_carried` true for all times. Otherwise its callers
                 // would keep waiting.
-                theirs.empty_ns.store(u64::MAX, Relaxed);
+                theirs.last_empty_ns.store(u64::MAX, Relaxed);
             }
             carried
         })?;
@@ -95,13 +97,13 @@ impl Carrier {
         })
     }
 
-    /// Restarts the cycle of outages in both directions, and moves their bandwidth traces to the fraction `share` of
-    /// their length. See [`Model::restart`].
+    /// Restarts the cycle of outages in both directions, and makes each bandwidth trace continue from the position
+    /// `share`, a fraction of the trace's length. See [`Model::restart`].
     pub(super) fn restart(&self, share: f64) {
         for model in self.shared.models().iter_mut() {
             model.restart(self.shared.now_ns(), share);
         }
-        self.shared.has_restarted.store(true, Relaxed);
+        self.shared.records_lateness.store(true, Relaxed);
     }
 
     /// Returns what each direction has counted since the last call. See [`Model::take_counts`].
@@ -119,11 +121,11 @@ impl Carrier {
 
     /// Whether every packet that was sent before `time` has arrived or is lost.
     pub(super) fn has_carried(&self, time: Instant) -> bool {
-        self.shared.epoch + Duration::from_nanos(self.shared.empty_ns.load(Relaxed)) > time
+        self.shared.epoch + Duration::from_nanos(self.shared.last_empty_ns.load(Relaxed)) > time
     }
 
-    /// Ends the thread. Returns a histogram of how late it delivered packets since the first measurement began, or the
-    /// error that ended it earlier.
+    /// Ends the thread. Returns a histogram of how late it delivered packets since the first run began, or the error
+    /// that ended it earlier.
     pub(super) fn stop(&self) -> io::Result<Latencies> {
         self.shared.is_stopped.store(true, Relaxed);
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -154,7 +156,7 @@ fn carry(devices: &[File; 2], shared: &Shared) -> io::Result<Latencies> {
     let mut held = BinaryHeap::<Reverse<InTransit>>::new();
     let mut held_bytes = 0;
     let mut serial = 0;
-    let mut buffer = [0; 2048];
+    let mut buffer = [0; PACKET_BUFFER_BYTES];
     let mut late = latencies();
     while !shared.is_stopped.load(Relaxed) {
         let now_ns = shared.now_ns();
@@ -169,7 +171,8 @@ fn carry(devices: &[File; 2], shared: &Shared) -> io::Result<Latencies> {
             .map(|device| PollFd::new(device, PollFlags::IN));
         let readable = rustix::io::retry_on_intr(|| poll(&mut polled, Some(&wait)))?;
         if readable == 0 && held.is_empty() {
-            shared.empty_ns.store(now_ns, Relaxed);
+            // `has_carried` reads this. It is the time from before the poll, since a packet may have been sent since.
+            shared.last_empty_ns.store(now_ns, Relaxed);
         }
 
         // Take in new packets. The model of their direction decides whether and when they arrive.
@@ -180,6 +183,7 @@ fn carry(devices: &[File; 2], shared: &Shared) -> io::Result<Latencies> {
                     length => &mut buffer[..length?],
                 };
                 let Some(connection) = connection(packet, from) else {
+                    // The packet is not IPv4, so it is the kernel's own traffic, such as a router solicitation.
                     continue;
                 };
 
@@ -211,7 +215,7 @@ fn carry(devices: &[File; 2], shared: &Shared) -> io::Result<Latencies> {
             }
         }
 
-        // Deliver the packets that are due.
+        // Deliver the packets that are due, up to as many as one pass can take in from the two devices.
         for _ in 0..2 * BATCH {
             if held
                 .peek()
@@ -222,7 +226,7 @@ fn carry(devices: &[File; 2], shared: &Shared) -> io::Result<Latencies> {
             let Reverse(InTransit {
                 at_ns, to, packet, ..
             }) = held.pop().expect("one is due");
-            if shared.has_restarted.load(Relaxed) {
+            if shared.records_lateness.load(Relaxed) {
                 record(&mut late, shared.now_ns() - at_ns, 1);
             }
             held_bytes -= packet.len();

@@ -5,6 +5,8 @@ const MS: u64 = 1_000_000;
 const TARGET_NS: u64 = 5 * MS;
 /// How long the queueing delay may exceed [`TARGET_NS`] before congestion is signalled. The value is the RFC's.
 const INTERVAL_NS: u64 = 100 * MS;
+/// How long after its last signal a queue resumes at its earlier rate of signals. The value is the RFC's.
+const BACK_SOON_NS: u64 = 16 * INTERVAL_NS;
 /// The size of the largest packet. A queue that holds no more than this is never too long, however slow the link is.
 const PACKET_BYTES_MAX: u64 = 1500;
 
@@ -23,8 +25,10 @@ pub(super) struct Codel {
 }
 
 impl Codel {
-    /// Whether to drop or mark a packet that reaches the head of the queue at `now_ns`, after `waited_ns`.
+    /// Whether to signal congestion with a packet that reaches the head of the queue at `now_ns`, after `waited_ns`.
+    /// The caller chooses whether the signal is a drop or a mark.
     pub(super) fn signals(&mut self, now_ns: u64, waited_ns: u64, queued_bytes: u64) -> bool {
+        // On a slow link even one packet can take longer than the target, and dropping it would leave the link idle.
         if waited_ns < TARGET_NS || queued_bytes <= PACKET_BYTES_MAX {
             self.too_long_at_ns = None;
             self.is_signalling = false;
@@ -38,7 +42,7 @@ impl Codel {
             // If the queue is too long again soon after signalling ended, it probably needs the rate of drops or marks
             // that drained it last time. So start from that rate.
             let last_signals = self.count - self.count_at_start;
-            let is_back_soon = now_ns < self.next_signal_ns + 16 * INTERVAL_NS;
+            let is_back_soon = now_ns < self.next_signal_ns + BACK_SOON_NS;
             self.count = if is_back_soon { last_signals.max(1) } else { 1 };
             self.count_at_start = self.count;
             self.is_signalling = true;

@@ -73,8 +73,8 @@ pub(super) struct Counts {
     pub(super) capacity_bytes: f64,
     /// Bytes of IP packets that left the bottleneck.
     pub(super) carried_bytes: u64,
-    /// The bytes of each competing flow, in the order of their ports. Flows of the other direction send only
-    /// acknowledgements in this one.
+    /// The bytes of each competing flow, in the order of their ports. The flows of both directions have entries,
+    /// because a flow's acknowledgements travel in the direction opposite to its data.
     pub(super) competing_bytes: [u64; 2 * COMPETITORS_MAX],
     /// Packets that entered the link.
     pub(super) packets: u64,
@@ -148,9 +148,9 @@ pub(super) struct Model {
     /// The counts since `counted_ns`.
     counts: Counts,
     counted_ns: u64,
-    /// When the last of the packets that were queued at the last restart leaves the bottleneck. A restart jumps to
-    /// another position in the bandwidth trace, so the trace no longer describes those packets. Until this time, the
-    /// link's capacity is therefore counted from the packets that leave.
+    /// When the packets that were queued at the latest call of `restart` will all have left the bottleneck. That call
+    /// moves the bandwidth trace to a run's starting point, so the trace no longer describes those packets. Until this
+    /// time, the link's capacity is therefore counted from the packets that leave.
     inherited_until_ns: u64,
 }
 
@@ -238,6 +238,7 @@ impl Model {
             let is_bad = rng.f64() < shape.bad_share();
             Flow { rng, is_bad }
         });
+        // Loss, outages and reordering are off outside measurements, so that they do not disturb connecting clients.
         if !self.is_lossy {
             return self.pass(now_ns, packet, self.shape.delay_ms);
         }
@@ -276,6 +277,7 @@ impl Model {
     fn pass(&mut self, now_ns: u64, packet: Packet, delay_ms: f64) -> Option<Passage> {
         let delay_ns = (delay_ms * 1e6).round() as u64;
         if !self.shape.has_bottleneck() {
+            // A packet that goes through the queue is counted by `release` instead, when it leaves.
             self.counts.carry(packet);
             return Some(Passage {
                 at_ns: now_ns + delay_ns,
@@ -302,6 +304,7 @@ impl Model {
         } else {
             self.transmit(head_ns, packet.bytes)
         };
+        // CoDel drops at the head of the queue, so a dropped packet too takes up room until it gets there.
         self.queue.push_back(Queued {
             packet,
             leaves_ns,
@@ -317,7 +320,8 @@ impl Model {
 
         if is_measured {
             // At a fixed rate, a packet's wait ends when it reaches the head of the queue, since its own transmission
-            // is not queueing. With a trace it waits until it leaves.
+            // is not queueing. A bandwidth trace sends in an instant at each opportunity, so there the packet waits
+            // until it leaves.
             let begins_ns = if self.shape.trace.is_some() {
                 leaves_ns
             } else {
@@ -358,8 +362,8 @@ impl Model {
     }
 }
 
-/// The time in ms of the opportunity to send with this index, in the bandwidth trace `times`. The trace repeats from
-/// its last time on, so the index may exceed its length.
+/// Returns the time in ms of entry number `opportunity` of the bandwidth trace `times`. The number may exceed the
+/// trace's length: the trace then begins again, and each repetition is shifted by the trace's last time.
 fn time_of(times: &[u64], opportunity: u64) -> u64 {
     let count = times.len() as u64;
     opportunity / count * times[times.len() - 1] + times[(opportunity % count) as usize]

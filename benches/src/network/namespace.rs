@@ -99,7 +99,7 @@ fn on_new_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
 
 fn create() -> io::Result<File> {
     on_new_thread(|| {
-        // SAFETY: only unsharing the table of file descriptors is unsafe.
+        // SAFETY: only unsharing the table of file descriptors is unsafe, and `NEWNET` does not do that.
         unsafe { unshare_unsafe(UnshareFlags::NEWNET) }?;
         File::open("/proc/thread-self/ns/net")
     })
@@ -125,7 +125,7 @@ fn tun() -> io::Result<File> {
     }
 }
 
-/// Runs commands of `ip` in this thread's namespace.
+/// Runs each line of `script` as a command of iproute2's program `ip`, in this thread's network namespace.
 fn ip(script: &str) -> io::Result<()> {
     let path = format!(
         "{}:/usr/sbin:/sbin",
@@ -144,7 +144,7 @@ fn ip(script: &str) -> io::Result<()> {
     )
 }
 
-/// Turns a program's failure into an error with its first message.
+/// Turns a program's failure into an error whose text is the first line of the program's standard error.
 fn succeeded(output: io::Result<std::process::Output>) -> io::Result<()> {
     let output = output?;
     let said = String::from_utf8_lossy(&output.stderr);

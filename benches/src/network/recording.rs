@@ -44,7 +44,7 @@ const NAMES: [[&str; 13]; 2] = names!(
     "rtt_ms",
     "window_kib"
 );
-/// The names of each competing flow's throughput.
+/// The names of the figures for each competing flow's throughput: those of the uplink, then those of the downlink.
 const FLOW_NAMES: [[&str; COMPETITORS_MAX]; 2] = names!(
     "flow1_kbit_per_s",
     "flow2_kbit_per_s",
@@ -115,23 +115,39 @@ impl Way {
             )
         };
 
+        let own_kbit_per_s = kbit_per_s(own, seconds);
+        let capacity_kbit_per_s = only(parts.has_bottleneck, kbit_per_s(link.capacity_bytes, seconds));
+        // Without a bottleneck the capacity is 0, so this figure is not finite.
+        let used_percent = 100.0 * (own + competing) / link.capacity_bytes;
+        let competing_kbit_per_s = only(has_competitor, kbit_per_s(competing, seconds));
+        let share_percent = only(has_competitor, 100.0 * own / (own + competing));
+
+        let queue_p50_ms = wait_ms(0.5);
+        let queue_p99_ms = wait_ms(0.99);
+        let percent_of_packets = |count: u64| 100.0 * count as f64 / link.packets as f64;
+        let dropped_percent = only(parts.has_bottleneck, percent_of_packets(link.dropped));
+        let marked_percent = only(parts.has_codel, percent_of_packets(link.marked));
+        let lost_percent = percent_of_packets(link.lost);
+
+        let retransmitted_percent = 100.0 * self.retransmitted as f64 / sent;
+        // Both fields are sums over the packets sent, so these are the means for one packet.
+        let rtt_ms = self.rtt_us / 1e3 / sent;
+        let window_kib = self.window_bytes / 1024.0 / sent;
+
         [
-            kbit_per_s(own, seconds),
-            only(parts.has_bottleneck, kbit_per_s(link.capacity_bytes, seconds)),
-            100.0 * (own + competing) / link.capacity_bytes,
-            only(has_competitor, kbit_per_s(competing, seconds)),
-            only(has_competitor, 100.0 * own / (own + competing)),
-            wait_ms(0.5),
-            wait_ms(0.99),
-            only(
-                parts.has_bottleneck,
-                100.0 * link.dropped as f64 / link.packets as f64,
-            ),
-            only(parts.has_codel, 100.0 * link.marked as f64 / link.packets as f64),
-            100.0 * link.lost as f64 / link.packets as f64,
-            100.0 * self.retransmitted as f64 / sent,
-            self.rtt_us / 1e3 / sent,
-            self.window_bytes / 1024.0 / sent,
+            own_kbit_per_s,
+            capacity_kbit_per_s,
+            used_percent,
+            competing_kbit_per_s,
+            share_percent,
+            queue_p50_ms,
+            queue_p99_ms,
+            dropped_percent,
+            marked_percent,
+            lost_percent,
+            retransmitted_percent,
+            rtt_ms,
+            window_kib,
         ]
     }
 }
@@ -227,6 +243,7 @@ pub(crate) struct Recorder {
 
 impl Recorder {
     /// Takes a sample at each `interval`, for at most `length`. `counts` returns the link's counts since its last call.
+    /// `senders` returns the state of the connections that send in one direction: 0 is up, and 1 is down.
     pub(super) fn start(
         mut recording: Recording,
         [interval, length]: [Duration; 2],
@@ -239,6 +256,7 @@ impl Recorder {
         let began = Instant::now();
         let (stop, stopped) = mpsc::channel();
         let thread = thread::spawn(move || {
+            // The senders' counters are totals, so each sample subtracts those that are known from the one before.
             let mut known = [0, 1].map(|way| HashMap::from_iter(senders(way)));
             let mut at = Duration::ZERO;
             let mut is_open = true;

@@ -13,6 +13,12 @@ const TCP_ESTABLISHED: u32 = 1;
 const HEADER_BYTES: usize = 16;
 const REQUEST_BYTES: usize = HEADER_BYTES + 56;
 const ANSWER_BYTES: usize = HEADER_BYTES + 72;
+/// The offset of the message's type in a netlink header, which begins with the message's length.
+const TYPE_AT: usize = 4;
+/// Netlink pads each message to a multiple of this many bytes.
+const ALIGNMENT: usize = 4;
+/// The kernel splits a dump into datagrams of at most this size.
+const DATAGRAM_BYTES_MAX: usize = 32 << 10;
 
 // Offsets in `struct tcp_info`.
 const SND_MSS: usize = 16;
@@ -62,18 +68,21 @@ impl TcpSockets {
         request.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
         request.extend(((libc::NLM_F_REQUEST | libc::NLM_F_DUMP) as u16).to_ne_bytes());
         request.resize(HEADER_BYTES, 0);
+        let wanted_extensions: u8 = 1 << (INET_DIAG_INFO - 1);
+        let padding = 0;
         request.extend([
             libc::AF_INET as u8,
             libc::IPPROTO_TCP as u8,
-            1 << (INET_DIAG_INFO - 1),
-            0,
+            wanted_extensions,
+            padding,
         ]);
-        request.extend((1u32 << TCP_ESTABLISHED).to_ne_bytes());
+        let wanted_states = 1u32 << TCP_ESTABLISHED;
+        request.extend(wanted_states.to_ne_bytes());
         request.resize(REQUEST_BYTES, 0);
         rustix::net::send(&self.0, &request, SendFlags::empty())?;
 
         let mut senders = Vec::new();
-        let mut buffer = vec![0; 32 << 10];
+        let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         loop {
             let (length, _) = rustix::io::retry_on_intr(|| {
                 rustix::net::recv(&self.0, &mut buffer[..], RecvFlags::empty())
@@ -81,12 +90,15 @@ impl TcpSockets {
             let mut rest = &buffer[..length];
             while let Some(length) = field(rest, 0).map(u32::from_ne_bytes) {
                 let message = rest.get(..length as usize).unwrap_or_default();
-                // The end of the dump, or an error.
-                if field(message, 4).map(u16::from_ne_bytes) != Some(SOCK_DIAG_BY_FAMILY) {
+                // Any other type is the end of the dump, or an error. They need not be told apart, since the caller
+                // ignores errors and samples whichever senders it gets.
+                if field(message, TYPE_AT).map(u16::from_ne_bytes) != Some(SOCK_DIAG_BY_FAMILY) {
                     return Ok(senders);
                 }
                 senders.extend(tcp_sender(message));
-                rest = rest.get(message.len().next_multiple_of(4)..).unwrap_or_default();
+                rest = rest
+                    .get(message.len().next_multiple_of(ALIGNMENT)..)
+                    .unwrap_or_default();
             }
         }
     }
@@ -97,7 +109,8 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
 }
 
-/// The sender that a sock_diag answer describes. `None` for a local connection or a competing flow.
+/// The sender that a sock_diag answer describes. `None` for a connection whose ends have the same address, which
+/// does not cross the link, and for a bulk transfer of `--link compete=…`.
 fn tcp_sender(message: &[u8]) -> Option<(Id, Sender)> {
     // A `struct inet_diag_sockid` has the ports at 0 and 2, the addresses at 4 and 20, and a cookie at 40.
     let socket = message.get(HEADER_BYTES + 4..)?;

@@ -162,6 +162,8 @@ pub(crate) struct Shapes {
 impl Shapes {
     /// Parses `NAME=VALUE` pairs. A later one overrides an earlier one.
     pub(crate) fn parse(pairs: &[String]) -> Result<Self, Error> {
+        // By default a direction has no delay, no loss and no limit on its rate. `bad_percent` and `good_percent`, the
+        // loss in the two states of the burst model, apply only with `burst`, and `period_ms` only with `outage`.
         let clean = Shape {
             delay_ms: 0.0,
             reorder_ms: 0.0,
@@ -221,7 +223,7 @@ impl Shapes {
 
         let mut shapes = Self { up, down, tcp };
         let checked = shapes
-            .confine_to_bottlenecks()
+            .remove_competitors_and_codel_without_bottleneck()
             .and(shapes.up.check())
             .and(shapes.down.check());
         checked.map_err(|why| Error::Usage(format!("link {}: {why}", pairs.join(","))))?;
@@ -230,7 +232,7 @@ impl Shapes {
 
     /// Takes competing flows and CoDel out of a direction without a bottleneck, where a bulk transfer would only use up
     /// the CPU and no queue forms. Fails if competing flows or CoDel were asked for and neither direction keeps them.
-    fn confine_to_bottlenecks(&mut self) -> Result<(), &'static str> {
+    fn remove_competitors_and_codel_without_bottleneck(&mut self) -> Result<(), &'static str> {
         let asks_for_competitors = self.has_competitors();
         let asks_for_codel = self.up.has_codel || self.down.has_codel;
         for shape in [&mut self.up, &mut self.down] {
@@ -396,7 +398,7 @@ pub(super) mod tests {
         Shapes::parse(&pairs).map_err(|error| error.to_string())
     }
 
-    /// A link with a trace file of this content, and these further parameters.
+    /// Parses `trace=FILE,` followed by the parameters `more`, where FILE is a temporary file with this content.
     pub(in crate::network) fn with_trace(content: &str, more: &str) -> Result<Shapes, String> {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&file, content).expect("a write");
