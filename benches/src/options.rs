@@ -395,6 +395,7 @@ impl Options {
             || (self.latency, self.side) != (Latency::OneWay, Side::Both)
             || self.call != CallOptions::default()
             || self.size.len() > 1;
+        // The headings in a scenario's usage define which groups of flags it takes.
         if media_only && !Usage::of(self.scenario.name).has_heading(CALLS) {
             return usage(
                 "--calls, --participants, --frames, --until-p99, --latency, --side, --replay-mb, \
@@ -403,9 +404,10 @@ impl Options {
         }
 
         if self.scenario.name == "cluster" {
+            // This only checks that `--env` names a database for the cluster. Its hosts are not needed yet.
             env::hosts(self)?;
-            let has_search = self.until_p99.or(self.replay_mb).is_some();
-            if self.workspaces.len() > 1 || has_search || self.latency != Latency::OneWay {
+            let has_search_or_replay = self.until_p99.or(self.replay_mb).is_some();
+            if self.workspaces.len() > 1 || has_search_or_replay || self.latency != Latency::OneWay {
                 return usage(
                     "cluster takes one number of --workspaces, and no --until-p99, --replay-mb or --latency",
                 );
@@ -426,6 +428,7 @@ impl Options {
         }
 
         if !self.is_spawned() {
+            // The scenario `link` measures the emulated link without any relay, so it has nothing to spawn.
             let varies_relay = !self.vary.is_empty() && self.scenario.name != "link";
             if !self.drivers.is_empty() || varies_relay || self.against.is_some() {
                 return usage("--drivers, --vary and --against need --spawn");
@@ -519,7 +522,7 @@ pub(crate) mod tests {
         Ok(Cli::try_parse_from(["bench"].into_iter().chain(line.split_whitespace()))?.bench)
     }
 
-    /// A measurement.
+    /// Parses the command line of a scenario into its options. Panics if the line selects a tool instead.
     pub(crate) fn parse(line: &str) -> Result<Options, clap::Error> {
         Ok(command(line)?.options().expect("a measurement"))
     }
@@ -546,9 +549,12 @@ pub(crate) mod tests {
             "compare a.json",
             "compare a.json b.json c.json",
             "media --spawn --calls x",
+            // The QUIC transports have longer names, such as `quic-streams`.
             "media --spawn --transports quic",
+            // These flags exclude each other.
             "media --spawn --url ws://h",
             "media --until-p99 2 --replay-mb 5",
+            // `--side` excludes `--spawn`, and `clock` is no value of `--latency`.
             "media --side both --spawn --latency clock",
             "nothing",
         ] {
@@ -559,19 +565,26 @@ pub(crate) mod tests {
     #[test]
     fn options_that_mean_nothing_together_are_refused() {
         for wrong in [
+            // These flags, and a list of sizes, are only for scenarios with calls.
             "ingest --spawn --calls 3",
             "ingest --spawn --latency round-trip",
             "replay --spawn --size 1,2",
+            // Only a spawned relay lets the bench choose a driver or plain WebSocket.
             "media --url ws://h --keys k --drivers uring",
             "media --url ws://h --keys k --transports ws",
+            // The near side needs `--latency round-trip`, and the far side cannot search.
             "media --url ws://h --keys k --side near",
             "media --url ws://h --keys k --side far --until-p99 2",
+            // These values must be above 0.
             "media --spawn --until-p99 0",
             "media --spawn --seconds 0",
+            // `send` is a part of `cluster`.
             "ingest --spawn --parts send",
             "peers --spawn --parts send",
+            // Only `fanout-paced` takes a rate, and only `cluster` takes a lease.
             "peers --spawn --parts fanout --rate 5",
             "ingest --spawn --lease 2",
+            // `cluster` needs a database URL with the keyspace `{name}`, and takes one number of workspaces.
             "cluster --spawn",
             "cluster --spawn --env WEALD_RELAY_DATABASE_URL=scylla://h/in_use",
             "cluster --spawn --env WEALD_RELAY_DATABASE_URL=scylla://h/{name} --workspaces 1,2",

@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 
-/// An attack by name.
+/// An attack on the relay, which the command line of the scenario `hostile` can select.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Attack {
     /// Upgrade requests, a byte at a time.

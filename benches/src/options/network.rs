@@ -83,8 +83,8 @@ pub(crate) fn has_link(args: &Options) -> bool {
 pub(crate) fn check(args: &Options) -> Result<(), Error> {
     match args.scenario.name {
         "link" => Ok(()),
-        // A scenario that does not take the link's flags needs a server or a port that cannot be reached from the
-        // link's network namespaces.
+        // Some scenarios do not take the link's flags, because they use a server or a port that is unreachable from
+        // the link's network namespaces.
         name if !Usage::of(name).has_heading(LINK) => Err(Error::Usage(format!(
             "{name} does not run over the emulated link"
         ))),

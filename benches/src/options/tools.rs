@@ -61,7 +61,7 @@ pub struct CompareArgs {
     pub tolerance: f64,
 }
 
-/// [`CompareArgs`], and the page.
+/// Options of `drover bench compare`: [`CompareArgs`], and the file for an HTML version of the comparison.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CompareOptions {
     #[command(flatten)]

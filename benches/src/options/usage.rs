@@ -22,7 +22,7 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
-    /// The entry of a scenario that [`crate::scenario::table::SCENARIOS`] lists.
+    /// Returns a scenario's entry in `USAGES`. Panics unless [`crate::scenario::table::SCENARIOS`] lists the scenario.
     pub(crate) fn of(scenario: &str) -> &'static Self {
         let found = USAGES.iter().find(|usage| usage.scenario() == scenario);
         found.expect("every scenario has an entry in USAGES")
@@ -94,7 +94,7 @@ impl Options {
 const ANY_RELAY: &[&str] = &[TRANSPORTS, SPAWNED, RUNNING, LINK];
 const ANY_RELAY_WITH_CALLS: &[&str] = &[CALLS, TRANSPORTS, SPAWNED, RUNNING, LINK];
 const OWN_RELAY: &[&str] = &[TRANSPORTS, SPAWNED, LINK];
-/// The headings of the scenarios that need a spawned relay and run over plain WebSocket only.
+/// The groups of flags, by their headings in the help, for scenarios that need a spawned relay and plain WebSocket.
 const OWN_PLAIN_RELAY: &[&str] = &[SPAWNED, LINK];
 
 /// The name of a flag's field, and the flag's meaning in a scenario.
