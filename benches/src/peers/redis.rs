@@ -16,6 +16,10 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 const RAMP: Duration = Duration::from_millis(300);
 const TICK: Duration = Duration::from_millis(5);
 const READ_BYTES: usize = 256 << 10;
+/// The lowest rate per second of a paced run. It only keeps the interval between two commands within bounds.
+const RATE_MIN: f64 = 1e-3;
+/// The number of the connection that publishes in `Work::PubSub`. All later ones subscribe.
+const PUBLISHER: usize = 0;
 
 /// The workload to run on Redis.
 #[derive(Clone, Copy, Debug)]
@@ -93,25 +97,26 @@ pub(super) fn measure(
     connections: usize,
     size_bytes: usize,
 ) -> Result<Vec<Run>, Error> {
-    // The payload is incompressible, although nothing here compresses.
+    // The payload is pseudorandom, like the ciphertext that the relay gets.
     let value: Vec<u8> = (0..size_bytes as u64)
         .map(|n| (n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8)
         .collect();
 
     let poll = Poll::new().doing("make an epoll instance")?;
+    // `Target` only makes the TCP or TLS connection, which the scheme selects. No WebSocket upgrade follows.
     let scheme = if has_tls { "wss" } else { "ws" };
     let target = Target::parse(&format!("{scheme}://{}", server.address))?;
     let mut all = Vec::with_capacity(connections);
     for number in 0..connections {
         let mut stream = target.connect()?;
-        // Completes a TLS handshake while the link still blocks.
+        // Flushing completes a TLS handshake, which is done now because the socket is still in blocking mode.
         stream.flush().doing("connect to redis-server")?;
         let request = match work {
             Work::Streams { streams } => {
                 let stream = format!("group-{:04}", number % streams);
                 command(&[b"XADD", stream.as_bytes(), b"*", b"d", &value])
             }
-            Work::PubSub if number == 0 => command(&[b"PUBLISH", b"group", &value]),
+            Work::PubSub if number == PUBLISHER => command(&[b"PUBLISH", b"group", &value]),
             Work::PubSub => {
                 let subscribe = command(&[b"SUBSCRIBE", b"group"]);
                 stream.write_all(&subscribe).doing("subscribe")?;
@@ -128,8 +133,9 @@ pub(super) fn measure(
         });
     }
 
+    // `--rate` paces only the fan-out. Appending to streams is always measured at saturation.
     let pacer = match (work, args.rate) {
-        (Work::PubSub, Some(rate)) => Some(Pacer::new(Duration::from_secs_f64(1.0 / rate.max(1e-3)))),
+        (Work::PubSub, Some(rate)) => Some(Pacer::new(Duration::from_secs_f64(1.0 / rate.max(RATE_MIN)))),
         _ => None,
     };
     let mut client = Client {
@@ -217,7 +223,7 @@ impl Client {
         }
 
         if matches!(self.work, Work::PubSub) {
-            self.send(0)?;
+            self.send(PUBLISHER)?;
         }
         Ok(())
     }
@@ -226,7 +232,7 @@ impl Client {
         let connection = &mut self.connections[number];
         while let Some(count) = connection.socket.read(&mut self.buffer)? {
             let bytes = &self.buffer[..count];
-            let is_subscriber = matches!(self.work, Work::PubSub) && number > 0;
+            let is_subscriber = matches!(self.work, Work::PubSub) && number != PUBLISHER;
             // A minus marks an error only at the start of an answer. Elsewhere it is part of an id or a
             // message.
             if count == 0 || (!is_subscriber && connection.lines == 0 && bytes[0] == b'-') {
@@ -244,14 +250,15 @@ impl Client {
                 lines / lines_per_answer
             };
 
-            let is_publisher = matches!(self.work, Work::PubSub) && number == 0;
+            let is_publisher = matches!(self.work, Work::PubSub) && number == PUBLISHER;
             let now_ns = self.epoch.elapsed().as_nanos() as u64;
             let histogram = if is_publisher {
                 &mut self.publishes
             } else {
                 &mut self.latencies
             };
-            if !connection.in_flight.finished(finished, now_ns, histogram) {
+            let were_all_in_flight = connection.in_flight.finished(finished, now_ns, histogram);
+            if !were_all_in_flight {
                 return Err(Error::Unexpected(
                     "a redis-server that answers what it likes".into(),
                 ));
@@ -276,8 +283,9 @@ impl Client {
         let now_ns = self.epoch.elapsed().as_nanos() as u64;
         let waits_for = match self.work {
             Work::Streams { .. } => self.connections[number].in_flight.count(),
-            Work::PubSub if number > 0 => return Ok(()),
+            Work::PubSub if number != PUBLISHER => return Ok(()),
             Work::PubSub => {
+                // A message is in flight until everyone has it, so the slowest subscriber sets the pace.
                 let counts = self.connections.iter().map(|c| c.in_flight.count());
                 counts.max().unwrap_or_default()
             }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 const START_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL_MS: u64 = 20;
 
 /// A running server. Dropping it kills it.
 pub(crate) struct Server {
@@ -22,7 +23,8 @@ pub(crate) struct Server {
 
 impl Server {
     /// Starts `program` with `arguments` followed by a port, and waits until it accepts TCP connections. Returns `None`
-    /// if it is not installed, or exits instead. `files` are the names and contents of what its directory holds.
+    /// if it is not installed, or exits instead. `files` are the names and contents of files that are first written to
+    /// the program's working directory.
     pub(crate) fn start(
         args: &Options,
         program: &str,
@@ -63,7 +65,7 @@ impl Server {
 
         let has_exited = |server: &mut Self| !matches!(server.child.try_wait(), Ok(None));
         let listens_or_has_exited = || TcpStream::connect(address).is_ok() || has_exited(&mut server);
-        if !crate::wait::until(START_TIMEOUT, 20, listens_or_has_exited) {
+        if !crate::wait::until(START_TIMEOUT, POLL_INTERVAL_MS, listens_or_has_exited) {
             return Err(Error::Unexpected(format!("{program} does not listen")));
         }
         if has_exited(&mut server) {
