@@ -47,6 +47,7 @@ pub(crate) fn beside<T>(args: &Options, work: impl FnOnce() -> Result<T, Error>)
         .build()
         .doing(DOING)?;
     let mut flows = JoinSet::new();
+    // `way` numbers the directions as everywhere on the link: 0 is up, towards the relay, and 1 is down.
     for (way, shape) in [shapes.up, shapes.down].into_iter().enumerate() {
         for (index, competitor) in shape.competitors.into_iter().enumerate() {
             let port = network::competitor_port(way, index);
@@ -55,8 +56,8 @@ pub(crate) fn beside<T>(args: &Options, work: impl FnOnce() -> Result<T, Error>)
     }
 
     let result = work();
-    // A competing flow ends only by an error. The measured connections then had the link to themselves, so the error is
-    // reported as a failure of the measurement.
+    // A competing flow ends only by an error. If one has ended, the measured connections lacked its competition, so the
+    // error is reported as a failure of the measurement.
     if let Some(ended) = flows.try_join_next() {
         let source = ended.map_or_else(io::Error::other, |ended| {
             ended.err().unwrap_or(io::ErrorKind::UnexpectedEof.into())
@@ -80,6 +81,7 @@ fn connect(
     let near = (network::CLIENT, port);
     let measured_from = network::measured_from();
     let start = async move {
+        // A flow without a start time sends at once, so that it is already running when the measurement begins.
         if let Some(delay) = competitor.start {
             sleep_until((*measured_from.wait().await + delay).into()).await;
         }
@@ -88,11 +90,12 @@ fn connect(
     if competitor.is_quic {
         let far = network::at_relay(|| UdpSocket::bind((network::relay_host(), 0)).doing(DOING))?;
         let mut ends = [UdpSocket::bind(near).doing(DOING)?, far];
+        // Put the sending end first.
         ends.rotate_left(way);
         let (connected, handshake) = mpsc::channel();
         flows.spawn_on(quic(ends, competitor.controller, connected, start), runtime);
-        // Wait for the handshake before the measurement begins, because one that meets a full queue can outlast a short
-        // run. If the handshake fails, the flow's task reports why.
+        // Wait for the handshake before the measurement begins. Once the bottleneck's queue is full, a handshake can
+        // take longer than a short run. If the handshake fails, the flow's task reports why.
         let _ = handshake.recv_timeout(CONNECT_TIMEOUT);
         return Ok(());
     }
@@ -102,6 +105,7 @@ fn connect(
     let far = network::at_relay(|| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).doing(DOING))?;
     let (accepted, _) = listener.accept().doing(DOING)?;
     let mut ends = [accepted, far];
+    // Put the sending end first.
     ends.rotate_left(way);
 
     let name = match competitor.controller {
@@ -130,6 +134,7 @@ async fn tcp(ends: [TcpStream; 2], start: impl Future<Output = ()>) -> io::Resul
     tokio::try_join!(copy(&mut source, &mut from), copy(&mut to, &mut sink)).map(drop)
 }
 
+/// Sends over QUIC without end, once `start` has completed. Dropping `connected` signals that the handshake is over.
 async fn quic(
     [from, to]: [UdpSocket; 2],
     controller: Controller,

@@ -61,7 +61,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The cause of a scenario's failure.
+    /// Returns the error that [`Error::Scenario`] wraps. Any other error is returned as it is.
     pub fn cause(&self) -> &Self {
         match self {
             Error::Scenario(_, error) => error.cause(),

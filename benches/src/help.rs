@@ -115,6 +115,7 @@ fn of_scenario(scenario: &Scenario) -> String {
 fn describe(out: &mut String, flag: &Arg, scenario: &Scenario) {
     let field = flag.get_id().as_str();
     let mut text = match Usage::of(scenario.name).meaning(field) {
+        // The default transports depend on the scenario, so their text is built here unless the scenario has its own.
         None if field == "transports" => {
             let names = Vec::from_iter(scenario.default_transports.iter().map(|it| it.name()));
             let defaults = if names.is_empty() {
@@ -124,6 +125,7 @@ fn describe(out: &mut String, flag: &Arg, scenario: &Scenario) {
             };
             format!("Transports to compare; a list [default: {defaults}, or that of --url]")
         }
+        // The scenario takes the flag through its heading, or lists it without a text. The flag's own help applies.
         None | Some("") => flag.get_help().map(ToString::to_string).unwrap_or_default(),
         Some(meaning) => meaning.to_owned(),
     };
@@ -184,6 +186,7 @@ pub fn reference() -> String {
         let listed = flags.iter().filter(|flag| is_listed(flag));
         Vec::from_iter(listed.map(|flag| format!("`{}`", name(flag)))).join(", ")
     };
+    // No scenario takes the workload flags as a group. Each lists those that it takes under "Further flags".
     let groups = || {
         heading::ALL
             .into_iter()

@@ -16,7 +16,7 @@ const POLL: Duration = Duration::from_millis(50);
 
 /// When the signal arrived.
 static INTERRUPTED: OnceLock<Instant> = OnceLock::new();
-/// Set while a measurement runs whose report [`abandon`] has to wait for.
+/// Set from the start of a measurement until its report is written. [`abandon`] waits while it is set.
 static IS_REPORT_DUE: AtomicBool = AtomicBool::new(false);
 
 /// Stops a running measurement and waits for its report. Then kills all child processes and removes their folders and
@@ -40,7 +40,7 @@ pub(crate) fn check() -> Result<(), Error> {
     }
 }
 
-/// Makes [`abandon`] wait for `work`, which measures and reports.
+/// Runs `work`, which measures and reports, and makes [`abandon`] wait until it has finished.
 pub(crate) fn reporting<T>(work: impl FnOnce() -> T) -> T {
     IS_REPORT_DUE.store(true, SeqCst);
     let result = work();

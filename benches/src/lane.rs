@@ -22,14 +22,14 @@ pub(crate) struct Lane {
     /// One masked WebSocket message with a SEND in it.
     template: Vec<u8>,
     /// The offset of the payload in `template`.
-    payload_at: usize,
+    payload_in_template: usize,
     /// The offset of the hash in the payload.
-    hash_at: usize,
+    hash_in_payload: usize,
     /// The offset of the counter in the payload. The counter is the start of the ciphertext.
-    counter_at: usize,
+    counter_in_payload: usize,
     /// The number of the next envelope to be hashed.
     hashed: u64,
-    /// Hashes of the next envelopes to be written.
+    /// The precomputed hashes of the next envelopes. The rest of each comes from `template` when it is written.
     ready: VecDeque<Hash>,
     /// The number of the next envelope to be written.
     written: u64,
@@ -46,9 +46,9 @@ impl Lane {
             group,
             ct,
             template: Vec::new(),
-            payload_at: 0,
-            hash_at: 0,
-            counter_at: 0,
+            payload_in_template: 0,
+            hash_in_payload: 0,
+            counter_in_payload: 0,
             hashed: 0,
             ready: VecDeque::new(),
             written: 0,
@@ -61,10 +61,10 @@ impl Lane {
         Frame::Send { envelope: &envelope }.encode(&mut frame);
         wsframe::put_message(&frame, &mut lane.template);
 
-        // The frame ends with the hash, the ciphertext's CBOR header and the ciphertext.
-        lane.payload_at = lane.template.len() - frame.len();
-        lane.counter_at = frame.len() - lane.ct.len();
-        lane.hash_at = lane.counter_at - ct_head_bytes(lane.ct.len()) - Hash::LEN;
+        // The frame is the message's payload. It ends with the hash, the ciphertext's CBOR header and the ciphertext.
+        lane.payload_in_template = lane.template.len() - frame.len();
+        lane.counter_in_payload = frame.len() - lane.ct.len();
+        lane.hash_in_payload = lane.counter_in_payload - ct_head_bytes(lane.ct.len()) - Hash::LEN;
         lane
     }
 
@@ -103,9 +103,9 @@ impl Lane {
 
         let start = out.len();
         out.extend_from_slice(&self.template);
-        let payload = &mut out[start + self.payload_at..];
-        patch(payload, self.hash_at, &hash.0);
-        patch(payload, self.counter_at, &self.written.to_le_bytes());
+        let payload = &mut out[start + self.payload_in_template..];
+        patch(payload, self.hash_in_payload, &hash.0);
+        patch(payload, self.counter_in_payload, &self.written.to_le_bytes());
 
         self.written += 1;
         self.unacknowledged.push_back(hash);
@@ -144,7 +144,7 @@ mod tests {
             for _ in 0..4 {
                 let mut out = Vec::new();
                 lane.put_next(&mut out);
-                let frame = &mut out[lane.payload_at..];
+                let frame = &mut out[lane.payload_in_template..];
                 wsframe::mask(frame, 0);
                 let Ok(Frame::Send { envelope }) = Frame::decode(frame) else {
                     panic!("no SEND of {size}");

@@ -90,7 +90,8 @@ impl<'a> Logins<'a> {
         numbers: &[usize],
         describe: &'a dyn Fn(usize) -> Device<'a>,
     ) -> Result<Self, Error> {
-        // Preparing a handshake takes far longer than sending it, so all are prepared before the relay notices anything.
+        // Preparing a handshake takes far longer than sending it, so all are prepared before the old connections
+        // close. The relay then meets the closes and the new handshakes in one burst.
         let mut replaced = Vec::new();
         for &number in numbers {
             replaced.push(net.open(number, describe(number).target)?);

@@ -69,6 +69,9 @@ impl<'a> Window<'a> {
         Self::begin(server, is_first, Duration::MAX, None)
     }
 
+    /// Opens a window. The other parameters concern the emulated link, if there is one: `restarts_link` rewinds its
+    /// bandwidth traces and its cycle of outages, `length` limits how long it is recorded, and `ramp` is its recording
+    /// of the warm-up, whose samples precede the window's own.
     fn begin(
         server: Option<&'a Process>,
         restarts_link: bool,
@@ -118,11 +121,11 @@ impl<'a> Window<'a> {
         at < length
     }
 
-    /// Adds a sample to the time series and shows it as progress. `at_of` is the time elapsed, followed by the length
-    /// of the run. See [`Series::add`].
-    pub(crate) fn sample(&mut self, at_of: [Duration; 2], ops: u64, latencies: &Latencies) {
+    /// Adds a sample to the time series and shows it as progress. `at` is the time elapsed, and `length` is that of the
+    /// whole run. See [`Series::add`].
+    pub(crate) fn sample(&mut self, [at, length]: [Duration; 2], ops: u64, latencies: &Latencies) {
         let cores = self.cores_since_last_sample();
-        self.series.add(at_of, ops, latencies, cores);
+        self.series.add([at, length], ops, latencies, cores);
     }
 
     /// The cores that the server has used since the last sample. The next call counts from now.
@@ -140,6 +143,7 @@ impl<'a> Window<'a> {
 
     /// Ends the measurement, during which `ops` operations finished.
     pub(crate) fn close(self, ops: u64, latencies: Latencies) -> Result<Run, Error> {
+        // The emulated link loses packets from when a window opens. The next run's clients must connect without loss.
         crate::network::end_loss();
         let elapsed_ns = self.elapsed().as_nanos() as u64;
         let generator = process::this_thread()?;
@@ -155,6 +159,7 @@ impl<'a> Window<'a> {
             is_round_trip: false,
             extra: Vec::new(),
             series: self.series.finish(),
+            // A search with `--until-p99` fills in its latency bound afterwards.
             bound_ms: 0.0,
             cut_short: None,
             link: None,
@@ -359,12 +364,16 @@ impl Run {
         let cores = |ns: u64| ns as f64 / self.elapsed_ns as f64;
         if let Some(server) = self.server {
             figures.push(("server_cores", cores(server.ran_ns)));
+            // The waiting is that of runnable threads for a free core.
             figures.push(("server_waited_cores", cores(server.waited_ns)));
         }
-        if let Some(switches) = self.switches
+        if let Some(server_context_switches) = self.switches
             && self.ops > 0
         {
-            figures.push(("switches_per_1000", switches as f64 / self.ops as f64 * 1e3));
+            figures.push((
+                "switches_per_1000",
+                server_context_switches as f64 / self.ops as f64 * 1e3,
+            ));
         }
         figures.push(("generator_cores", cores(self.generator_ran_ns)));
         figures.push(("generator_waited_cores", cores(self.generator_waited_ns)));

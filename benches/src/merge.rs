@@ -44,8 +44,8 @@ const LARGEST: [&str; 9] = [
 const SMALLEST: [&str; 2] = ["sent_share", "worst_mos"];
 /// Returns a row's weight in a merged ratio or mean: the count that the row's value was divided by.
 type Weight = fn(&RowDocument) -> Option<f64>;
-/// Figures that are merged as a weighted mean. Each generator's value is weighted by its own denominator, which gives
-/// the value over all frames.
+/// Ratios and means, which are merged as a weighted mean. Each generator's value is weighted by the count that it was
+/// divided by, which gives the value over all frames.
 const MEANS: [(&str, Weight); 6] = [
     ("lost_percent", expected),
     ("too_late_percent", expected),
@@ -75,10 +75,11 @@ pub(crate) fn run(args: &MergeArgs, out: &mut dyn Write) -> Result<(), Error> {
 /// Joins reports, which come with the names of their files.
 fn merge(reports: &[(String, Document)]) -> Result<Document, String> {
     let (_, first_report) = &reports[0];
-    // A group holds the rows that become one, each with the number of its report.
+    // A group becomes one merged row. It holds a row of each report, with the report's number, and all are alike.
     let mut groups: Vec<Vec<(usize, &RowDocument)>> = Vec::new();
     let mut conditions = first_report.conditions.clone();
     for (number, (file, report)) in reports.iter().enumerate() {
+        // Leave out the rows that serve only for comparison: raw baselines, and other servers.
         for row in report.rows.iter().filter(|row| !report.is_yardstick(row)) {
             if row.saturation.is_some() {
                 return Err(format!(
@@ -131,6 +132,8 @@ fn merge(reports: &[(String, Document)]) -> Result<Document, String> {
         command: without_secrets(std::env::args()),
         measured_at_ms: last_ms,
         rows: rows.collect(),
+        // The first report's ratios to baselines, ratios between variants and verdicts on targets describe its own
+        // rows, and do not hold for the merged ones.
         multiples: Vec::new(),
         variants: Vec::new(),
         must_reach: Vec::new(),
@@ -183,6 +186,7 @@ fn join(rows: &[&RowDocument]) -> RowDocument {
         let sums = weighted
             .map(|(value, weight)| (value * weight, weight))
             .reduce(|(sum, total_weight), (product, weight)| (sum + product, total_weight + weight));
+        // Without any weight, as when there were no bursts, the mean is 0. NaN would remove the figure from the report.
         figures.extend(sums.map(|(sum, weight)| (name.to_owned(), sum / weight.max(f64::MIN_POSITIVE))));
     }
 
@@ -202,6 +206,7 @@ fn join(rows: &[&RowDocument]) -> RowDocument {
     }
 
     if let (Some(&cores), Some(&rate)) = (figures.get("server_cores"), figures.get("rate_per_s")) {
+        // `cores / rate` is CPU seconds per operation. One factor of 1000 gives ms, and another 1000 operations.
         figures.insert("cpu_ms_per_1000".into(), cores * 1e6 / rate);
     }
 

@@ -68,7 +68,7 @@ struct Conn {
     /// Whether the connection's messages are deliberately left unread, to imitate a stalled reader. See [`Net::stall`].
     is_stalled: bool,
     /// The messages to send once the relay has accepted the WebSocket upgrade. `None` if no upgrade is pending.
-    after_upgrade: Option<Vec<u8>>,
+    held_until_upgrade: Option<Vec<u8>>,
     has_failed: bool,
     /// The number of WebSocket pings that have arrived.
     pings: u64,
@@ -98,7 +98,7 @@ const TIMER: Token = Token(usize::MAX);
 const FIRST_SHARED: usize = usize::MAX / 2;
 
 impl Net {
-    /// A loop without connections.
+    /// Creates an event loop that has no connections yet.
     pub(crate) fn new() -> Result<Self, Error> {
         let poll = Poll::new().doing("make an epoll instance")?;
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
@@ -141,7 +141,7 @@ impl Net {
         if !matches!(conn.link, Link::Quic(_)) {
             conn.link.register(&self.poll, number)?;
             conn.out = upgrade_request(target).into_bytes();
-            conn.after_upgrade = Some(Vec::new());
+            conn.held_until_upgrade = Some(Vec::new());
         }
 
         if number == self.conns.len() {
@@ -234,6 +234,7 @@ impl Net {
         }
 
         self.ready.clear();
+        // The timer of `turn_until` only has to end the wait, so its event needs no handling.
         for event in self.events.iter().filter(|event| event.token() != TIMER) {
             let Token(token) = event.token();
             match token.checked_sub(FIRST_SHARED) {
@@ -252,8 +253,8 @@ impl Net {
             let conn = &mut self.conns[number];
             if conn.deadline == Some(at) {
                 conn.deadline = None;
-                // The link may have postponed its timer since this entry was queued. It is then only flushed, which
-                // queues the new time.
+                // Reading a link also runs its due timers. If the link has postponed its timer since this entry was
+                // queued, a flush is enough, which queues the new time.
                 let is_readable = conn.link.deadline().is_some_and(|at| at <= Instant::now());
                 self.ready.push(Ready { number, is_readable });
             }
@@ -320,11 +321,11 @@ impl Net {
     /// the frame is held back.
     pub(crate) fn send(&mut self, number: usize, frame: &[u8]) -> Result<(), Error> {
         let conn = &mut self.conns[number];
-        wsframe::put_message(frame, conn.after_upgrade.as_mut().unwrap_or(&mut conn.out));
+        wsframe::put_message(frame, conn.held_until_upgrade.as_mut().unwrap_or(&mut conn.out));
         self.flush(number)
     }
 
-    /// Lets the load send on this connection without waiting for a read.
+    /// Asks `load` once for the bytes that it wants to send on this connection, and writes them. No read is needed.
     pub(crate) fn nudge(&mut self, number: usize, load: &mut impl Load) -> Result<(), Error> {
         let now_ns = self.now_ns();
         let conn = &mut self.conns[number];
@@ -364,13 +365,14 @@ impl Conn {
             written: 0,
             deadline: None,
             is_stalled: false,
-            after_upgrade: None,
+            held_until_upgrade: None,
             has_failed: false,
             pings: 0,
         }
     }
 
-    /// Passes the messages that have arrived to `load`, and returns their number.
+    /// Passes the messages that have arrived to `load`, and returns their number. `buffer` must have
+    /// `CARRY_BYTES_MAX + READ_BYTES`, so that a whole read fits behind an incomplete frame of the relay.
     fn receive(&mut self, number: usize, buffer: &mut [u8], load: &mut impl Load) -> Result<u64, Error> {
         let mut messages = 0;
         loop {
@@ -386,14 +388,15 @@ impl Conn {
 
             let bytes = &buffer[..held + read];
             let mut at = 0;
-            if self.after_upgrade.is_some()
+            if self.held_until_upgrade.is_some()
                 && let Some(end) = upgraded(bytes)?
             {
                 at = end;
-                self.out.extend(self.after_upgrade.take().unwrap_or_default());
+                self.out
+                    .extend(self.held_until_upgrade.take().unwrap_or_default());
             }
 
-            while self.after_upgrade.is_none()
+            while self.held_until_upgrade.is_none()
                 && let Some((inbound, len)) = wsframe::first(&bytes[at..])?
             {
                 match inbound {

@@ -33,8 +33,8 @@ impl From<Link> for Peer {
 }
 
 impl Peer {
-    /// Wraps a TCP stream that carries WebSocket messages without an HTTP upgrade first, as one to the raw forwarder
-    /// does.
+    /// Wraps a TCP stream that carries WebSocket messages without an HTTP upgrade first. The raw forwarder, which is
+    /// the baseline of `media`, takes such streams.
     pub(crate) fn raw(stream: TcpStream) -> Result<Self, Error> {
         stream.set_nodelay(true).doing("set TCP_NODELAY")?;
         Ok(Link::Plain(stream).into())
@@ -180,8 +180,8 @@ pub(crate) fn open_all(
 ) -> Result<Vec<Peer>, Error> {
     const THREADS: usize = 16;
     const ACKNOWLEDGE_EVERY: Duration = Duration::from_millis(10);
-    // Only this many of the newest connections keep acknowledging QUIC packets. Older ones have nothing left to
-    // acknowledge.
+    // While the others are being opened, only this many of the newest connections keep acknowledging QUIC packets.
+    // Older ones have already acknowledged what the relay sent during their setup.
     const RECENT: usize = 512;
 
     thread::scope(|scope| {

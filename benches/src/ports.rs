@@ -54,8 +54,8 @@ fn claim(address: SocketAddr) -> io::Result<()> {
     listener.bind(&address.into())?;
     drop(UdpSocket::bind(address)?);
 
-    // The server can bind the address only if the connection in TIME_WAIT has SO_REUSEADDR too, and that connection
-    // inherits it from this listener.
+    // The connection that is made below stays in TIME_WAIT as the reservation. The server can bind the address only if
+    // that connection has SO_REUSEADDR too, which it inherits from this listener.
     listener.set_reuse_address(true)?;
     listener.listen(1)?;
     let _client = TcpStream::connect(address)?;

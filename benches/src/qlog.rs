@@ -41,6 +41,7 @@ pub(crate) fn rename(
     let new = &list(dir) - earlier;
     let mut relays: HashMap<u64, &String> = HashMap::new();
     if has_relay {
+        // `new` holds the clients' traces too, but only the relay's have a connection id in their header.
         for name in &new {
             if let Some(id) = connection_id(&dir.join(name)) {
                 relays.insert(id, name);
@@ -56,6 +57,7 @@ pub(crate) fn rename(
         let relay = relays.get(&id).map(|name| (*name, "relay"));
         for (name, end) in relay.into_iter().chain([(name, "client")]) {
             let path = dir.join(format!("{time}-{variant}-pair{pair}-{end}.sqlog"));
+            // A trace may be gone by now, because the oldest are deleted to stay within `DROVER_QUIC_QLOG_MAX_MB`.
             match fs::rename(dir.join(name), &path) {
                 Err(source) if source.kind() != io::ErrorKind::NotFound => {
                     return Err(Error::Output { path, source });
