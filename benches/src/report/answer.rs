@@ -9,7 +9,7 @@ use crate::settings::Saturation;
 
 /// The summary mentions the drops at the emulated link's bottleneck if they reach this percentage of the packets.
 const DROPS_PERCENT: f64 = 1.0;
-/// The most variants that a sentence lists.
+/// The most rows, or lines of a sweep, that the summary names one by one.
 const LISTED_MAX: usize = 3;
 /// A call counts as degraded if its mean opinion score (MOS), an estimate of voice quality, is below this. A call
 /// without loss or much delay scores 4.36.
@@ -30,7 +30,7 @@ const fn figure(
     }
 }
 
-/// The figures that are plotted where rows differ in them.
+/// The figures that can get a plot. Except for the main figure, each gets one only if its value varies between rows.
 pub(super) static PLOTTED: [Figure; 12] = [
     figure("mos", "Voice quality, MOS", ["The MOS", ""], 2),
     figure(
@@ -106,8 +106,9 @@ fn results(document: &Document) -> Vec<&RowDocument> {
 pub(super) fn lead(document: &Document) -> Option<&'static Figure> {
     let results = results(document);
     let first = results.first()?;
-    if let Some(figures) = question(first) {
-        return figures.first();
+    // Some kinds of row have figures of their own, listed with the main result first.
+    if let Some(own_figures) = question(first) {
+        return own_figures.first();
     }
 
     let has_suffered = |row: &&RowDocument| row.valid && row.median("mos").is_some_and(|mos| mos < CLEAN_MOS);
@@ -115,15 +116,14 @@ pub(super) fn lead(document: &Document) -> Option<&'static Figure> {
     // A paced load runs at the rate that was asked for, so its latency is the result, not its rate. Only paced loads
     // have the figure `late_p99_ms`.
     let is_paced = first.median("late_p99_ms").is_some();
+    // Rows with different names measure different operations or servers.
+    let has_several_kinds = results.iter().any(|row| row.name != first.name);
 
     let candidates = [
         ("mos", is_voice && results.iter().any(has_suffered)),
         ("p99_ms", is_paced),
         ("half_round_trip_p99_ms", is_paced),
-        (
-            "cpu_ms_per_1000",
-            results.iter().any(|row| row.name != first.name),
-        ),
+        ("cpu_ms_per_1000", has_several_kinds),
         ("rate_per_s", true),
     ];
     let (name, _) = candidates
@@ -139,15 +139,22 @@ pub(super) fn sentence(document: &Document) -> String {
         return "Nothing was measured.".to_owned();
     };
 
+    // Only the rows with the first one's name are compared, because the others measure something else.
     let alike: Vec<&RowDocument> = results
         .iter()
         .copied()
         .filter(|row| row.name == first.name)
         .collect();
-    let labelled = alike.iter().copied().zip(labels::apart(&alike, ""));
+    let has_other_kinds = alike.len() < results.len();
+    let no_omitted_setting = "";
+    let labelled = alike
+        .iter()
+        .copied()
+        .zip(labels::apart(&alike, no_omitted_setting));
     let valid: Vec<(&RowDocument, String)> = labelled.filter(|(row, _)| row.valid).collect();
 
-    let mut answer = match (&valid[..], lead(document)) {
+    let main_figure = lead(document);
+    let mut answer = match (&valid[..], main_figure) {
         ([], _) => {
             let why = first.invalid_reason.as_deref().unwrap_or_default();
             return format!("No valid result for {}, because {why}.", first.name);
@@ -175,7 +182,7 @@ pub(super) fn sentence(document: &Document) -> String {
             let swept = Sweep::of(document).and_then(|sweep| swept(&sweep, figure));
             let said = swept.or_else(|| extremes(&valid, figure));
             let said = said.unwrap_or_else(|| single(valid[0].0));
-            if alike.len() < results.len() {
+            if has_other_kinds {
                 format!("{}: {said}", first.name)
             } else {
                 said
@@ -184,9 +191,10 @@ pub(super) fn sentence(document: &Document) -> String {
         ([(row, _), ..], _) => single(row),
     };
 
-    answer.extend(shares(document, &valid));
-    answer.extend(drops(document, &valid));
-    if alike.len() < results.len() && !document.must_reach.is_empty() {
+    answer.extend(share_of_link_sentence(document, &valid));
+    answer.extend(queue_drops_sentence(document, &valid));
+    // The count of targets covers all rows, including those that the summary has said nothing about.
+    if has_other_kinds && !document.must_reach.is_empty() {
         let met = document.must_reach.iter().filter(|judged| judged.met).count();
         answer += &format!(" {met} of {} targets are reached.", document.must_reach.len());
     }
@@ -205,25 +213,28 @@ fn capacity(row: &RowDocument, saturation: &Saturation) -> Option<String> {
     // server stands in for it.
     let busiest = limit.and_then(|step| step.busiest_thread_cores).or(cores);
     let is_busy = busiest.is_some_and(|cores| cores >= Saturation::BUSY_CORES);
+
+    // `stopped_by` is a phrase from scenario/media/saturate.rs, such as "the p99" or "the relay, which takes no more".
+    // Its first clause names the cause.
     let by = saturation.stopped_by.split([',', ':']).next().unwrap_or_default();
+    let reached_most_calls = by.starts_with("the most");
+    let relay_refused = by == "the relay";
+    let generator_was_limit = by.starts_with("the generator");
+    // If all cores were busy, or the relay's own was, the relay may have been at its limit together with the generator.
+    let all_cores_were_busy = by.starts_with("the generator's share");
+    let relay_may_share_blame = all_cores_were_busy || (is_busy && generator_was_limit);
 
     // "At least" marks a search that ended before the relay's limit was found.
     let (at_least, end) = match cores {
         _ if by == Saturation::CUT_SHORT => ("At least ", format!("{by} ended the search")),
-        _ if by.starts_with("the most") => ("At least ", "the bench tries no more".to_owned()),
-        Some(cores)
-            if by.starts_with("the generator's share") || (is_busy && by.starts_with("the generator")) =>
-        {
-            (
-                "At least ",
-                format!("{by} ended the search, with the relay at {cores:.2} cores"),
-            )
-        }
+        _ if reached_most_calls => ("At least ", "the bench tries no more".to_owned()),
+        Some(cores) if relay_may_share_blame => (
+            "At least ",
+            format!("{by} ended the search, with the relay at {cores:.2} cores"),
+        ),
         Some(_) if is_busy => ("", "the relay's CPU ended the search".to_owned()),
-        _ if by.starts_with("the generator") => {
-            ("At least ", format!("{by} ended the search, not the relay"))
-        }
-        _ if by == "the relay" => (
+        _ if generator_was_limit => ("At least ", format!("{by} ended the search, not the relay")),
+        _ if relay_refused => (
             "",
             "the relay's limit on calls or connections ended the search".to_owned(),
         ),
@@ -257,6 +268,7 @@ fn capacity(row: &RowDocument, saturation: &Saturation) -> Option<String> {
 /// other settings. Returns `None` if there are more than [`LISTED_MAX`] combinations, or if they cover different ranges
 /// of the setting.
 fn swept(sweep: &Sweep<'_>, figure: &Figure) -> Option<String> {
+    // Lines whose rows have another name, such as baselines, measure something else and are left out.
     let name = &sweep.lines[0].first_row().name;
     let lines: Vec<_> = sweep
         .lines
@@ -283,7 +295,7 @@ fn swept(sweep: &Sweep<'_>, figure: &Figure) -> Option<String> {
         let doubt = if first.differs(last, figure.name) {
             String::new()
         } else {
-            format!(" ({})", doubt([first, last]))
+            format!(" ({})", why_insignificant([first, last]))
         };
         parts.push(format!("from {from} to {to}{with}{doubt}"));
     }
@@ -298,7 +310,7 @@ fn swept(sweep: &Sweep<'_>, figure: &Figure) -> Option<String> {
 }
 
 /// Returns the phrase that says why a difference between these two rows may be noise.
-fn doubt(rows: [&RowDocument; 2]) -> &'static str {
+fn why_insignificant(rows: [&RowDocument; 2]) -> &'static str {
     if rows.iter().all(|row| row.runs.len() > 1) {
         "within the spread of the runs"
     } else {
@@ -325,9 +337,9 @@ fn extremes(rows: &[(&RowDocument, String)], figure: &Figure) -> Option<String> 
     }
 
     if !least_row.differs(most_row, figure.name) {
-        let doubt = doubt([least_row, most_row]);
+        let caveat = why_insignificant([least_row, most_row]);
         return Some(format!(
-            "{noun} ranges from {low} to {high}, {doubt}, which ranks no variant."
+            "{noun} ranges from {low} to {high}, {caveat}, which ranks no variant."
         ));
     }
 
@@ -338,13 +350,14 @@ fn extremes(rows: &[(&RowDocument, String)], figure: &Figure) -> Option<String> 
     ))
 }
 
-/// Joins the labels of the row `end` and of the rows that are tied with it in `figure`, because they differ within the
-/// spread of the runs or print the same value. More than [`LISTED_MAX`] rows are only counted.
-fn ties(rows: &[(&RowDocument, String)], end: &RowDocument, figure: &Figure) -> String {
+/// Joins the labels of `extreme`, the row with the lowest or highest `figure`, and of the rows that are tied with it.
+/// Rows are tied if they differ within the spread of the runs or print the same value. If there are more than
+/// [`LISTED_MAX`], it gives their number instead of any label.
+fn ties(rows: &[(&RowDocument, String)], extreme: &RowDocument, figure: &Figure) -> String {
     let text = |row: &RowDocument| row.median(figure.name).map(|value| figure.text(value));
-    let tied = rows
-        .iter()
-        .filter(|(row, _)| text(row).is_some() && (!row.differs(end, figure.name) || text(row) == text(end)));
+    let tied = rows.iter().filter(|(row, _)| {
+        text(row).is_some() && (!row.differs(extreme, figure.name) || text(row) == text(extreme))
+    });
     match Vec::from_iter(tied.map(|(_, label)| &**label)) {
         few if few.len() <= LISTED_MAX => few.join(" or "),
         many => format!("{} variants that are within each other's spread", many.len()),
@@ -353,7 +366,7 @@ fn ties(rows: &[(&RowDocument, String)], end: &RowDocument, figure: &Figure) -> 
 
 /// Says in a sentence what percentage of the bottleneck's traffic belonged to the measured connections. `None` if there
 /// were no competing flows.
-fn shares(document: &Document, rows: &[(&RowDocument, String)]) -> Option<String> {
+fn share_of_link_sentence(document: &Document, rows: &[(&RowDocument, String)]) -> Option<String> {
     let is_shared = |way: &&Direction| rows.iter().any(|(row, _)| row.median(way.share.name).is_some());
     let way = Direction::busy(&document.rows).find(is_shared)?;
     let each = rows.iter().filter_map(|(row, label)| {
@@ -373,7 +386,7 @@ fn shares(document: &Document, rows: &[(&RowDocument, String)]) -> Option<String
 
 /// Says in a sentence how many packets the emulated link's queue dropped, if that is at least [`DROPS_PERCENT`]. The
 /// summary mentions it because a throughput alone does not show what it cost the network.
-fn drops(document: &Document, rows: &[(&RowDocument, String)]) -> Option<String> {
+fn queue_drops_sentence(document: &Document, rows: &[(&RowDocument, String)]) -> Option<String> {
     let all = Direction::busy(&document.rows).flat_map(|way| {
         rows.iter()
             .filter_map(move |(row, _)| Some((row.median(way.dropped.name)?, *row, way)))

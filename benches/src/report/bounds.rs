@@ -274,8 +274,8 @@ pub(super) fn judged(rows: &[RowDocument]) -> Vec<Judged> {
 }
 
 impl Target {
-    /// Whether the target applies to a row. Each target holds for one transport only, and the CPU time of MEDIA has one
-    /// target for io_uring and one for the other drivers.
+    /// Whether this performance target applies to `row`. Each applies to one transport only, and the CPU time of MEDIA
+    /// has one target for io_uring and one for the other drivers.
     fn is_for(&self, row: &RowDocument) -> bool {
         let stated_for = if self.row == "idle-tls" { "wss" } else { "ws" };
         let is_of_transport = row
@@ -313,8 +313,8 @@ pub(super) fn multiples(rows: &[RowDocument], compared: &[(&str, &str)]) -> Vec<
     multiples
 }
 
-/// Compares variants with each other. For each setting in [`AXES`], such as the driver, a row is divided by the first
-/// earlier row that agrees with it in all other settings.
+/// Compares variants with each other. For each setting in [`AXES`], such as the driver, a row's rate, CPU time and
+/// p99 are divided by those of the earliest row that agrees with it in all other settings.
 pub(super) fn variants(rows: &[RowDocument]) -> Vec<Multiple> {
     let mut multiples = Vec::new();
     for axis in AXES {

@@ -9,6 +9,8 @@ use super::xml::Xml;
 /// Each plot is drawn twice, for wide and for narrow screens. These are the CSS class and the width in pixels of each
 /// drawing.
 const SIZES: [(&str, f64); 2] = [("wide", 860.0), ("narrow", 360.0)];
+/// A width in pixels that lies between those of the two drawings, and so tells them apart.
+const NARROW_WIDTH_MAX: f64 = 500.0;
 /// The width in pixels that is allowed for one character. It is enough for a wide font.
 const CHAR_WIDTH: f64 = 7.6;
 /// The height of a line of text, in pixels.
@@ -21,19 +23,21 @@ const COLOURS: [&str; 12] = [
     "#0072b2", "#e69f00", "#009e73", "#cc79a7", "#56b4e9", "#8a8f00", "#8250df", "#a0522d", "#00c8c8",
     "#e0218a", "#5fcf2f", "#b5a1ff",
 ];
-const GRID: (&str, &str) = ("#8885", "none");
+/// The dash pattern of an unbroken line.
+const SOLID: &str = "none";
+const GRID: (&str, &str) = ("#8885", SOLID);
 const BASELINE_COLOUR: &str = "#8c8c8c";
 const BAD_COLOUR: &str = "#d43d2a";
 /// The dash patterns that tell apart lines of the same colour.
-const DASHES: [&str; 4] = ["none", "7 4", "2 3", "9 3 2 3"];
+const DASHES: [&str; 4] = [SOLID, "7 4", "2 3", "9 3 2 3"];
 
 /// What a bar or line stands for, which gives its colour.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tone {
-    /// The result with this number. Each has a colour of its own.
+    /// A measured row, line of a sweep or flow. The number is its position among its kind, and selects its colour.
     Result(usize),
     Baseline,
-    /// An invalid result, or a worse one.
+    /// An invalid row or, in a comparison of two reports, a figure that has become worse.
     Bad,
 }
 
@@ -138,9 +142,9 @@ impl Axis {
                     .find(|step| span / step <= (count - 1) as f64)
                     .unwrap_or(span);
 
-                // A value just beyond a tick, such as the negative time of the warm-up before a run, would add a step
-                // to the axis that stays mostly empty. The axis therefore ends at that value, with a tick that has no
-                // label.
+                // The axis ends at the extreme value itself, with a tick that has no label, where a further step would
+                // stay mostly empty. It does so for any negative value, such as the time of a run's warm-up, and at the
+                // upper end if the value is at most a quarter of a step beyond a tick.
                 let steps_from_zero = (least / step).ceil() as i64..=(most / step - 0.25).ceil() as i64;
                 let mut ticks = Vec::from_iter(steps_from_zero.map(|at| labelled(at as f64 * step)));
                 if least < ticks[0].0 {
@@ -153,6 +157,8 @@ impl Axis {
             }
             Axis::Log => {
                 let all: Vec<f64> = round_values.collect();
+                // Find the round values that enclose the data. Without data, `least` is infinite and `most` is 0. The
+                // clamps keep both indices in range, and `last` above `first`.
                 let first = all
                     .partition_point(|value| *value <= least.min(most))
                     .clamp(1, all.len() - 1)
@@ -161,10 +167,13 @@ impl Axis {
                     .partition_point(|value| *value < most)
                     .clamp(first + 1, all.len() - 1);
 
+                // If there are too many round values, only powers of ten are shown. Two ticks of `count` are held
+                // back, because both ends are then rounded outwards to a multiple of the stride.
+                const PER_DECADE: usize = 3;
                 let stride = if last - first < count {
                     1
                 } else {
-                    3 * (last - first).div_ceil(3 * (count - 2))
+                    PER_DECADE * (last - first).div_ceil(PER_DECADE * (count - 2))
                 };
                 let shown = (first / stride..=last.div_ceil(stride)).filter_map(|at| all.get(at * stride));
                 shown.copied().map(labelled).collect()
@@ -172,7 +181,9 @@ impl Axis {
             Axis::Nines { last } => [0.0, 0.5, 0.9, 0.99, 0.999, 0.9999, 0.99999]
                 .into_iter()
                 .filter(|&quantile| {
-                    quantile <= last && (count > 5 || [0.0, 0.9, 0.99, 0.9999].contains(&quantile))
+                    // The narrow drawing has room for five ticks only, so it shows a selection beside the maximum.
+                    let has_room_for_all = count > 5;
+                    quantile <= last && (has_room_for_all || [0.0, 0.9, 0.99, 0.9999].contains(&quantile))
                 })
                 .map(|quantile| (quantile, format!("p{}", (quantile * 1e5).round() / 1e3)))
                 .chain([(1.0, "max".to_owned())])
@@ -189,15 +200,17 @@ pub(crate) fn bars(xml: &mut Xml, title: &str, digits: usize, bars: &[Bar]) {
             [median, low, high] if low != high => format!("{median} ({low} to {high})"),
             [median, ..] => median,
         };
+        // The axis leaves room on its right for the longest text of a value, and for a margin.
         let room = width - 10.0 - bars.iter().map(|bar| text_width(&text(bar))).fold(0.0, f64::max);
         let ends = bars.iter().map(|bar| bar.spread.1.max(bar.value).max(0.0));
-        let ticks = Axis::Linear.ticks(ends, if width > 500.0 { 9 } else { 3 });
+        let tick_count = if width > NARROW_WIDTH_MAX { 9 } else { 3 };
+        let ticks = Axis::Linear.ticks(ends, tick_count);
         let place = |value| scaled(Axis::Linear, &ticks, value, 1.0, 1.0 + room);
 
         let mut top = paragraph(xml, (1.0, 0.0), width, title) + 8.0;
         for bar in bars {
             top = paragraph(xml, (1.0, top), width, &bar.label) + 3.0;
-            // The grid is drawn beside each bar only, so that it crosses no label.
+            // The vertical grid lines are drawn only at the height of each bar, so that they cross no label.
             for (value, _) in &ticks {
                 stroke(
                     xml,
@@ -210,6 +223,7 @@ pub(crate) fn bars(xml: &mut Xml, title: &str, digits: usize, bars: &[Bar]) {
                 );
             }
 
+            // A bar keeps a minimal length, so that a value of 0 is still visible.
             let length = round(place(bar.value) - 1.0).max(0.5);
             let middle = top + BAR_HEIGHT / 2.0;
             xml.leaf(
@@ -232,13 +246,15 @@ pub(crate) fn bars(xml: &mut Xml, title: &str, digits: usize, bars: &[Bar]) {
             top += BAR_HEIGHT + 6.0;
         }
 
-        let pen = ("currentColor", "none");
+        let pen = ("currentColor", SOLID);
         stroke(xml, &[(1.0, top), (1.0 + room, top)], pen, 1.0);
         for (at, (value, text)) in ticks.iter().enumerate() {
             stroke(xml, &[(place(*value), top), (place(*value), top + 5.0)], pen, 1.0);
             let anchor = if at == 0 { "start" } else { "middle" };
             label(xml, place(*value), top + 18.0, anchor, text);
         }
+
+        // The drawing's height includes the labels of the ticks.
         top + 24.0
     });
 }
@@ -251,7 +267,7 @@ fn error_bar(xml: &mut Xml, [from, to]: [(f64, f64); 2], colour: &str) {
     let (dx, dy) = if from.0 == to.0 { (4.0, 0.0) } else { (0.0, 4.0) };
     let cap = |(x, y): (f64, f64)| [(x - dx, y - dy), (x + dx, y + dy)];
     for points in [[from, to], cap(from), cap(to)] {
-        stroke(xml, &points, (colour, "none"), 1.2);
+        stroke(xml, &points, (colour, SOLID), 1.2);
     }
 }
 
@@ -269,14 +285,16 @@ pub(super) fn lines(
             .iter()
             .flat_map(|one| &one.x_spreads)
             .flat_map(|(_, (low, high))| [*low, *high]);
-        let x_tick_count = if width > 500.0 { 9 } else { 5 };
+        let x_tick_count = if width > NARROW_WIDTH_MAX { 9 } else { 5 };
         let xs = x_axis.ticks(all().map(|(x, _)| *x).chain(x_ends), x_tick_count);
         let ends = series
             .iter()
             .flat_map(|one| &one.spreads)
             .flat_map(|(_, (low, high))| [*low, *high]);
-        let ys = y_axis.ticks(all().map(|(_, y)| *y).chain(ends).chain(bound), 8);
+        let y_tick_count = 8;
+        let ys = y_axis.ticks(all().map(|(_, y)| *y).chain(ends).chain(bound), y_tick_count);
 
+        // The plot's edges leave room for the title and the ticks' labels. Bare numbers are offsets in pixels.
         let widest =
             |ticks: &[(f64, String)]| ticks.iter().map(|(_, text)| text_width(text)).fold(0.0, f64::max);
         let left = widest(&ys) + 10.0;
@@ -303,6 +321,7 @@ pub(super) fn lines(
             );
         }
 
+        // `below` is the y coordinate under all that is drawn so far. With a margin, it becomes the drawing's height.
         let mut below = bottom + 22.0;
         for line in wrap(x_title, ((right - left) / CHAR_WIDTH) as usize) {
             below += LINE_HEIGHT;
@@ -371,7 +390,7 @@ fn draw_series(
             stroke(
                 xml,
                 &[(cx - 4.0, cy + dy), (cx + 4.0, cy - dy)],
-                (colour, "none"),
+                (colour, SOLID),
                 2.0,
             );
         }
@@ -400,6 +419,8 @@ fn plot(xml: &mut Xml, title: &str, draw: impl Fn(&mut Xml, f64) -> f64) {
         let mut shapes = Xml::default();
         let height = draw(&mut shapes, width);
         let view = format!("0 0 {width} {height}");
+
+        // Only the wide drawing is also kept as a file of its own.
         if class == SIZES[0].0 {
             let attributes: [super::xml::Attribute<'_>; 7] = [
                 ("xmlns", &"http://www.w3.org/2000/svg"),

@@ -7,9 +7,9 @@ use super::labels::traits;
 /// is empty for a figure of a whole run. `run` is empty for the latency quantiles, which cover all runs together.
 pub(super) fn table(document: &Document) -> String {
     let mut settings: Vec<String> = Vec::new();
-    for one in document.rows.iter().flat_map(traits) {
-        if !settings.contains(&one.name) {
-            settings.push(one.name);
+    for setting in document.rows.iter().flat_map(traits) {
+        if !settings.contains(&setting.name) {
+            settings.push(setting.name);
         }
     }
     let head = Vec::from_iter(
@@ -51,6 +51,7 @@ pub(super) fn table(document: &Document) -> String {
             for sample in row.series.get(at).into_iter().flatten() {
                 add(&run, &sample.figures());
             }
+            // A run over an emulated network link also has samples of that link.
             for sample in row.link_series.get(at).into_iter().flatten() {
                 add(&run, sample);
             }

@@ -86,8 +86,8 @@ pub(crate) struct RowDocument {
     pub(crate) invalid_reason: Option<String>,
     pub(crate) median: Figures,
     pub(crate) runs: Vec<Figures>,
-    /// The latency distribution over all runs, as ascending pairs of a quantile and its latency in ms. The latencies
-    /// are round trips if the row measured round trips.
+    /// The latency distribution over all runs, as ascending pairs of a quantile and its latency in ms. If the row has
+    /// the figure `round_trip_p99_ms`, these are whole round trips and not their halves.
     #[serde(default)]
     pub(crate) latency_curve_ms: Vec<(f64, f64)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -95,7 +95,8 @@ pub(crate) struct RowDocument {
     /// Each run second by second, in scenarios that take samples.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) series: Vec<Vec<Sample>>,
-    /// The emulated link during each run, in intervals of 0.1 s or more.
+    /// For each run, samples of the emulated link's figures, such as throughput and queueing delay. A run has about a
+    /// hundred, but they are at least 0.1 s apart. Samples of the warm-up, if any, come first and may be closer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) link_series: Vec<Vec<Figures>>,
     /// How often each latency, in ns, occurred in all runs. `merge` adds these up.
@@ -118,7 +119,7 @@ pub(crate) struct Skipped {
 /// server or another variant.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Multiple {
-    /// The label of the row whose figures are divided.
+    /// The label of the row whose figures are the numerators of the ratios.
     pub(crate) row: String,
     /// The name of the baseline, or the label of the variant, whose figures are the divisors.
     pub(crate) baseline: String,
@@ -162,12 +163,12 @@ impl Multiple {
         }
     }
 
-    /// The baseline's name, marked if the ratios are invalid.
+    /// The baseline's name, followed by "(invalid)" if either of the two rows is invalid.
     pub(crate) fn divisor(&self) -> String {
         format!("{}{}", self.baseline, if self.valid { "" } else { " (invalid)" })
     }
 
-    /// The three ratios as text.
+    /// The ratios of rate, CPU time and p99 as text, in that order.
     pub(crate) fn cells(&self) -> [String; 3] {
         [("rate", self.rate), ("cpu", self.cpu), ("p99", self.p99)].map(|(name, ratio)| match ratio {
             None => "-".to_owned(),
@@ -395,7 +396,7 @@ pub(crate) fn curve(all: &Latencies) -> Vec<(f64, f64)> {
         return Vec::new();
     }
 
-    // With this many samples, any quantile above this one equals the maximum, so such quantiles are left out.
+    // With n samples, any quantile above 1 - 1/n equals the maximum, so such quantiles are left out.
     let highest_distinct = 1.0 - 1.0 / all.len() as f64;
     QUANTILES
         .into_iter()

@@ -13,7 +13,7 @@ use crate::series::Sample;
 use crate::settings::Step;
 
 /// The figures that the table begins with, even if all rows agree on them.
-const FIRST: [&str; 9] = [
+const HEADLINE_FIGURES: [&str; 9] = [
     "calls",
     "p50_ms",
     "p99_ms",
@@ -72,6 +72,7 @@ fn body(xml: &mut Xml, document: &Document) {
         sweep: Sweep::of(document),
     };
     let has_search = document.rows.iter().any(|row| row.saturation.is_some());
+    // The plot of a search for the highest load takes the place of the main figure's plot.
     let lead = if has_search { None } else { lead(document) };
 
     shown.warnings(xml);
@@ -81,7 +82,8 @@ fn body(xml: &mut Xml, document: &Document) {
     }
 
     let mut all: Vec<_> = columns(&document.rows).collect();
-    let asked = Vec::from_iter(
+    // Some kinds of row have figures of their own, which get columns beside the general ones.
+    let specific_columns = Vec::from_iter(
         document
             .rows
             .iter()
@@ -89,25 +91,28 @@ fn body(xml: &mut Xml, document: &Document) {
             .flatten()
             .map(Column::of),
     );
-    for column in asked.iter().filter(|column| column.is_in(&document.rows)) {
+    for column in specific_columns
+        .iter()
+        .filter(|column| column.is_in(&document.rows))
+    {
         if all.iter().all(|known| known.figure != column.figure) {
             all.push(column);
         }
     }
     all.sort_by_key(|column| {
-        FIRST
+        HEADLINE_FIGURES
             .iter()
             .position(|first| *first == column.figure)
-            .unwrap_or(FIRST.len())
+            .unwrap_or(HEADLINE_FIGURES.len())
     });
     shown.tables(xml, "Results", all);
 
-    let felt: Vec<_> = LISTENER
+    let call_quality: Vec<_> = LISTENER
         .iter()
         .filter(|column| column.is_in(&document.rows))
         .collect();
-    if !felt.is_empty() {
-        shown.tables(xml, "What listeners feel", felt);
+    if !call_quality.is_empty() {
+        shown.tables(xml, "What listeners feel", call_quality);
         xml.words("p", &[("class", &"note")], LISTENER_LEGEND);
     }
 
@@ -126,8 +131,8 @@ fn body(xml: &mut Xml, document: &Document) {
     shown.latencies(xml);
     shown.time_series(xml);
 
-    multiples(xml, document);
-    must_reach(xml, document);
+    ratio_table(xml, document);
+    target_table(xml, document);
     method(xml, document);
 }
 
@@ -188,7 +193,8 @@ impl Shown<'_> {
             .enumerate()
             .filter_map(|(number, line)| {
                 let rows = &line.points;
-                let tone = if self.document.is_yardstick(line.first_row()) {
+                let is_baseline_or_other_server = self.document.is_yardstick(line.first_row());
+                let tone = if is_baseline_or_other_server {
                     Tone::Baseline
                 } else {
                     Tone::Result(number)
@@ -218,8 +224,9 @@ impl Shown<'_> {
                 axis(points().map(|point| point.0)),
                 axis(points().map(|point| point.1)),
             ];
+            let no_bound = None;
             for part in series.chunks(LINES_MAX) {
-                chart::lines(xml, [&sweep.title, title], axes, part, None);
+                chart::lines(xml, [&sweep.title, title], axes, part, no_bound);
             }
             return;
         }
@@ -236,7 +243,8 @@ impl Shown<'_> {
         chart::bars(xml, title, figure.digits, &Vec::from_iter(bars));
     }
 
-    /// Writes tables of the columns in which the rows differ. The other columns follow in a sentence.
+    /// Writes tables of the headline figures and of the columns in which the rows differ. The other columns follow in a
+    /// sentence.
     pub(super) fn tables(&self, xml: &mut Xml, title: &str, columns: Vec<&Column>) {
         xml.words("h2", &[], title);
 
@@ -246,11 +254,17 @@ impl Shown<'_> {
         };
         let (same, differing): (Vec<_>, Vec<_>) = columns.into_iter().partition(|column| {
             let cells = cells(column);
-            !FIRST.contains(&column.figure) && cells.len() > 1 && cells.iter().all(|cell| *cell == cells[0])
+            !HEADLINE_FIGURES.contains(&column.figure)
+                && cells.len() > 1
+                && cells.iter().all(|cell| *cell == cells[0])
         });
 
         for (part, columns) in differing.chunks(COLUMNS_MAX).enumerate() {
-            let is_main = part == 0 && columns.iter().any(|column| FIRST.contains(&column.figure));
+            // Why a row is invalid is said only once on the page, in the first table of headline figures.
+            let is_main = part == 0
+                && columns
+                    .iter()
+                    .any(|column| HEADLINE_FIGURES.contains(&column.figure));
             let lines = self.rows().map(|(row, label)| Line {
                 label: label.clone(),
                 warning: row.invalid_reason.as_ref().map(|why| {
@@ -305,6 +319,7 @@ impl Shown<'_> {
     /// Plots the p99 and the rate over time, with the runs of each row one after the other.
     fn time_series(&self, xml: &mut Xml) {
         let mut draw = |title, unit, axis, value: fn(&Sample) -> Option<f64>| {
+            // One or two samples show no course over time, so a row needs a run with more.
             let long = self
                 .rows()
                 .filter(|(row, _)| row.series.iter().any(|run| run.len() > 2));
@@ -348,19 +363,21 @@ impl Shown<'_> {
             };
             bound = Some(saturation.until_p99_ms);
 
-            let points = |held: bool| {
+            let points = |is_sustained: bool| {
                 let steps = saturation
                     .steps
                     .iter()
-                    .filter(|step| step.failed_by.is_none() == held);
+                    .filter(|step| step.failed_by.is_none() == is_sustained);
                 let mut points =
                     Vec::from_iter(steps.filter_map(|step: &Step| Some((step.calls as f64, step.p99_ms?))));
                 points.sort_by(|(a, _), (b, _)| a.total_cmp(b));
                 points
             };
+            let failed = points(false);
+            let sustained = points(true);
             series.push(Series {
-                failed: points(false),
-                ..self.series(row, label, points(true))
+                failed,
+                ..self.series(row, label, sustained)
             });
         }
 
@@ -400,7 +417,7 @@ pub(super) fn section(xml: &mut Xml, title: &str, titles: [&str; 2], axes: [Axis
     }
 }
 
-fn multiples(xml: &mut Xml, document: &Document) {
+fn ratio_table(xml: &mut Xml, document: &Document) {
     if document.ratios().next().is_none() {
         return;
     }
@@ -414,7 +431,7 @@ fn multiples(xml: &mut Xml, document: &Document) {
     xml.words("p", &[("class", &"note")], Multiple::LEGEND);
 }
 
-fn must_reach(xml: &mut Xml, document: &Document) {
+fn target_table(xml: &mut Xml, document: &Document) {
     if document.must_reach.is_empty() {
         return;
     }

@@ -6,11 +6,12 @@ use super::document::{Document, RowDocument, phrase};
 pub(super) struct Trait {
     pub(super) name: String,
     pub(super) value: String,
-    /// The setting as part of a label.
+    /// The wording of this setting in a label, such as "20 calls".
     phrase: String,
 }
 
-/// The settings of a row. A `--vary` combination, such as `A=1 B=2`, counts as one setting for each name.
+/// The settings of a row. A `--vary` combination, such as `A=1 B=2`, counts as one setting for each name. Settings
+/// that are not worth mentioning in a label are left out.
 pub(super) fn traits(row: &RowDocument) -> Vec<Trait> {
     let mut traits = Vec::new();
     let mut add = |name: &str, value: &str, phrase: &str| {
@@ -24,6 +25,7 @@ pub(super) fn traits(row: &RowDocument) -> Vec<Trait> {
     for (name, setting) in row.shown_settings() {
         let value = setting.to_string();
         let pairs: Option<Vec<_>> = value.split(' ').map(|pair| pair.split_once('=')).collect();
+        // The runner stores a `--vary` combination under the name "setting".
         if name == "setting"
             && let Some(pairs) = pairs
         {
@@ -31,6 +33,7 @@ pub(super) fn traits(row: &RowDocument) -> Vec<Trait> {
                 add(name, value, &format!("{name}={value}"));
             }
         } else if let Some(phrase) = phrase(name, setting) {
+            // A bare number would not say in a label what it counts.
             if phrase.parse::<f64>().is_ok() {
                 add(name, &value, &format!("{name}={value}"));
             } else {
@@ -112,9 +115,10 @@ impl<'a> Sweep<'a> {
             let Some(Trait { value, .. }) = traits(row).into_iter().find(|one| one.name == name) else {
                 continue;
             };
-            let digits = value.find(|c: char| !c.is_ascii_digit() && c != '.');
-            let (number, unit) = value.split_at(digits.unwrap_or(value.len()));
+            let unit_start = value.find(|c: char| !c.is_ascii_digit() && c != '.');
+            let (number, unit) = value.split_at(unit_start.unwrap_or(value.len()));
             let x: f64 = number.parse().ok()?;
+            // Zero fits any unit, and may be written without one, as in `loss=0` beside `loss=2%`.
             if x != 0.0 && common_unit.get_or_insert_with(|| unit.to_owned()).as_str() != unit {
                 return None;
             }
@@ -123,7 +127,8 @@ impl<'a> Sweep<'a> {
         }
 
         let mut lines: Vec<SweepLine<'a>> = Vec::new();
-        for (label, point) in apart(&rows, name).into_iter().zip(xs.into_iter().zip(rows)) {
+        let labels_of_other_settings = apart(&rows, name);
+        for (label, point) in labels_of_other_settings.into_iter().zip(xs.into_iter().zip(rows)) {
             match lines.iter_mut().find(|line| line.label == label) {
                 Some(line) => line.points.push(point),
                 None => lines.push(SweepLine {
@@ -134,6 +139,7 @@ impl<'a> Sweep<'a> {
         }
         for line in &mut lines {
             line.points.sort_by(|(a, _), (b, _)| a.total_cmp(b));
+            // A line has one point for each x. Of rows that neither the label nor x tells apart, it shows the first.
             line.points.dedup_by(|(a, _), (b, _)| a == b);
         }
 

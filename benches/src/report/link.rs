@@ -60,6 +60,9 @@ impl Shown<'_> {
             line.label += ", capacity";
             line.tone = Tone::Baseline;
         }
+
+        // The plot shows each row's first run. If their mean capacities are within 5 % of the first row's, the lines
+        // are taken to be the same, and one stands for all.
         let first_runs = self.document.rows.iter().filter_map(|row| row.runs.first());
         let means = Vec::from_iter(first_runs.filter_map(|run| run.get(way.capacity.name)));
         let are_alike = means

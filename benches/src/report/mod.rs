@@ -54,7 +54,8 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// An empty report. `reference` says whether the settings are those that the targets are stated for.
+    /// An empty report. `reference` says whether the options are the defaults. Only then are the rows checked against
+    /// the performance targets in `bounds`.
     pub(crate) fn new(reference: bool, compared: Vec<(&'static str, &'static str)>) -> Self {
         Self {
             rows: Vec::new(),
@@ -65,7 +66,7 @@ impl Report {
         }
     }
 
-    /// Adds rows. A run that was cut short is kept only if its row has no complete one.
+    /// Adds rows, each with its runs. If a row has a complete run, its runs that were cut short are discarded.
     pub(crate) fn add(&mut self, rows: impl IntoIterator<Item = Row>) {
         for mut row in rows {
             if row.runs.iter().any(|run| run.cut_short.is_none()) {
@@ -242,7 +243,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// A media row with one run for each of these CPU times per 1000 operations.
+    /// A media row for tests. Each element of `cpu_ms` becomes a run that took so many ms of CPU per 1000 operations.
     pub(crate) fn media(driver: &str, transport: &str, calls: usize, cpu_ms: &[f64]) -> Row {
         let runs = cpu_ms
             .iter()
@@ -255,7 +256,8 @@ pub(crate) mod tests {
         row
     }
 
-    /// A report that uses every feature.
+    /// A report that uses every feature. Each media row is given by its driver, transport, number of calls, and CPU
+    /// time in each run.
     pub(crate) fn document() -> Document {
         let mut found = media("epoll", "ws", 80, &[3.0]);
         found.name = "media-saturated";
@@ -275,9 +277,15 @@ pub(crate) mod tests {
             stopped_by: "p99".into(),
             steps: vec![step(80, None), step(120, Some("p99")), step(100, None)],
         });
-        let mut baseline = Row::new("raw-forward", "raw".into(), vec![run(80_000, 160, 0.4)]);
+
+        let ops = 80_000;
+        let cpu_ms = 160;
+        let p99_ms = 0.4;
+        let mut baseline = Row::new("raw-forward", "raw".into(), vec![run(ops, cpu_ms, p99_ms)]);
         baseline.settings.insert("calls".into(), 80usize.into());
-        let mut report = Report::new(true, crate::scenario::table::compared());
+
+        let checks_targets = true;
+        let mut report = Report::new(checks_targets, crate::scenario::table::compared());
         report.add([
             media("epoll", "ws", 80, &[3.0, 3.25, 3.5]),
             media("uring", "wss", 20, &[4.0]),

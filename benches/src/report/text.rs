@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 
 /// The longest line on a terminal.
 const WIDTH: usize = 120;
-/// The most of a terminal's line that figures may take. Further columns continue in another table.
+/// The most characters of a line that a table's columns of numbers may take. Further columns continue in another table.
 const FIGURES_WIDTH: usize = 100;
 
 /// A figure that has a column of its own in Markdown and on the page.
@@ -82,6 +82,8 @@ pub(super) const LISTENER: &[Column] = &[
     column("worst_unplayed_percent", "worst unplayed %", 2),
     column("worst_mos", "worst MOS", 2),
 ];
+/// How many columns at the start of `LISTENER` cover all participants. The rest are about the one who fared worst.
+const ALL_PARTICIPANTS_COLUMNS: usize = 5;
 /// The legend of the figures of call quality.
 pub(super) const LISTENER_LEGEND: &str = "Unplayed frames were lost or too late for the playout buffer, and a burst is \
     such frames in a row. \"Worst\" is the participant who fared worst. The MOS, from 1 to 4.4, is the E-model's estimate.";
@@ -143,9 +145,10 @@ pub(super) fn plain(document: &Document) -> String {
     let mut out = String::new();
     let rows = &document.rows[..];
 
-    // Each kind of row is described once, and the rows that show the same list of figures share a table.
-    let mut questions: Vec<&[Figure]> = Vec::new();
-    let question = |row: &RowDocument| figures::question(row).unwrap_or(&figures::LOAD);
+    // Each kind of row is described once, and the rows that show the same list of figures share a table. The lists
+    // are defined once in `figures`, and are told apart by their addresses.
+    let mut figure_lists: Vec<&[Figure]> = Vec::new();
+    let figures_of = |row: &RowDocument| figures::question(row).unwrap_or(&figures::LOAD);
     for (at, row) in rows.iter().enumerate() {
         if rows[..at]
             .iter()
@@ -153,19 +156,22 @@ pub(super) fn plain(document: &Document) -> String {
         {
             let _ = writeln!(out, "{}: {}", row.name, row.what);
         }
-        if questions.iter().all(|known| !std::ptr::eq(*known, question(row))) {
-            questions.push(question(row));
+        if figure_lists
+            .iter()
+            .all(|known| !std::ptr::eq(*known, figures_of(row)))
+        {
+            figure_lists.push(figures_of(row));
         }
     }
 
     let mut table = |title: &str, is_shown: &dyn Fn(&RowDocument) -> bool, columns: Vec<&Column>| {
         aligned(&mut out, &cells(title, rows, is_shown, &columns));
     };
-    for figures in questions {
+    for figures in figure_lists {
         let columns = Vec::from_iter(figures.iter().map(Column::of));
         table(
             "",
-            &|row| std::ptr::eq(question(row), figures),
+            &|row| std::ptr::eq(figures_of(row), figures),
             columns.iter().collect(),
         );
     }
@@ -176,12 +182,13 @@ pub(super) fn plain(document: &Document) -> String {
         &has("chat_p99_ms"),
         figures::MIXED.each_ref().map(Column::of).iter().collect(),
     );
-    let (all, worst) = LISTENER.split_at(5);
+    let (all, worst) = LISTENER.split_at(ALL_PARTICIPANTS_COLUMNS);
     table("what listeners feel", &has("jitter_ms"), all.iter().collect());
     table("the worst participant", &has("jitter_ms"), worst.iter().collect());
 
-    let generator = column("generator_cpu_ms_per_1000", "generator, received", 2);
-    let server = column("cpu_ms_per_1000", "server, forwarded", 2);
+    let decimals = 2;
+    let generator = column("generator_cpu_ms_per_1000", "generator, received", decimals);
+    let server = column("cpu_ms_per_1000", "server, forwarded", decimals);
     table(
         "CPU µs per frame",
         &has(generator.figure),
@@ -283,12 +290,14 @@ fn cells(
         .collect()
 }
 
-/// Appends a table, if it has figures. A label for which the figures leave no room gets a line of its own.
+/// Appends a table, unless it has only its column of labels. A label that does not fit beside its numbers within
+/// `WIDTH` gets a line of its own.
 fn aligned(out: &mut String, lines: &[Vec<String>]) {
     if lines[0].len() < 2 {
         return;
     }
 
+    // Each column is two characters wider than its text: a gap before numbers, and the indent before labels.
     let widest = |at: usize| {
         lines
             .iter()
@@ -298,23 +307,24 @@ fn aligned(out: &mut String, lines: &[Vec<String>]) {
             + 2
     };
     let mut widths: Vec<usize> = (1..lines[0].len()).map(widest).collect();
+    // However long the labels are, the numbers get half of the line, since a label can move to a line of its own.
     let figures_width = WIDTH.saturating_sub(widest(0)).clamp(WIDTH / 2, FIGURES_WIDTH);
     while widths.len() > 1 && widths.iter().sum::<usize>() > figures_width {
         widths.pop();
     }
-    let room = widest(0).min(WIDTH.saturating_sub(widths.iter().sum()));
+    let label_width = widest(0).min(WIDTH.saturating_sub(widths.iter().sum()));
 
     out.push('\n');
     for (at, line) in lines.iter().enumerate() {
         let mut label = format!("{}{}", if at == 0 { "" } else { "  " }, line[0]);
-        if label.chars().count() > room {
+        if label.chars().count() > label_width {
             let _ = writeln!(out, "{}", std::mem::take(&mut label));
         }
         let cells = line[1..]
             .iter()
             .zip(&widths)
             .map(|(cell, &width)| format!("{cell:>width$}"));
-        let _ = writeln!(out, "{label:<room$}{}", cells.collect::<String>());
+        let _ = writeln!(out, "{label:<label_width$}{}", cells.collect::<String>());
     }
 
     // The columns that did not fit continue in another table, with the same labels.
@@ -380,8 +390,8 @@ fn settings(rows: &[RowDocument]) -> Vec<String> {
     names
 }
 
-/// The report as Markdown for a page of documentation. It has the machine, all rows in one table, the ratios between
-/// rows, and what was skipped.
+/// The report as Markdown for a page of documentation. It has the machine, all rows in one table, a table for each
+/// direction of the emulated link that carries notable traffic, the ratios between rows, and what was skipped.
 pub(super) fn markdown(document: &Document) -> String {
     let mut out = format!(
         "Machine: {}.\nCommand: `{}`; medians of {} run(s) of {} s.\n\n",
@@ -392,8 +402,8 @@ pub(super) fn markdown(document: &Document) -> String {
     );
 
     let settings = settings(&document.rows);
-    let felt = LISTENER.iter().filter(|column| column.is_in(&document.rows));
-    let columns: Vec<_> = columns(&document.rows).chain(felt).collect();
+    let call_quality = LISTENER.iter().filter(|column| column.is_in(&document.rows));
+    let columns: Vec<_> = columns(&document.rows).chain(call_quality).collect();
     let titles = settings.iter().map(|name| name.replace('_', " "));
     let titles = titles.chain(columns.iter().map(|column| column.title.to_owned()));
     line(&mut out, std::iter::once(String::new()).chain(titles));
