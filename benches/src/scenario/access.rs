@@ -18,9 +18,9 @@ use std::time::{Duration, Instant};
 
 /// The default number of connected devices that one publication removes.
 const DROPPED: usize = 100;
-/// The most access sets published on one connection, which ends a run. The relay limits ACCESS frames per connection
-/// and minute.
-const PER_CONNECTION: usize = 25;
+/// A run ends early after this many publications, because it uses one connection and the relay limits ACCESS frames per
+/// connection and minute.
+const PUBLICATIONS_PER_CONNECTION_MAX: usize = 25;
 /// Idle time before reading the relay's CPU time, because the counter of a running thread lags.
 const SETTLE: Duration = Duration::from_millis(5);
 /// How long a removed device may stay connected.
@@ -46,20 +46,22 @@ fn measure(args: &Options, bench: &mut Bench, dropped: usize) -> Result<Run, Err
     let started = Instant::now();
     let mut windows = Vec::new();
     let mut open_max = 0;
-    let mut late_max = Duration::ZERO;
+    let mut eviction_delay_max = Duration::ZERO;
     while windows.is_empty()
-        || (windows.len() < PER_CONNECTION && started.elapsed().as_secs_f64() < args.seconds)
+        || (windows.len() < PUBLICATIONS_PER_CONNECTION_MAX && started.elapsed().as_secs_f64() < args.seconds)
     {
-        let one = publication(bench, &mut publisher, windows.len() * dropped, dropped)?;
+        let first_device = windows.len() * dropped;
+        let one = publication(bench, &mut publisher, first_device, dropped)?;
         open_max = open_max.max(one.open_at_answer);
-        late_max = late_max.max(one.late);
+        eviction_delay_max = eviction_delay_max.max(one.eviction_delay);
         windows.push(one.run);
     }
 
+    // The loop has made at least one window, so the merge cannot fail.
     let mut run = Run::merged(windows).ok_or_else(|| Error::Usage("--runs has to be above 0".into()))?;
     run.extra = vec![
         ("open_at_answer_max", open_max as f64),
-        ("last_eviction_ms_max", late_max.as_secs_f64() * 1e3),
+        ("last_eviction_ms_max", eviction_delay_max.as_secs_f64() * 1e3),
     ];
     if let Some(server) = run.server {
         run.extra
@@ -74,7 +76,7 @@ struct Publication {
     open_at_answer: usize,
     /// The time from the relay's answer until the last removed device was seen disconnected. The connections are polled
     /// in turn.
-    late: Duration,
+    eviction_delay: Duration,
 }
 
 /// Connects `dropped` devices starting at `first`, publishes a set without them, and waits until they are disconnected.
@@ -112,12 +114,14 @@ fn publication(
     record(&mut latencies, window.elapsed().as_nanos() as u64, 1);
 
     let open_at_answer = still_open(&mut connections)?;
-    crate::wait::poll(EVICTION_TIMEOUT, 0, || {
+    let pause_ms = 0;
+    crate::wait::poll(EVICTION_TIMEOUT, pause_ms, || {
         still_open(&mut connections).map(|open| (open == 0).then_some(()))
     })?
     .ok_or_else(|| Error::Unexpected("a dropped device keeps its connection".into()))?;
-    let late = answered.elapsed();
+    let eviction_delay = answered.elapsed();
 
+    // Let the relay's CPU counter catch up. The pause lowers the run's rate, but is not part of its latency.
     thread::sleep(SETTLE);
     let run = window.close(1, latencies)?;
 
@@ -131,7 +135,7 @@ fn publication(
     Ok(Publication {
         run,
         open_at_answer,
-        late,
+        eviction_delay,
     })
 }
 

@@ -26,6 +26,7 @@ const SETTLE: Duration = Duration::from_secs(1);
 /// every group, makes an incremental export, and imports an archive of the workspace into another relay.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let mut source = Bench::enter(args, 1)?;
+    // The workspace that is filled is a new one with a known name, which `export --workspace` needs.
     let (invite, code) = source.spawned()?.mint(TENANT)?;
     source.workspace = Workspace::join(&source.target, &invite, &code, LOADERS)?;
     let groups = source.workspace.groups(args.groups.unwrap_or(GROUPS).max(1));
@@ -47,7 +48,9 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
             .map(|meta| meta.len() as f64)
             .doing("measure an archive")
     };
-    command(relay, &["export", "--workspace", TENANT, &text(&tenant)], 0)?;
+    // This export only prepares the archive for the imports, and is not reported.
+    let no_ops = 0;
+    command(relay, &["export", "--workspace", TENANT, &text(&tenant)], no_ops)?;
 
     let mut fulls = Vec::new();
     let mut increments = Vec::new();
@@ -62,6 +65,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         )?;
 
         whole.extra = vec![("archive_mib", bytes(&full)? / f64::from(1 << 20))];
+        // Both exports count the same operations, so the ratio of their rates is the inverse ratio of their times.
         changed.extra = vec![
             ("bytes_percent", 100.0 * bytes(&increment)? / bytes(&full)?),
             ("time_percent", 100.0 * whole.rate() / changed.rate()),
@@ -119,6 +123,7 @@ fn add_beside_sends(args: &Options, archive: &str, envelopes: u64) -> Result<Run
     // The disk may still be writing and freeing the files of the earlier exports. Finish that now, so that it does not
     // slow the SENDs that are measured next for comparison.
     rustix::fs::sync();
+    // The load warms up while the new relay finishes its first writes, so the longer of the two waits covers both.
     steady::turn_for(&mut net, &mut load, RAMP.max(SETTLE))?;
     load.latencies.reset();
     steady::turn_for(&mut net, &mut load, Duration::from_secs_f64(args.seconds))?;

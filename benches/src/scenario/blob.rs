@@ -139,6 +139,8 @@ fn transfer(url: &[u8], mib: u64, mut goes_on: impl FnMut() -> bool) -> io::Resu
         return Err(io::Error::other(status));
     }
 
+    // Only whole MiB are counted, so the rest of the header can be read as part of the body. The end of the stream and
+    // any other read error both end the count.
     let mut buffer = vec![0; MIB];
     let mut received = 0;
     while stream.read_exact(&mut buffer).is_ok() && goes_on() {
@@ -236,6 +238,7 @@ pub(super) fn sends(args: &Options) -> Result<Vec<Row>, Error> {
 /// Measures a download of `file` from nginx. Returns `None` if nginx is not installed.
 fn nginx(file: &Path, scratch: &Path) -> Result<Option<Run>, Error> {
     let address = free_address()?;
+    // nginx creates these folders when it starts. Their default places may be writable only by root.
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|kind| format!("{kind}_temp_path nginx;"))
         .concat();
@@ -254,7 +257,8 @@ fn nginx(file: &Path, scratch: &Path) -> Result<Option<Run>, Error> {
         crate::tell!("NOT MEASURED: nginx is not installed (Debian: apt-get install nginx-light)");
         return Ok(None);
     };
-    children::remember(child.id(), None);
+    let folder_to_remove = None;
+    children::remember(child.id(), folder_to_remove);
 
     let listening = crate::spawn::wait_for_listener(&address, Instant::now() + super::DRAIN_TIMEOUT);
     let run = listening
@@ -277,12 +281,13 @@ fn sends_beside(args: &Options, bench: &Bench, jobs: &[(Vec<u8>, u64)]) -> Resul
     }
 
     let stop = AtomicBool::new(false);
-    let moved_mib = AtomicU64::new(0);
+    let transferred_mib = AtomicU64::new(0);
     let mut measure = || {
         steady::turn_for(&mut net, &mut load, RAMP)?;
         load.latencies.reset();
-        moved_mib.store(0, Relaxed);
-        let window = Window::open(None)?;
+        transferred_mib.store(0, Relaxed);
+        let no_server_cpu = None;
+        let window = Window::open(no_server_cpu)?;
         steady::turn_for(&mut net, &mut load, Duration::from_secs_f64(args.seconds))?;
         Ok::<_, Error>((
             window.close(load.latencies.len(), load.take_latencies())?,
@@ -296,15 +301,15 @@ fn sends_beside(args: &Options, bench: &Bench, jobs: &[(Vec<u8>, u64)]) -> Resul
         let _ = rustix::process::nice(19);
         while !stop.load(Relaxed) {
             transfer(url, *mib, || {
-                moved_mib.fetch_add(1, Relaxed);
+                transferred_mib.fetch_add(1, Relaxed);
                 !stop.load(Relaxed)
             })?;
         }
         io::Result::Ok(())
     };
 
-    let (idle, idle_mib) = measure()?;
-    let (mut busy, busy_mib) = thread::scope(|scope| {
+    let (idle, idle_memory_mib) = measure()?;
+    let (mut busy, busy_memory_mib) = thread::scope(|scope| {
         let threads: Vec<_> = jobs.iter().map(|job| scope.spawn(|| repeat(job))).collect();
         let measured = measure();
         stop.store(true, Relaxed);
@@ -316,8 +321,14 @@ fn sends_beside(args: &Options, bench: &Bench, jobs: &[(Vec<u8>, u64)]) -> Resul
     busy.extra = vec![
         ("p99_ms_idle", p99_ms(&idle)),
         ("p99_times", p99_ms(&busy) / p99_ms(&idle)),
-        ("transfer_mib_per_s", moved_mib.into_inner() as f64 / args.seconds),
-        ("memory_mib_each", (busy_mib - idle_mib) / jobs.len() as f64),
+        (
+            "transfer_mib_per_s",
+            transferred_mib.into_inner() as f64 / args.seconds,
+        ),
+        (
+            "memory_mib_each",
+            (busy_memory_mib - idle_memory_mib) / jobs.len() as f64,
+        ),
     ];
     Ok(busy)
 }

@@ -20,6 +20,8 @@ type Failed = Box<dyn std::error::Error + Send + Sync>;
 
 /// The approximate overhead of an envelope, in bytes.
 const ENVELOPE_BYTES: usize = 90;
+/// The length of a stream's name in the `records` table: one byte for its kind, and its 32-byte key.
+const STREAM_NAME_BYTES: usize = 33;
 /// How many rows of a log go into one bucket, which is a partition of the `records` table. The relay's store uses the
 /// same number.
 const BUCKET_ROWS: usize = 16_384;
@@ -35,6 +37,7 @@ fn measure(args: &Options, hosts: &str) -> Result<Vec<Row>, Failed> {
         .build()?;
     let session = Arc::new(runtime.block_on(SessionBuilder::new().known_nodes(hosts.split(',')).build())?);
 
+    // Without the setting that names the database, the relay uses its embedded store.
     let mut embedded = args.clone();
     embedded.env.retain(|pair| !pair.starts_with(URL));
     let mut rows = vec![Row {
@@ -45,7 +48,8 @@ fn measure(args: &Options, hosts: &str) -> Result<Vec<Row>, Failed> {
     let mut on_new_keyspace = |devices, run: &dyn Fn(Bench) -> Result<[Row; 2], Failed>| {
         let keyspace = Keyspace::new(args)?;
         let bench = Bench::enter(&keyspace.args, devices)?;
-        runtime.block_on(session.use_keyspace(&keyspace.name, false))?;
+        let is_case_sensitive = false;
+        runtime.block_on(session.use_keyspace(&keyspace.name, is_case_sensitive))?;
         rows.extend(run(bench)?);
         Ok::<_, Failed>(())
     };
@@ -55,6 +59,7 @@ fn measure(args: &Options, hosts: &str) -> Result<Vec<Row>, Failed> {
         let mut relay = ingest::run_on(args, &bench)?;
         relay.name = "ingest-cql";
 
+        // If the page cannot be fetched, it counts as empty, and the first lookup below fails.
         let page = bench.metrics().unwrap_or_default();
         let metric = |name: &str| {
             let value = page.lines().find_map(|line| {
@@ -122,14 +127,15 @@ async fn write(args: &Options, session: &Arc<Session>, streams: usize, rows: usi
         .take(size * rows)
         .collect();
 
-    let window = Window::open(None)?;
+    let no_server_cpu = None;
+    let window = Window::open(no_server_cpu)?;
     let end = Instant::now() + Duration::from_secs_f64(args.seconds);
     let mut writers = tokio::task::JoinSet::new();
     for _ in 0..streams {
         let session = session.clone();
         let batch = batch.clone();
         let data = data.clone();
-        let stream = random::<33>();
+        let stream = random::<STREAM_NAME_BYTES>();
         writers.spawn(async move {
             let mut written = 0;
             while Instant::now() < end {
@@ -147,7 +153,8 @@ async fn write(args: &Options, session: &Arc<Session>, streams: usize, rows: usi
     }
 
     let written = writers.join_all().await.into_iter().sum::<Result<u64, _>>()?;
-    Ok(window.close(written, latencies())?)
+    let no_latencies = latencies();
+    Ok(window.close(written, no_latencies)?)
 }
 
 /// Measures reads through the bare driver, which reads every bucket of the `records` table over and over. A page has as
@@ -163,12 +170,13 @@ async fn read(args: &Options, session: &Session) -> Result<Run, Failed> {
         )
         .await?;
 
-    let window = Window::open(None)?;
+    let no_server_cpu = None;
+    let window = Window::open(no_server_cpu)?;
     let mut count = 0;
     while window.elapsed().as_secs_f64() < args.seconds {
         for bucket in buckets.rows::<(&[u8], i64)>()? {
             let (stream, bucket) = bucket?;
-            // The position after which the next page starts. An empty page leaves it `None`, which ends the bucket.
+            // The position after which the next page starts. It stays `None` once this partition has no more rows.
             let mut after = Some(-1);
             while let Some(position) = after.take() {
                 let page = session
@@ -185,5 +193,6 @@ async fn read(args: &Options, session: &Session) -> Result<Run, Failed> {
             }
         }
     }
-    Ok(window.close(count, latencies())?)
+    let no_latencies = latencies();
+    Ok(window.close(count, no_latencies)?)
 }

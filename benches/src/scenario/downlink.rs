@@ -33,8 +33,8 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     Ok(vec![row("call-downlink", what, runs)])
 }
 
-/// Measures the frames that arrive while the speaker talks. Frames that are still under way at the end count neither as
-/// old nor as lost.
+/// Measures the frames that arrive while the speaker talks. Frames that are still under way at the end are not counted,
+/// neither as older than `OLD_NS` nor as lost: a frame counts as lost only if a later one has arrived.
 fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
     let root = bench.workspace.root();
     let call_id = CallId(random());
@@ -49,13 +49,15 @@ fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
     };
 
     let mut net = Net::new()?;
+    // The speaker connects from the relay's network namespace, so its frames do not cross the emulated link. Only the
+    // listener uses the transport that is being measured.
     let speaker = net.add(network::at_relay(|| join(&bench.target.websocket(), 0))?)?;
     net.add(join(&bench.target, 1)?)?;
     let mut load = Listener {
-        unsettled: Vec::new(),
+        unrecorded_sent_ns: Vec::new(),
         latencies: latencies(),
         old: 0,
-        due: 0,
+        expected: 0,
     };
 
     let window = Window::open(bench.server.as_ref())?;
@@ -77,7 +79,7 @@ fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
 
     let arrived = load.latencies.len();
     let mut run = window.close(arrived, load.latencies)?;
-    let lost_percent = 100.0 * load.due.saturating_sub(arrived) as f64 / load.due.max(1) as f64;
+    let lost_percent = 100.0 * load.expected.saturating_sub(arrived) as f64 / load.expected.max(1) as f64;
     run.extra.extend([
         ("lost_percent", lost_percent),
         ("older_than_500_ms", load.old as f64),
@@ -87,20 +89,20 @@ fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
 
 struct Listener {
     /// The scheduled send times of the frames from the current socket read. `settle` turns them into latencies.
-    unsettled: Vec<u64>,
+    unrecorded_sent_ns: Vec<u64>,
     latencies: Latencies,
     /// The frames that were older than [`OLD_NS`] when they arrived.
     old: u64,
     /// How many frames should have arrived by now: the highest sequence number received, plus one.
-    due: u64,
+    expected: u64,
 }
 
 impl Load for Listener {
     fn message(&mut self, _: usize, message: &[u8]) -> Result<(), Error> {
         match peer::decode(message)? {
             Frame::Media { ct, seq, .. } => {
-                self.unsettled.push(stamped::sent_ns(ct));
-                self.due = self.due.max(seq + 1);
+                self.unrecorded_sent_ns.push(stamped::sent_ns(ct));
+                self.expected = self.expected.max(seq + 1);
                 Ok(())
             }
             frame => Err(peer::unexpected(&frame)),
@@ -108,7 +110,7 @@ impl Load for Listener {
     }
 
     fn settle(&mut self, _: usize, now_ns: u64, _: &mut Vec<u8>) -> Result<(), Error> {
-        for due_ns in self.unsettled.drain(..) {
+        for due_ns in self.unrecorded_sent_ns.drain(..) {
             let age_ns = now_ns.saturating_sub(due_ns);
             record(&mut self.latencies, age_ns, 1);
             if age_ns > OLD_NS {

@@ -16,7 +16,8 @@ use std::time::{Duration, Instant};
 /// The bench stops waiting for outstanding frames when none has arrived for this long plus one round trip. It waits like
 /// this twice: before it sends the [`probe`] requests, and after they are answered.
 const QUIET: Duration = Duration::from_millis(250);
-/// How long probes may stay unanswered while nothing else arrives. It allows for several doublings of TCP's timeout.
+/// How long the requests made by `probe` may stay unanswered while nothing else arrives. It allows for several
+/// doublings of TCP's retransmission timeout.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns a probe: a request that changes nothing, and that the relay answers after handling the connection's earlier
@@ -31,7 +32,9 @@ pub(super) fn is_answer(message: &[u8]) -> bool {
 }
 
 /// Runs the event loop until `missing` counts no more outstanding frames, or until those frames can no longer arrive.
-/// Only a relay answers probes, so unless `is_relay` is set, this just waits for silence.
+///
+/// A relay answers a `probe` only after the frames that came before it, which shows that those are no longer in
+/// transit. Other servers do not answer, so unless `is_relay` is set, this just waits for silence.
 pub(super) fn drain<L: Load>(
     net: &mut Net,
     load: &mut L,

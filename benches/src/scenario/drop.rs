@@ -37,14 +37,27 @@ const UNSIGNED: Signature = Signature([0; 64]);
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let envelopes = args.envelopes.unwrap_or(ENVELOPES).max(1);
     let size_bytes = args.size_or(SIZE_BYTES);
-    let (mut bench, second) = enter(args)?;
+    let (mut bench, second_authorizer) = enter_with_two_authorizers(args)?;
 
+    let no_kept_group = None;
     let mut alone = Vec::new();
     let mut beside = Vec::new();
     for _ in 0..args.runs {
-        let log = Log::fill(&mut bench, &second, size_bytes, envelopes, None)?;
+        let log = Log::fill(
+            &mut bench,
+            &second_authorizer,
+            size_bytes,
+            envelopes,
+            no_kept_group,
+        )?;
         alone.push(log.drop_alone(&bench)?);
-        let log = Log::fill(&mut bench, &second, size_bytes, envelopes, None)?;
+        let log = Log::fill(
+            &mut bench,
+            &second_authorizer,
+            size_bytes,
+            envelopes,
+            no_kept_group,
+        )?;
         beside.push(log.drop_beside_sends(args, &bench)?);
     }
 
@@ -62,11 +75,11 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     ])
 }
 
-/// The number of envelopes in each batch with which `compact` fills the log. The batches of two groups alternate, so a
+/// The number of envelopes in each batch that the scenario `compact` writes. The batches of two groups alternate, so a
 /// DROP of one group leaves several segment files in which half of the records are deleted.
-const COMPACT_PIECE: usize = 25_000;
-/// The number of batches for each of the two groups.
-const COMPACT_PIECES: usize = 16;
+const COMPACT_BATCH_ENVELOPES: usize = 25_000;
+/// How many alternating batches of envelopes the scenario `compact` writes to the dropped and to the kept group each.
+const COMPACT_BATCHES: usize = 16;
 /// How long to wait for a compaction to start and finish.
 const COMPACT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Polling interval while waiting for a compaction to finish.
@@ -76,13 +89,20 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// samples of all runs are pooled, as are the idle samples taken before each compaction.
 pub(super) fn compact(args: &Options) -> Result<Row, Error> {
     let size_bytes = args.size_or(SIZE_BYTES);
-    let (mut bench, second) = enter(args)?;
+    let (mut bench, second_authorizer) = enter_with_two_authorizers(args)?;
 
     let mut idle = latencies();
     let mut windows = Vec::new();
     for _ in 0..args.runs {
+        // This group is not dropped. It shares segment files with the one that is, so they must be rewritten.
         let kept = bench.workspace.groups(1)[0];
-        let log = Log::fill(&mut bench, &second, size_bytes, COMPACT_PIECE, Some(kept))?;
+        let log = Log::fill(
+            &mut bench,
+            &second_authorizer,
+            size_bytes,
+            COMPACT_BATCH_ENVELOPES,
+            Some(kept),
+        )?;
         let (before, window) = log.compact_beside_sends(args, &bench)?;
         idle.add(&before).expect("all histograms have the same bounds");
         windows.push(window);
@@ -90,10 +110,11 @@ pub(super) fn compact(args: &Options) -> Result<Row, Error> {
 
     let compactions = windows.len() as f64;
     let mut run = Run::merged(windows).ok_or_else(|| Error::Usage("--runs: at least 1".into()))?;
-    let ms = |latencies: &Latencies| latencies.value_at_quantile(0.99) as f64 / 1e6;
+    let p99_ms = |latencies: &Latencies| latencies.value_at_quantile(0.99) as f64 / 1e6;
+    let ratio_to_idle = p99_ms(&run.latencies) / p99_ms(&idle).max(1e-6);
     run.extra = vec![
-        ("p99_ms_idle", ms(&idle)),
-        ("p99_times", ms(&run.latencies) / ms(&idle).max(1e-6)),
+        ("p99_ms_idle", p99_ms(&idle)),
+        ("p99_times", ratio_to_idle),
         ("compaction_ms", run.elapsed_ns as f64 / 1e6 / compactions),
     ];
     let what = format!(
@@ -104,7 +125,7 @@ pub(super) fn compact(args: &Options) -> Result<Row, Error> {
 }
 
 /// Sets up a workspace with two authorizers, which can authorize a DROP, and returns the second one's key.
-fn enter(args: &Options) -> Result<(Bench, SigningKey), Error> {
+fn enter_with_two_authorizers(args: &Options) -> Result<(Bench, SigningKey), Error> {
     let mut bench = Bench::enter(args, super::LOADERS.max(steady::WRITERS))?;
 
     // A retention policy that takes effect at once must be signed by two authorizers, so add a second one to the access
@@ -121,7 +142,7 @@ struct Log {
     peer: Peer,
     envelopes: usize,
     /// The encoded DROP frame.
-    instruction: Vec<u8>,
+    drop_frame: Vec<u8>,
 }
 
 impl Log {
@@ -132,23 +153,24 @@ impl Log {
     /// alternation, so that the two share segment files.
     fn fill(
         bench: &mut Bench,
-        second: &SigningKey,
+        second_authorizer: &SigningKey,
         size_bytes: usize,
         mut envelopes: usize,
         kept: Option<GroupId>,
     ) -> Result<Self, Error> {
         let group = bench.workspace.groups(1)[0];
         if let Some(kept) = kept {
-            for _ in 0..COMPACT_PIECES {
+            for _ in 0..COMPACT_BATCHES {
                 Ingest::fill(bench, group, size_bytes, envelopes)?;
                 Ingest::fill(bench, kept, size_bytes, envelopes)?;
             }
         }
         let stored = Ingest::fill(bench, group, size_bytes, envelopes + 1)?;
         if kept.is_some() {
-            envelopes *= COMPACT_PIECES + 1;
+            envelopes *= COMPACT_BATCHES + 1;
         }
-        let (_, checkpoint) = stored.into_iter().max().unwrap_or_default();
+        // The envelope with the highest sequence number is the checkpoint. It is the only one that the DROP keeps.
+        let (_seq, checkpoint) = stored.into_iter().max().unwrap_or_default();
 
         let mut peer = bench.workspace.connect_founder(&bench.target, &[group])?;
         let key = new_key();
@@ -159,19 +181,25 @@ impl Log {
             prev: None,
             sig: UNSIGNED,
         };
-        settle(&mut peer, blob::Request::Control(control.signed(&key)))?;
+        store_retention_record(&mut peer, blob::Request::Control(control.signed(&key)))?;
 
+        // A DROP needs a policy, but the periods do not affect it. They are the shortest that the relay accepts.
         let policy = Policy {
             group,
             version: 1,
-            media_after_days: 30,
+            media_after_days: Policy::MEDIA_DAYS_MIN,
             text_after_days: 0,
             not_before_s: 0,
-            authorizers: vec![public_key(&bench.workspace.authority()?.key), public_key(second)],
+            authorizers: vec![
+                public_key(&bench.workspace.authority()?.key),
+                public_key(second_authorizer),
+            ],
             sigs: Vec::new(),
         };
-        let policy = policy.signed(&bench.workspace.authority()?.key).signed(second);
-        settle(&mut peer, blob::Request::Policy(policy))?;
+        let policy = policy
+            .signed(&bench.workspace.authority()?.key)
+            .signed(second_authorizer);
+        store_retention_record(&mut peer, blob::Request::Policy(policy))?;
 
         let payload = Request {
             group,
@@ -190,14 +218,14 @@ impl Log {
         Ok(Self {
             peer,
             envelopes,
-            instruction: encoded(&Frame::Drop { payload: &payload }),
+            drop_frame: encoded(&Frame::Drop { payload: &payload }),
         })
     }
 
     fn drop_alone(mut self, bench: &Bench) -> Result<Run, Error> {
         let mut latencies = latencies();
         let window = Window::open(bench.server.as_ref())?;
-        self.peer.send(&self.instruction)?;
+        self.peer.send(&self.drop_frame)?;
         let deleted = self.peer.answer(|frame| match frame {
             Frame::Drop { payload } => Some(deleted(payload)),
             _ => None,
@@ -216,7 +244,7 @@ impl Log {
     /// Returns the latencies of SENDs before the DROP, and a run of SENDs that lasts from the end of the DROP until
     /// compaction has removed a segment file.
     fn compact_beside_sends(self, args: &Options, bench: &Bench) -> Result<(Latencies, Run), Error> {
-        let (mut net, mut load, dropper, instruction) = self.beside(bench)?;
+        let (mut net, mut load, dropper, drop_frame) = self.connect_writers(bench)?;
         steady::turn_for(&mut net, &mut load, RAMP)?;
         load.steady.latencies.reset();
         steady::turn_for(&mut net, &mut load, Duration::from_secs_f64(args.seconds))?;
@@ -224,9 +252,11 @@ impl Log {
 
         let relay = bench.spawned()?;
         let before = relay.segments()?;
-        load.due = Some(instruction);
+        // The nudge makes the load send the DROP at once.
+        load.drop_to_send = Some(drop_frame);
         net.nudge(dropper, &mut load)?;
         let started = Instant::now();
+        // A DROP that times out is not reported here. The wait for the compaction then begins without its answer.
         while load.deleted.is_none() && started.elapsed() < DROP_TIMEOUT {
             steady::turn(&mut net, &mut load)?;
         }
@@ -245,8 +275,9 @@ impl Log {
         Ok((idle, window.close(busy.len(), busy)?))
     }
 
-    /// Sets up steady SENDs. Also returns the number of the connection for the DROP, and the DROP frame.
-    fn beside(self, bench: &Bench) -> Result<(Net, Beside, usize, Vec<u8>), Error> {
+    /// Sets up a background load of SENDs to other groups at a fixed rate. Also returns the index in the `Net` of the
+    /// connection for the DROP, and the DROP frame.
+    fn connect_writers(self, bench: &Bench) -> Result<(Net, Beside, usize, Vec<u8>), Error> {
         let groups: Vec<GroupId> = bench.workspace.groups(steady::WRITERS);
         let mut net = Net::new()?;
         for (number, &group) in groups.iter().enumerate() {
@@ -255,23 +286,24 @@ impl Log {
         let dropper = net.add(self.peer)?;
         let load = Beside {
             steady: Steady::new(groups.into_iter()),
-            due: None,
+            drop_to_send: None,
             deleted: None,
         };
-        Ok((net, load, dropper, self.instruction))
+        Ok((net, load, dropper, self.drop_frame))
     }
 
     /// Measures SEND latency for half a run's length before the DROP, and then during it.
     fn drop_beside_sends(self, args: &Options, bench: &Bench) -> Result<Run, Error> {
         let envelopes = self.envelopes;
-        let (mut net, mut load, dropper, instruction) = self.beside(bench)?;
+        let (mut net, mut load, dropper, drop_frame) = self.connect_writers(bench)?;
         steady::turn_for(&mut net, &mut load, RAMP)?;
         load.steady.latencies.reset();
         steady::turn_for(&mut net, &mut load, Duration::from_secs_f64(args.seconds / 2.0))?;
         let idle = load.steady.take_latencies();
 
         let window = Window::open(bench.server.as_ref())?;
-        load.due = Some(instruction);
+        // The nudge makes the load send the DROP at once.
+        load.drop_to_send = Some(drop_frame);
         net.nudge(dropper, &mut load)?;
         while load.deleted.is_none() {
             if window.elapsed() > DROP_TIMEOUT {
@@ -317,7 +349,7 @@ impl Log {
 }
 
 /// Sends one of a group's retention records, such as a policy, and waits until the relay has acknowledged it.
-fn settle(peer: &mut Peer, request: blob::Request<'_>) -> Result<(), Error> {
+fn store_retention_record(peer: &mut Peer, request: blob::Request<'_>) -> Result<(), Error> {
     let payload = request.encode();
     peer.send(&encoded(&Frame::Blob { payload: &payload }))?;
     peer.answer(|frame| match frame {
@@ -341,7 +373,7 @@ fn deleted(payload: &[u8]) -> Result<u64, Error> {
 struct Beside {
     steady: Steady,
     /// The DROP frame that is waiting to be sent, if any. `settle` takes it and sends it.
-    due: Option<Vec<u8>>,
+    drop_to_send: Option<Vec<u8>>,
     deleted: Option<u64>,
 }
 
@@ -361,7 +393,7 @@ impl Load for Beside {
         if self.steady.has(connection) {
             return self.steady.settle(connection, now_ns, out);
         }
-        if let Some(drop) = self.due.take() {
+        if let Some(drop) = self.drop_to_send.take() {
             wsframe::put_message(&drop, out);
         }
         Ok(())

@@ -34,6 +34,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
     let mut net = Net::new()?;
     let mut load = Fanout {
         window: args.window.max(1) as u64,
+        // `measure` chooses the kind of loop at the start of each run.
         closed_loop: false,
         groups: Vec::new(),
         subscribers: Vec::new(),
@@ -41,11 +42,14 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
         latencies: latencies(),
     };
 
+    // The first `groups` connections are the writers, one for each group.
     let peers = peer::open_all(groups + subscribers, |number| {
         let group = ids[number % groups];
         let mut peer = bench.workspace.connect(&bench.target, number, group)?;
-        if number >= groups {
-            peer.subscribe(group, 0)?;
+        let is_subscriber = number >= groups;
+        if is_subscriber {
+            let from_seq = 0;
+            peer.subscribe(group, from_seq)?;
         }
         Ok(peer)
     })?;
@@ -71,7 +75,8 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
 }
 
 fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> Result<Run, Error> {
-    let recorded_ramp = network::ramp_begins();
+    // An emulated link is recorded from the warm-up on, so that its time series shows slow start.
+    let warm_up_recorder = network::ramp_begins();
     let mut pace = Schedule::new(args.rate, net.now_ns());
     load.closed_loop = args.rate.is_none();
     let started = Instant::now();
@@ -83,9 +88,10 @@ fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> R
     load.delivered = 0;
     pace.late.reset();
 
-    let mut window = Window::open_after(bench.server.as_ref(), recorded_ramp)?;
+    let mut window = Window::open_after(bench.server.as_ref(), warm_up_recorder)?;
     let length = Duration::from_secs_f64(args.seconds);
     let mut outcome = Ok(());
+    // `lasts` also samples the totals each second, for the run's time series.
     while outcome.is_ok() && window.lasts(length, load.delivered, &load.latencies) {
         outcome = turn(net, load, &mut pace);
     }
@@ -102,6 +108,7 @@ fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> R
         run.extra.extend(lateness(&pace.late));
     }
 
+    // This stops the writers: outside a closed loop they send only when `turn` tells them to.
     load.closed_loop = false;
     if run.cut_short.is_none() {
         turn_until(
@@ -141,6 +148,7 @@ impl Schedule {
 /// Sends the SENDs that are due at `--rate`, or without that option as many as `--window` allows in flight. Then waits
 /// for socket events.
 fn turn(net: &mut Net, load: &mut Fanout, pace: &mut Schedule) -> Result<(), Error> {
+    // Group `n` is written by connection `n`, and a nudge makes that connection send what `room` allows.
     let Some(period_ns) = pace.period_ns else {
         for group in 0..load.groups.len() {
             if load.room(group) > 0 {
@@ -283,6 +291,7 @@ impl Load for Fanout {
 
     fn settle(&mut self, connection: usize, now_ns: u64, out: &mut Vec<u8>) -> Result<(), Error> {
         let Some(number) = connection.checked_sub(self.groups.len()) else {
+            // The first connections are the writers, which send as much as they may.
             let count = self.room(connection);
             let group = &mut self.groups[connection];
             for _ in 0..count {
@@ -290,6 +299,7 @@ impl Load for Fanout {
             }
             if count > 0 {
                 group.sent += count;
+                // In an open loop, latency counts from the scheduled time, which avoids coordinated omission.
                 let sent_ns = group.due_ns.take().unwrap_or(now_ns);
                 group.batches.push(Batch {
                     end: group.sent,
@@ -299,6 +309,7 @@ impl Load for Fanout {
             return Ok(());
         };
 
+        // A subscriber records the latencies of the PUSHes that it has just read, batch by batch.
         let subscriber = &mut self.subscribers[number];
         let batches = &self.groups[subscriber.group].batches;
         self.delivered += subscriber.arrived;

@@ -21,6 +21,8 @@ use tokio::task::JoinSet;
 
 const EDGES: usize = 16;
 const ENVELOPE_BYTES: usize = 1024;
+/// A smaller `--size` is raised to this, because an envelope's fields and signature take room even without content.
+const ENVELOPE_BYTES_MIN: usize = 512;
 /// The total size of the envelopes of one burst, in bytes. They are signed before it starts.
 const BURST_BYTES: usize = 8 << 20;
 const BURST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -41,7 +43,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 
 async fn measure(args: &Options) -> Result<Vec<Row>, Error> {
     let count = args.connections.unwrap_or(EDGES).max(2);
-    let size = args.size_or(ENVELOPE_BYTES).max(512);
+    let size = args.size_or(ENVELOPE_BYTES).max(ENVELOPE_BYTES_MIN);
 
     let identity = |id: &str| Identity::new(id, &random()).map_err(unexpected);
     let hub = identity("main")?;
@@ -52,6 +54,7 @@ async fn measure(args: &Options) -> Result<Vec<Row>, Error> {
     let server = Process::new(relay.pid())?;
 
     let mut options = client::Options::default();
+    // A relay without TLS has written no certificate.
     if let Ok(pem) = std::fs::read(relay.data_dir().join("dev-cert.pem")) {
         options.tls = Some(drover_client::Tls::ca_pem(&pem).map_err(unexpected)?);
     }
@@ -61,7 +64,9 @@ async fn measure(args: &Options) -> Result<Vec<Row>, Error> {
     }
 
     let window = args.window.clamp(1, Limits::default().submit_window as usize);
-    let each = ((BURST_BYTES as f64 * args.seconds.min(1.0)) as usize / size / count).max(window);
+    // A run of less than a second gets a smaller burst in proportion, so that it does not last much longer than asked.
+    let burst_bytes = (BURST_BYTES as f64 * args.seconds.min(1.0)) as usize;
+    let envelopes_per_edge = (burst_bytes / size / count).max(window);
     let mut runs = Vec::new();
     for _ in 0..args.runs {
         let mut bursts = Vec::new();
@@ -70,7 +75,12 @@ async fn measure(args: &Options) -> Result<Vec<Row>, Error> {
         while seconds <= args.seconds {
             let mut tasks = JoinSet::new();
             for (i, link) in links.drain(..).enumerate() {
-                let envelopes = sign(&edges[i], edges[(i + 1) % count].edge_id(), size, each);
+                let envelopes = sign(
+                    &edges[i],
+                    edges[(i + 1) % count].edge_id(),
+                    size,
+                    envelopes_per_edge,
+                );
                 bare_ns += verify(&edges[i], &envelopes)?;
                 tasks.spawn(async move { (i, exchange(link, envelopes, window).await) });
             }
@@ -89,12 +99,13 @@ async fn measure(args: &Options) -> Result<Vec<Row>, Error> {
                 all += latencies;
             }
             seconds += measured.elapsed().as_secs_f64();
-            bursts.push(measured.close((each * count) as u64, all)?);
+            bursts.push(measured.close((envelopes_per_edge * count) as u64, all)?);
         }
 
         let mut run = Run::merged(bursts).expect("at least one burst");
         let bare_us = bare_ns as f64 / 1000.0 / run.ops as f64;
         run.extra.push(("bare_verify_us", bare_us));
+        // `cpu_ms` is in ms per 1000 operations, which is the same as µs per operation.
         run.extra.extend(
             run.cpu_ms()
                 .map(|cpu_us| ("cpu_per_bare_verify", cpu_us / bare_us)),
@@ -142,6 +153,7 @@ fn start(
     ];
 
     let mut args = args.clone();
+    // Later settings win, so these go first and `--env` can override them.
     args.env.splice(..0, settings);
     Ok((
         Relay::start(&args)?,
@@ -223,6 +235,7 @@ async fn exchange(mut link: Link, envelopes: Vec<String>, window: usize) -> Resu
     let mut frames = Vec::new();
     loop {
         for envelope in unsent.by_ref().take(window - in_flight.count()) {
+            // The id can be the same every time, because acknowledgements are matched by their order alone.
             let submit = Frame::Submit {
                 id: "0".into(),
                 after: None,

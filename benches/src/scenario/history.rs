@@ -34,7 +34,10 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         let mut client = recon::Client::new(group, items, args.missing);
         let reconcile = |client: &mut recon::Client, bench: &Bench| {
             bench.counting_turns(|| {
-                let (run, _rounds) = client.connection(bench, Duration::ZERO, 1)?;
+                // Connect and reconcile exactly once.
+                let length = Duration::ZERO;
+                let reconciliations_max = 1;
+                let (run, _rounds) = client.connection(bench, length, reconciliations_max)?;
                 Ok(run)
             })
         };
@@ -45,6 +48,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         let waits = beside_sends(args, &bench, |bench| reconcile(&mut client, bench))?.extra;
 
         bench.restart()?;
+        // Let the restarted relay settle. After the other restarts, `beside_sends` waits by itself.
         thread::sleep(RAMP);
         let mut first = reconcile(&mut client.clone(), &bench)?;
 
@@ -54,6 +58,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         let repeat = reconcile(&mut client, &bench)?;
         let other = reconcile(&mut client, &bench)?;
 
+        // `cpu_ms_each` is the report's figure for CPU time per reconciliation, of which `first` has only one.
         let cpu_ms = |run: &Run| run.server.map_or(f64::NAN, |time| time.ran_ns as f64 / 1e6);
         let cpu = [
             ("cpu_ms_each", cpu_ms(&first)),
@@ -92,8 +97,8 @@ fn first_send(bench: &Bench, group: GroupId) -> Result<Run, Error> {
     window.close(1, std::mem::replace(&mut load.latencies, latencies()))
 }
 
-/// Runs `work` while other groups get SENDs at a fixed rate. The run's extra figures become the longest latency of
-/// those SENDs, with and without `work`, and the memory that the relay gained.
+/// Runs `work` while new groups, which it does not use, get SENDs at a fixed rate. Returns its run, with the extra
+/// figures replaced by the longest latency of those SENDs, with and without `work`, and the memory the relay gained.
 fn beside_sends(
     args: &Options,
     bench: &Bench,
@@ -107,8 +112,8 @@ fn beside_sends(
     }
 
     let length = Duration::from_secs_f64(args.seconds);
-    // After a restart, the relay returns the memory that its recovery used to the system with a delay. Wait until its
-    // memory has stopped falling, so that this does not hide what `work` adds.
+    // Recovery after a restart takes memory, which the relay gives back to the system only after a delay. Wait until
+    // its memory has stopped falling, so that this does not hide what `work` adds.
     let mut settled_mib = f64::INFINITY;
     while let mib = bench.memory_mib()?
         && mib < settled_mib - 1.0

@@ -38,7 +38,9 @@ pub(in crate::scenario) fn collect(args: &Options) -> Result<Vec<Row>, Error> {
     for number in 0..devices {
         let mut device = Device::connect(&bench, number)?;
         for _ in 0..PUTS_PER_DEVICE {
-            let path = object_path(&bench, &device.put(Hash(random()), 1)?)?;
+            // The upload is only announced to the relay. An empty file in the object's place stands in for its data.
+            let announced_mib = 1;
+            let path = object_path(&bench, &device.put(Hash(random()), announced_mib)?)?;
             fs::create_dir_all(path.with_file_name(""))
                 .and_then(|()| fs::write(path, ""))
                 .doing("create an object")?;
@@ -48,12 +50,15 @@ pub(in crate::scenario) fn collect(args: &Options) -> Result<Vec<Row>, Error> {
     bench.restart()?;
     let relay = bench.spawned()?;
     let (invite, code) = relay.mint("probe.example")?;
-    let other = Workspace::join(&bench.target, &invite, &code, 1)?;
-    let mut probe = other.connect(&bench.target, 0, other.root())?;
+    let probe_devices = 1;
+    let other = Workspace::join(&bench.target, &invite, &code, probe_devices)?;
+    let connection_number = 0;
+    let mut probe = other.connect(&bench.target, connection_number, other.root())?;
 
     let objects = devices * PUTS_PER_DEVICE;
     let run = bench.counting_turns(|| {
-        let window = Window::open(None)?;
+        let no_server_cpu = None;
+        let window = Window::open(no_server_cpu)?;
         let mut waits = latencies();
         let summary = thread::scope(|scope| {
             let pass = scope.spawn(|| relay.sweep());
@@ -64,6 +69,7 @@ pub(in crate::scenario) fn collect(args: &Options) -> Result<Vec<Row>, Error> {
                 record(&mut waits, asked.elapsed().as_nanos() as u64, 1);
                 thread::sleep(PROBE_PAUSE);
             }
+            // A failed request gives neither a summary nor a reason. The empty text then fails the check below.
             Ok::<_, Error>(joined(pass).unwrap_or_default())
         })?;
 
@@ -81,7 +87,8 @@ pub(in crate::scenario) fn collect(args: &Options) -> Result<Vec<Row>, Error> {
     )])
 }
 
-/// Exports a running relay and imports the archive, at 200 MiB and at 2 GiB. Half is envelopes, half is one object.
+/// Exports a running relay and imports the archive, with 200 MiB and with 2 GiB of data. In both cases, half of the
+/// data is envelopes and the other half is one object. An operation is one MiB of that data.
 pub(in crate::scenario) fn archive(args: &Options) -> Result<Vec<Row>, Error> {
     let mut rows = Vec::new();
     for (mib, names) in [
@@ -102,7 +109,8 @@ pub(in crate::scenario) fn archive(args: &Options) -> Result<Vec<Row>, Error> {
         let mut import = relay.command(&["import", "archive.tar"]);
         import.env("DROVER_DATA_DIR", relay.data_dir().join("imported"));
         for (name, mut command) in names.into_iter().zip([export, import]) {
-            let run = peak_memory(command.current_dir(relay.data_dir()), mib)?;
+            let ops = mib;
+            let run = peak_memory(command.current_dir(relay.data_dir()), ops)?;
             rows.push(row(name, format!("MiB of an archive of {mib} MiB"), vec![run]));
         }
     }

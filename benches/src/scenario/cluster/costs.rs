@@ -44,9 +44,12 @@ pub(super) fn send(args: &Options) -> Result<Vec<Row>, Error> {
     keeping(args, |rows| add_sends(args, rows))
 }
 
+/// Appends the rows of `send`. This build runs as a cluster node and the other does not, so the ratio of their rates
+/// includes the cost of being one.
 fn add_sends(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     let cluster = Cluster::new(args)?;
-    let node = cluster.start_node(1)?;
+    let weight = 1;
+    let node = cluster.start_node(weight)?;
     let start_other = |program| {
         let mut keyspace = Keyspace::new(args)?;
         keyspace.args.spawn_command = Some(program);
@@ -55,6 +58,7 @@ fn add_sends(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     let other = args.against.clone().map(start_other).transpose()?;
 
     let measure = |relay: &Relay, build: &str| {
+        // The relay both owns the workspace and takes the clients' connections, so nothing is forwarded.
         let mut row = ingest_once(args, relay, relay, &Process::new(relay.pid())?)?;
         row.name = "cluster-send";
         row.settings.insert("build".into(), build.into());
@@ -90,9 +94,12 @@ fn add_forwarded(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     let args = &args;
 
     let cluster = Cluster::new(args)?;
-    let owner = &cluster.start_node(1)?;
-    let forwarder = &cluster.start_node(0)?;
-    await_settled(&[owner, forwarder], 0.0)?;
+    let owner_weight = 1;
+    let forwarder_weight = 0;
+    let owner = &cluster.start_node(owner_weight)?;
+    let forwarder = &cluster.start_node(forwarder_weight)?;
+    let slots_min = 0.0;
+    await_settled(&[owner, forwarder], slots_min)?;
     let both = &Process::new(owner.pid())?.with(forwarder.pid());
 
     // Memory is measured first, while the nodes have no freed memory to reuse.
@@ -100,7 +107,7 @@ fn add_forwarded(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
 
     let mut compare = |names: [&'static str; 2], measure: &dyn Fn(&Relay) -> Result<Row, Error>| {
         let mut local = measure(owner)?;
-        let mut forwarded = with_link_share(both, || measure(forwarder))?;
+        let mut forwarded = with_cpu_share_of_links(both, || measure(forwarder))?;
         [local.name, forwarded.name] = names;
 
         let base = &local.runs[0];
@@ -117,6 +124,7 @@ fn add_forwarded(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
         Ok::<_, Error>(())
     };
 
+    // `later` gives each round its own random seed for the calls, which both sides of the comparison share.
     for (round, plan) in (0..args.runs).flat_map(|round| std::iter::repeat(round).zip(&plans)) {
         compare(["media-local", "media-forwarded"], &|entry| {
             media::once(
@@ -137,7 +145,10 @@ fn add_forwarded(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
 
 /// Runs `measure`, and reports as `link_share` the fraction of the nodes' CPU time that was used by the threads that
 /// serve the links between nodes.
-fn with_link_share(nodes: &Process, measure: impl FnOnce() -> Result<Row, Error>) -> Result<Row, Error> {
+fn with_cpu_share_of_links(
+    nodes: &Process,
+    measure: impl FnOnce() -> Result<Row, Error>,
+) -> Result<Row, Error> {
     let links = nodes.threads_named("drover-link")?;
     let marks: Vec<_> = links.iter().map(Process::mark).collect::<Result<_, _>>()?;
     let mark = nodes.mark()?;

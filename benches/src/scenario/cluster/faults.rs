@@ -26,8 +26,13 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// The time within which the relay saves a workspace's usage totals to the database after any activity, even a login.
 /// Measurements wait this long after their setup, so that they do not count those writes.
 pub(super) const TOTALS_SAVED: Duration = Duration::from_secs(35);
-/// With fewer workspaces than this, a run is only a trial and does not wait for [`TOTALS_SAVED`].
+/// A run with fewer workspaces than this is taken for a trial, which only shows that the scenario works. To be quick,
+/// it does not wait for [`TOTALS_SAVED`], so its figures may include those writes.
 pub(super) const TRIAL_WORKSPACES: usize = 100;
+/// The weight of every node, which decides its share of the slots. Any value above 0 would do.
+const NODE_WEIGHT: u8 = 1;
+/// The minimum of slots for `await_settled` if it does not matter how they are spread over the nodes.
+const ANY_SLOT_COUNT: f64 = 0.0;
 /// The metrics that together count every request to the database.
 const REQUESTS: [&str; 3] = [
     "weald_relay_scylla_read_seconds_count",
@@ -41,9 +46,11 @@ pub(super) fn with_workspaces(args: &Options) -> Result<Vec<Row>, Error> {
     crate::scenario::keeping(args, |rows| add_with_workspaces(args, rows))
 }
 
+/// Makes the measurements of `with_workspaces`, and appends their rows to `rows`, which must be empty.
 fn add_with_workspaces(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     let all = args.workspaces.first().copied().unwrap_or(WORKSPACES);
     let counts = if Part::Idle.is_selected(args) {
+        // The idle requests with a hundredth of the workspaces are the base of `rate_ratio`.
         vec![all.div_ceil(100), all]
     } else if Part::Busy.is_selected(args) {
         vec![all]
@@ -52,7 +59,7 @@ fn add_with_workspaces(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error>
     };
 
     let cluster = Cluster::new(args)?;
-    let mut owner = cluster.start_node(1)?;
+    let mut owner = cluster.start_node(NODE_WEIGHT)?;
     let mut workspaces = Vec::new();
     let mut creating = Duration::ZERO;
     for count in counts {
@@ -62,7 +69,8 @@ fn add_with_workspaces(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error>
         creating += began.elapsed();
 
         if Part::Idle.is_selected(args) {
-            let mut run = idle(&cluster, &owner, &workspaces, all < TRIAL_WORKSPACES)?;
+            let is_trial = all < TRIAL_WORKSPACES;
+            let mut run = idle(&cluster, &owner, &workspaces, is_trial)?;
             let ratio = rows.first().map(|few| run.rate() / few.runs[0].rate());
             run.extra.extend(ratio.map(|ratio| ("rate_ratio", ratio)));
             let mut row = row(
@@ -77,7 +85,8 @@ fn add_with_workspaces(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error>
 
     if Part::Failover.is_selected(args) {
         let runs = crate::scenario::repeat(args, |args| {
-            let (_, recovery) = kill_owner(args, &cluster, &mut owner, &workspaces[..1], false)?;
+            let measures_load = false;
+            let (_, recovery) = kill_owner(args, &cluster, &mut owner, &workspaces[..1], measures_load)?;
             Ok(recovery)
         })?;
         rows.push(row(
@@ -88,8 +97,11 @@ fn add_with_workspaces(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error>
     }
 
     if Part::Busy.is_selected(args) {
-        let (load, mut recovery) = kill_owner(args, &cluster, &mut owner, &workspaces, true)?;
+        let measures_load = true;
+        let (load, mut recovery) = kill_owner(args, &cluster, &mut owner, &workspaces, measures_load)?;
         let after_lease_s = recovery.elapsed_ns as f64 / 1e9 - cluster.lease.as_secs_f64();
+        // `times_creating` gives the recovery as a multiple of the time that creating the workspaces took. Both depend
+        // on their number and on the speed of the database.
         recovery.extra.extend([
             ("creating_s", creating.as_secs_f64()),
             ("times_creating", after_lease_s / creating.as_secs_f64()),
@@ -129,14 +141,15 @@ fn kill_owner(
     measures_load: bool,
 ) -> Result<(Option<Run>, Run), Error> {
     let mut net = Net::new()?;
-    let mut load = Ingest::new(1);
+    let sends_in_flight = 1;
+    let mut load = Ingest::new(sends_in_flight);
     for ((peer, _), workspace) in tenants::serve_all(owner, workspaces)?.into_iter().zip(workspaces) {
         net.add(peer)?;
         load.add_writer(workspace.root(), args.size_or(ingest::SIZE_BYTES));
     }
 
-    let successor = cluster.start_node(1)?;
-    await_settled(&[owner, &successor], 0.0)?;
+    let successor = cluster.start_node(NODE_WEIGHT)?;
+    await_settled(&[owner, &successor], ANY_SLOT_COUNT)?;
 
     let process = Process::new(owner.pid())?;
     let busy = if measures_load {
@@ -175,10 +188,16 @@ fn kill_owner(
 /// Restarts three nodes in turn with SIGTERM. An operation is a SEND, and its latency includes retries and reconnects.
 pub(super) fn rolling_restart(args: &Options) -> Result<Vec<Row>, Error> {
     let cluster = Cluster::new(args)?;
-    let first = cluster.start_node(1)?;
+    let first = cluster.start_node(NODE_WEIGHT)?;
     let workspaces = tenants::found_all(&first, args.connections.unwrap_or(CLIENTS).max(1))?;
-    let mut nodes = [first, cluster.start_node(1)?, cluster.start_node(1)?];
-    await_settled(&nodes.each_ref(), SLOTS / 3.0 - 2.0)?;
+    let mut nodes = [
+        first,
+        cluster.start_node(NODE_WEIGHT)?,
+        cluster.start_node(NODE_WEIGHT)?,
+    ];
+    // The restarts begin once the slots are spread about evenly. Between them, it is enough that every slot is served.
+    let nearly_a_third = SLOTS / 3.0 - 2.0;
+    await_settled(&nodes.each_ref(), nearly_a_third)?;
 
     let targets = nodes.iter().map(|node| Target::parse(&node.url));
     let clients = &Clients {
@@ -198,7 +217,7 @@ pub(super) fn rolling_restart(args: &Options) -> Result<Vec<Row>, Error> {
             clients.restarting.store(at, Relaxed);
             nodes[at].restart_gracefully()?;
             clients.restarting.store(usize::MAX, Relaxed);
-            await_settled(&nodes.each_ref(), 0.0)
+            await_settled(&nodes.each_ref(), ANY_SLOT_COUNT)
         });
 
         clients.are_stopped.store(true, Relaxed);

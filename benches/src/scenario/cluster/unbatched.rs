@@ -94,7 +94,7 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     sides.push(Side::start(args, "this", count)?);
 
     // The first save of a workspace's usage totals also creates their record. Wait until it is over, so that it is not
-    // measured.
+    // measured. A trial only shows that the scenario works, so it skips this wait and the one below.
     let is_trial = count < TRIAL_WORKSPACES;
     thread::sleep(if is_trial { Duration::ZERO } else { TOTALS_SAVED });
 
@@ -118,10 +118,13 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
 
     // Count the database's conditional writes during one `SAVE_EVERY` period. Every workspace is kept active, so that
     // the usage totals of each are saved once in that time.
-    let open = |side: &Side| Ok((metrics(&side.node, &[CONDITIONAL])?, Window::open(None)?));
+    let no_server_cpu = None;
+    let open = |side: &Side| Ok((metrics(&side.node, &[CONDITIONAL])?, Window::open(no_server_cpu)?));
     let began = Instant::now();
     let windows = sides.iter().map(open).collect::<Result<Vec<_>, Error>>()?;
 
+    // Starting and at once stopping the load makes one SEND in each workspace. Doing so several times in the period
+    // keeps them active, and the exact number does not matter.
     while !is_trial && began.elapsed() < SAVE_EVERY {
         for side in &mut sides {
             side.load.start(&mut side.net)?;
@@ -131,9 +134,10 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     }
 
     for (side, (before, window)) in sides.iter().zip(windows) {
+        let no_latencies = latencies();
         let run = window.close(
             (metrics(&side.node, &[CONDITIONAL])? - before) as u64,
-            latencies(),
+            no_latencies,
         )?;
         let what = format!("conditional writes of a node with {count} active workspaces");
         rows.push(side.row("unbatched-conditional", what, run));
