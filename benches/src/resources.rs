@@ -32,7 +32,7 @@ impl Demand {
         }
     }
 
-    /// Clients that share sockets over QUIC.
+    /// The demand of `clients` clients that share UDP sockets if they use QUIC.
     pub(crate) fn with_shared_sockets(clients: usize) -> Self {
         Self {
             clients: clients as u64,
@@ -109,8 +109,10 @@ impl Limits {
             "ask for fewer clients"
         };
 
-        let is_relay_limited = spawns_relay && transport.quic().is_none();
-        let spare_files = if is_relay_limited {
+        // A spawned relay inherits the limit on open files, and over TCP it needs one for each client. It keeps back
+        // half of a low limit, which is as many files again as there are sockets.
+        let relay_needs_file_per_client = spawns_relay && transport.quic().is_none();
+        let spare_files = if relay_needs_file_per_client {
             sockets.clamp(OWN_FILES, RELAY_RESERVED_FILES)
         } else {
             OWN_FILES
@@ -148,7 +150,7 @@ impl Limits {
     }
 }
 
-/// Fails if this machine cannot hold the clients of a variant.
+/// Fails if this machine lacks the open files, ports or memory for the clients of `demand`.
 pub(crate) fn check(args: &Options, demand: Demand) -> Result<(), Error> {
     let shortages = Limits::of_this_process().shortages(demand, args.transport(), args.is_spawned());
     if shortages.is_empty() {

@@ -51,13 +51,17 @@ pub fn run_with(
 fn measure(stated: &Options, out: &mut dyn Write) -> Result<(), Error> {
     let stated = &crate::scenario::with_presets(stated);
     stated.check()?;
-    if let [client, relay] = &stated.network.join[..] {
-        return network::join(stated, client, relay, out);
+
+    // The script `benches/link` uses the bench only to keep up an emulated link between two network namespaces.
+    if let [client_namespace, relay_namespace] = &stated.network.join[..] {
+        return network::join(stated, client_namespace, relay_namespace, out);
     }
 
+    // Workload flags that the scenario does not take are reset to their defaults.
     let mut args = stated.without_ignored();
     args.env.extend(stated.network.settings());
-    let is_linked = sweep::prepare(&args)?;
+    // Every `--vary` combination is checked before any is measured, which also shows whether they need a link.
+    let has_emulated_link = sweep::prepare(&args)?;
     // The warnings are printed only now, because preparing an emulated link may start the process again, which would
     // print them twice.
     for warning in crate::help::warnings(stated) {
@@ -66,7 +70,7 @@ fn measure(stated: &Options, out: &mut dyn Write) -> Result<(), Error> {
 
     // The baselines run on loopback, so they are left out if the relay is behind an emulated link: ratios to them would
     // mean nothing.
-    args.no_baselines |= is_linked;
+    args.no_baselines |= has_emulated_link;
     let args = &args;
 
     args.check_outputs()?;
@@ -75,14 +79,14 @@ fn measure(stated: &Options, out: &mut dyn Write) -> Result<(), Error> {
         network::capture::begin(path)?;
     }
 
-    interruption::reporting(|| measure_and_report(args, is_linked, out))
+    interruption::reporting(|| measure_and_report(args, has_emulated_link, out))
 }
 
-fn measure_and_report(args: &Options, is_linked: bool, out: &mut dyn Write) -> Result<(), Error> {
-    let mut report = Report::new(
-        args.is_reference() && !is_linked,
-        crate::scenario::table::compared(),
-    );
+fn measure_and_report(args: &Options, has_emulated_link: bool, out: &mut dyn Write) -> Result<(), Error> {
+    // The performance targets are stated for the default options, without an emulated link.
+    let checks_targets = args.is_reference() && !has_emulated_link;
+    let compared_row_names = crate::scenario::table::compared();
+    let mut report = Report::new(checks_targets, compared_row_names);
     let mut errors = Vec::new();
     if let Some(link) = network::description() {
         args.shared.conditions().entry("Link".to_owned()).or_insert(link);
@@ -142,10 +146,14 @@ fn rounds(
     errors: &mut Vec<Error>,
 ) -> Result<Vec<Row>, Error> {
     let mut variants = variants(args, scenario, report)?;
-    let alternates = ((args.is_spawned() && !scenario.alternates) || variants.len() > 1)
-        && !scenario.interleaves
-        && args.until_p99.is_none();
-    let (rounds, runs) = if alternates {
+
+    // Each run normally gets a round of its own, so that it has a fresh relay and the variants take turns. A scenario
+    // that `alternates` between its own measurements needs that only for several variants. One that `interleaves` the
+    // transports itself makes all runs in one call, and so does a search for the highest load.
+    let needs_rounds = (args.is_spawned() && !scenario.alternates) || variants.len() > 1;
+    let is_search = args.until_p99.is_some();
+    let has_round_per_run = needs_rounds && !scenario.interleaves && !is_search;
+    let (rounds, runs) = if has_round_per_run {
         (args.runs, 1)
     } else {
         (1, args.runs)
@@ -160,6 +168,8 @@ fn rounds(
         false
     });
 
+    // The command `peers` exists to compare with other servers, which are measured as its baselines. Its parts have the
+    // names of other scenarios, so only `args` shows the command.
     let has_baselines = !args.no_baselines || args.scenario.name == "peers";
     let mut baselines = has_baselines.then(|| Variant {
         args: args.clone(),
@@ -169,6 +179,8 @@ fn rounds(
 
     // Measures one variant in one round, reports its failures, and returns whether it had none.
     let mut attempt = |variant: &Variant, measure: Measure, round: usize| {
+        // After an interruption nothing more is measured. If there is no error yet, the attempt goes ahead and fails at
+        // once, so that the command ends with one.
         if interruption::check().is_err() && !errors.is_empty() {
             return false;
         }
@@ -185,6 +197,7 @@ fn rounds(
         let has_succeeded = failures.is_empty();
 
         for error in failures {
+            // A relay that cannot start with this I/O driver on this machine counts as skipped, not as failed.
             match (variant.settings.get("driver"), about_driver(&error)) {
                 (Some(driver), Some(why)) => report.skip(format!("driver {driver}"), why.to_owned()),
                 _ => {
@@ -211,8 +224,8 @@ fn rounds(
 #[derive(Clone)]
 struct Variant {
     args: Options,
-    /// The variant's build, `--vary` combination, driver and transport, for those of them that the command line or the
-    /// scenario chooses. They are added to the settings of the variant's rows.
+    /// The variant's build, `--vary` combination, driver and transport. Each is present only if the command line or the
+    /// scenario chooses it. They are added to the settings of the variant's rows.
     settings: Settings,
 }
 
@@ -245,7 +258,9 @@ impl Variant {
         if let Some((dir, earlier)) = traces {
             let name = format!("{} {}", self.args.scenario.name, self.label());
             let name = format!("{} run{}", name.trim(), round.index + 1);
-            let renamed = qlog::rename(dir, &earlier, &name, self.args.is_spawned());
+            // Only a spawned relay writes its own traces into the same folder.
+            let has_relay_traces = self.args.is_spawned();
+            let renamed = qlog::rename(dir, &earlier, &name, has_relay_traces);
             self.args.shared.failures().extend(renamed.err());
         }
 
@@ -277,6 +292,7 @@ fn variants(args: &Options, scenario: Scenario, report: &mut Report) -> Result<V
         }
     };
 
+    // A scenario that `compares_builds` starts the other binary itself.
     if args.against.is_some() && !scenario.compares_builds {
         let programs = [&args.against, &args.spawn_command];
         multiply("build", vec!["other".into(), "this".into()], &|args, at| {
@@ -300,6 +316,7 @@ fn variants(args: &Options, scenario: Scenario, report: &mut Report) -> Result<V
         [] if args.is_spawned() => scenario.default_transports,
         stated => stated,
     };
+    // A scenario that `interleaves` the transports gets all of them in one variant, and switches between them itself.
     if !transports.is_empty() && !scenario.interleaves {
         let (supported, others): (Vec<_>, Vec<_>) = transports
             .iter()
